@@ -1,6 +1,6 @@
 //! Compiles the protobuf definitions without `protoc`.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["backup", "data", "events", "export", "raft", "restore", "meta", "seats"]
+    let files = ["backup", "data", "events", "export", "moves", "raft", "restore", "meta", "seats"]
         .map(|name| format!("proto/miraft/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);

@@ -111,7 +111,7 @@ impl Transfer {
 }
 
 /// Describes a transfer that moves `rate` bytes per second.
-fn describe(done: u64, total: u64, rate: u64) -> String {
+pub(crate) fn describe(done: u64, total: u64, rate: u64) -> String {
     let left = match total.saturating_sub(done).checked_div(rate) {
         Some(seconds @ ..120) => format!(", {seconds} s left"),
         Some(seconds) => format!(", {} min left", seconds / 60),

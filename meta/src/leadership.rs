@@ -7,11 +7,12 @@ use daemon::meta_client::SILENCE_MAX;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use topology::{
-    Command, FORMAT,
+    Command, FORMAT, SlotSet,
     reconcile::{Policy, next_step, too_few_stores},
 };
 
 use crate::{
+    auto_split::AutoSplit,
     consensus::ProposeError,
     core::{Core, Leadership},
     machine::States,
@@ -31,10 +32,29 @@ fn confirm_interval(lease: Duration) -> Duration {
     lease.min(SILENCE_MAX) / 4
 }
 
+/// Warns once if this node's `groups` is not the default, and differs from the cluster's number.
+async fn warn_of_other_groups(mut states: States, wanted: usize) {
+    /// The time that a node gets to catch up with its log.
+    const CATCH_UP: Duration = Duration::from_secs(2);
+    if wanted <= 1 || states.wait_for(|it| !it.state.groups.is_empty()).await.is_err() {
+        return;
+    }
+    sleep(CATCH_UP).await;
+    let groups = states.borrow().state.groups_of(&SlotSet::all()).len();
+    if groups != wanted {
+        tracing::warn!(
+            "`groups = {wanted}` only applies to a new cluster, and this one has {groups}: `miraft cluster grow --groups \
+             {}` makes more, and `miraft cluster merge` fewer",
+            wanted.max(groups + 1)
+        );
+    }
+}
+
 pub(crate) struct LeaderLoop {
     core: Arc<Core>,
     states: States,
     policy: Policy,
+    auto_split: Option<AutoSplit>,
     /// The number of voters that meta must have before it creates the first groups.
     voters_at_first: usize,
     /// The interval between two confirmations of leadership by a quorum.
@@ -45,14 +65,30 @@ pub(crate) struct LeaderLoop {
 }
 
 impl LeaderLoop {
-    pub fn new(core: Arc<Core>, policy: Policy, voters_at_first: usize) -> Self {
+    pub fn new(
+        core: Arc<Core>,
+        policy: Policy,
+        auto_split: Option<AutoSplit>,
+        voters_at_first: usize,
+    ) -> Self {
         let confirm_interval = confirm_interval(core.tracker.lock().lease());
         let states = core.states.clone();
-        Self { core, states, policy, voters_at_first, confirm_interval, periods: 0, too_few: None }
+        Self {
+            core,
+            states,
+            policy,
+            auto_split,
+            voters_at_first,
+            confirm_interval,
+            periods: 0,
+            too_few: None,
+        }
     }
 
     /// Runs the leader's loop whenever this node is elected, until `stop` is cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
+        let warning = warn_of_other_groups(self.states.clone(), self.policy.groups as usize);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(warning));
         tokio::select! {
             () = self.lead_when_elected() => {}
             () = stop.cancelled() => {}
@@ -87,6 +123,7 @@ impl LeaderLoop {
         self.periods += 1;
         let published = self.states.borrow_and_update().clone();
         self.core.tracker.lock().begin(&published.state, Instant::now());
+        self.auto_split.iter_mut().for_each(AutoSplit::pause);
         self.core.hints.send_replace(Arc::default());
         let begun = Instant::now();
         self.core.leadership.send_replace(Some(Leadership { term, number: self.periods, begun, confirmed }));
@@ -171,6 +208,8 @@ impl LeaderLoop {
         if published.state.groups.is_empty() && !self.has_first_voters() {
             steps.retain(|step| !matches!(step, Command::Bootstrap { .. }));
         }
+        let facts = || self.core.tracker.lock().move_facts(Instant::now());
+        steps.extend(self.auto_split.as_mut().and_then(|auto| auto.next_step(&published.state, facts)));
         steps
     }
 

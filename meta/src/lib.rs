@@ -16,6 +16,7 @@
 //!
 //! [`ClusterState`]: topology::ClusterState
 
+mod auto_split;
 pub mod combined;
 mod consensus;
 mod core;

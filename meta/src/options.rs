@@ -70,6 +70,15 @@ daemon::server_options! {
         pub replication: u32 = 3,
         /// Number of groups to create for a new cluster; 0 means one per storage node.
         pub groups: u32 = 1,
+        /// Split a group that exceeds `auto_split_bytes`, or that keeps a thread busy for minutes while a storage node is
+        /// idle. Applies only to a cluster that has several groups, and never parts keys that were used together.
+        pub auto_split: bool = false,
+        /// Size of a group above which `auto_split` splits it, bytes.
+        #[advanced]
+        pub auto_split_bytes: u64 = 50_000_000_000,
+        /// Time after a move or an election in meta during which `auto_split` does nothing, seconds.
+        #[advanced]
+        pub auto_split_pause_s: u64 = 600,
         /// Time after a heartbeat during which a proxy may answer topology queries from its cache, ms.
         #[advanced]
         pub proxy_lease_ms: u64 = 3_000,
@@ -80,6 +89,9 @@ daemon::server_options! {
         /// have room, seconds. 0 means never.
         #[advanced]
         pub rebuild_after_s: u64 = 600,
+        /// Time for which a group that a merge has emptied still answers resent commands before it is removed, seconds.
+        #[advanced]
+        pub retired_group_s: u64 = 60,
         /// Longest wait for a change to be committed and to take effect everywhere, ms, unless the caller
         /// sets a timeout.
         #[advanced]

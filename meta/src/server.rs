@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, service::interceptor::InterceptedService};
 
 use crate::{
+    auto_split::AutoSplit,
     consensus::{Consensus, META_GROUP},
     core::Core,
     discovery::Discovery,
@@ -115,7 +116,8 @@ async fn run_node(
         seconds => Duration::from_secs(seconds),
     };
     let tracker = Tracker::new(lease, Duration::from_millis(options.store_silence_ms));
-    let tracker = tracker.rebuilding_after(rebuild_after);
+    let tracker =
+        tracker.rebuilding_after(rebuild_after).removing_after(Duration::from_secs(options.retired_group_s));
     let apply_timeout = Duration::from_millis(options.apply_timeout_ms);
     let manual = options.bootstrap == Bootstrap::Manual;
     let core = Arc::new(Core::new(env.clone(), consensus, watches, tracker, apply_timeout, manual));
@@ -141,7 +143,8 @@ async fn run_node(
 
     tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));
     let voters_at_first = if seat.is_some() { Seat::voters_at_first(&options) } else { 1 };
-    let leader_loop = LeaderLoop::new(core.clone(), options.policy(), voters_at_first);
+    let leader_loop =
+        LeaderLoop::new(core.clone(), options.policy(), AutoSplit::of(&options), voters_at_first);
     let leader_loop = tokio::spawn(leader_loop.run(tasks.clone()));
     if let Some((seats, _)) = seats {
         tokio::spawn(tasks.clone().run_until_cancelled_owned(seats.fill(membership.clone(), rebuild_after)));

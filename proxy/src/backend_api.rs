@@ -45,6 +45,8 @@ pub struct Outgoing<'a> {
     /// True if the command (or one that it may call) works on whole databases and must be restricted to the
     /// slots that this proxy announces. Its batch then lists these slots.
     pub announced: bool,
+    /// The slots that the command covers without naming keys in them. It is executed only by a group that serves them all.
+    pub slots: Option<&'a SlotSet>,
 }
 
 /// The destination of one command's reply.
@@ -83,11 +85,20 @@ pub trait Submit {
     /// Sends a command to its group. The reply is delivered to `sink`.
     fn submit(&self, command: Outgoing<'_>, sink: Sink);
 
-    /// Returns the group that serves `slot` in the newest topology that this worker knows.
+    /// Returns the group that serves `slot` in the newest topology that this worker knows. The slots of a move count as a
+    /// group of their own, to which commands can be sent like to any other.
     fn group_of(&self, slot: Slot) -> Option<GroupId>;
 
-    /// Returns every group that serves slots, ordered by first slot. Empty while no topology is known.
+    /// Returns every group that serves slots or is about to, ordered by first slot. Empty while no topology is known.
     fn groups(&self) -> Vec<GroupId>;
+
+    /// Returns each result of [`group_of`](Self::group_of) with its slots.
+    fn shares(&self) -> Arc<[(GroupId, SlotSet)]> {
+        let slots_of = |group| {
+            SlotSet::from_slots(SlotSet::all().iter().filter(|&slot| self.group_of(slot) == Some(group)))
+        };
+        self.groups().into_iter().map(|group| (group, slots_of(group))).collect()
+    }
 
     /// Returns the slots to which a cluster client's whole-database command (DBSIZE, FLUSHDB …) is restricted
     /// on this proxy. See [`Announced::visible_slots`].
@@ -136,6 +147,11 @@ pub trait Submit {
     /// Returns true if the backend has queued so much that the proxy should pause reading from a client. The
     /// threshold is lower for a client that already `waits` for replies.
     fn is_congested(&self, _waits: bool) -> bool {
+        false
+    }
+
+    /// Returns true if so many commands wait that a new client should begin with a single one.
+    fn is_crowded(&self) -> bool {
         false
     }
 

@@ -106,8 +106,12 @@ daemon::server_options! {
         pub local_storage: String = String::new(),
         /// host:port of the HTTP server for health checks and metrics. Off if unset.
         pub http_listen: Option<String> = None,
-        /// Number of threads that serve clients.
-        pub workers: usize = 1,
+        /// Number of threads that serve clients. Default: one, and under load up to one for each core and GiB of memory,
+        /// and at most 8.
+        pub workers: Option<usize> = None,
+        /// Load of a thread, in percent of a core, from which on clients leave it for another, unless `workers` is set.
+        #[advanced]
+        pub worker_busy_percent: u32 = 80,
         /// Password of the default user. It applies if the cluster has no password yet, and never replaces one.
         /// Empty: none is set.
         pub requirepass: String = String::new(),
@@ -216,7 +220,7 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     {
         problems.push(("sentinel_name", "write a name without blanks and commas".to_owned()));
     }
-    if options.workers == 0 {
+    if options.workers == Some(0) {
         problems.push(("workers", "must be at least 1".to_owned()));
     }
     if options.maxclients == 0 {

@@ -16,4 +16,22 @@ pub struct Faults {
     pub old_leases: bool,
     /// Lets a node use a data directory that meta has rejected as an older copy.
     pub older_copy: bool,
+    /// Makes a group adopt meta's slots even after it has given or taken some.
+    pub meta_decides_slots: bool,
+    /// Executes a batch without checking its slots during a move.
+    pub unchecked_slots: bool,
+    /// Sends the take of a move before the give.
+    pub early_take: bool,
+    /// Lets the source of a cancelled move serve the given slots again before the target has aborted.
+    pub early_reopen: bool,
+    /// Leaves the changes of some log entries out of the pieces of a move.
+    pub skipped_entry: bool,
+    /// Leaves the deleted ranges out of the pieces of a move.
+    pub skipped_range: bool,
+    /// Makes the target of a move apply each piece twice.
+    pub repeated_piece: bool,
+    /// Lets a group expire keys in slots that it does not serve.
+    pub hidden_expiry: bool,
+    /// Executes commands such as FLUSHALL although the group does not serve all slots that they name.
+    pub missed_slots: bool,
 }

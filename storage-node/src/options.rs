@@ -100,6 +100,19 @@ daemon::server_options! {
         /// Compression of values on disk: `none`, `lz4` or `zstd`.
         #[advanced]
         pub compression: String = "lz4".to_owned(),
+        /// Most threads on which groups execute commands. Further ones are used only under load, and only with several
+        /// groups. Default: one for each core and GiB of memory, and at most 8.
+        pub workers: Option<usize> = None,
+        /// Load of a thread, in percent of a core, from which on groups leave it for another.
+        #[advanced]
+        pub worker_busy_percent: u32 = 50,
+        /// Name of the rack, room or availability zone of this node. A group's replicas keep to different hosts, and then to
+        /// different zones.
+        pub zone: String = String::new(),
+        /// Most data that a group copies for a move of slots, bytes per second; 0 means no limit. Changes during the move
+        /// come on top.
+        #[advanced]
+        pub move_rate: u64 = 32 << 20,
         /// Place for backups, the same on all storage nodes: an existing directory that they all see, or
         /// `s3://bucket/prefix`, optionally with `?endpoint=URL&region=NAME`. Empty means no backups.
         pub archive: String = String::new(),
@@ -180,6 +193,9 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
         && let Some(problem) = meta_client::dial_problem(&options.advertise)
     {
         problems.push(("advertise", problem));
+    }
+    if options.workers.is_some_and(|workers| !(1..=1024).contains(&workers)) {
+        problems.push(("workers", "must be from 1 to 1024".to_owned()));
     }
     if options.heartbeat_ms == 0 {
         problems.push(("heartbeat_ms", "must be at least 1".to_owned()));

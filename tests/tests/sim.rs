@@ -64,19 +64,42 @@ fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
     assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
 }
 
+#[test]
+fn slots_move_under_all_faults() {
+    let verdicts = run(&Suite { repeats: 1, ..suite(10, &["--moves", "yes"]) });
+    let moves = |verdict: &Verdict| match verdict {
+        Verdict::Fine(report) => report.moves,
+        bad => panic!("{bad:#?}"),
+    };
+    assert!(verdicts.iter().map(moves).sum::<usize>() >= 10, "{verdicts:#?}");
+}
+
+#[test]
+fn bugs_of_moves_are_caught() {
+    for fault in ["early-take", "skipped-entry", "skipped-range", "repeated-piece", "missed-slots"] {
+        is_caught_with(fault, &["--moves", "yes"]);
+    }
+}
+
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };
     let violation = report.violation.as_deref().unwrap_or_default();
-    ["is not linearizable", "increments were acknowledged"].iter().any(|words| violation.contains(words))
+    ["is not linearizable", "increments were acknowledged", "differs from its model", "a wrong copy"]
+        .iter()
+        .any(|words| violation.contains(words))
 }
 
 /// Runs seeds with the planted bug `fault`, and asserts that one of them detects it.
 fn is_caught(fault: &str) {
+    is_caught_with(fault, &[]);
+}
+
+fn is_caught_with(fault: &str, more: &[&str]) {
     let hunt = Suite {
         repeats: 1,
         enough: shows_wrong_data,
-        ..suite(TRIES, &["--layout", "parts", "--fault", fault])
+        ..suite(TRIES, &[&["--layout", "parts", "--fault", fault], more].concat())
     };
     let verdicts = run(&hunt);
     assert!(verdicts.iter().any(shows_wrong_data), "{fault} not found: {verdicts:#?}");

@@ -5,6 +5,7 @@ mod announce;
 pub(crate) mod doctor;
 mod groups;
 mod metaraft;
+mod moves;
 mod namespaces;
 mod nodes;
 mod retire;
@@ -39,6 +40,16 @@ pub(crate) enum Command {
     Slots(slots::Args),
     /// Show or change whether one proxy or every proxy is announced as a master.
     Announce(announce::Args),
+    /// Spread the data over all servers: split groups until each host leads one. Safe to run again.
+    Grow(moves::Grow),
+    /// Move half of a group's slots, with their keys, into a new group.
+    Split(moves::Split),
+    /// Move all keys of two groups into the one with the lower id. Safe to run again.
+    Merge(moves::Merge),
+    /// Move slots, with their keys, into a group. Safe to run again.
+    Move(moves::Move),
+    /// Show the moves of slots between groups, or cancel them.
+    Moves(moves::List),
     /// Take a server out of the cluster: move its replicas and its vote in meta to others, and remove its proxy.
     /// Safe to run again.
     Retire(retire::Args),
@@ -66,6 +77,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Groups(target) => groups::run(&target).await,
         Command::Slots(args) => slots::run(&args).await,
         Command::Announce(args) => announce::run(&args).await,
+        Command::Grow(args) => args.run().await,
+        Command::Split(args) => args.run().await,
+        Command::Merge(args) => args.run().await,
+        Command::Move(args) => args.run().await,
+        Command::Moves(args) => args.run().await,
         Command::Retire(args) => retire::run(args).await,
         Command::Storage(command) => storage::run(command).await,
         Command::Drain(args) => storage::run(storage::Command::Drain(args)).await,

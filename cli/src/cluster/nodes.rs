@@ -50,7 +50,11 @@ fn storage_table(report: &Report) -> Table {
     for row in report.storage.iter().filter(|row| !row.gone || row.replicas > 0) {
         table.row([
             Cell::of(&row.name),
-            Cell::of(&row.addr),
+            Cell::of(if row.zone.is_empty() {
+                row.addr.clone()
+            } else {
+                format!("{} in {}", row.addr, row.zone)
+            }),
             storage_state(row),
             Cell::known(row.heard_ms_ago.map(names::duration)),
             Cell::known(row.disk_free_bytes.map(names::bytes)),

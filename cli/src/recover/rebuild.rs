@@ -31,7 +31,26 @@ pub(super) fn fits(meta: &Content, (store, copy): Best<'_>) -> bool {
 
 /// Returns the slots that none of the copies holds.
 pub(super) fn missing_slots(copies: &[Best<'_>]) -> SlotSet {
-    SlotSet::all().difference(&SlotSet::union_of(copies.iter().map(|(_, copy)| &copy.assigned.slots)))
+    SlotSet::all().difference(&SlotSet::union_of(slots_by_group(copies).values()))
+}
+
+/// Returns the slots of each copy. Copies from different moments of a move may both serve a slot, which the one with the
+/// later move then gets. A slot that was given and that no copy has taken goes back.
+fn slots_by_group(copies: &[Best<'_>]) -> BTreeMap<u64, SlotSet> {
+    let mut latest_first: Vec<&StoredGroup> = copies.iter().map(|(_, copy)| *copy).collect();
+    latest_first.sort_by_key(|copy| std::cmp::Reverse(copy.assigned.move_started));
+    let served = latest_first.iter().map(|copy| (copy, &copy.assigned.slots));
+    let given = latest_first.iter().map(|copy| (copy, &copy.assigned.given));
+    let (mut by_group, mut taken) = (BTreeMap::<u64, SlotSet>::new(), SlotSet::default());
+    for (copy, slots) in served.chain(given) {
+        let own = by_group.entry(copy.group).or_default();
+        *own = own.union(&slots.difference(&taken));
+        // Without a move, two copies with the same slot are from different histories, which the state's check refuses.
+        if latest_first[0].assigned.move_started > 0 {
+            taken = taken.union(slots);
+        }
+    }
+    by_group
 }
 
 /// Returns the content of a meta that runs these copies, and an empty group for the slots that they lack. `old` is
@@ -51,9 +70,10 @@ pub(super) fn content(
     let rules = assigned()
         .map(|it| (it.namespaces_version, &it.namespaces))
         .chain([(old.version.0, &old.namespaces)]);
+    let slots = slots_by_group(copies);
     let group = |&(store, copy): &Best<'_>| {
         let replicas = vec![Replica { id: ReplicaId(copy.replica), store }];
-        (GroupId(copy.group), Group { replicas, formed: true, ..Group::of(copy.assigned.slots.clone()) })
+        (GroupId(copy.group), Group { replicas, formed: true, ..Group::of(slots[&copy.group].clone()) })
     };
     let mut state = ClusterState {
         version: Version(versions.fold(old.version.0, u64::max) + JUMP),
@@ -73,6 +93,9 @@ pub(super) fn content(
         one_master: old.one_master,
         ..ClusterState::default()
     };
+    if assigned().any(|it| it.move_started > 0) {
+        state.moves.repaired_at = state.version;
+    }
     let missing = missing_slots(copies);
     if let Some(&(store, _)) = copies.first().filter(|_| !missing.is_empty()) {
         let replicas = vec![Replica { id: ReplicaId(state.next_id + 1), store }];

@@ -165,9 +165,8 @@ impl Admin {
     /// Applies a command through meta and returns the reply to each of its changes. Retries are applied only
     /// once.
     pub async fn apply(&self, command: &Command) -> Result<Vec<ChangeReply>, AdminError> {
-        let entropy = &self.env.entropy;
         let request = ApplyRequest {
-            operation_id: format!("cli-{:016x}{:016x}", entropy.next_u64(), entropy.next_u64()),
+            operation_id: self.operation_id(),
             command: serde_json::to_vec(command).map_err(AdminError::State)?.into(),
             timeout_ms: APPLY_TIMEOUT_MS,
         };
@@ -180,6 +179,11 @@ impl Admin {
             true => Ok(answer.replies.into_iter().map(reports::answer).collect()),
             false => Err(AdminError::Refused(answer.error)),
         }
+    }
+
+    /// Returns a new id, under which meta applies a retried change only once.
+    pub(crate) fn operation_id(&self) -> String {
+        format!("cli-{:016x}{:016x}", self.env.entropy.next_u64(), self.env.entropy.next_u64())
     }
 
     /// Queries each meta node directly: the configured ones, and those that the replies name as members or as
@@ -234,7 +238,11 @@ impl Admin {
     }
 
     /// Calls meta's leader, retrying until it replies, refuses permanently, or the timeout expires.
-    async fn ask<T, F>(&self, what: &'static str, call: impl Fn(Stub) -> F) -> Result<T, AdminError>
+    pub(crate) async fn ask<T, F>(
+        &self,
+        what: &'static str,
+        call: impl Fn(Stub) -> F,
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {

@@ -5,6 +5,7 @@
 
 mod api;
 pub mod doctor;
+pub mod moves;
 pub mod names;
 mod overview;
 mod processes;

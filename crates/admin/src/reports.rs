@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use daemon::tls::Expiry;
 use proto::v1;
-use topology::{GroupId, ProxyId, ReplicaId, StoreId};
+use topology::{GroupId, ProxyId, ReplicaId, SlotSet, StoreId};
 
 /// A storage node counts as up if its last heartbeat is at most this many milliseconds old. It sends several
 /// a second.
@@ -284,6 +284,10 @@ pub struct ReplicaReport {
     pub blank: bool,
     /// True if a restore has begun to fill the group and has not ended.
     pub loading: bool,
+    /// The slots that the group serves according to its log, if this replica leads and it has been in a move.
+    pub moved_slots: Option<SlotSet>,
+    /// The recent load of the thread on which a leader runs, in percent of a core.
+    pub thread_percent: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -421,6 +425,11 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             failed: report.failed,
             blank: report.blank,
             loading: report.loading,
+            thread_percent: report.thread_percent,
+            moved_slots: report
+                .slots
+                .filter(|it| it.move_started > 0)
+                .map(|it| SlotSet::from_bytes(&it.served)),
         }
     }
 }

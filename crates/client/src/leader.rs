@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use topology::StoreId;
 
 /// Tracks which replica of one group to send to, and from when on.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct LeaderTracker {
     /// The stores that hold the group's replicas.
     replicas: SmallVec<[StoreId; 4]>,

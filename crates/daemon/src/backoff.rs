@@ -10,7 +10,7 @@ pub struct DelayRange {
 }
 
 /// Counts consecutive failures, and computes a retry delay that doubles with each of them.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Backoff {
     range: DelayRange,
     failures: u32,

@@ -24,6 +24,8 @@ pub struct Env {
     pub local: LocalNodes,
     /// The certificate and secret for gRPC connections; none until [`Env::secured`] sets them.
     pub security: Security,
+    /// The number of threads that a proxy or a storage node may use under load.
+    pub cores: usize,
 }
 
 impl Env {
@@ -35,6 +37,7 @@ impl Env {
             net: Arc::new(Tcp),
             local: LocalNodes::default(),
             security: Security::default(),
+            cores: crate::cores::usable(),
         }
     }
 

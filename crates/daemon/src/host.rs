@@ -14,10 +14,9 @@ use std::{
 };
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpSocket,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::movable::MovableStream;
 
 /// A bidirectional byte stream, such as a TCP connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -66,6 +65,8 @@ pub trait Listener: Send + 'static {
     /// Sets the idle time in seconds after which TCP keepalive probes start on newly accepted connections; 0
     /// disables them.
     fn set_keepalive(&mut self, _idle_s: Arc<AtomicI64>) {}
+    /// Makes newly accepted connections follow the thread that uses them.
+    fn make_movable(&mut self) {}
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
@@ -75,11 +76,6 @@ pub trait Net: Send + Sync + 'static {
     fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxIo>>;
     /// Listens on `addr`, given as host:port; port 0 picks a free port.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
-    /// Listens on an address that several threads share (`SO_REUSEPORT`). The kernel spreads the connections
-    /// over them.
-    fn bind_shared<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.bind(addr)
-    }
 }
 
 /// Returns the host:port that a process advertises to others: the configured one, or else its listening
@@ -125,11 +121,12 @@ pub(crate) struct Tcp;
 pub(crate) struct TcpListener {
     socket: tokio::net::TcpListener,
     keepalive_s: Option<Arc<AtomicI64>>,
+    is_movable: bool,
 }
 
 impl TcpListener {
     fn boxed(socket: tokio::net::TcpListener) -> Box<dyn Listener> {
-        Box::new(Self { socket, keepalive_s: None })
+        Box::new(Self { socket, keepalive_s: None, is_movable: false })
     }
 
     /// Returns the TCP keepalive settings for a new connection, or `None` if keepalive is off.
@@ -157,12 +154,18 @@ impl Listener for TcpListener {
                 SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
             }
             let local = stream.local_addr()?;
-            Ok(Accepted { io: Box::new(stream), peer, local })
+            let io: BoxIo =
+                if self.is_movable { Box::new(MovableStream::new(stream)) } else { Box::new(stream) };
+            Ok(Accepted { io, peer, local })
         })
     }
 
     fn set_keepalive(&mut self, idle_s: Arc<AtomicI64>) {
         self.keepalive_s = Some(idle_s);
+    }
+
+    fn make_movable(&mut self) {
+        self.is_movable = true;
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -181,19 +184,6 @@ impl Net for Tcp {
 
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move { Ok(TcpListener::boxed(tokio::net::TcpListener::bind(addr).await?)) })
-    }
-
-    fn bind_shared<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        const BACKLOG: u32 = 1024;
-        Box::pin(async move {
-            let resolved = tokio::net::lookup_host(addr).await?.next();
-            let addr = resolved.ok_or_else(|| io::Error::other(format!("no address for {addr}")))?;
-            let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            socket.set_reuseaddr(true)?;
-            socket.set_reuseport(true)?;
-            socket.bind(addr)?;
-            Ok(TcpListener::boxed(socket.listen(BACKLOG)?))
-        })
     }
 }
 

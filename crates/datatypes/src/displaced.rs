@@ -43,7 +43,7 @@ fn key_of(parts: &Parts) -> Bytes {
     [&System::Displaced.prefix()[..], &parts.from].concat().into()
 }
 
-fn key_of_record(record: &Record) -> Option<Bytes> {
+pub(crate) fn key_of_record(record: &Record) -> Option<Bytes> {
     Some(key_of(&record.parts(&record.place?)?))
 }
 

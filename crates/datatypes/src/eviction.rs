@@ -46,8 +46,16 @@ impl Sweep {
         wanted: usize,
         only_expiring: bool,
     ) -> Result<Vec<Candidate>, StoreError> {
+        let hidden = kv.hidden_slots().cloned().unwrap_or_default();
         self.advance(kv, key::all_slots(), wanted, &|stored, value| {
             let Some(&[high, low, db]) = stored.first_chunk() else { return Step::Pass };
+            let slot = u16::from_be_bytes([high, low]);
+            if let Some((_, last)) =
+                hidden.ranges().iter().find(|(first, last)| (*first..=*last).contains(&slot))
+            {
+                let [high, low] = last.to_be_bytes();
+                return Step::Seek([high, low, u8::MAX, u8::MAX]);
+            }
             if database::is_shards(db) || key::parse_head(stored).is_none() {
                 return Step::Seek([high, low, db, u8::MAX]);
             }
@@ -118,7 +126,7 @@ impl Sweep {
 }
 
 /// Deletes a sampled key and emits its `evicted` event. Returns false, and changes nothing, if the key is gone or
-/// its expiry has changed since it was sampled.
+/// hidden, or its expiry has changed since it was sampled.
 pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) -> Result<bool, StoreError> {
     let record = kv.get(head)?.map(Record::decode).transpose()?;
     let (Some(record), Some(at)) =
@@ -126,6 +134,9 @@ pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) 
     else {
         return Ok(false);
     };
+    if kv.hidden_slots().is_some_and(|hidden| hidden.contains(at.slot)) {
+        return Ok(false);
+    }
     if let Some(when_ms) = record.next_expiry() {
         kv.delete(key::expiry(when_ms, head));
     }

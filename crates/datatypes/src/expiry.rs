@@ -15,6 +15,9 @@ use crate::view::WriteView;
 /// The number of bytes of long names and values whose reading costs as much as deleting one more key.
 const BYTES_PER_KEY: usize = 4 << 10;
 
+/// The time by which the index entry of a key in a hidden slot is put off, in milliseconds.
+const HIDDEN_DELAY_MS: u64 = 1000;
+
 /// The result of one round of active expiry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Round {
@@ -85,9 +88,14 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
     let work = Work { expired: 0, read: name + stored.as_ref().map_or(0, Bytes::len), written: name };
     let stored = stored.map(Record::decode).transpose()?;
     kv.delete(key::expiry(entry.when_ms, &entry.head));
-    let Some(record) = stored.filter(|record| record.next_expiry() == Some(entry.when_ms)) else {
+    let Some(record) = stored.filter(|record| record.next_expiry().is_some_and(|when| when <= entry.when_ms))
+    else {
         return Ok(work);
     };
+    if kv.hidden_slots().is_some_and(|hidden| hidden.contains(key::slot_of_head(&entry.head))) {
+        kv.put(key::expiry(now_ms + HIDDEN_DELAY_MS, &entry.head), Bytes::new());
+        return Ok(work);
+    }
     if !record.is_live(now_ms) {
         layout::drop_parts(kv, &entry.head, &record);
         remove_head(kv, &entry.head, entry.db, &record);

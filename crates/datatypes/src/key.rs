@@ -48,6 +48,10 @@ pub enum System {
     SlotSizes = 8,
     /// `FF 09 prefix-of-parts`: the store key of the head record of [displaced](crate::displaced) parts.
     Displaced = 9,
+    /// `FF 0A`: the group's part in its latest move of slots.
+    Move = 10,
+    /// `FF 0B`: the slots whose keys were used together.
+    Together = 11,
 }
 
 impl System {

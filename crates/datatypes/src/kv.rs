@@ -11,7 +11,7 @@ use std::error::Error;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use topology::{Format, Slot};
+use topology::{Format, Slot, SlotSet};
 
 /// The reason why a read from the store failed. The command fails and changes nothing.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +51,12 @@ pub trait Kv {
     /// Returns the number of keys of database `db` in each slot, indexed by slot number, or `None` if the
     /// store has not counted its slots yet.
     fn key_counts(&self, db: u8) -> Option<Vec<u32>>;
+
+    /// Returns the slots whose records are stored and counted but not served, because they are
+    /// [moving](crate::moving). Nothing but the move may show or change them.
+    fn hidden_slots(&self) -> Option<&SlotSet> {
+        None
+    }
 }
 
 /// Read and write access to an ordered key-value store. Later reads see the writes.
@@ -60,6 +66,10 @@ pub trait KvMut: Kv {
 
     /// Deletes `key`. Deleting a missing key is not an error.
     fn delete(&mut self, key: Bytes);
+
+    /// Tells the store the length of the value that `key` has, or that it has none, just before the key is written.
+    /// That saves a store which counts its bytes a lookup.
+    fn note_length(&mut self, _key: &[u8], _length: Option<usize>) {}
 
     /// Deletes every key-value pair with `from <= key < to`.
     fn delete_range(&mut self, from: Bytes, to: Bytes);

@@ -41,6 +41,7 @@ pub mod lifetime;
 pub mod limits;
 pub mod list;
 pub mod mem;
+pub mod moving;
 pub mod number;
 pub mod random;
 pub mod rdb;

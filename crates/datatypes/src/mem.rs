@@ -191,6 +191,10 @@ impl KvMut for MemKv {
         }
     }
 
+    fn note_length(&mut self, key: &[u8], length: Option<usize>) {
+        assert_eq!(self.map.get(key).map(Bytes::len), length, "the length of a stored value");
+    }
+
     fn delete_range(&mut self, from: Bytes, to: Bytes) {
         if from >= to {
             return;

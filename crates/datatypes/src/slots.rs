@@ -265,7 +265,7 @@ pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), 
         }
     }
     let all: u64 = database::all().map(|db| kv.key_count(db)).sum();
-    if removed == all {
+    if removed == all && kv.hidden_slots().is_none() {
         remove_everything(kv);
     } else if removed > 0 {
         remove_from_index(kv, slots, flushed)?;

@@ -11,8 +11,8 @@ use crate::displaced::{self, Displaced};
 use crate::key;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
-use crate::slots::next_used_slot;
-use topology::{SLOT_COUNT, Slot};
+use crate::slots::next_used_slot_of;
+use topology::{SLOT_COUNT, Slot, SlotSet};
 
 /// The maximum number of key-value pairs that SWAPDB moves out of one database; the next constant limits
 /// their bytes.
@@ -36,10 +36,15 @@ struct SlotCounts {
 
 impl Contents {
     /// Reads all data of `db` into memory. Returns `None` if the data exceeds the limits of SWAPDB.
-    fn read(kv: &mut dyn Kv, db: u8, kept: &[Displaced]) -> Result<Option<Self>, StoreError> {
+    fn read(
+        kv: &mut dyn Kv,
+        slots: &SlotSet,
+        db: u8,
+        kept: &[Displaced],
+    ) -> Result<Option<Self>, StoreError> {
         let mut contents = Self::default();
         let mut from = 0;
-        while let Some(slot) = next_used_slot(kv, from, SLOT_COUNT, db)? {
+        while let Some(slot) = next_used_slot_of(kv, slots, from, SLOT_COUNT, db)? {
             let range = key::database_in_slot(slot, db);
             let (mut counted, mut failed) = (SlotCounts { slot, keys: 0, expiring: 0 }, None);
             let mut visit = |stored: &[u8], value: &[u8]| {
@@ -114,18 +119,20 @@ fn next_expiry(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> 
     }
 }
 
-/// Swaps the keys of two databases. Returns false and changes nothing if either database is too large.
-pub fn swap_databases(kv: &mut dyn KvMut, a: u8, b: u8) -> Result<bool, StoreError> {
+/// Swaps the keys of two databases in `slots`. Returns false and changes nothing if either database is too large.
+pub fn swap_databases(kv: &mut dyn KvMut, slots: &SlotSet, a: u8, b: u8) -> Result<bool, StoreError> {
     if a == b {
         return Ok(true);
     }
     let kept = displaced::all(kv)?;
-    let (Some(of_a), Some(of_b)) = (Contents::read(kv, a, &kept)?, Contents::read(kv, b, &kept)?) else {
+    let (Some(of_a), Some(of_b)) =
+        (Contents::read(kv, slots, a, &kept)?, Contents::read(kv, slots, b, &kept)?)
+    else {
         return Ok(false);
     };
     of_a.remove(kv, a, &kept)?;
     of_b.remove(kv, b, &kept)?;
-    for value in &kept {
+    for value in kept.iter().filter(|value| slots.contains(key::slot_of_head(&value.head))) {
         match key::place(&value.head) {
             [_, _, db] if db == a => kv.put(value.key(), key::in_database(&value.head, b)),
             [_, _, db] if db == b => kv.put(value.key(), key::in_database(&value.head, a)),
@@ -170,15 +177,15 @@ mod tests {
         fill(&mut kv, 1, 20);
         fill(&mut kv, 2, 30);
         let before = kv.clone();
-        assert!(swap_databases(&mut kv, 0, 2).unwrap());
+        assert!(swap_databases(&mut kv, &SlotSet::all(), 0, 2).unwrap());
         check_invariants(&kv);
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db)), [30, 20, 50]);
-        assert!(swap_databases(&mut kv, 2, 9).unwrap());
+        assert!(swap_databases(&mut kv, &SlotSet::all(), 2, 9).unwrap());
         assert_eq!([2, 9].map(|db| kv.key_count(db)), [0, 50]);
         check_invariants(&kv);
-        assert!(swap_databases(&mut kv, 9, 9).unwrap());
-        assert!(swap_databases(&mut kv, 9, 2).unwrap());
-        assert!(swap_databases(&mut kv, 2, 0).unwrap());
+        assert!(swap_databases(&mut kv, &SlotSet::all(), 9, 9).unwrap());
+        assert!(swap_databases(&mut kv, &SlotSet::all(), 9, 2).unwrap());
+        assert!(swap_databases(&mut kv, &SlotSet::all(), 2, 0).unwrap());
         assert!(kv.pairs().eq(before.pairs()));
     }
 
@@ -191,7 +198,7 @@ mod tests {
             keyspace.put_string(entry, &vec![b'x'; SWAP_BYTES_MAX / 2], None);
         }
         let pairs = kv.len();
-        assert!(!swap_databases(&mut kv, 3, 4).unwrap());
+        assert!(!swap_databases(&mut kv, &SlotSet::all(), 3, 4).unwrap());
         assert_eq!((kv.key_count(3), kv.len()), (2, pairs));
     }
 }

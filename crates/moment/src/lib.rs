@@ -35,7 +35,7 @@ const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 2000 };
 /// void attempt, for slow disks and distant nodes.
 const HOLD_LIMITS_MS: (u32, u32) = (50, 800);
 
-/// The groups that store slots, and the addresses of their replicas.
+/// The groups that store slots or are in a move, and the addresses of their replicas.
 pub struct Groups {
     cluster: OwnCluster,
     searches: Vec<(GroupId, LeaderSearch)>,
@@ -43,7 +43,7 @@ pub struct Groups {
 
 impl Groups {
     pub fn new(state: &ClusterState, leaders: &[LeaderHint]) -> Self {
-        let serving = state.groups.iter().filter(|(_, group)| !group.slots.is_empty());
+        let serving = state.groups.iter().filter(|(id, _)| state.may_serve(**id));
         let searches = serving.map(|(&id, _)| {
             let hint = leaders.iter().find(|hint| hint.group == id.0);
             (id, LeaderSearch::new(state, id, hint.map(|hint| StoreId(hint.store_id))))

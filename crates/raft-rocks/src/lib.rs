@@ -25,7 +25,7 @@ pub use log::{
 };
 pub use network::{
     CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, NodeHealth, PeerNetwork,
-    PeerService, Peers, RaftHandle, Registry, raft_handle, run_heartbeat_timer,
+    PeerService, Peers, RaftHandle, Registry, WatchedThreads, raft_handle, run_heartbeat_timer,
 };
 pub use only_voter::make_only_voter;
 pub use openraft::{

@@ -4,8 +4,9 @@
 //! - apply is total and deterministic: the same state and command (and silent stores, for
 //!   [`ClusterState::apply_avoiding`]) give the same result anywhere;
 //! - a refused command changes nothing;
-//! - a command that is applied again changes nothing and is not refused, with two exceptions:
-//!   [`Command::Cluster`] replies as Redis does (a repeated ADDSLOTS is an error), and
+//! - a command that is applied again changes nothing and is not refused, with three exceptions:
+//!   [`Command::Cluster`] replies as Redis does (a repeated ADDSLOTS is an error), [`Command::RepairSlots`] makes the
+//!   groups adopt their slots again, and
 //!   [`Command::ChangeUsers`] is refused because its base revision is outdated;
 //! - the version grows by one exactly when the rest of the state changed;
 //! - no command leads to a state that fails [`check`](crate::check).
@@ -16,8 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, DATABASES_MAX, FORMAT, GroupId,
-    InvariantViolation, LibraryChange, LibraryRefused, ProxyDetails, ProxyId, ReplicaId, ReplyText, Setting,
-    SlotSet, Start, StoreId, UsersChange, Version, check, version_for,
+    InvariantViolation, LibraryChange, LibraryRefused, MoveId, ProxyDetails, ProxyId, ReplicaId, ReplyText,
+    Setting, SlotSet, Start, StoreId, UsersChange, Version, check,
+    moves::{MovePhase, MoveRefused, MovesRequest},
+    version_for,
 };
 
 /// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
@@ -221,6 +224,43 @@ pub enum Command {
     RequestBackup(BackupRequest),
     /// Records the end of the current request. Does nothing for any other request.
     BackupEnded(BackupEnd),
+    SetZone {
+        store: StoreId,
+        zone: String,
+    },
+    /// Records the load of groups, in percent of a core.
+    SetLoads {
+        loads: Vec<(GroupId, u32)>,
+    },
+    /// Lists moves of slots, and creates the groups that they need.
+    RequestMoves(MovesRequest),
+    /// Starts a requested move, unless one of its groups is in another that has started.
+    StartMove {
+        id: MoveId,
+    },
+    /// Records that the target of a move has taken its slots.
+    RecordMove {
+        id: MoveId,
+    },
+    /// Asks the groups of a move to leave the slots at the source.
+    CancelMove {
+        id: MoveId,
+    },
+    /// Takes a move off the list, unless it has left `phase`.
+    EndMove {
+        id: MoveId,
+        phase: MovePhase,
+        failure: Option<String>,
+    },
+    /// Removes a group that a move has left without slots.
+    RemoveGroup {
+        group: GroupId,
+    },
+    /// Gives slots to a group without their keys, and makes every group adopt meta's slots.
+    RepairSlots {
+        group: GroupId,
+        slots: SlotSet,
+    },
 }
 
 /// The role that [`Command::SetFronts`] gives to one proxy.
@@ -349,6 +389,8 @@ pub enum Refused {
     BackupInterval,
     #[error("ERR The number of databases can only be raised: choose one between {min} and {DATABASES_MAX}")]
     DatabaseCount { min: u8 },
+    #[error("ERR {0}")]
+    Move(#[from] MoveRefused),
     #[error(transparent)]
     Library(#[from] LibraryRefused),
     #[error("ERR {0}")]
@@ -367,7 +409,9 @@ impl ClusterState {
         let mut next = self.clone();
         let replies = next.transition(cmd)?;
         next.rebalance_if_needed();
-        next.avoid(silent, GroupId(self.next_id));
+        if !matches!(cmd, Command::RequestMoves(_)) {
+            next.avoid(silent, GroupId(self.next_id));
+        }
         let changed = next != *self;
         if changed {
             next.version.0 += 1;

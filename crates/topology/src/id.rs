@@ -33,6 +33,10 @@ number_id!(
     StoreId
 );
 number_id!(
+    /// The id of a move of slots. Meta allocates it like the id of a group, so no group has the same number.
+    MoveId
+);
+number_id!(
     /// The id of a meta node in meta's Raft group.
     MetaId
 );

@@ -11,6 +11,8 @@ pub enum InvariantViolation {
     SlotOwnedTwice(u16),
     #[error("slot {0} would have two masters")]
     SlotAnnouncedTwice(u16),
+    #[error("slot {0} would be in two moves")]
+    SlotMovedTwice(u16),
     #[error("id {0} was never allocated")]
     Unallocated(u64),
     #[error("id {0} is in use twice")]
@@ -37,6 +39,8 @@ pub enum InvariantViolation {
 pub fn check(state: &ClusterState) -> Result<(), InvariantViolation> {
     once(state.groups.values().map(|group| &group.slots)).map_err(InvariantViolation::SlotOwnedTwice)?;
     once(state.proxies.values().map(|proxy| &proxy.slots)).map_err(InvariantViolation::SlotAnnouncedTwice)?;
+    once(state.moves.listed.values().map(|listed| &listed.slots))
+        .map_err(InvariantViolation::SlotMovedTwice)?;
     ids_are_allocated_once(state)?;
     for (&id, group) in &state.groups {
         replicas_are_spread(state, id, group)?;

@@ -10,6 +10,7 @@ mod formats;
 pub mod id;
 mod invariant;
 mod libraries;
+pub mod moves;
 pub mod namespace;
 pub mod notifications;
 mod proxies;
@@ -27,7 +28,7 @@ pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary, F
 pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
 pub use formats::{FORMAT, Feature, Format, version_for};
-pub use id::{GroupId, MetaId, ProxyId, ReplicaId, StoreId, Version};
+pub use id::{GroupId, MetaId, MoveId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};
 pub use libraries::{
     LIBRARIES_BYTES_MAX, Libraries, LibraryChange, LibraryRecord, LibraryRefused, RestorePolicy,

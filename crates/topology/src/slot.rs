@@ -111,7 +111,7 @@ impl SlotSet {
     }
 
     pub fn intersection(&self, other: &Self) -> Self {
-        Self::from_slots(self.iter().filter(|&s| other.contains(s)))
+        self.difference(&Self::all().difference(other))
     }
 
     /// Returns true if the two sets have a slot in common.
@@ -132,7 +132,32 @@ impl SlotSet {
     }
 
     pub fn difference(&self, other: &Self) -> Self {
-        Self::from_slots(self.iter().filter(|&s| !other.contains(s)))
+        let mut ranges = Vec::new();
+        for &(mut first, last) in &self.ranges {
+            let overlapping = &other.ranges[other.ranges.partition_point(|&(_, end)| end < first)..];
+            for &(begin, end) in overlapping.iter().take_while(|&&(begin, _)| begin <= last) {
+                if first < begin {
+                    ranges.push((first, begin - 1));
+                }
+                first = end.saturating_add(1);
+            }
+            if first <= last {
+                ranges.push((first, last));
+            }
+        }
+        Self { ranges }
+    }
+
+    /// Encodes the set as `( first:u16le last:u16le )*`.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.ranges.iter().flat_map(|&(first, last)| [first, last]).flat_map(u16::to_le_bytes).collect()
+    }
+
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). Ranges that are not valid are left out.
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        let range = |&[a, b, c, d]: &[u8; 4]| (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+        let ranges = bytes.as_chunks().0.iter().map(range);
+        Self::from_ranges(ranges.filter(|&(first, last)| first <= last && last < SLOT_COUNT))
     }
 }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backups, Classes, FORMAT, Feature, Format, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId,
-    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots,
+    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots, moves::Moves,
 };
 
 /// The replicated state of the cluster.
@@ -29,7 +29,7 @@ pub struct ClusterState {
     /// newer one.
     #[serde(default)]
     pub format: u32,
-    /// The next id to allocate. Groups, replicas and realms share this counter, and ids are never reused.
+    /// The next id to allocate. Groups, replicas, moves and realms share this counter, and ids are never reused.
     #[serde(default)]
     pub next_id: u64,
     /// The desired number of replicas for each group.
@@ -70,6 +70,8 @@ pub struct ClusterState {
     pub backups: Backups,
     #[serde(default, skip_serializing_if = "Settings::is_default")]
     pub settings: Settings,
+    #[serde(default, skip_serializing_if = "Moves::is_unused")]
+    pub moves: Moves,
 }
 
 impl Default for ClusterState {
@@ -94,6 +96,7 @@ impl Default for ClusterState {
             notifications: Classes::default(),
             backups: Backups::default(),
             settings: Settings::default(),
+            moves: Moves::default(),
         }
     }
 }
@@ -121,6 +124,9 @@ pub struct StorageNode {
     /// The node's last recorded start, by which meta recognises an older copy of the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<Start>,
+    /// The rack, room or availability zone that the node is in; empty if it names none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
 }
 
 /// The lifecycle phase of a storage node. It is derived from the flags of [`StorageNode`], which are the
@@ -186,9 +192,19 @@ pub struct Group {
     /// The replicas that have left the Raft group and that their stores have yet to delete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<Replica>,
+    /// True once a move has left the group without slots. It only answers resent batches, and is then removed.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub retired: bool,
+    /// The rough load of the group's leader in percent of a core, by which leaders are balanced.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub load_percent: u32,
     /// The slots that the group no longer serves but may hold keys of. Used in format 0 only.
     #[serde(flatten)]
     pub detached: DetachedSlots,
+}
+
+fn is_zero(value: &u32) -> bool {
+    *value == 0
 }
 
 fn is_false(value: &bool) -> bool {

@@ -5,7 +5,7 @@
 //! need, the newcomer waits, so that the old store can come back. The old one is given up by an operator, or
 //! by meta when its groups can do without it ([`reconcile`](crate::reconcile)).
 
-use crate::{ClusterState, Feature, Refused, Start, StorageNode, StoreId, StorePhase};
+use crate::{ClusterState, Feature, Refused, Start, StorageNode, StoreId, StorePhase, host_of};
 
 type Done = Result<(), Refused>;
 
@@ -107,6 +107,7 @@ impl ClusterState {
             group.leaving.retain(|replica| replica.store != store);
             group.left.retain(|replica| replica.store != store);
         }
+        self.moves.forget_removed(|replica| replica.store == store);
         Ok(())
     }
 
@@ -125,7 +126,19 @@ impl ClusterState {
         self.groups.values().any(|group| group.replicas.iter().any(|replica| replica.store == store))
     }
 
-    fn store_mut(&mut self, store: StoreId) -> Result<&mut StorageNode, Refused> {
+    /// Returns the numbers of `others` that share a store's host, and its zone. The lower, the safer a replica is there.
+    pub fn closeness(&self, store: StoreId, others: impl Iterator<Item = StoreId>) -> (usize, usize) {
+        let Some(node) = self.stores.get(&store) else { return (0, 0) };
+        others.filter_map(|other| self.stores.get(&other)).fold((0, 0), |(hosts, zones), other| {
+            let shares_host = host_of(&other.rpc_addr) == host_of(&node.rpc_addr);
+            (
+                hosts + usize::from(shares_host),
+                zones + usize::from(!node.zone.is_empty() && node.zone == other.zone),
+            )
+        })
+    }
+
+    pub(crate) fn store_mut(&mut self, store: StoreId) -> Result<&mut StorageNode, Refused> {
         self.stores.get_mut(&store).ok_or(Refused::UnknownStore(store))
     }
 }

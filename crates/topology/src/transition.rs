@@ -119,7 +119,8 @@ impl ClusterState {
             Command::RemoveReplica { group, replica } => self.remove_replica(*group, *replica),
             Command::ReplicaLeft { group, replica } => self.replica_left(*group, *replica),
             Command::ReplicaDeleted { group, replica } => {
-                self.group_mut(*group)?.left.retain(|left| left.id != *replica);
+                self.moves.forget_removed(|removed| removed.id == *replica);
+                self.groups.entry(*group).and_modify(|group| group.left.retain(|left| left.id != *replica));
                 Ok(())
             }
             Command::SetFronts { roles } => self.set_fronts(roles),
@@ -130,6 +131,11 @@ impl ClusterState {
             }
             Command::Configure { settings } => {
                 settings.iter().try_for_each(|setting| self.configure(*setting))
+            }
+            Command::AddNamespace { .. } | Command::RemoveNamespace { .. }
+                if !self.moves.listed.is_empty() =>
+            {
+                Ok(self.moves.check_none()?)
             }
             Command::AddNamespace { rule } => self.add_namespace(rule),
             Command::RemoveNamespace { rule } => {
@@ -144,6 +150,29 @@ impl ClusterState {
             Command::SetBackupPolicy { policy } => self.set_backup_policy(*policy),
             Command::RequestBackup(request) => self.request_backup(request),
             Command::BackupEnded(end) => self.end_backup(end),
+            Command::SetZone { store, zone } => self.store_mut(*store).map(|node| node.zone.clone_from(zone)),
+            Command::SetLoads { loads } => {
+                loads.iter().for_each(|&(id, load)| {
+                    _ = self.groups.entry(id).and_modify(|it| it.load_percent = load)
+                });
+                Ok(())
+            }
+            Command::RequestMoves(request) => self.request_moves(request),
+            Command::StartMove { id } => {
+                self.start_move(*id);
+                Ok(())
+            }
+            Command::RecordMove { id } => self.record_move(*id),
+            Command::CancelMove { id } => self.cancel_move(*id),
+            Command::EndMove { id, phase, failure } => {
+                self.end_move(*id, *phase, failure.as_deref());
+                Ok(())
+            }
+            Command::RemoveGroup { group } => {
+                self.remove_group(*group);
+                Ok(())
+            }
+            Command::RepairSlots { group, slots } => self.repair_slots(*group, slots),
         }
     }
 
@@ -260,12 +289,14 @@ impl ClusterState {
             slots: lost.slots.clone(),
             detached: lost.detached.clone(),
             replicas: lost.replicas.clone(),
+            retired: lost.retired,
             ..Group::default()
         };
         // Use the version to vary the placement, because the number of groups does not change between
         // renewals.
         let new = self.insert_group(successor, self.version.0 as usize)?;
         self.groups.remove(&old);
+        self.moves.renew_group(old, new);
         for proxy in self.proxies.values_mut().filter(|proxy| proxy.fronts.contains(&old)) {
             // The list stays sorted, because the new id is the highest.
             proxy.fronts.retain(|group| *group != old);
@@ -396,7 +427,7 @@ impl ClusterState {
         self.groups.get_mut(&group).ok_or(Refused::UnknownGroup(group))
     }
 
-    fn new_replica(&mut self, store: StoreId) -> Replica {
+    pub(crate) fn new_replica(&mut self, store: StoreId) -> Replica {
         Replica { id: ReplicaId(self.allocate_id()), store }
     }
 

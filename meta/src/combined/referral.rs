@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use daemon::grpc;
 use proto::v1::{
-    AddLearnerRequest, ApplyRequest, ApplyResponse, ChangeAddressRequest, GetHealthRequest,
+    self, AddLearnerRequest, ApplyRequest, ApplyResponse, ChangeAddressRequest, GetHealthRequest,
     GetHealthResponse, GetStateRequest, GetStateResponse, Heartbeat, MembersRequest, MembersResponse,
     PromoteRequest, RegisterProxyRequest, RegisterProxyResponse, RegisterStorageRequest,
     RegisterStorageResponse, RemoveRequest, WatchEvent,
@@ -76,6 +76,30 @@ impl MetaAdmin for Referral {
     }
 
     async fn apply(&self, _: Request<ApplyRequest>) -> Reply<ApplyResponse> {
+        self.refer()
+    }
+
+    async fn split_group(&self, _: Request<v1::SplitGroupRequest>) -> Reply<v1::MovePlan> {
+        self.refer()
+    }
+
+    async fn merge_groups(&self, _: Request<v1::MergeGroupsRequest>) -> Reply<v1::MovePlan> {
+        self.refer()
+    }
+
+    async fn move_slots(&self, _: Request<v1::MoveSlotsRequest>) -> Reply<v1::MovePlan> {
+        self.refer()
+    }
+
+    async fn grow(&self, _: Request<v1::GrowRequest>) -> Reply<v1::MovePlan> {
+        self.refer()
+    }
+
+    async fn list_moves(&self, _: Request<v1::ListMovesRequest>) -> Reply<v1::MoveList> {
+        self.refer()
+    }
+
+    async fn cancel_move(&self, _: Request<v1::CancelMoveRequest>) -> Reply<v1::MoveList> {
         self.refer()
     }
 

@@ -233,6 +233,7 @@ fn for_stores(state: &ClusterState) -> ClusterState {
         namespaces: state.namespaces.clone(),
         notifications: state.notifications,
         settings: state.settings,
+        moves: state.moves.clone(),
         backups: state.backups.clone(),
         // Only the backup coordinator needs the users, which contain the hashes of passwords.
         users: if state.backups.archive.is_empty() { Default::default() } else { state.users.clone() },

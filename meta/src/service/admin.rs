@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use daemon::{security::Caller, tls::Role};
 use proto::v1::{
-    AddLearnerRequest, ApplyRequest, ApplyResponse, ChangeAddressRequest, ChangeReply, GetHealthRequest,
-    GetHealthResponse, GetStateRequest, GetStateResponse, MembersRequest, MembersResponse, PromoteRequest,
-    RemoveRequest, meta_admin_server::MetaAdmin,
+    AddLearnerRequest, ApplyRequest, ApplyResponse, CancelMoveRequest, ChangeAddressRequest, ChangeReply,
+    GetHealthRequest, GetHealthResponse, GetStateRequest, GetStateResponse, GrowRequest, ListMovesRequest,
+    MembersRequest, MembersResponse, MergeGroupsRequest, MoveList, MovePlan, MoveSlotsRequest,
+    PromoteRequest, RemoveRequest, SplitGroupRequest, meta_admin_server::MetaAdmin,
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
-use topology::{Change, ClusterState, Command, Refused};
+use topology::{Change, ClusterState, Command, GroupId, MoveId, Refused, moves::plan::Wish};
 
-use super::{Service, not_leader};
+use super::{Service, moves::slots_of, not_leader};
 use crate::proposal::{Proposal, ProposalResult};
 
 const OPERATION_BYTES_MAX: usize = 128;
@@ -68,6 +69,35 @@ impl MetaAdmin for Service {
         self.change_members(request.into_inner()).await
     }
 
+    async fn split_group(&self, request: Request<SplitGroupRequest>) -> Result<Response<MovePlan>, Status> {
+        let SplitGroupRequest { group, options } = request.into_inner();
+        self.carry_out(Wish::Split(GroupId(group)), options).await
+    }
+
+    async fn merge_groups(&self, request: Request<MergeGroupsRequest>) -> Result<Response<MovePlan>, Status> {
+        let MergeGroupsRequest { one, other, options } = request.into_inner();
+        self.carry_out(Wish::Merge(GroupId(one), GroupId(other)), options).await
+    }
+
+    async fn move_slots(&self, request: Request<MoveSlotsRequest>) -> Result<Response<MovePlan>, Status> {
+        let MoveSlotsRequest { slots, group, options } = request.into_inner();
+        self.carry_out(Wish::Move(slots_of(&slots)?, GroupId(group)), options).await
+    }
+
+    async fn grow(&self, request: Request<GrowRequest>) -> Result<Response<MovePlan>, Status> {
+        let GrowRequest { groups, options } = request.into_inner();
+        self.carry_out(Wish::Grow((groups > 0).then_some(groups as usize)), options).await
+    }
+
+    async fn list_moves(&self, _: Request<ListMovesRequest>) -> Result<Response<MoveList>, Status> {
+        self.leadership()?;
+        Ok(Response::new(self.moves()))
+    }
+
+    async fn cancel_move(&self, request: Request<CancelMoveRequest>) -> Result<Response<MoveList>, Status> {
+        self.cancel(MoveId(request.into_inner().id)).await
+    }
+
     /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
     /// topology.
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
@@ -105,11 +135,17 @@ impl MetaAdmin for Service {
     }
 }
 
-fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
-    if request.operation_id.len() > OPERATION_BYTES_MAX {
-        let text = format!("operation_id: longer than {OPERATION_BYTES_MAX} bytes");
-        return Err(Status::invalid_argument(text));
+pub(super) fn check_operation(id: &str) -> Result<(), Status> {
+    match id.len() > OPERATION_BYTES_MAX {
+        true => {
+            Err(Status::invalid_argument(format!("operation_id: longer than {OPERATION_BYTES_MAX} bytes")))
+        }
+        false => Ok(()),
     }
+}
+
+fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
+    check_operation(&request.operation_id)?;
     if request.command.len() > COMMAND_BYTES_MAX {
         let text = format!("command: longer than {COMMAND_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(text));
@@ -168,6 +204,7 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         0 | 1 if needs_second => Some(Refused::EarlierFormat),
         0..=2 if needs_third => Some(Refused::EarlierFormat),
         0..=3 if needs_fourth => Some(Refused::EarlierFormat),
+        0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
         _ => None,
     }
 }
@@ -207,5 +244,13 @@ fn is_client_command(command: &Command) -> bool {
             | StoreStarted { .. }
             | ReplicaLeft { .. }
             | ReplicaDeleted { .. }
+            | SetZone { .. }
+            | SetLoads { .. }
+            | RequestMoves(_)
+            | StartMove { .. }
+            | RecordMove { .. }
+            | CancelMove { .. }
+            | EndMove { .. }
+            | RemoveGroup { .. }
     )
 }

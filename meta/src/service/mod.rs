@@ -3,6 +3,7 @@
 mod admin;
 mod health;
 mod membership;
+mod moves;
 mod registration;
 mod seats;
 mod watch_session;

@@ -15,12 +15,18 @@ pub(super) struct HealthSample {
     disk_free_bytes: u64,
     disk_total_bytes: u64,
     disk_reserve_bytes: Option<u64>,
-    replicas: Vec<ReplicaReport>,
+    pub replicas: Vec<ReplicaReport>,
+    pub zone: String,
     process: Option<ProcessInfo>,
     password_differs: bool,
 }
 
 impl HealthSample {
+    /// Returns the bytes that the node's disk has room for.
+    pub fn room_bytes(&self) -> u64 {
+        self.disk_free_bytes.saturating_sub(self.disk_reserve_bytes.unwrap_or(0))
+    }
+
     fn of(heartbeat: &Heartbeat, clock_ms: u64) -> Self {
         Self {
             // The conversion only overflows for a clock that is wrong by millions of years.
@@ -30,6 +36,7 @@ impl HealthSample {
             disk_total_bytes: heartbeat.disk_total_bytes,
             disk_reserve_bytes: heartbeat.disk_reserve_bytes,
             replicas: heartbeat.replicas.clone(),
+            zone: heartbeat.zone.clone(),
             process: heartbeat.process.clone(),
             password_differs: heartbeat.password_differs,
         }

@@ -12,12 +12,15 @@
 
 mod formats;
 mod health;
+mod loads;
+mod moves;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     time::Duration,
 };
 
+use health::HealthSample;
 use proto::v1::{Heartbeat, LeaderHint, ReplicaReport, heartbeat::Node};
 use tokio::time::Instant;
 use topology::{
@@ -25,7 +28,7 @@ use topology::{
     reconcile::{LeaderReport, Observed},
 };
 
-use health::HealthSample;
+use self::{loads::Loads, moves::Retired};
 
 /// The sender of heartbeats: a store, or one process (incarnation) of a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -124,6 +127,8 @@ pub(crate) struct Tracker {
     libraries: BTreeMap<GroupId, u64>,
     /// The newest data format that each meta node reads, by node id. Nodes that did not reply are missing.
     meta_formats: BTreeMap<u64, u32>,
+    retired: Retired,
+    loads: Loads,
 }
 
 impl Tracker {
@@ -132,7 +137,19 @@ impl Tracker {
     pub fn new(lease: Duration, silence: Duration) -> Self {
         let (stores, proxies, leaders, libraries, meta_formats) = Default::default();
         let (rebuild_after, begun) = (Duration::MAX, None);
-        Self { lease, silence, rebuild_after, begun, stores, proxies, leaders, libraries, meta_formats }
+        Self {
+            lease,
+            silence,
+            rebuild_after,
+            begun,
+            stores,
+            proxies,
+            leaders,
+            libraries,
+            meta_formats,
+            retired: Retired::default(),
+            loads: Loads::default(),
+        }
     }
 
     /// Sets the time without a heartbeat after which a store's replicas are rebuilt elsewhere. The default is
@@ -145,6 +162,10 @@ impl Tracker {
         self.lease
     }
 
+    pub fn silence(&self) -> Duration {
+        self.silence
+    }
+
     /// Resets the tracker when this node becomes the leader. Assumes that every live proxy holds a lease from
     /// the previous leader.
     pub fn begin(&mut self, state: &ClusterState, now: Instant) {
@@ -154,6 +175,7 @@ impl Tracker {
         self.leaders.clear();
         self.libraries.clear();
         self.meta_formats.clear();
+        self.loads = Loads::default();
         self.sync(state, now);
     }
 
@@ -284,12 +306,12 @@ impl Tracker {
         HeartbeatChanges { liveness, leaders, acked: newer }
     }
 
-    /// Returns true if every group that serves slots has this version of the function libraries, or a newer
+    /// Returns true if every group that serves slots, or is about to, has this version of the function libraries, or a newer
     /// one, in its log.
     pub fn have_libraries(&self, version: u64, state: &ClusterState) -> bool {
-        let serves = |(_, group): &(&GroupId, &topology::Group)| !group.slots.is_empty();
-        let has = |(id, _)| self.libraries.get(id).is_some_and(|known| *known >= version);
-        version == 0 || state.groups.iter().filter(serves).all(has)
+        let serves = |id: &&GroupId| state.may_serve(**id);
+        let has = |id| self.libraries.get(id).is_some_and(|known| *known >= version);
+        version == 0 || state.groups.keys().filter(serves).all(has)
     }
 
     fn record_proxy(&mut self, key: (ProxyId, u64), heartbeat: &Heartbeat, now: Instant) -> HeartbeatChanges {
@@ -330,6 +352,7 @@ impl Tracker {
                 version: Version(report.namespaces_version),
                 in_use: report.namespaces_in_use.iter().cloned().collect(),
             },
+            moved: report.slots.as_ref().map(moves::report_of).unwrap_or_default(),
         };
         let changed = known != Some(&leader);
         self.leaders.insert(group, (leader, now));
@@ -372,6 +395,12 @@ impl Tracker {
         seen.healthy_stores.extend(healthy.map(|(&id, _)| id));
         let leaders = self.leaders.iter().filter(|(_, (_, heard))| now - *heard < self.silence);
         seen.leaders.extend(leaders.map(|(&group, (leader, _))| (group, leader.clone())));
+        let healthy = self.stores.iter().filter(|(_, track)| track.is_fresh(now, self.silence));
+        seen.zones.extend(healthy.map(|(&id, track)| (id, track.health.zone.clone())));
+        seen.loads = self.observe_loads(now);
+        seen.long_retired = self.retired.observe(state, now);
+        seen.proxies_version =
+            self.proxies.values().filter(|track| track.lease_end > now).map(|track| track.acked).min();
         seen.silent_stores = self.silent_stores(state, now);
         seen.long_silent = self.long_silent_stores(state, now);
         // Only use reports from stores that know the current state: until a store knows which stores are

@@ -72,6 +72,12 @@ impl Owner {
             Self::Group(group) => Some(group),
         }
     }
+
+    /// Returns the group to which the slot is moving.
+    fn move_target(self, driver: &Driver) -> Option<GroupId> {
+        let (Self::Slot(slot), router) = (self, driver.router.borrow()) else { return None };
+        Some(router.routes().move_of(router.routes().route_of(slot)?)?.target)
+    }
 }
 
 /// The extent to which storage nodes may know of a blocking command.
@@ -94,6 +100,8 @@ pub(super) struct LoneCommand {
     seq: Seq,
     /// The group and the store to which the last attempt was sent, or to which a refusal redirected it.
     target: Option<(GroupId, StoreId)>,
+    /// True if the next attempt goes to the target of the slot's move, because the source has refused the last.
+    tries_target: bool,
     delivery: Delivery,
     backoff: Backoff,
 }
@@ -102,7 +110,16 @@ impl LoneCommand {
     pub fn new(driver: Rc<Driver>, owner: Owner, writes: bool) -> Self {
         let (session, seq) = (driver.env.entropy.next_u64(), Seq::from(writes));
         let backoff = Backoff::new(RETRY_DELAYS);
-        Self { driver, owner, session, seq, target: None, delivery: Delivery::Unsent, backoff }
+        Self {
+            driver,
+            owner,
+            session,
+            seq,
+            target: None,
+            tries_target: false,
+            delivery: Delivery::Unsent,
+            backoff,
+        }
     }
 
     /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
@@ -198,7 +215,7 @@ impl LoneCommand {
                     }
                     Outcome::WrongGroup if self.is_scattered(command) => return Err(RouteError::Scattered),
                     Outcome::WrongGroup => {
-                        self.target = None;
+                        (self.target, self.tries_target) = (None, !self.tries_target);
                         if self.delivery == Delivery::Sent {
                             self.delivery = Delivery::Unsent;
                         }
@@ -233,7 +250,8 @@ impl LoneCommand {
     /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else
     /// the presumed leader of the command's group.
     fn choose_target(&mut self) -> Option<(GroupId, StoreId)> {
-        let group = self.owner.group(&self.driver);
+        let target = self.owner.move_target(&self.driver).filter(|_| self.tries_target);
+        let group = target.or_else(|| self.owner.group(&self.driver));
         let found = group.and_then(|group| Some((group, self.driver.router.borrow().target_of(group)?)));
         let stays = |(group, _): &(GroupId, _)| self.seq > 0 || found.is_some_and(|found| found.0 == *group);
         self.target = self.target.filter(stays).or(found);

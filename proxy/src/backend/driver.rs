@@ -264,7 +264,7 @@ impl Driver {
                 let elsewhere = of_group.filter(|((_, store), _)| *store != Some(*leader));
                 elsewhere.for_each(|(_, signal)| signal.notify_waiters());
             }
-            Contact::Silent => {}
+            Contact::Broken { .. } | Contact::Silent => {}
             // TCP retransmits ever more rarely, so an old stream would stay stuck for seconds after the repair.
             Contact::CutOff { unreachable } => {
                 let nodes = self.nodes.borrow();

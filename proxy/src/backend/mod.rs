@@ -24,7 +24,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use daemon::env::Env;
 use tokio::time::Instant;
-use topology::{Format, GroupId, Namespaces, Slot};
+use topology::{Feature, Format, GroupId, Namespaces, Slot, SlotSet};
 
 pub use self::router::Limits;
 use self::{
@@ -40,6 +40,9 @@ use crate::{
     routing::{Announced, Topologies},
     transport::Contacts,
 };
+
+/// The weight of the waiting commands, in bytes, from which a worker is crowded: about a thousand short ones.
+const CROWDED_BYTES: usize = 96 << 10;
 
 impl Recipient for Sink {
     fn client(&self) -> ClientId {
@@ -100,9 +103,10 @@ impl Backend {
 }
 
 impl Submit for Backend {
-    fn submit(&self, command: Outgoing<'_>, sink: Sink) {
+    fn submit(&self, mut command: Outgoing<'_>, sink: Sink) {
         let Driver { router, clock, .. } = &*self.driver;
         let mut router = router.borrow_mut();
+        command.slots.take_if(|_| !router.routes().state.allows(Feature::Moves));
         let now_ms = if router.queued_bytes() == 0 { clock.now_ms() } else { clock.recent_ms() };
         router.submit(now_ms, &command, sink);
         if router.has_effects() {
@@ -112,11 +116,15 @@ impl Submit for Backend {
     }
 
     fn group_of(&self, slot: Slot) -> Option<GroupId> {
-        self.driver.router.borrow().routes().group_of(slot)
+        self.driver.router.borrow().routes().route_of(slot)
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.driver.router.borrow().routes().serving().map(|group| group.id).collect()
+        self.driver.router.borrow().routes().active().map(|group| group.id).collect()
+    }
+
+    fn shares(&self) -> Arc<[(GroupId, SlotSet)]> {
+        self.driver.router.borrow().routes().shares().clone()
     }
 
     fn format(&self) -> Format {
@@ -150,6 +158,10 @@ impl Submit for Backend {
 
     fn is_congested(&self, waits: bool) -> bool {
         self.driver.router.borrow().is_congested(waits)
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.driver.router.borrow().queued_bytes() >= CROWDED_BYTES
     }
 
     fn replies_arrived_at(&self) -> Option<Instant> {

@@ -64,22 +64,34 @@ pub enum Transport {
     },
 }
 
-/// Serves a client until it disconnects or is closed. `execute` is called for each request with its words and
-/// the time at which it was read, in microseconds since the process started.
-pub async fn serve(
-    worker: Rc<Worker>,
-    info: Arc<ClientInfo>,
+/// A client that no worker serves yet.
+pub struct Client {
+    pub info: Arc<ClientInfo>,
     io: BoxIo,
     transport: Transport,
+    /// The session of a client that comes from another worker.
+    session: Option<ClientSession>,
+}
+
+impl Client {
+    pub fn new(info: Arc<ClientInfo>, io: BoxIo, transport: Transport) -> Self {
+        Self { info, io, transport, session: None }
+    }
+}
+
+/// Serves a client until it disconnects or is closed, or else returns it with the worker that it goes to. `execute` is
+/// called for each request with its words and the time at which it was read, in microseconds since the process started.
+pub async fn serve(
+    worker: Rc<Worker>,
+    Client { info, io, transport, session }: Client,
     execute: impl Fn(&mut ClientContext, &[&[u8]], u64) -> Execution,
-) {
-    let access = worker.initial_access(&info);
-    let authenticated = !access.needs_login();
-    let session = ClientSession::new(info.listener, access);
+) -> Option<(usize, Client)> {
+    let is_new = session.is_none();
+    let session = session.unwrap_or_else(|| ClientSession::new(info.listener, worker.initial_access(&info)));
     let mut driver = Driver {
         execute,
+        decoder: Decoder::new(0, !session.access.needs_login()),
         ctx: ClientContext::new(Connection::new(worker, info, io), session),
-        decoder: Decoder::new(0, authenticated),
         input: Input::default(),
         turn: Turn::default(),
         has_backlog: false,
@@ -87,11 +99,18 @@ pub async fn serve(
         eof: false,
         requested: 0,
         lingers: false,
+        asked_in: 0,
     };
-    if let Transport::Tls { user: Some(name) } = &transport {
+    if is_new && let Transport::Tls { user: Some(name) } = &transport {
         driver.ctx.log_in_by_certificate(name);
     }
-    poll_fn(|cx| driver.poll(cx)).await;
+    if let Some(next) = poll_fn(|cx| driver.poll(cx)).await {
+        let ClientContext { conn, session, .. } = driver.ctx;
+        return Some((
+            next,
+            Client { info: conn.info.clone(), io: conn.io.take()?, transport, session: Some(session) },
+        ));
+    }
     if transport != Transport::PlainText {
         driver.send_close_notify();
     }
@@ -102,6 +121,7 @@ pub async fn serve(
         };
         let _ = timeout(LINGER, discard).await;
     }
+    None
 }
 
 struct Driver<E> {
@@ -122,19 +142,41 @@ struct Driver<E> {
     requested: usize,
     /// True if a request was refused before its end had arrived.
     lingers: bool,
+    /// The last interval in which the client has asked whether to leave its worker.
+    asked_in: u64,
 }
 
 /// The signal that the connection must be closed.
 struct Closed;
 
 impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Is ready once the connection must be closed, or with the worker that the client goes to.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<usize>> {
+        let mut asked_in = self.asked_in;
+        if let Some(next) = self.ctx.worker.departures.ask(&mut asked_in, || self.can_leave()) {
+            return Poll::Ready(Some(next));
+        }
+        self.asked_in = asked_in;
         self.update_waker(cx);
         self.turn = Turn::default();
         match self.run(cx) {
             Ok(()) => Poll::Pending,
-            Err(Closed) => Poll::Ready(()),
+            Err(Closed) => Poll::Ready(None),
         }
+    }
+
+    /// Returns true if the client is between two commands, and nothing on this worker refers to it.
+    fn can_leave(&self) -> bool {
+        let ClientContext { conn, session, .. } = &self.ctx;
+        let is_bound =
+            session.subscriber.is_some() || session.tracking.is_some() || session.monitor.is_some();
+        let is_at_rest = self.input.is_empty() && self.pause.is_none() && conn.output.borrow().is_done();
+        is_at_rest
+            && !is_bound
+            && !self.eof
+            && !session.closing
+            && !conn.info.is_closing()
+            && Rc::strong_count(conn) == 1
     }
 
     /// Reads, executes and writes until the task has to wait or its turn is over.
@@ -265,10 +307,11 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     }
 
     fn is_full(&self) -> bool {
-        let conn = &self.ctx.conn;
+        let ClientContext { conn, worker, .. } = &self.ctx;
         let output = conn.output.borrow();
-        output.queue_len() >= conn.worker.shared.settings.pipeline_depth
-            || output.is_window_full(conn.worker.shared.clients.are_short_of_memory())
+        output.queue_len() >= worker.shared.settings.pipeline_depth
+            || output
+                .is_window_full(worker.shared.clients.are_short_of_memory(), || worker.backend.is_crowded())
             || conn.deferred.borrow().is_full()
             || self.is_stalled()
     }

@@ -42,7 +42,7 @@ use tokio::sync::Notify;
 
 pub use self::{
     context::ClientContext,
-    driver::{Execution, Transport, serve},
+    driver::{Client, Execution, Transport, serve},
     session::{ClientSession, ReplyMode, SyncOptions, TopologyWait},
     transaction::{Queued, Transaction, copied_bytes},
     watched_keys::WatchedKeys,

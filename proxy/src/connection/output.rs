@@ -97,8 +97,8 @@ impl Output {
     }
 
     /// Returns true if the replies that are under way may take enough memory already.
-    pub fn is_window_full(&self, is_tight: bool) -> bool {
-        self.window.is_full(self.queue.len(), is_tight)
+    pub fn is_window_full(&self, is_tight: bool, is_crowded: impl FnOnce() -> bool) -> bool {
+        self.window.is_full(self.queue.len(), is_tight, is_crowded)
     }
 
     /// Returns true if the socket took no more bytes at the last write.

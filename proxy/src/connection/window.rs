@@ -26,10 +26,12 @@ impl Window {
         self.replies += 1;
     }
 
-    /// Returns true if no command may be added to `waiting` ones. `is_tight` says that clients are short of memory.
-    pub fn is_full(&self, waiting: usize, is_tight: bool) -> bool {
-        let (first, bytes) = if is_tight { (1, REPLY_BYTES_TIGHT) } else { (FIRST, REPLY_BYTES) };
-        waiting >= first + self.replies || waiting * (self.recent_bytes / AVERAGED) > bytes
+    /// Returns true if no command may be added to `waiting` ones. `is_tight` says that clients are short of memory, and
+    /// `is_crowded` that many commands of other clients wait.
+    pub fn is_full(&self, waiting: usize, is_tight: bool, is_crowded: impl FnOnce() -> bool) -> bool {
+        let bytes = if is_tight { REPLY_BYTES_TIGHT } else { REPLY_BYTES };
+        waiting * (self.recent_bytes / AVERAGED) > bytes
+            || waiting > self.replies && (waiting >= FIRST + self.replies || is_tight || is_crowded())
     }
 }
 
@@ -40,14 +42,15 @@ mod tests {
     #[test]
     fn short_replies_open_the_window_and_long_ones_close_it() {
         let mut window = Window::default();
-        let size = |window: &Window| (0..).find(|&waiting| window.is_full(waiting, false)).unwrap();
+        let size = |window: &Window| (0..).find(|&waiting| window.is_full(waiting, false, || false)).unwrap();
         assert_eq!(size(&window), FIRST);
-        assert!(window.is_full(1, true) && !window.is_full(0, true));
+        assert!(window.is_full(1, true, || false) && window.is_full(1, false, || true));
+        assert!(!window.is_full(0, true, || true));
         (0..5000).for_each(|_| window.record(100));
-        assert!(size(&window) > 5000);
+        assert!(size(&window) > 5000 && !window.is_full(5000, false, || true));
         (0..100).for_each(|_| window.record(100_000));
         assert!((16..32).contains(&size(&window)));
-        assert!(window.is_full(1, true));
+        assert!(window.is_full(1, true, || false));
         window.record(512 << 20);
         assert_eq!(size(&window), 1);
     }

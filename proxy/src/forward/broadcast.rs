@@ -4,9 +4,9 @@
 use commands::{Merge, Spec, args::cursor};
 use resp::Reply;
 
-use super::{fan_out, namespaces, send};
+use super::{fan_out, namespaces, outgoing};
 use crate::{
-    backend_api::{RouteError, Target},
+    backend_api::{Outgoing, RouteError, Target},
     clients::Keyspace,
     connection::ClientContext,
     requests::{
@@ -31,7 +31,9 @@ pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Mer
     }
     let sinks = fan_out(ctx, call, merge, parts.iter().map(|_| Positions::new()));
     for (part, sink) in parts.iter().zip(sinks) {
-        send(ctx, Target::Group(part.group), &part.args(args), call.spec, sink);
+        let (args, slots) = (part.args(args), Some(&part.slots));
+        let command = Outgoing { slots, ..outgoing(ctx, Target::Group(part.group), &args, call.spec, 0) };
+        ctx.worker.backend.submit(command, sink);
     }
 }
 

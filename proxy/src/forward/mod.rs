@@ -116,6 +116,18 @@ fn send_with_flags(
     flags: Flags,
     sink: Sink,
 ) {
+    ctx.worker.backend.submit(outgoing(ctx, target, args, spec, flags), sink);
+}
+
+/// Returns a command with the client's session settings, and remembers where the client writes.
+#[inline]
+fn outgoing<'a>(
+    ctx: &ClientContext,
+    target: Target,
+    args: &'a [&'a [u8]],
+    spec: &Spec,
+    flags: Flags,
+) -> Outgoing<'a> {
     let ClientSession { db, writer, keyspace, protocol, wire_flags, .. } = ctx.session;
     let write = spec.is_write();
     if write {
@@ -123,7 +135,7 @@ fn send_with_flags(
     }
     let flags = flags | wire_flags | wire::flags(protocol) | scope::flags(keyspace, spec);
     let (id, announced) = (spec.id as u16, scope::is_limited_to_announced(keyspace, spec));
-    ctx.worker.backend.submit(Outgoing { target, id, flags, db, args, write, writer, announced }, sink);
+    Outgoing { target, id, flags, db, args, write, writer, announced, slots: None }
 }
 
 /// Reserves the reply of a command that is sent in several parts, and returns the sinks of the parts, in

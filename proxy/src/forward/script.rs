@@ -5,7 +5,7 @@ use commands::{
     wire::{self, FLAG_TRY, Flags, Outcome},
 };
 use resp::Reply;
-use topology::slot_of;
+use topology::{SlotSet, slot_of};
 
 use super::{any_slot, forward_keyed, in_one_group, redirect, routing_slot, send, submit};
 use crate::{
@@ -102,7 +102,7 @@ fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool
     let work = async move {
         let mut answer = send_script(&worker, &request, FLAG_TRY).await;
         if let Ok(Outcome::Moved { slot: Some(slot) }) = answer {
-            request.target = Target::Slot(slot);
+            (request.target, request.slots) = (Target::Slot(slot), Some(SlotSet::from_slots([slot])));
             answer = send_script(&worker, &request, 0).await;
         }
         (request, answer)

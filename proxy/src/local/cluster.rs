@@ -8,7 +8,7 @@ use resp::{Protocol, Reply};
 
 use super::Outcome;
 use crate::{
-    backend_api::{Submit, Target},
+    backend_api::Submit,
     clients::ListenerKind,
     cluster::{Cluster, ClusterAnswer, SlotQuery, TopologyRequest, parse_meta_raft, parse_migration},
     connection::{ClientContext, Connection},
@@ -205,12 +205,12 @@ async fn query_slot(query: SlotQuery, backend: &dyn Submit, caller: Caller) -> R
     let answer = match query {
         SlotQuery::CountKeysInSlot { slot } => {
             let number = slot.number().to_string();
-            send_command(backend, caller, Target::Slot(slot), Id::CountKeysInSlot, &[number.as_bytes()]).await
+            send_command(backend, caller, slot, Id::CountKeysInSlot, &[number.as_bytes()]).await
         }
         SlotQuery::GetKeysInSlot { slot, count } => {
             let (number, count) = (slot.number().to_string(), count.to_string());
             let args = [number.as_bytes(), count.as_bytes()];
-            send_command(backend, caller, Target::Slot(slot), Id::GetKeysInSlot, &args).await
+            send_command(backend, caller, slot, Id::GetKeysInSlot, &args).await
         }
     };
     answer.map_or_else(Reply::from, Reply::Raw)
@@ -235,7 +235,11 @@ mod tests {
     impl Submit for Takeover {
         fn submit(&self, command: Outgoing<'_>, sink: Sink) {
             assert!(command.announced, "other nodes' keys do not count");
-            let keys = if command.target == Target::Group(GroupId(1)) { ":0\r\n" } else { ":5\r\n" };
+            let keys = if command.target == crate::backend_api::Target::Group(GroupId(1)) {
+                ":0\r\n"
+            } else {
+                ":5\r\n"
+            };
             sink.to.reply(sink.token, Ok(keys.into()));
         }
 

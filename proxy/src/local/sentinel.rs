@@ -3,19 +3,24 @@
 use std::{
     fmt::Write as _,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use commands::{CommandError, Id, Spec};
 use resp::Reply;
+use tokio::time::timeout;
 
-use super::Outcome;
+use super::{Outcome, immediate, reply_at_once};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::{Cluster, Endpoint, SentinelView},
     connection::ClientContext,
-    worker::Shared,
+    requests::args::{borrow_args, copy_args},
+    worker::{Call, Shared},
 };
 
+/// The longest time for which a reply waits for an election. Clients commonly give a Sentinel a second.
+const ELECTION_WAIT: Duration = Duration::from_millis(900);
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
 const HELP: [&str; 8] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
@@ -142,6 +147,18 @@ impl<'a> Sentinel<'a> {
 
 fn quorum(view: &SentinelView) -> usize {
     view.sentinels.len().div_ceil(2) + 1
+}
+
+/// Executes SENTINEL, after the election if a leader has just died. A client that is sent to the dead machine may pause
+/// for seconds before it asks again.
+pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let contacts = ctx.worker.shared.contacts.clone();
+    if !contacts.is_broken() {
+        return reply_at_once(ctx, args, call.spec);
+    }
+    let (args, elected) =
+        (copy_args(args), async move { timeout(ELECTION_WAIT, contacts.until_unbroken()).await });
+    ctx.reply_after(call, elected, move |ctx, _| immediate(ctx, &borrow_args(&args), call.spec));
 }
 
 /// Executes SENTINEL. Valkey's names, with "primary", work too.

@@ -142,7 +142,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Reset => Immediate(|ctx, _| connection::reset(ctx)),
         Role => Immediate(|ctx, _| Ok(connection::role_reply(ctx))),
         Select => Immediate(connection::select),
-        Sentinel => Immediate(|ctx, args| sentinel::run(ctx, args)),
+        Sentinel => MayWait(sentinel::run_after_election, |ctx, args| sentinel::run(ctx, args)),
 
         FunctionKill => Unqueued(|ctx, _, call| script::kill(ctx, b"function", call)),
         FunctionDelete | FunctionDump | FunctionFlush | FunctionList | FunctionLoad | FunctionRestore

@@ -121,11 +121,10 @@ impl<W> Lanes<W> {
             return Err(RouteError::NO_CLUSTER);
         }
         match topic.slot() {
-            Some(slot) => {
-                let group = self.routes.group_of(slot);
-                Ok(vec![group.ok_or(RouteError::SLOT_NOT_SERVED)?])
-            }
-            None => Ok(self.routes.serving().map(|group| group.id).collect()),
+            Some(slot) => Some(self.routes.groups_with_channels(slot))
+                .filter(|groups| !groups.is_empty())
+                .ok_or(RouteError::SLOT_NOT_SERVED),
+            None => Ok(self.routes.active().map(|group| group.id).collect()),
         }
     }
 
@@ -327,11 +326,12 @@ impl<W> Lanes<W> {
         if routes.version == self.routes.version {
             return;
         }
-        let moved = !self.routes.moved_slots(&routes).is_empty();
+        let moved = !self.routes.moved_slots(&routes).is_empty()
+            || !self.routes.state.moves.started().eq(routes.state.moves.started());
         self.routes = routes;
         let mut changed = moved;
         let serving: BTreeMap<GroupId, RoutedGroup> =
-            self.routes.serving().map(|g| (g.id, g.clone())).collect();
+            self.routes.active().map(|g| (g.id, g.clone())).collect();
         changed |= !serving.keys().all(|group| self.lanes.contains_key(group));
         let known: Vec<GroupId> = self.lanes.keys().copied().collect();
         for group in known {

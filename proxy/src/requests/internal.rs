@@ -3,10 +3,13 @@
 use std::{cell::RefCell, rc::Rc};
 
 use bytes::Bytes;
-use commands::{Id, Spec, wire, wire::Flags, wire::Outcome};
+use commands::{
+    Id, Spec, wire,
+    wire::{Flags, Outcome},
+};
 use resp::{Protocol, Reply, encode};
 use tokio::sync::oneshot;
-use topology::GroupId;
+use topology::{GroupId, Slot, SlotSet};
 
 use super::{
     args::borrow_args,
@@ -59,20 +62,25 @@ impl Caller {
             write: spec.is_write(),
             writer: self.writer,
             announced: scope::is_limited_to_announced(self.keyspace, spec),
+            slots: None,
         }
     }
 }
 
-/// Sends one command and awaits its reply.
+/// Sends one command on the keys of `slot` and awaits its reply.
 pub async fn send_command(
     backend: &dyn Submit,
     caller: Caller,
-    target: Target,
+    slot: Slot,
     id: Id,
     args: &[&[u8]],
 ) -> Result<Bytes, RouteError> {
     let (to, reply) = oneshot_target();
-    backend.submit(caller.outgoing(target, id.spec(), args), Sink { to, token: 0, origin: caller.origin });
+    let slots = Some(&SlotSet::from_slots([slot]));
+    backend.submit(
+        Outgoing { slots, ..caller.outgoing(Target::Slot(slot), id.spec(), args) },
+        Sink { to, token: 0, origin: caller.origin },
+    );
     await_reply(reply).await
 }
 
@@ -86,13 +94,15 @@ pub struct Request {
     pub writes: bool,
     /// True if the command is limited to the slots that this proxy announces.
     pub announced: bool,
+    /// The slots that the command covers without naming keys in them.
+    pub slots: Option<SlotSet>,
 }
 
 impl Request {
     /// Creates a command whose `writes` and `announced` are derived from its row in the command table.
     pub fn new(caller: Caller, target: Target, spec: &'static Spec, args: Vec<Bytes>) -> Self {
         let announced = scope::is_limited_to_announced(caller.keyspace, spec);
-        Self { caller, target, spec, args, writes: spec.is_write(), announced }
+        Self { caller, target, spec, args, writes: spec.is_write(), announced, slots: None }
     }
 }
 
@@ -102,13 +112,14 @@ pub fn send_request(
     request: &Request,
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
-    let Request { caller, target, spec, args, writes, announced } = request;
+    let Request { caller, target, spec, args, writes, announced, slots } = request;
     let (to, reply) = oneshot_target();
     let args = borrow_args(args);
     let mut command = caller.outgoing(*target, spec, &args);
     command.flags |= wire::flags_in(backend.format(), flags);
     command.write = *writes;
     command.announced = *announced;
+    command.slots = slots.as_ref();
     backend.submit(command, Sink { to, token: 0, origin: caller.origin });
     await_reply(reply)
 }
@@ -188,7 +199,8 @@ pub async fn broadcast_merged(
     let positions = parts.iter().map(|_| Positions::new());
     let gather = Gather::new(to, 0, merge, caller.protocol, positions, 0, spec.is_write());
     for (part, sink) in parts.iter().zip(gather.sinks(caller.origin)) {
-        backend.submit(caller.outgoing(Target::Group(part.group), spec, &part.args(args)), sink);
+        let (args, slots) = (part.args(args), Some(&part.slots));
+        backend.submit(Outgoing { slots, ..caller.outgoing(Target::Group(part.group), spec, &args) }, sink);
     }
     await_reply(reply).await
 }

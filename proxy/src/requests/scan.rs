@@ -101,7 +101,10 @@ impl<P: Fn(Bytes, SlotRange) -> Vec<Bytes>> Scan<P> {
         let Self { caller, spec, .. } = *self;
         let mut args = (self.make_args)(cursor.to_string().into(), range);
         args.extend(self.options.iter().cloned());
-        let request = Request::new(caller, Target::Slot(range.first), spec, args);
+        let request = Request {
+            slots: Some(range.slots()),
+            ..Request::new(caller, Target::Slot(range.first), spec, args)
+        };
         // Pass the client's flags explicitly, because an internal command may stand in for the client's
         // command.
         send_request(&*self.backend, &request, caller.flags)

@@ -29,11 +29,18 @@ pub struct SlotRange {
     pub end: u16,
 }
 
-/// One request of a broadcast command: the target group, and extra arguments to append to the client's.
+/// One request of a broadcast command: the target group, its slots, and extra arguments to append to the client's.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BroadcastPart {
     pub group: GroupId,
+    pub slots: SlotSet,
     pub extra_args: Vec<String>,
+}
+
+impl SlotRange {
+    pub fn slots(self) -> SlotSet {
+        SlotSet::from_ranges([(self.first.number(), self.end - 1)])
+    }
 }
 
 impl BroadcastPart {
@@ -111,13 +118,21 @@ impl Scope {
     /// Splits a broadcast command into requests: one per group, or for KEYS one per chunk of slots.
     pub fn parts(&self, command: Id, backend: &dyn Submit) -> Vec<BroadcastPart> {
         if command != Id::Keys {
-            let groups = self.groups(backend).into_iter();
-            return groups.map(|group| BroadcastPart { group, extra_args: Vec::new() }).collect();
+            let part = |(group, slots): &(GroupId, SlotSet)| BroadcastPart {
+                group: *group,
+                slots: slots.intersection(&self.0),
+                extra_args: Vec::new(),
+            };
+            return backend.shares().iter().map(part).filter(|part| !part.slots.is_empty()).collect();
         }
         let cut = |range: SlotRange| {
             let part = move |first: u16| {
                 let end = range.end.min(first + KEYS_SLOTS_MAX);
-                BroadcastPart { group: range.group, extra_args: vec![first.to_string(), end.to_string()] }
+                BroadcastPart {
+                    group: range.group,
+                    slots: SlotSet::from_ranges([(first, end - 1)]),
+                    extra_args: vec![first.to_string(), end.to_string()],
+                }
             };
             (range.first.number()..range.end).step_by(usize::from(KEYS_SLOTS_MAX)).map(part)
         };
@@ -166,7 +181,7 @@ mod tests {
     #[test]
     fn a_broadcast_has_one_part_per_group() {
         let whole = |group| (group, String::new());
-        assert_eq!(parts(Id::Dbsize, &[(310, 405), (390, 399)]), [whole(2), whole(1)]);
+        assert_eq!(parts(Id::Dbsize, &[(310, 405), (390, 399)]), [whole(1), whole(2)]);
         assert_eq!(parts(Id::Dbsize, &[(0, 5), (500, 600)]), [whole(1)]);
         assert_eq!(parts(Id::Dbsize, &[(0, 16383)]), [whole(1), whole(2)]);
         assert!(scope(&[]).is_empty() && scope(&[]).groups(&Two).is_empty());

@@ -1,11 +1,19 @@
 //! The routing table (slot → group → replicas), built from a `ClusterState`. It is immutable: each new
-//! version replaces it entirely. Routing does not depend on which proxy is announced as the master of a slot.
+//! version replaces it entirely.
+//!
+//! A *route* is a set of slots that share a queue. Each group is one, and so is each move that meta has not recorded,
+//! whose slots are served by its source or by its target (ADR 58). A move's route has the move's number as its id.
+//!
+//! Routing does not depend on which proxy is announced as the master of a slot.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use proto::OwnCluster;
 use smallvec::SmallVec;
-use topology::{ClusterState, Group, GroupId, Namespaces, ProxyId, SLOT_COUNT, Slot, StoreId, Version};
+use topology::{
+    ClusterState, Group, GroupId, MoveId, Namespaces, ProxyId, SLOT_COUNT, Slot, SlotSet, StoreId, Version,
+    moves::{Move, MovePhase},
+};
 
 use super::announced::Announced;
 
@@ -27,7 +35,9 @@ pub struct Routes {
     /// The index into `groups` for each slot. Shared with the previous version if no slot changed its group,
     /// which is the usual case: most versions change only the announced topology.
     slots: Arc<[u16]>,
-    /// The groups, ordered by first slot; groups without slots come last.
+    /// The routes that have slots, with these slots.
+    shares: Arc<[(GroupId, SlotSet)]>,
+    /// The groups, ordered by first slot; then the groups without slots, and the routes of moves.
     groups: Vec<RoutedGroup>,
     /// The RPC address (host:port) of each store.
     addresses: BTreeMap<StoreId, Arc<str>>,
@@ -52,7 +62,8 @@ impl Routes {
 
     /// Builds the table for a newer cluster state, reusing the slot index if no slot changed its group.
     pub fn next(&self, state: ClusterState, me: &ProxyId) -> Self {
-        let is_same = self.state.groups.keys().eq(state.groups.keys())
+        let is_same = routed_moves(&self.state).map(|(id, _)| id).eq(routed_moves(&state).map(|(id, _)| id))
+            && self.state.groups.keys().eq(state.groups.keys())
             && self.state.groups.values().zip(state.groups.values()).all(|(old, new)| old.slots == new.slots);
         let table = if is_same { self.slots.clone() } else { index(&state) };
         Self::with(table, state, me)
@@ -63,12 +74,18 @@ impl Routes {
             let replicas = group.replicas.iter().map(|replica| replica.store).collect();
             RoutedGroup { id, replicas }
         };
-        let groups = in_order(&state).into_iter().map(routed).collect();
+        let sources =
+            routed_moves(&state).filter_map(|(id, listed)| Some((id, state.groups.get(&listed.source)?)));
+        let groups = in_order(&state).into_iter().chain(sources).map(routed).collect();
+        let moving = SlotSet::union_of(routed_moves(&state).map(|(_, listed)| &listed.slots));
+        let staying = in_order(&state).into_iter().map(|(id, group)| (id, group.slots.difference(&moving)));
+        let shares = staying.chain(routed_moves(&state).map(|(id, listed)| (id, listed.slots.clone())));
+        let shares = shares.filter(|(_, slots)| !slots.is_empty()).collect();
         let addresses =
             state.stores.iter().map(|(&id, node)| (id, Arc::from(node.rpc_addr.as_str()))).collect();
         let announced = Announced::of(&state, me);
         let namespaces = (!state.namespaces.is_empty()).then(|| Arc::new(state.namespaces.clone()));
-        Self { version: state.version, slots, groups, addresses, announced, namespaces, state }
+        Self { version: state.version, slots, shares, groups, addresses, announced, namespaces, state }
     }
 
     /// Returns the rules that say which keys are namespaces, or `None` if there are no rules.
@@ -86,14 +103,52 @@ impl Routes {
         self.version > Version(0)
     }
 
-    /// Returns the index into `groups()` of the group that serves `slot`.
+    /// Returns the index into `groups()` of the route of `slot`.
     pub fn index_of(&self, slot: Slot) -> Option<usize> {
         let index = self.slots[usize::from(slot.number())];
         (index != UNSERVED).then_some(usize::from(index))
     }
 
-    pub fn group_of(&self, slot: Slot) -> Option<GroupId> {
+    pub fn route_of(&self, slot: Slot) -> Option<GroupId> {
         self.index_of(slot).map(|at| self.groups[at].id)
+    }
+
+    /// Returns the group that has `slot` according to meta.
+    pub fn group_of(&self, slot: Slot) -> Option<GroupId> {
+        self.route_of(slot).map(|route| self.move_of(route).map_or(route, |listed| listed.source))
+    }
+
+    /// Returns the listed move whose route this is, or was.
+    pub fn move_of(&self, route: GroupId) -> Option<&Move> {
+        self.state.moves.listed.get(&MoveId(route.0))
+    }
+
+    /// Returns the index into `groups()` of a route. For a move that is over, it is the group that has its slots.
+    pub fn position(&self, route: GroupId) -> Option<usize> {
+        let position = |id: GroupId| self.groups.iter().position(|group| group.id == id);
+        let ended = || self.state.moves.ended.iter().find(|ended| ended.id.0 == route.0);
+        position(route)
+            .or_else(|| position(self.move_of(route)?.target))
+            .or_else(|| position(ended().map(|it| if it.failure.is_some() { it.source } else { it.target })?))
+    }
+
+    /// Returns the routes that have slots, with these slots.
+    pub fn shares(&self) -> &Arc<[(GroupId, SlotSet)]> {
+        &self.shares
+    }
+
+    /// Returns the groups at which a proxy subscribes to the channels of `slot`: its own, and during a move the other too.
+    pub fn groups_with_channels(&self, slot: Slot) -> Vec<GroupId> {
+        let moving = self.state.moves.started().find(|listed| listed.slots.contains(slot));
+        moving.map_or_else(
+            || self.group_of(slot).into_iter().collect(),
+            |listed| vec![listed.source, listed.target],
+        )
+    }
+
+    /// Returns the groups that serve slots or are in a started move, ordered by first slot.
+    pub fn active(&self) -> impl Iterator<Item = &RoutedGroup> {
+        self.groups.iter().filter(|group| self.state.may_serve(group.id))
     }
 
     pub fn group(&self, id: GroupId) -> Option<&RoutedGroup> {
@@ -120,15 +175,15 @@ impl Routes {
         OwnCluster::of(&self.state.cluster_id)
     }
 
-    /// Returns each slot whose group differs in `newer`, together with its old group.
+    /// Returns each slot whose route differs in `newer`, together with its old route.
     pub fn moved_slots(&self, newer: &Routes) -> Vec<(GroupId, Slot)> {
         if Arc::ptr_eq(&self.slots, &newer.slots) {
             return Vec::new();
         }
         (0..SLOT_COUNT)
             .filter_map(Slot::new)
-            .filter_map(|slot| self.group_of(slot).map(|group| (group, slot)))
-            .filter(|&(group, slot)| newer.group_of(slot) != Some(group))
+            .filter_map(|slot| self.route_of(slot).map(|route| (route, slot)))
+            .filter(|&(route, slot)| newer.route_of(slot) != Some(route))
             .collect()
     }
 }
@@ -140,11 +195,20 @@ fn in_order(state: &ClusterState) -> Vec<(GroupId, &Group)> {
     groups
 }
 
-/// Builds the table that maps each slot to its group's position in `in_order`.
+/// Returns the moves that have a route, each with its id.
+fn routed_moves(state: &ClusterState) -> impl Iterator<Item = (GroupId, &Move)> {
+    let routed = state.moves.listed.iter().filter(|(_, listed)| listed.phase != MovePhase::Recorded);
+    routed
+        .filter(|(_, listed)| state.groups.contains_key(&listed.source))
+        .map(|(id, listed)| (GroupId(id.0), listed))
+}
+
+/// Builds the table that maps each slot to the position of its route.
 fn index(state: &ClusterState) -> Arc<[u16]> {
     let mut slots = vec![UNSERVED; usize::from(SLOT_COUNT)];
-    for (at, (_, group)) in in_order(state).into_iter().enumerate() {
-        for slot in group.slots.iter() {
+    let of_groups = in_order(state).into_iter().map(|(_, group)| &group.slots);
+    for (at, route) in of_groups.chain(routed_moves(state).map(|(_, listed)| &listed.slots)).enumerate() {
+        for slot in route.iter() {
             slots[usize::from(slot.number())] = at as u16;
         }
     }

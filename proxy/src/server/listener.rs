@@ -1,4 +1,4 @@
-//! Accepts client connections for one worker. `maxclients` and protected mode are enforced before anything is
+//! Accepts client connections, and starts their tasks on the workers. `maxclients` and protected mode are enforced before anything is
 //! read, so a client counts during its TLS handshake.
 
 use std::{
@@ -15,10 +15,10 @@ use super::tls::{ClientTls, USERS_UNKNOWN, await_users, say_farewell};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     command,
-    connection::{self, Transport},
+    connection::{self, Client, Transport},
     options::PortTls,
     settings::Number,
-    worker::Worker,
+    worker::{Shared, Worker},
 };
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -52,6 +52,7 @@ pub async fn accept(
     stop: CancellationToken,
 ) {
     listener.set_keepalive(worker.shared.settings.keepalive_s.clone());
+    listener.make_movable();
     let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let accepted = tokio::select! {
@@ -112,31 +113,45 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port
     };
     let info = Arc::new(ClientInfo::new(id, peer, local, port.kind, shared.now_ms()));
     shared.clients.insert(info.clone());
-    let served = worker.clone();
+    let registration = Registration { shared: shared.clone(), id };
+    let begin = move |worker: Rc<Worker>| {
+        spawn_local(async move {
+            let opened = match &port.tls {
+                // The handshake's state is large, and boxed so that the tasks of other clients stay small.
+                Some(tls) => Box::pin(tls.open(&worker, &info, io, port.mode)).await,
+                None => Some((io, Transport::PlainText)),
+            };
+            if let Some((io, transport)) = opened {
+                info.uses_tls.store(matches!(transport, Transport::Tls { .. }), Relaxed);
+                serve(worker, Client::new(info, io, transport), registration);
+            }
+        });
+    };
+    shared.threads.send(worker, shared.threads.first_of(id), Box::new(begin));
+}
+
+fn serve(worker: Rc<Worker>, client: Client, registration: Registration) {
     spawn_local(async move {
-        let registration = Registration { worker: served.clone(), id };
-        let opened = match &port.tls {
-            // The handshake's state is large, and boxed so that the tasks of other clients stay small.
-            Some(tls) => Box::pin(tls.open(&served, &info, io, port.mode)).await,
-            None => Some((io, Transport::PlainText)),
-        };
-        if let Some((io, transport)) = opened {
-            info.uses_tls.store(matches!(transport, Transport::Tls { .. }), Relaxed);
-            connection::serve(served, info, io, transport, command::execute).await;
+        match connection::serve(worker.clone(), client, command::execute).await {
+            Some((next, client)) => worker.shared.threads.send(
+                &worker,
+                next,
+                Box::new(move |worker| serve(worker, client, registration)),
+            ),
+            None => drop(registration),
         }
-        drop(registration);
     });
 }
 
-/// A guard that removes a client from the registry when its task ends, even by a panic.
+/// A guard that removes a client from the registry when it is no longer served, even after a panic.
 struct Registration {
-    worker: Rc<Worker>,
+    shared: Arc<Shared>,
     id: u64,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.worker.shared.clients.remove(self.id);
+        self.shared.clients.remove(self.id);
     }
 }
 

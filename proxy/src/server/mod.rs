@@ -1,7 +1,7 @@
 //! Runs a proxy process: binds the listeners, starts the link to meta and the workers, and shuts them down.
 //!
-//! The first worker runs on the caller's thread and each further one on its own. Workers share only the
-//! listening addresses (the kernel distributes connections), the topology and [`Shared`].
+//! The first worker runs on the caller's thread and accepts all clients. Each further one gets a thread with its first
+//! client. Workers share only the topology and [`Shared`].
 
 mod listener;
 mod metrics;
@@ -9,7 +9,7 @@ pub mod script_reports;
 mod sockets;
 mod tls;
 
-use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use daemon::{
@@ -41,7 +41,7 @@ use crate::{
     settings::Number,
     stats::rates,
     tracking::TrackingObserver,
-    worker::{Shared, Worker},
+    worker::{Arrival, Shared, Worker},
 };
 
 /// The time for which new clients are still accepted after `/readyz` reports the shutdown, because load
@@ -83,13 +83,7 @@ async fn run_until_stopped(
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
     }
     let tls = ClientTls::load(&options, &env)?;
-    if options.workers > 1 {
-        // With SO_REUSEPORT the bind would succeed even if another proxy used the port, so bind exclusively
-        // once first.
-        drop(sockets::bind_shared(&env, &Options { workers: 1, ..options.clone() }).await?);
-    }
-    let mut listeners = sockets::bind_shared(&env, &options).await?;
-    listeners.extend(sockets::bind_own(&env, &options).await?);
+    let listeners = sockets::bind(&env, &options).await?;
     let mut addresses = sockets::addresses(&listeners)?;
     let details = identity::details(&options, [addresses.plain, addresses.tls, addresses.sentinel]);
     let identity = LinkOptions { details, ..identity::announced_address(&options, addresses.cluster) };
@@ -132,21 +126,26 @@ async fn run_until_stopped(
     spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
     spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
 
+    let deadline_ms = options.deadline_ms;
     let setup = WorkerSetup {
         shared: shared.clone(),
         topologies,
         meta,
         identity,
-        options,
-        tls,
+        deadline_ms,
         closing: closing.clone(),
     };
     let (ended, mut endings) = mpsc::channel::<()>(1);
-    for number in 1..setup.options.workers {
-        setup.clone().spawn(number, addresses, ended.clone())?;
+    let mut queues = shared.threads.take_arrivals().into_iter();
+    let first = setup.serve(0, queues.next().context("there is no worker")?);
+    for (number, arrivals) in (1..).zip(queues) {
+        spawn_local(setup.clone().spawn_when_needed(number, arrivals, ended.clone()));
     }
     drop(ended);
-    setup.serve(0, listeners);
+    for Socket { listener, kind, tls: mode, .. } in listeners {
+        let port = Port { kind, mode, tls: tls.clone().filter(|_| mode != PortTls::No) };
+        spawn_local(listener::accept(first.clone(), listener, port, closing.clone()));
+    }
     let Addresses { plain, tls, sentinel, http, .. } = addresses;
     tracing::info!(cluster = %addresses.cluster, ?plain, ?tls, ?sentinel, ?http, "serves");
     started(addresses);
@@ -174,17 +173,15 @@ struct WorkerSetup {
     topologies: Topologies,
     meta: MetaClient,
     identity: LinkOptions,
-    options: Options,
-    /// The certificate for clients; `None` if no port accepts TLS.
-    tls: Option<Arc<ClientTls>>,
+    deadline_ms: u64,
     closing: CancellationToken,
 }
 
 impl WorkerSetup {
     /// Starts a worker on the current `LocalSet`.
-    fn serve(&self, number: usize, listeners: Vec<Socket>) {
+    fn serve(&self, number: usize, mut arrivals: mpsc::UnboundedReceiver<Arrival>) -> Rc<Worker> {
         let limits = Limits {
-            deadline_ms: self.options.deadline_ms,
+            deadline_ms: self.deadline_ms,
             late_us: self.shared.settings.slower_us.clone(),
             ..Limits::default()
         };
@@ -207,27 +204,28 @@ impl WorkerSetup {
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
         let congested = worker.clone();
         spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
-        for Socket { listener, kind, tls: mode, .. } in listeners {
-            let port = Port { kind, mode, tls: self.tls.clone().filter(|_| mode != PortTls::No) };
-            spawn_local(listener::accept(worker.clone(), listener, port, self.closing.clone()));
-        }
+        let (balanced, host) = (worker.clone(), worker.clone());
+        spawn_local(async move { balanced.shared.threads.balance(&balanced).await });
+        spawn_local(async move {
+            while let Some(arrival) = arrivals.recv().await {
+                arrival(host.clone());
+            }
+        });
+        worker
     }
 
-    /// Starts a worker on its own thread, which exits when `closing` is cancelled and all clients have left.
-    fn spawn(mut self, number: usize, addresses: Addresses, ended: mpsc::Sender<()>) -> io::Result<()> {
-        self.options.listen = addresses.cluster.to_string();
-        self.options.plain_listen = addresses.plain.map(|addr| addr.to_string());
-        self.options.tls_listen = addresses.tls.map(|addr| addr.to_string());
-        let name = format!("proxy-worker-{number}");
-        let thread = std::thread::Builder::new().name(name);
-        thread.spawn(move || {
+    /// Starts a worker on its own thread once a client arrives for it. The thread exits when `closing` is cancelled and
+    /// all clients have left.
+    async fn spawn_when_needed(
+        self,
+        number: usize,
+        mut arrivals: mpsc::UnboundedReceiver<Arrival>,
+        ended: mpsc::Sender<()>,
+    ) {
+        let Some(Some(first)) = self.closing.run_until_cancelled(arrivals.recv()).await else { return };
+        let thread = std::thread::Builder::new().name(format!("proxy-worker-{number}")).spawn(move || {
             let work = process::block_on(async {
-                match sockets::bind_shared(&self.shared.env, &self.options).await {
-                    Ok(listeners) => self.serve(number, listeners),
-                    Err(error) => {
-                        tracing::error!(number, error = format!("{error:#}"), "worker cannot listen")
-                    }
-                }
+                first(self.serve(number, arrivals));
                 self.closing.cancelled().await;
                 drain_clients(&self.shared).await;
             });
@@ -235,8 +233,10 @@ impl WorkerSetup {
                 tracing::error!(number, %error, "cannot start the runtime of a worker");
             }
             drop(ended);
-        })?;
-        Ok(())
+        });
+        if let Err(error) = thread {
+            tracing::error!(number, %error, "cannot start the thread of a worker");
+        }
     }
 }
 
@@ -337,16 +337,6 @@ mod tests {
 
     use super::*;
     use crate::routing::{Routes, Topology};
-
-    #[tokio::test]
-    async fn the_port_of_another_proxy_is_not_shared() {
-        let env = Env::real();
-        let other = env.net.bind_shared("127.0.0.1:0").await.unwrap();
-        let listen = other.local_addr().unwrap().to_string();
-        let options = Options { listen, workers: 2, ..Options::default() };
-        let refused = options.run(env, (), Box::new(|_| ()), CancellationToken::new()).await.unwrap_err();
-        assert!(refused.to_string().contains("cannot bind"), "{refused:#}");
-    }
 
     #[tokio::test]
     async fn a_proxy_is_ready_while_every_group_answers() {

@@ -1,4 +1,4 @@
-//! The listening sockets of one worker.
+//! The listening sockets of a proxy.
 
 use std::{io, net::SocketAddr, path::Path};
 
@@ -22,8 +22,7 @@ pub struct Socket {
     pub tls: PortTls,
 }
 
-/// Binds the ports that all workers share.
-pub async fn bind_shared(env: &Env, options: &Options) -> anyhow::Result<Vec<Socket>> {
+pub async fn bind(env: &Env, options: &Options) -> anyhow::Result<Vec<Socket>> {
     let mut sockets = Vec::new();
     for (key, addr, kind, tls) in [
         ("listen", Some(&options.listen), ListenerKind::Cluster, options.cluster_listener_tls),
@@ -31,21 +30,9 @@ pub async fn bind_shared(env: &Env, options: &Options) -> anyhow::Result<Vec<Soc
         ("tls_listen", options.tls_listen.as_ref(), ListenerKind::Plain, PortTls::Yes),
     ] {
         let Some(addr) = addr else { continue };
-        let bound =
-            if options.workers > 1 { env.net.bind_shared(addr).await } else { env.net.bind(addr).await };
-        sockets.push(Socket {
-            key,
-            listener: bound.with_context(|| format!("{key}: cannot bind {addr}"))?,
-            kind,
-            tls,
-        });
+        let listener = env.net.bind(addr).await.with_context(|| format!("{key}: cannot bind {addr}"))?;
+        sockets.push(Socket { key, listener, kind, tls });
     }
-    Ok(sockets)
-}
-
-/// Binds the sockets that only the first worker serves.
-pub async fn bind_own(env: &Env, options: &Options) -> anyhow::Result<Vec<Socket>> {
-    let mut sockets = Vec::new();
     let further = options
         .also_listen
         .iter()

@@ -70,10 +70,6 @@ impl Statistics {
         }
     }
 
-    pub fn workers(&self) -> usize {
-        self.counters.len()
-    }
-
     /// Returns the traffic counters of one worker.
     pub fn counters(&self, worker: usize) -> &Counters {
         &self.counters[worker]

@@ -12,6 +12,8 @@ pub enum Contact {
     /// The store `leader` has just answered as the leader. `round` counts these answers, so that each is news
     /// to a sender that has strayed to another replica since the last one.
     Led { leader: StoreId, round: u64 },
+    /// The connection to the store `leader` has just ended, so an election is probably under way.
+    Broken { leader: StoreId },
     /// No leader has answered for longer than an election takes. Commands still wait for one.
     Silent,
     /// No leader is within reach, so commands are refused. `unreachable` lists the group's stores to which no
@@ -36,7 +38,7 @@ impl Contacts {
     /// Returns the store that last answered as the group's leader, unless the group has fallen silent.
     pub fn leader_of(&self, group: GroupId) -> Option<StoreId> {
         match self.0.borrow().get(&group)? {
-            Contact::Led { leader, .. } => Some(*leader),
+            Contact::Led { leader, .. } | Contact::Broken { leader } => Some(*leader),
             Contact::Silent | Contact::CutOff { .. } => None,
         }
     }
@@ -44,6 +46,17 @@ impl Contacts {
     /// Returns true if the proxy is cut off from any group.
     pub fn is_cut_off(&self) -> bool {
         self.0.borrow().values().any(|contact| matches!(contact, Contact::CutOff { .. }))
+    }
+
+    /// Returns true if the connection to any group's leader has just ended.
+    pub fn is_broken(&self) -> bool {
+        has_broken(&self.0.borrow())
+    }
+
+    /// Waits until [`is_broken`](Self::is_broken) is false.
+    pub async fn until_unbroken(&self) {
+        // Waiting cannot fail, because `self` holds the sender.
+        let _ = self.subscribe().wait_for(|all| !has_broken(all)).await;
     }
 
     pub fn subscribe(&self) -> watch::Receiver<BTreeMap<GroupId, Contact>> {
@@ -67,4 +80,8 @@ impl Contacts {
             let _ = changes.changed().await;
         }
     }
+}
+
+fn has_broken(contacts: &BTreeMap<GroupId, Contact>) -> bool {
+    contacts.values().any(|contact| matches!(contact, Contact::Broken { .. }))
 }

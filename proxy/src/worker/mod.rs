@@ -4,6 +4,7 @@ mod busy_scripts;
 mod reading;
 mod recorder;
 mod shared;
+mod threads;
 
 use std::{rc::Rc, sync::Arc};
 
@@ -13,7 +14,11 @@ use self::{
     reading::{Backpressure, ReadBuffer},
     recorder::Recorder,
 };
-pub use self::{recorder::Call, shared::Shared};
+pub use self::{
+    recorder::Call,
+    shared::Shared,
+    threads::{Arrival, Departures, Threads},
+};
 use crate::{
     backend_api::Submit, clients::ClientInfo, cluster::Cluster, pubsub::Publications,
     requests::script_cache::ScriptCache, users::Access,
@@ -33,6 +38,7 @@ pub struct Worker {
     pub recorder: Recorder,
     pub read_buffer: ReadBuffer,
     pub backpressure: Backpressure,
+    pub departures: Departures,
 }
 
 impl Worker {
@@ -47,6 +53,7 @@ impl Worker {
             scripts: ScriptCache::default(),
             read_buffer: ReadBuffer::default(),
             backpressure: Backpressure::default(),
+            departures: Departures::default(),
         })
     }
 

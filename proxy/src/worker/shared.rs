@@ -6,7 +6,7 @@ use bytes::Bytes;
 use daemon::{env::Env, memory::Budget};
 use parking_lot::Mutex;
 
-use super::busy_scripts::BusyScripts;
+use super::{Threads, busy_scripts::BusyScripts};
 use crate::{
     clients::Clients,
     cluster::{MigrationHistory, health::Health},
@@ -27,6 +27,7 @@ pub struct Shared {
     pub run_id: Bytes,
     pub settings: Arc<Settings>,
     pub stats: Statistics,
+    pub threads: Threads,
     pub users: UserStore,
     pub clients: Arc<Clients>,
     pub pubsub: Arc<Hub>,
@@ -51,12 +52,14 @@ impl Shared {
         let clients = Arc::new(Clients::new(env.entropy.next_u64()).within(clients_bytes));
         let pubsub = Arc::new(Hub::new(env.entropy.next_u64(), options.deadline_ms));
         let tracking = Arc::new(Tracking::new(clients.clone(), settings.clone(), pubsub.clone(), uptime));
+        let workers = options.workers.unwrap_or(env.cores).max(1);
         Self {
             env,
             uptime,
             run_id: Bytes::copy_from_slice(&digits.as_bytes()[..40]),
             settings,
-            stats: Statistics::new(options.workers.max(1)),
+            stats: Statistics::new(workers),
+            threads: Threads::new(workers, options),
             users: UserStore::default(),
             clients,
             pubsub,

@@ -125,7 +125,7 @@ impl Chain {
     ) -> Result<(), Failure> {
         let target = &backups.target()?;
         let mut record = MomentRecord { id: taken.id, previous: None, groups: taken.parts(), settings: None };
-        if let Some(last) = self.last.as_ref().filter(|last| last.groups.keys().eq(record.groups.keys())) {
+        if let Some(last) = &self.last {
             match archive_tails(backups, target, taken, last).await? {
                 Some(tails) => {
                     record
@@ -169,7 +169,8 @@ async fn archive_tails(
 ) -> Result<Option<BTreeMap<u64, Vec<Object>>>, Failure> {
     let request = taken.request(target);
     let tails = taken.moment.groups.iter_mut().map(|stream| {
-        let Place { term, index } = last.groups[&stream.group().0].place;
+        let before = last.groups.get(&stream.group().0);
+        let Place { term, index } = before.map_or(Place { term: 0, index: 0 }, |part| part.place);
         archive_tail(
             backups,
             stream,

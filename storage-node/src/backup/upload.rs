@@ -41,7 +41,10 @@ impl Upload {
     ) -> Result<Answer, Status> {
         let after = request.after.ok_or_else(|| Status::invalid_argument("a tail needs its start"))?;
         self.write(&request, Area::Tail, move |writer| {
-            if after.index > last.index || log.id_at(after.index).map(place_of) != Some(after) {
+            // The tail of a new group begins at index 0.
+            if after.index > last.index
+                || after.index > 0 && log.id_at(after.index).map(place_of) != Some(after)
+            {
                 return Ok(Answer::Purged(ExportSignal {}));
             }
             let mut next = after.index + 1;

@@ -159,6 +159,19 @@ impl StateMachine {
         Ok(job.applied.clone())
     }
 
+    fn apply_and_respond(&self, (entry, responder): ApplyItem) -> io::Result<()> {
+        self.apply_one(entry)?;
+        if let Some(responder) = responder {
+            responder.send(Response::default());
+        }
+        Ok(())
+    }
+
+    async fn finish_applying(&self) -> io::Result<()> {
+        self.shared.applied.notify_one();
+        self.flush_if_due().await
+    }
+
     /// Starts a flush if the delta is large enough. Waits for the flush, retrying failures, only if the delta
     /// has grown too large.
     async fn flush_if_due(&self) -> io::Result<()> {
@@ -416,15 +429,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<ApplyItem>> + Unpin + Send,
     {
+        let (place, mut is_finished) = (&self.shared.place, false);
         while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            self.apply_one(entry)?;
-            if let Some(responder) = responder {
-                responder.send(Response::default());
+            let item = item?;
+            is_finished = place.worker() > 0;
+            if is_finished {
+                let machine = self.clone();
+                let on_worker = async move {
+                    machine.apply_and_respond(item)?;
+                    machine.finish_applying().await
+                };
+                place.clone().run(Box::pin(on_worker)).await?;
+            } else {
+                place.timed(|| self.apply_and_respond(item))?;
             }
         }
-        self.shared.applied.notify_one();
-        self.flush_if_due().await
+        if is_finished { Ok(()) } else { self.finish_applying().await }
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {

@@ -9,6 +9,7 @@
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns.
 //! - `slot_states`: the slots that are loading, and so serve no commands.
+//! - `move_record`: the group's part in its latest move of slots.
 //! - `shared`: the state, settings and handles that the tasks of a replica share.
 //! - `machine`: the state machine that Raft drives.
 //! - `execution`: the commands of one batch, including transactions and scripts.
@@ -19,6 +20,7 @@ mod assignment;
 mod evaluator;
 mod execution;
 mod machine;
+pub mod move_record;
 mod observers;
 mod queues;
 mod replica;
@@ -27,19 +29,21 @@ pub mod slot_states;
 mod store;
 mod view;
 
-pub use assignment::{AssignedLibraries, Desired, libraries as stored_libraries};
+pub use assignment::{AssignedLibraries, Desired, StartedMove, libraries as stored_libraries};
 pub use execution::scripts::{store_scripts, stored_scripts};
 pub use machine::{Blocking, FlushPermit, FreezeResult};
-pub use queues::{HoldRequest, Incoming, LoadAnswer, LoadRequest, LoadTarget, ReplyQueue, Request};
-pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig, Worker};
-pub use shared::{Shared, Thread};
+pub use queues::{HoldRequest, Incoming, LoadTarget, ReplyQueue, Request};
+pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
+pub use shared::{CommitDelay, Load, Shared, Thread, Workers};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;
 pub use store::{
+    effects::{Effects, Op},
     memory::Budget,
     sizes::is_size_record,
     state::{Applied, GroupState, applied_record, is_applied_record, stored_applied},
 };
+pub use view::together;
 
 /// The sequence number of an entry within one leadership, counted from 1. The number 0 stands for the
 /// committed state.

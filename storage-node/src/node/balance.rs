@@ -8,33 +8,41 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use topology::{ClusterState, Group, GroupId, StoreId};
 
+/// The load, in percent of a core, that leading an idle group counts as.
+const IDLE_WEIGHT: u32 = 10;
+
 /// Returns the group whose leadership the store `own` should transfer now, and the target store.
 ///
-/// Only the store that leads the most groups transfers, one group at a time, until no store on another host
-/// leads two fewer. Returns `None` while any group has no leader or is changing its members.
+/// A store's burden is the weight of the groups that it leads. A transfer must leave both stores with less than the
+/// giver had, so transfers end for as long as meta's figures stay the same. Only the most burdened store that can transfer
+/// does. Returns `None` while any group has no leader or is changing its members, or slots are moving.
 pub fn next_transfer(
     state: &ClusterState,
     leaders: &BTreeMap<GroupId, StoreId>,
     own: StoreId,
     may_lead: impl Fn(StoreId) -> bool,
 ) -> Option<(GroupId, StoreId)> {
-    let mut led: BTreeMap<StoreId, usize> = BTreeMap::new();
+    let weight = |group: &Group| if group.retired { 0 } else { IDLE_WEIGHT + group.load_percent };
+    let mut burdens: BTreeMap<StoreId, u32> = BTreeMap::new();
     for (id, group) in &state.groups {
-        let leader = leaders.get(id).filter(|leader| is_stable(group, **leader))?;
-        *led.entry(*leader).or_default() += 1;
+        let leader =
+            leaders.get(id).filter(|leader| is_stable(group, **leader) && !state.moves.involve(*id))?;
+        *burdens.entry(*leader).or_default() += weight(group);
     }
-    let (&busiest, &most) = led.iter().max_by_key(|(store, count)| (**count, Reverse(**store)))?;
-    if busiest != own {
-        return None;
-    }
-    let count = |store: StoreId| led.get(&store).copied().unwrap_or(0);
-    let may_take = |store: &StoreId| {
-        let is_staying = state.stores.get(store).is_some_and(|node| !node.gone && !node.draining);
-        is_staying && host(state, *store) != host(state, own) && count(*store) + 2 <= most && may_lead(*store)
+    let burden = |store: StoreId| burdens.get(&store).copied().unwrap_or(0);
+    let transfer = |(id, group, taker): (GroupId, &Group, StoreId)| {
+        let (giver, weight) = (leaders[&id], weight(group));
+        let (before, after) = (burden(giver), (burden(giver) - weight).max(burden(taker) + weight));
+        let is_staying = state.stores.get(&taker).is_some_and(|node| !node.gone && !node.draining);
+        let helps = after + IDLE_WEIGHT <= before && is_staying && host(state, taker) != host(state, giver);
+        (helps && may_lead(taker)).then_some((Reverse(before), giver, after, burden(taker), id, taker))
     };
-    let own_groups = state.groups.iter().filter(|(id, _)| leaders.get(id) == Some(&own));
-    let moves = own_groups.flat_map(|(id, group)| group.replicas.iter().map(|replica| (*id, replica.store)));
-    moves.filter(|(_, store)| may_take(store)).min_by_key(|(_, store)| count(*store))
+    let all = state
+        .groups
+        .iter()
+        .flat_map(|(id, group)| group.replicas.iter().map(move |it| (*id, group, it.store)));
+    let (_, giver, .., group, taker) = all.filter_map(transfer).min()?;
+    (giver == own).then_some((group, taker))
 }
 
 fn is_stable(group: &Group, leader: StoreId) -> bool {
@@ -99,6 +107,13 @@ mod tests {
         assert_eq!(settled(&state, &[1; 7], |_| true), [3, 2, 2]);
         assert_eq!(settled(&state, &[1, 1, 1, 2, 2, 3, 3], |_| true), [3, 2, 2], "that is even enough");
         assert_eq!(settled(&state, &[1; 7], |store| store != StoreId(2)), [4, 0, 3], "its disk is full");
+    }
+
+    #[test]
+    fn busy_groups_get_a_host_each() {
+        let mut state = state(&["a", "b", "c"], 6);
+        state.groups.values_mut().take(2).for_each(|group| group.load_percent = 40);
+        assert_eq!(settled(&state, &[1, 1, 2, 2, 3, 3], |_| true), [1, 1, 4]);
     }
 
     #[test]

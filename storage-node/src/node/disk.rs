@@ -42,7 +42,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
         is_full = is_still_full(is_full, room) || config.disk_space.is_short();
         config.registry.health().set_disk_full(is_full);
         fitness.check(&replicas, is_full);
-        if config.worker.log.unsynced_bytes() < BEHIND_MAX {
+        if config.log.unsynced_bytes() < BEHIND_MAX {
             kept_up_at = Instant::now();
         } else if kept_up_at.elapsed() >= BEHIND_FOR {
             kept_up_at = Instant::now();

@@ -12,7 +12,7 @@ use daemon::{
 };
 use proto::v1::{
     backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
-    export_server::ExportServer, restore_server::RestoreServer,
+    export_server::ExportServer, moves_server::MovesServer, restore_server::RestoreServer,
 };
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::{Addresses, setup::NodeState};
 use crate::{
     options::Options,
-    services::{BackupService, DataService, EventsService, ExportService, LocalService, RestoreService},
+    services::{
+        BackupService, DataService, EventsService, ExportService, LocalService, MovesService, RestoreService,
+    },
 };
 
 /// The listeners of a running node.
@@ -90,6 +92,10 @@ async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: Can
         .add_service(BackupServer::new(BackupService { env: env.clone(), backups, cluster: cluster.clone() }))
         .add_service(
             RestoreServer::new(RestoreService { replicas: replicas.clone(), cluster: cluster.clone() })
+                .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            MovesServer::new(MovesService { replicas: replicas.clone(), cluster: cluster.clone() })
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )
         .add_service(

@@ -110,7 +110,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 10] = [
+const READINGS: [Reading; 12] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -122,6 +122,14 @@ const READINGS: [Reading; 10] = [
     gauge("miraft_storage_group_applied_index", "Index of the last entry applied", |r| {
         r.summary().applied_index.unwrap_or(0)
     }),
+    gauge("miraft_storage_group_worker", "Thread on which the group works; 0 is the node's own", |r| {
+        r.shared().place.worker() as u64
+    }),
+    counter(
+        "miraft_storage_group_busy_microseconds",
+        "Time spent executing commands and applying entries",
+        |r| r.shared().place.work().0.as_micros() as u64,
+    ),
     gauge("miraft_storage_group_keys", "Keys of the group, all databases", |r| r.summary().keys),
     gauge("miraft_storage_group_sessions", "Proxy sessions in the exactly-once table", |r| {
         r.summary().sessions

@@ -21,6 +21,7 @@ mod reconcile;
 mod report;
 mod running;
 mod setup;
+mod workers;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -156,6 +157,11 @@ fn spawn_background_tasks(
     tokio::spawn(end.clone().run_until_cancelled_owned(watching));
     let guarding = disk::guard(config.clone(), replicas.clone());
     tokio::spawn(end.clone().run_until_cancelled_owned(guarding));
+    if config.blocking == Blocking::Threads {
+        tokio::spawn(
+            end.clone().run_until_cancelled_owned(workers::balance(config.clone(), replicas.clone())),
+        );
+    }
     start_watchdog(config, heartbeat)
 }
 
@@ -165,6 +171,6 @@ fn start_watchdog(config: &ReplicaConfig, heartbeat: Duration) -> anyhow::Result
     if config.blocking == Blocking::Inline {
         return Ok(None);
     }
-    let started = HeartbeatWatchdog::start(config.registry.clone(), heartbeat, &config.worker.peers);
+    let started = HeartbeatWatchdog::start(config.registry.clone(), heartbeat, &config.peers);
     started.map(Some).context("cannot start a thread")
 }

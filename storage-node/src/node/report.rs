@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use daemon::meta_client::HeartbeatSender;
-use proto::v1::{Heartbeat, ReplicaReport, heartbeat};
+use proto::v1::{Heartbeat, ReplicaReport, SlotsReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
-use crate::group::{Replica, ReplicaConfig};
+use crate::group::{GroupState, Replica, ReplicaConfig, Shared, move_record::MoveRecord, together};
 
 /// The time without an answer after which a leader reports that it does not reach a member.
 const UNREACHED_AFTER: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ impl Reporter {
     /// Returns a heartbeat with the current state of all replicas and of the disk.
     pub fn heartbeat(&self) -> Heartbeat {
         let space = disk::space(&self.config.options.data_dir).unwrap_or_default();
-        let log = &self.config.worker.log;
+        let log = &self.config.log;
         Heartbeat {
             node: Some(heartbeat::Node::StoreId(self.store)),
             replicas: self.replicas.all().iter().map(|replica| report_of(replica, log)).collect(),
@@ -31,6 +31,7 @@ impl Reporter {
             disk_total_bytes: space.total,
             disk_reserve_bytes: Some(self.config.options.disk_reserve_bytes),
             format: topology::FORMAT,
+            zone: self.config.options.zone.clone(),
             ..Heartbeat::default()
         }
     }
@@ -54,7 +55,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let summary = replica.summary();
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
-    let namespaces = shared.meta.conflicts();
+    let (namespaces, load) = (shared.meta.conflicts(), *shared.place.load.lock());
     let answering: Vec<u64> =
         raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica.0]).collect();
     let members = membership.nodes().map(|(id, _)| *id);
@@ -69,7 +70,10 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         learners: if leads { membership.learner_ids().collect() } else { Vec::new() },
         cut_off: if leads { shared.meta.desired().cut_off.clone() } else { Vec::new() },
         unreached: members.filter(|id| leads && !answering.contains(id)).collect(),
-        keys: summary.keys,
+        keys: if leads { shared.served_keys() } else { summary.keys },
+        slots: leads.then(|| shared.with_state(|state| slots_report(shared, state).ok())).flatten(),
+        load_percent: load.map(|load| load.group_percent),
+        thread_percent: load.map_or(0, |load| load.thread_percent),
         slots_version: summary.slots_version,
         libraries_version: summary.libraries_version,
         loading: summary.is_loading,
@@ -78,6 +82,20 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         namespaces_in_use: namespaces.in_use.into_iter().collect(),
         blank: !has_formed && summary.applied_index.is_none(),
     }
+}
+
+fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsReport> {
+    let (record, served) = (MoveRecord::applied(state)?, &state.applied.slots);
+    let together = together::decode(state.get(together::KEY)?, shared.clock_ms()).intersection(served);
+    Ok(SlotsReport {
+        served: served.to_bytes().into(),
+        together: together.to_bytes().into(),
+        bytes: state.sizes.of_slots(served),
+        move_started: record.started,
+        move_stage: record.stage as u32,
+        move_reason: record.reason,
+        progress: Some(shared.meta.move_progress.lock().clone()),
+    })
 }
 
 #[cfg(test)]
@@ -129,7 +147,7 @@ mod tests {
             metrics.last_log_index.is_some() && metrics.last_applied.is_some() == is_alone
         };
         replica.raft().wait(Some(WAIT)).metrics(is_ready, "it is ready").await.expect("it is ready");
-        report_of(&replica, &config.worker.log)
+        report_of(&replica, &config.log)
     }
 
     #[tokio::test]

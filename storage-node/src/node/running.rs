@@ -75,7 +75,7 @@ impl Node {
                 tokio::select! {
                     () = stop.cancelled() => break,
                     confirmed = admission.confirm(&mut data_dir) => is_accepted = confirmed?,
-                    () = failure_of(&config.worker.log) => {}
+                    () = failure_of(&config.log) => {}
                 }
                 self.check_log()?;
             }
@@ -131,7 +131,10 @@ impl Node {
                     }
                     heartbeat.update(|h| h.acked_version = reconciler.version());
                 }
-                () = config.report.notified() => self.reporter.update(&heartbeat),
+                () = config.report.notified() => {
+                    self.reporter.update(&heartbeat);
+                    reconciler.drive_moves();
+                }
                 _ = tick.tick() => {
                     self.housekeeping(&mut reconciler, &heartbeat, last_update).await?;
                 }
@@ -157,7 +160,7 @@ impl Node {
 
     /// Returns an error if the Raft log has failed. The node cannot write again until the log is reopened.
     fn check_log(&self) -> anyhow::Result<()> {
-        let is_failed = self.reporter.config.worker.log.is_failed();
+        let is_failed = self.reporter.config.log.is_failed();
         anyhow::ensure!(!is_failed, "the log failed: check the disk and restart this node");
         Ok(())
     }

@@ -6,13 +6,14 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use daemon::{env::Env, grpc, memory};
 use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
+use tokio::time::Instant;
 
 use super::{TestSwitches, allocator};
 use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Budget, ReplicaConfig, Worker},
+    group::{Budget, CommitDelay, ReplicaConfig, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,
@@ -67,7 +68,10 @@ impl NodeState {
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,
-            worker: Worker::new(log, peers.with_slack(slack).with_health(registry.health().clone())),
+            log,
+            peers: peers.with_slack(slack).with_health(registry.health().clone()),
+            commit_delay: Arc::new(CommitDelay::new(Instant::now())),
+            workers: Arc::new(Workers::new(registry.threads().clone())),
             registry,
             blocking: switches.blocking,
             disk_space: Arc::default(),

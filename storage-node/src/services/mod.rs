@@ -4,6 +4,7 @@ mod backup;
 mod data;
 mod events;
 mod export;
+mod moves;
 mod proxy_stream;
 mod restore;
 
@@ -12,5 +13,6 @@ pub use self::{
     data::{DataService, LocalService},
     events::{EventsService, watch_leadership},
     export::ExportService,
+    moves::MovesService,
     restore::RestoreService,
 };

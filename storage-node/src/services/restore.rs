@@ -24,7 +24,7 @@ impl Restore for RestoreService {
         // The replica is not kept while waiting, because the node must be able to close its database.
         let serving = self.replicas.get(GroupId(group)).filter(|replica| replica.is_serving());
         let answered = match serving.map(|replica| load::submit(&replica, request)) {
-            Some(answered) => answered.await.ok(),
+            Some(answered) => answered.await,
             None => None,
         };
         let answer = match answered {

@@ -26,6 +26,8 @@ pub struct Prepared {
 /// A leader that has frozen its state and commits nothing.
 pub struct Held {
     pub applied: Applied,
+    /// The number of keys in the slots that the group serves.
+    pub keys: u64,
     /// The group time of the frozen state, in milliseconds.
     pub time_ms: u64,
     release: oneshot::Sender<oneshot::Sender<()>>,
@@ -51,13 +53,13 @@ impl Prepared {
     pub async fn hold(self, limit: Duration) -> Option<Held> {
         let until = Instant::now() + limit;
         let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
-        self.shared.request(Request::Hold(HoldRequest { until, held, release: released }));
+        self.shared.request(Request::Hold(HoldRequest { until, held, release: released, yields: false }));
         let time_ms = timeout_at(until, is_held).await.ok()?.ok()?;
         let (applied, keep) = match self.permit.map(FlushPermit::freeze) {
             Some((applied, keep)) => (applied, Some(keep)),
             None => (self.shared.applied(), None),
         };
-        Some(Held { applied, time_ms, release, keep })
+        Some(Held { applied, keys: self.shared.served_keys(), time_ms, release, keep })
     }
 }
 

@@ -9,17 +9,16 @@
 
 use bytes::Bytes;
 use commands::wire::take_bytes;
-use datatypes::{Kv, KvMut, Slot, StoreError, database, key, slots};
+use datatypes::{Kv, KvMut, Slot, StoreError, database, moving, slots};
 use proto::v1::{
     RestoreBegin, RestoreMarker, RestorePhase, RestoreRequest, RestoreState, restore_request::Step,
 };
-use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use topology::{Feature, SlotSet};
 
 use super::pages::{Kind, Pair};
 use crate::group::{
-    LoadAnswer, LoadRequest, LoadTarget, Replica, Request,
+    LoadTarget, Replica,
     slot_states::{marker, put_marker},
     store_scripts,
 };
@@ -58,17 +57,16 @@ impl From<Refused> for Status {
     }
 }
 
-/// Queues a step at a replica. The channel closes unanswered if the replica does not lead until the step is
-/// committed.
-pub fn submit(replica: &Replica, request: RestoreRequest) -> oneshot::Receiver<LoadAnswer> {
-    let (answer, answered) = oneshot::channel();
-    let step = Box::new(move |target: LoadTarget<'_>| Ok(run(target, &request)?));
-    replica.request(Request::Load(LoadRequest { step, answer }));
-    answered
+/// Queues a step at a replica. The future has `None` if the replica does not lead until the step is committed.
+pub fn submit(
+    replica: &Replica,
+    request: RestoreRequest,
+) -> impl Future<Output = Option<Result<RestoreState, Status>>> + use<> {
+    replica.shared().load(move |target| Ok(run(target, &request)?))
 }
 
-fn run(target: LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {
-    let LoadTarget { kv, slots, format, room_bytes } = target;
+fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {
+    let (kv, slots, format, room_bytes) = (&mut *target.kv, &target.slots, target.format, target.room_bytes);
     let attempt = request.attempt;
     match request.step.as_ref().ok_or(Refused::Malformed("an unknown step"))? {
         Step::Inspect(_) => {}
@@ -150,16 +148,11 @@ fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Resul
         if kv.get(stored)?.is_some() {
             continue;
         }
+        let stored = pairs.slice_ref(stored);
         if let Kind::Head(record) = &pair.kind {
-            kv.add_key_count(pair.slot, pair.db, 1);
-            if record.expiry_ms.is_some() {
-                kv.add_key_count(pair.slot, database::expiring_of(pair.db), 1);
-            }
-            if let Some(when_ms) = record.next_expiry() {
-                kv.put(key::expiry(when_ms, stored), Bytes::new());
-            }
+            moving::derive(kv, &stored, record);
         }
-        kv.put(pairs.slice_ref(stored), value);
+        kv.put(stored, value);
     }
     Ok(())
 }

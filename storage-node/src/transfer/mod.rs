@@ -5,9 +5,11 @@
 //! - `closed` reads such a state by keys, and `pages` as stored pairs.
 //! - `tail` encodes the log entries that follow it.
 //! - `load` writes pages into a group.
+//! - `moves` takes slots from one running group to another.
 
 pub mod closed;
 pub mod freeze;
 pub mod load;
+pub mod moves;
 pub mod pages;
 pub mod tail;

@@ -57,9 +57,9 @@ pub enum Phase {
 
 /// The state shared by the clients and the driver, which all run on one thread.
 pub struct Shared {
-    seed: u64,
+    pub seed: u64,
     /// The host:port of each meta node.
-    metas: Vec<String>,
+    pub metas: Vec<String>,
     /// The host of each proxy.
     proxies: Vec<String>,
     pub trace: Trace,
@@ -67,6 +67,8 @@ pub struct Shared {
     /// True once the supervising client has reached every group through every proxy.
     pub formed: Cell<bool>,
     pub history: RefCell<History>,
+    /// The number of moves of slots that were completed.
+    pub moves: Cell<usize>,
     /// The final value of each key, as read by the supervising client.
     pub finals: RefCell<Vec<(String, Option<i64>)>>,
     /// A logical clock that orders all calls and returns. The hosts' clocks are not comparable, but
@@ -86,6 +88,7 @@ impl Shared {
             phase: Cell::new(Phase::Forming),
             formed: Cell::default(),
             history: RefCell::default(),
+            moves: Cell::default(),
             finals: RefCell::default(),
             sequence: Cell::default(),
             origin: Instant::now(),
@@ -107,7 +110,7 @@ impl Shared {
 }
 
 /// A simulated client with one connection. It switches to the next proxy after each connection error.
-struct Client {
+pub(super) struct Client {
     id: u32,
     name: String,
     shared: Rc<Shared>,
@@ -117,7 +120,7 @@ struct Client {
 }
 
 impl Client {
-    fn new(id: u32, shared: Rc<Shared>) -> Self {
+    pub fn new(id: u32, shared: Rc<Shared>) -> Self {
         Self {
             id,
             name: format!("client-{id}"),
@@ -128,8 +131,12 @@ impl Client {
         }
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     /// Sends one command and returns its reply. An I/O error or a timeout closes the connection.
-    async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
+    pub async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
         let asked = timeout(TIMEOUT, async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
@@ -251,7 +258,13 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     // After this pause every client has received its last reply or has timed out.
     sleep(TIMEOUT).await;
     let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
-    operator::make_whole(env, shared.metas.clone()).await;
+    let ended = operator::make_whole(env, shared.metas.clone()).await;
+    if let Some(wrong) =
+        ended.iter().find(|it| it.failure.as_ref().is_some_and(|why| why.contains("as many keys")))
+    {
+        return Err(format!("a move has made a wrong copy: {wrong:?}").into());
+    }
+    shared.moves.set(ended.iter().filter(|ended| ended.failure.is_none()).count());
     for proxy in 0..shared.proxies.len() {
         (client.connection, client.proxy, client.port) = (None, proxy, CLUSTER_PORT);
         is_ok(&mut client).await;

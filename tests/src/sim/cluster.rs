@@ -45,6 +45,7 @@ const PROXY_DEADLINE_MS: u64 = 3_000;
 /// The delay before meta rebuilds the replicas of a silent storage node. No fault keeps a node down that
 /// long.
 const REBUILD_AFTER_S: u64 = 10;
+const RETIRED_GROUP_S: u64 = 10;
 
 /// The way in which the roles are spread over processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -349,6 +350,7 @@ fn meta_options(process: &Process, common: &Common) -> meta::Options {
         replication: STORES as u32,
         groups: GROUPS,
         rebuild_after_s: REBUILD_AFTER_S,
+        retired_group_s: RETIRED_GROUP_S,
         ..meta::Options::default()
     }
 }

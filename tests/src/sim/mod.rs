@@ -31,6 +31,8 @@ mod cluster;
 pub mod determinism;
 mod env;
 mod in_memory;
+mod keyspace;
+mod mover;
 mod nemesis;
 mod operator;
 mod resp;

@@ -6,23 +6,26 @@ use std::time::Duration;
 use daemon::{env::Env, meta_client::MetaClient};
 use proto::v1::{ApplyRequest, GetHealthRequest, GetHealthResponse, GetStateRequest, ReplicaReport};
 use tokio::time::{Instant, sleep};
-use topology::{ClusterState, Command, Group, GroupId, StoreId};
+use topology::{ClusterState, Command, Group, GroupId, StoreId, moves::EndedMove};
 
 const POLL: Duration = Duration::from_millis(200);
 /// The time within which every storage node that still exists has reconnected to meta.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until every group has all its replicas, and gives up the stores whose data directory no longer
-/// exists.
-pub async fn make_whole(env: Env, metas: Vec<String>) {
+/// Waits until no slots move and every group has all its replicas, and gives up the stores whose data directory no
+/// longer exists. Returns the moves that have ended.
+pub async fn make_whole(env: Env, metas: Vec<String>) -> Vec<EndedMove> {
     let (client, begun) = (MetaClient::new(env, metas), Instant::now());
     loop {
         if let Some((state, health)) = look(&client).await {
             let is_whole = |(id, group): (&GroupId, &Group)| {
-                group.replicas.len() == state.replication as usize && is_settled(id.0, group, &health)
+                !group.retired
+                    && group.replicas.len() == state.replication as usize
+                    && is_settled(id.0, group, &health)
             };
-            if state.groups.iter().all(is_whole) {
-                return;
+            let moves = &state.moves;
+            if state.groups.iter().all(is_whole) && moves.listed.is_empty() && moves.removed.is_empty() {
+                return moves.ended.clone().into();
             }
             if begun.elapsed() >= TIMEOUT {
                 give_up_lost(&client, &state, &health).await;
@@ -32,7 +35,7 @@ pub async fn make_whole(env: Env, metas: Vec<String>) {
     }
 }
 
-async fn look(client: &MetaClient) -> Option<(ClusterState, GetHealthResponse)> {
+pub async fn look(client: &MetaClient) -> Option<(ClusterState, GetHealthResponse)> {
     let state = client.admin(async |mut admin| admin.get_state(GetStateRequest {}).await).await.ok()?;
     let health = client.admin(async |mut admin| admin.get_health(GetHealthRequest {}).await).await.ok()?;
     Some((serde_json::from_slice(&state.state).ok()?, health))

@@ -36,6 +36,8 @@ pub struct Plan {
     pub storm_ms: u64,
     pub layout: Layout,
     pub menu: Menu,
+    /// True if slots move between groups while the faults are injected.
+    pub moves: bool,
     /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
     pub faults: Faults,
     /// An optional file that gets one line per event, for comparing two runs that diverged.
@@ -54,6 +56,8 @@ pub struct Report {
     pub unknown: usize,
     pub in_memory: InMemory,
     pub faults: u64,
+    /// The number of moves of slots that were completed.
+    pub moves: usize,
     pub simulated_ms: u64,
     /// A description of the correctness violation, if the run found one.
     pub violation: Option<String>,
@@ -101,6 +105,7 @@ pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
         unknown: history.unknown(),
         in_memory: remains.cluster.in_memory(),
         faults: remains.faults,
+        moves: remains.shared.moves.get(),
         simulated_ms,
         violation: verdict.err().map(|wrong| wrong.to_string()),
     })
@@ -131,6 +136,10 @@ impl World<'_> {
             sim.client(format!("client-{id}"), client::storm(id, shared.clone()));
         }
         sim.client(format!("client-{}", CLIENTS + 1), client::locker(CLIENTS + 1, shared.clone()));
+        if plan.moves {
+            sim.client(format!("client-{}", CLIENTS + 2), super::mover::run(shared.clone()));
+            sim.client(format!("client-{}", CLIENTS + 3), super::keyspace::run(CLIENTS + 3, shared.clone()));
+        }
         let nemesis = Nemesis::new(plan.seed, plan.menu, trace);
         Self { storm_ms: plan.storm_ms, sim, cluster, nemesis, shared }
     }

@@ -7,6 +7,7 @@ mod faults;
 mod gateway;
 mod import;
 mod moments;
+mod moves;
 mod power_cuts;
 mod restore;
 mod s3;

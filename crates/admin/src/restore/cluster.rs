@@ -21,7 +21,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, transport::Channel};
-use topology::{ClusterState, Command, FORMAT, GroupId, SlotSet};
+use topology::{ClusterState, Command, Feature, GroupId, SlotSet, moves::MoveRefused};
 
 use crate::{Admin, AdminError, Snapshot};
 
@@ -193,11 +193,12 @@ fn check_ready(state: &ClusterState) -> anyhow::Result<()> {
         bail!("the cluster has no groups yet; start its storage nodes, and see `miraft doctor`");
     }
     ensure!(
-        state.format >= FORMAT,
+        state.allows(Feature::ValueParts),
         "the cluster keeps an older data format, which may not hold what the backup has; upgrade the processes that \
          `miraft doctor` names to {}",
-        topology::version_for(FORMAT)
+        topology::version_for(Feature::ValueParts.format().0)
     );
+    ensure!(state.moves.listed.is_empty(), MoveRefused::Moving);
     // The first proxy stores the users of its configuration, but only if the cluster has none by then.
     ensure!(!state.proxies.is_empty(), "no proxy has joined the cluster yet; start one, and try again");
     Ok(())

@@ -33,6 +33,8 @@ pub struct StorageRow {
     pub id: String,
     pub name: String,
     pub addr: String,
+    /// The node's zone; empty if it names none.
+    pub zone: String,
     /// True if the storage node was removed or its data was given up.
     pub gone: bool,
     pub removed: bool,
@@ -121,6 +123,7 @@ impl StorageRow {
         let health = seen.health.as_ref().and_then(|health| health.stores.get(&id));
         let with_disk = health.filter(|health| health.disk_total_bytes > 0);
         Self {
+            zone: store.zone.clone(),
             id: id.to_string(),
             name: store.name.clone(),
             addr: store.rpc_addr.clone(),

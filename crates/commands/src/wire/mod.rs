@@ -56,6 +56,10 @@ pub const FLAG_BLOCK: Flags = 1 << 8;
 /// Flag bit 9: the sender reads the tags of outcomes.
 pub const FLAG_TAGGED: Flags = 1 << 9;
 
+/// Flag bit 10: the arguments are followed by one more, with the slots that the command covers without naming keys in
+/// them. A group that does not serve them all refuses the batch. Needs [`Feature::Moves`].
+pub const FLAG_SLOTS: Flags = 1 << 10;
+
 /// The bit of the id that announces the second byte of flags.
 const WIDE: u16 = 1 << 15;
 
@@ -96,6 +100,8 @@ pub struct WireCommand<'a> {
     /// The id of the client that gets no invalidations for this command's writes ([`FLAG_WRITER`]), or 0.
     pub writer: u64,
     pub args: ArgVec<'a>,
+    /// The named slots ([`FLAG_SLOTS`]) as `SlotSet::to_bytes` encodes them; empty if there are none.
+    pub slots: &'a [u8],
 }
 
 impl WireCommand<'_> {
@@ -295,7 +301,8 @@ fn take_command<'a>(input: &mut &'a [u8]) -> Result<WireCommand<'a>, Malformed> 
     for _ in 0..argc {
         args.push(take_bytes(input)?);
     }
-    Ok(WireCommand { id: id & !WIDE, flags, db, writer, args })
+    let slots = if flags & FLAG_SLOTS == 0 { &[][..] } else { args.pop().ok_or(Malformed)? };
+    Ok(WireCommand { id: id & !WIDE, flags, db, writer, args, slots })
 }
 
 fn take_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Malformed> {

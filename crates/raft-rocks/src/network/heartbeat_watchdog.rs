@@ -1,21 +1,23 @@
 //! A watchdog thread that sends heartbeats while the node's main thread is busy.
 //!
-//! All groups of a node share one thread, and a command may run there for seconds (such as KEYS in a script).
+//! A command may keep that thread for seconds (such as KEYS in a script), or make it wait for a worker.
 //! If the followers elected a new leader meanwhile, the command would be resent and would block that node
 //! too. The watchdog therefore sends heartbeats for the node's leaders when the heartbeat timer stalls, but
-//! only while the main thread is using the CPU: a leader that waits for its disk should be replaced.
+//! only while one of these threads is using the CPU: a leader that waits for its disk should be replaced.
 //!
 //! These heartbeats carry no entries and commit nothing, and their replies renew no lease.
 
 use std::{
     fs, io,
     path::PathBuf,
+    sync::Arc,
     thread::{self, JoinHandle},
     time::Duration,
 };
 
 use futures::future::join_all;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use tokio::{
     runtime,
     sync::oneshot,
@@ -55,14 +57,15 @@ impl HeartbeatWatchdog {
         // The watchdog needs its own connections, because a connection is driven by the thread that opened
         // it.
         let peers = peers.with_own_connections();
-        let main_thread = MainThread::this_thread()?;
+        let threads = registry.threads().clone();
+        threads.add_this_thread()?;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         let thread = thread::Builder::new().name("raft-watchdog".to_owned()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     _ = stopped => {}
-                    () = watch(main_thread, registry, heartbeat, &peers) => {}
+                    () = watch(threads, registry, heartbeat, &peers) => {}
                 }
             });
         })?;
@@ -79,18 +82,20 @@ impl Drop for HeartbeatWatchdog {
     }
 }
 
-/// The path of the main thread's `stat` file in `/proc`, which shows the thread's scheduling state.
-struct MainThread(PathBuf);
+/// The threads that the node's main thread may wait for, and that thread itself. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct WatchedThreads(Arc<Mutex<Vec<PathBuf>>>);
 
-impl MainThread {
-    fn this_thread() -> io::Result<Self> {
-        Ok(Self(PathBuf::from("/proc").join(fs::read_link("/proc/thread-self")?).join("stat")))
+impl WatchedThreads {
+    pub fn add_this_thread(&self) -> io::Result<()> {
+        self.0.lock().push(PathBuf::from("/proc").join(fs::read_link("/proc/thread-self")?).join("stat"));
+        Ok(())
     }
 
-    /// Returns true if the thread is running or runnable, as opposed to sleeping or waiting for I/O.
-    fn is_runnable(&self) -> bool {
-        let stat = fs::read_to_string(&self.0).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
+    /// Returns true if a thread is running or runnable, as opposed to sleeping or waiting for I/O.
+    fn is_any_runnable(&self) -> bool {
+        let mut stats = self.0.lock().clone().into_iter().filter_map(|path| fs::read_to_string(path).ok());
+        stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R')))
     }
 }
 
@@ -102,7 +107,7 @@ struct Follower {
     network: PeerNetwork,
 }
 
-async fn watch(main_thread: MainThread, registry: Registry, heartbeat: Duration, peers: &Peers) {
+async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration, peers: &Peers) {
     // Keep the clients between ticks: a connection closes with its last client, and reconnecting may take
     // several ticks.
     let mut followers = None;
@@ -121,7 +126,7 @@ async fn watch(main_thread: MainThread, registry: Registry, heartbeat: Duration,
         }
         let leader = |hosted: LocalReplica| Some((hosted.group, hosted.raft.leadership()?));
         let leaders: Vec<_> = registry.all().into_iter().filter_map(leader).collect();
-        if leaders.is_empty() || !main_thread.is_runnable() {
+        if leaders.is_empty() || !threads.is_any_runnable() {
             continue;
         }
         if followers.is_none() {

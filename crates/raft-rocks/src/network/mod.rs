@@ -46,7 +46,7 @@ mod vote_gate;
 pub use clocks::CLOCK_SKEW_MAX_MS;
 pub use handle::{RaftHandle, raft_handle};
 pub use heartbeat_timer::run_heartbeat_timer;
-pub use heartbeat_watchdog::HeartbeatWatchdog;
+pub use heartbeat_watchdog::{HeartbeatWatchdog, WatchedThreads};
 pub use mux::{Dial, Peers};
 pub use node_health::NodeHealth;
 pub use peer::{GroupNetwork, PeerNetwork};

@@ -15,7 +15,8 @@ use tokio::{sync::watch, time::Instant};
 use topology::GroupId;
 
 use super::{
-    handle::RaftHandle, heartbeat_timer::LeaderContact, node_health::NodeHealth, vote_gate::VoteGate,
+    handle::RaftHandle, heartbeat_timer::LeaderContact, heartbeat_watchdog::WatchedThreads,
+    node_health::NodeHealth, vote_gate::VoteGate,
 };
 use crate::NodeId;
 
@@ -50,6 +51,7 @@ struct Inner {
     spool: PathBuf,
     room: AtomicU64,
     ticks: AtomicU64,
+    threads: WatchedThreads,
     cluster: OwnCluster,
     trusted: watch::Sender<bool>,
 }
@@ -77,6 +79,7 @@ impl Registry {
             spool: directory.into(),
             room: AtomicU64::new(u64::MAX),
             ticks: AtomicU64::new(0),
+            threads: WatchedThreads::default(),
             cluster: OwnCluster::default(),
             trusted: watch::Sender::new(true),
         };
@@ -171,6 +174,11 @@ impl Registry {
     /// stalled.
     pub(super) fn count_tick(&self) {
         self.inner.ticks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the threads whose work makes the watchdog send heartbeats.
+    pub fn threads(&self) -> &WatchedThreads {
+        &self.inner.threads
     }
 
     pub(super) fn ticks(&self) -> u64 {

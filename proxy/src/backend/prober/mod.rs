@@ -75,11 +75,7 @@ impl Prober {
         let mut presumed = self.driver.router.borrow().target_of(self.group);
         for round in 0.. {
             let leader = match presumed {
-                Some(store)
-                    if matches!(timeout(ANSWER_TIME, self.ask(store, None)).await, Ok(Answer::Leads)) =>
-                {
-                    store
-                }
+                Some(store) if self.still_leads(store, round > 0).await => store,
                 _ => self.find_leader().await,
             };
             presumed = Some(leader);
@@ -88,6 +84,15 @@ impl Prober {
             let pause = Duration::from_millis(INTERVAL_MS - self.now_ms() % INTERVAL_MS);
             let _ = timeout(pause, self.driver.stream_broke.notified()).await;
         }
+    }
+
+    /// Returns true if `store` quickly answers as the leader. `has_led` is true if it answered the last probe.
+    async fn still_leads(&self, store: StoreId, has_led: bool) -> bool {
+        let answer = timeout(ANSWER_TIME, self.ask(store, None)).await;
+        if has_led && matches!(answer, Ok(Answer::Lost)) {
+            self.contacts.set(self.group, Contact::Broken { leader: store });
+        }
+        matches!(answer, Ok(Answer::Leads))
     }
 
     /// Probes all replicas until one answers as the leader.

@@ -34,6 +34,11 @@ pub(super) enum Payload<'a> {
 impl Payload<'_> {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
+            Payload::Command(c @ Outgoing { slots: Some(slots), .. }) => {
+                let slots = slots.to_bytes();
+                let args = [c.args, &[&slots[..]]].concat();
+                wire::put_command_with_writer(c.writer, out, c.id, c.flags | wire::FLAG_SLOTS, c.db, &args);
+            }
             Payload::Command(c) => wire::put_command_with_writer(c.writer, out, c.id, c.flags, c.db, c.args),
             Payload::Encoded(bytes) => out.extend_from_slice(bytes),
         }

@@ -8,15 +8,16 @@ use crate::transport::Contact;
 
 impl<S: Recipient> BatchRouter<S> {
     pub fn contact_changed(&mut self, now_ms: u64, group: GroupId, contact: &Contact) {
-        let Some(&at) = self.by_group.get(&group) else { return };
-        let queue = &mut self.queues[at];
-        queue.is_cut_off = matches!(contact, Contact::CutOff { .. });
-        match contact {
-            Contact::Led { leader, .. } => queue.leader_answered(now_ms, *leader),
-            Contact::Silent => {}
-            Contact::CutOff { .. } => self.expire_unexecuted(now_ms, at),
+        for at in self.queues_to(group) {
+            let queue = &mut self.queues[at];
+            queue.is_cut_off = matches!(contact, Contact::CutOff { .. });
+            match contact {
+                Contact::Led { leader, .. } => queue.leader_answered(now_ms, *leader),
+                Contact::Broken { .. } | Contact::Silent => {}
+                Contact::CutOff { .. } => self.expire_unexecuted(now_ms, at),
+            }
+            self.advance(now_ms, at);
         }
-        self.advance(now_ms, at);
     }
 
     /// Returns true if commands for `group` are refused, because no leader is within reach.
@@ -26,7 +27,7 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Returns true if `group` has answered a command within `span_ms`, or recently reported a running script.
     pub fn has_heard(&self, now_ms: u64, group: GroupId, span_ms: u64) -> bool {
-        let activity = self.by_group.get(&group).map(|&at| &self.queues[at].activity);
-        activity.is_some_and(|heard| heard.replied_within(now_ms, span_ms) || heard.runs_script(now_ms))
+        let mut activities = self.queues_to(group).into_iter().map(|at| &self.queues[at].activity);
+        activities.any(|heard| heard.replied_within(now_ms, span_ms) || heard.runs_script(now_ms))
     }
 }

@@ -31,6 +31,7 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use commands::Random;
 use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
+use smallvec::SmallVec;
 use topology::{GroupId, StoreId};
 
 pub use self::limits::Limits;
@@ -107,10 +108,13 @@ pub struct BatchRouter<S> {
     limits: Limits,
     rng: Random,
     routes: Arc<Routes>,
-    /// The queues: first the one for commands submitted before any topology, then one for each group ever
-    /// seen.
+    /// The queues: first the one for commands submitted before any topology, then one for each route. The place of a
+    /// route that has ended is used again.
     queues: Vec<Queue<S>>,
+    /// The index into `queues` for each route's id.
     by_group: HashMap<GroupId, usize>,
+    /// The indexes of the queues of moves.
+    moving: Vec<usize>,
     /// The index into `queues` for each group, in the order of `routes.groups()`.
     by_route: Vec<usize>,
     barriers: Vec<Barrier>,
@@ -134,6 +138,7 @@ impl<S: Recipient> BatchRouter<S> {
             routes: Arc::new(Routes::empty()),
             queues: vec![Queue::unrouted()],
             by_group: HashMap::new(),
+            moving: Vec::new(),
             by_route: Vec::new(),
             barriers: Vec::new(),
             batch_count: 0,
@@ -234,15 +239,22 @@ impl<S: Recipient> BatchRouter<S> {
     /// Applies the leader hints that meta sent.
     pub fn leaders_reported(&mut self, now_ms: u64, leaders: &[LeaderHint]) {
         for hint in leaders {
-            let Some(&at) = self.by_group.get(&GroupId(hint.group)) else { continue };
-            self.queues[at].leader_reported(now_ms, StoreId(hint.store_id), hint.term);
-            self.advance(now_ms, at);
+            for at in self.queues_to(GroupId(hint.group)) {
+                self.queues[at].leader_reported(now_ms, StoreId(hint.store_id), hint.term);
+                self.advance(now_ms, at);
+            }
         }
+    }
+
+    /// Returns the indexes of the queues that send to `group`: its own, and those of moves.
+    fn queues_to(&self, group: GroupId) -> SmallVec<[usize; 2]> {
+        let moving = self.moving.iter().filter(|&&at| self.queues[at].group == group);
+        self.by_group.get(&group).into_iter().chain(moving).copied().collect()
     }
 
     /// Records that `group` is running a long script, which suspends the deadlines of its commands.
     pub fn script_running(&mut self, now_ms: u64, group: GroupId) {
-        if let Some(&at) = self.by_group.get(&group) {
+        for at in self.queues_to(group) {
             self.queues[at].activity.script_running(now_ms);
         }
     }

@@ -1,6 +1,6 @@
 //! Chooses the queue for each command, and reroutes queued commands when the topology changes.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use commands::{GroupCommand, Id, wire};
 use smallvec::SmallVec;
@@ -29,7 +29,11 @@ impl<S: Recipient> BatchRouter<S> {
         let slots = self.slots_to_check(payload);
         let (index, own) = match target {
             Target::Slot(slot) => (self.routes.index_of(slot), Some(slot)),
-            Target::Group(group) => (self.routes.groups().iter().position(|g| g.id == group), None),
+            // A command that names its slots follows them.
+            Target::Group(group) => match slots.first() {
+                Some(&slot) => (self.routes.index_of(slot), None),
+                None => (self.routes.position(group), None),
+            },
         };
         let barrier = |slot| self.barriers.iter().find(|b| b.slots.contains(slot)).map(|b| b.queue);
         if let Some(at) = own.into_iter().chain(slots.iter().copied()).find_map(barrier) {
@@ -64,6 +68,7 @@ impl<S: Recipient> BatchRouter<S> {
                 if !self.barriers.is_empty() || command.id == Id::Transaction as u16 =>
             {
                 add_slots(command.id, command.args, &mut slots);
+                slots.extend(command.slots.iter().flat_map(|named| named.iter()));
             }
             Payload::Command(_) => {}
             Payload::Encoded(bytes) => add_slots_of_all(bytes, &mut slots),
@@ -92,32 +97,51 @@ impl<S: Recipient> BatchRouter<S> {
         self.reroute_removed_groups(now_ms);
     }
 
-    /// Creates the queues of new groups, updates the replicas of all, and rebuilds `by_route`.
+    /// Creates the queues of new routes in the places of ended ones, updates the replicas of all, and rebuilds `by_route`.
     fn index_groups(&mut self) {
-        let routes = self.routes.clone();
+        let (routes, queues) = (self.routes.clone(), &self.queues);
+        let current: HashSet<GroupId> = routes.groups().iter().map(|group| group.id).collect();
+        self.by_group.retain(|route, at| current.contains(route) || !queues[*at].is_idle());
+        let used: HashSet<usize> = self.by_group.values().copied().collect();
+        self.moving.retain(|at| used.contains(at));
+        self.barriers.retain(|barrier| used.contains(&barrier.queue));
+        let mut free = (UNROUTED + 1..).filter(|at| !used.contains(at));
         self.by_route.clear();
-        for group in routes.groups() {
-            let next = self.queues.len();
-            let at = *self.by_group.entry(group.id).or_insert(next);
-            if at == next {
-                self.queues.push(Queue::new(group.id, self.rng.next_u64()));
+        for route in routes.groups() {
+            if !self.by_group.contains_key(&route.id) {
+                let (at, mut queue) =
+                    (free.next().expect("it has no end"), Queue::new(route.id, self.rng.next_u64()));
+                if let Some(listed) = routes.move_of(route.id) {
+                    queue.turn_to(&self.queues[self.by_group[&listed.source]], self.rng.next_u64());
+                    self.moving.push(at);
+                }
+                match self.queues.get_mut(at) {
+                    Some(ended) => self.queued_bytes -= std::mem::replace(ended, queue).take_freed_bytes(),
+                    None => self.queues.push(queue),
+                }
+                self.by_group.insert(route.id, at);
             }
-            self.queues[at].set_replicas(&group.replicas);
-            self.by_route.push(at);
+            self.by_route.push(self.by_group[&route.id]);
+        }
+        for group in routes.groups().iter().filter(|route| routes.move_of(route.id).is_none()) {
+            self.queues_to(group.id).into_iter().for_each(|at| self.queues[at].set_replicas(&group.replicas));
         }
     }
 
-    /// Adds a barrier for the slots that each busy group has lost, so that new commands for them wait for the
-    /// old group's pending commands.
+    /// Adds a barrier for the slots that each busy route has lost, so that new commands for them wait for the
+    /// old route's pending commands.
     fn add_barriers(&mut self, old: &Routes) {
         let lost = old.moved_slots(&self.routes);
 
         for (at, queue) in self.queues.iter_mut().enumerate().filter(|(_, q)| !q.is_idle()) {
-            let slots = SlotSet::from_slots(lost.iter().filter(|(g, _)| *g == queue.group).map(|&(_, s)| s));
+            let slots = SlotSet::from_slots(lost.iter().filter(|(g, _)| *g == queue.route).map(|&(_, s)| s));
             if slots.is_empty() {
                 continue;
             }
-            queue.slots_moved();
+            match slots.iter().all(|slot| self.routes.group_of(slot) == Some(queue.route)) {
+                true => queue.divide(),
+                false => queue.slots_moved(),
+            }
             self.barriers.push(Barrier { queue: at, slots });
         }
     }
@@ -125,11 +149,25 @@ impl<S: Recipient> BatchRouter<S> {
     /// Reroutes the pending commands of groups that have left the topology, since they will never reply.
     fn reroute_removed_groups(&mut self, now_ms: u64) {
         for at in UNROUTED + 1..self.queues.len() {
-            if self.by_route.contains(&at) || self.queues[at].is_idle() {
+            let queue = &mut self.queues[at];
+            if self.routes.state.groups.contains_key(&queue.group)
+                || queue.is_idle() && !self.moving.contains(&at)
+            {
                 continue;
             }
-            self.queues[at].group_removed();
+            queue.group_removed();
             self.reroute(now_ms, at);
+        }
+    }
+
+    /// Makes the emptied queue of a move try the move's other group.
+    fn turn(&mut self, at: usize) {
+        let Some(listed) = self.routes.move_of(self.queues[at].route) else { return };
+        let other = if self.queues[at].group == listed.source { listed.target } else { listed.source };
+        if let Some(Ok([queue, other])) =
+            self.by_group.get(&other).map(|&other| self.queues.get_disjoint_mut([at, other]))
+        {
+            queue.turn_to(other, self.rng.next_u64());
         }
     }
 
@@ -137,7 +175,13 @@ impl<S: Recipient> BatchRouter<S> {
     /// been executed fail instead.
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
         self.barriers.retain(|b| b.queue != at);
-        for batch in self.queues[at].take_all() {
+        let queue = &mut self.queues[at];
+        let must_turn = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
+        let batches = queue.take_all();
+        if must_turn {
+            self.turn(at);
+        }
+        for batch in batches {
             self.queued_bytes -= batch.weight();
             let may_be_executed = batch.may_be_executed();
             batch.into_message().commands.each(|entry, bytes| {
@@ -152,9 +196,10 @@ impl<S: Recipient> BatchRouter<S> {
 }
 
 fn add_slots_of_all(commands: &[u8], slots: &mut Slots) {
-    wire::commands(commands)
-        .filter_map(Result::ok)
-        .for_each(|command| add_slots(command.id, &command.args, slots));
+    for command in wire::commands(commands).filter_map(Result::ok) {
+        add_slots(command.id, &command.args, slots);
+        slots.extend(SlotSet::from_bytes(command.slots).iter());
+    }
 }
 
 /// Adds the slot of every key of a command to `slots`. For a transaction these are the watched keys and the

@@ -18,7 +18,7 @@ use super::{
     BatchId, Limits, Recipient, Seq, SessionId,
     activity::Activity,
     backlog::{Backlog, BatchKind},
-    batch::{Attempt, ClosedBatch, Withdrawal},
+    batch::{Attempt, ClosedBatch, OpenBatch, Withdrawal},
 };
 use crate::{
     routing::Routes,
@@ -46,7 +46,7 @@ enum Phase {
 
 /// The reason why a queue's commands must be routed again, which also determines when.
 ///
-/// While a reroute is pending no new batch is sent, and batches that fail are withdrawn instead of resent.
+/// While a reroute is pending no new batch is sent, and batches that fail are mostly withdrawn instead of resent.
 /// It is independent of the [`Phase`]: withdrawing may itself fail and need recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reroute {
@@ -55,6 +55,9 @@ enum Reroute {
     /// A new topology moved slots away from the group. The commands are rerouted as soon as all batches sent
     /// have been answered or withdrawn.
     SlotsMoved,
+    /// A move has divided the group's slots into two routes. The batches from before may use both, so they are still sent
+    /// and resent. The later commands are rerouted once these have been answered.
+    Divided,
     /// The group refused a batch with WRONG_GROUP. The commands are rerouted when the routing table reaches
     /// `version`, or at `retry_at_ms` at the latest.
     Refused { version: Version, retry_at_ms: u64 },
@@ -65,7 +68,7 @@ impl Reroute {
     fn due_at_ms(self) -> u64 {
         match self {
             Self::NoTopology => u64::MAX,
-            Self::SlotsMoved => 0,
+            Self::SlotsMoved | Self::Divided => 0,
             Self::Refused { retry_at_ms, .. } => retry_at_ms,
         }
     }
@@ -73,7 +76,7 @@ impl Reroute {
     fn is_due(self, now_ms: u64, routes: &Routes) -> bool {
         match self {
             Self::NoTopology => routes.is_known(),
-            Self::SlotsMoved => true,
+            Self::SlotsMoved | Self::Divided => true,
             Self::Refused { version, retry_at_ms } => routes.version >= version || now_ms >= retry_at_ms,
         }
     }
@@ -101,9 +104,11 @@ impl WriteSession {
     }
 }
 
-/// The pending commands for one group, with the state of sending and retrying them.
+/// The pending commands for one route, with the state of sending and retrying them.
 #[derive(Debug)]
 pub(super) struct Queue<S> {
+    pub route: GroupId,
+    /// The group to which the batches go: the route itself, or one of the two groups of its move.
     pub group: GroupId,
     pub backlog: Backlog<S>,
     pub unanswered: Window<ClosedBatch<S>>,
@@ -113,6 +118,8 @@ pub(super) struct Queue<S> {
     /// True if the group's last reply said that it reads from its disk.
     pub uses_disk: bool,
     session: WriteSession,
+    /// The session with the other group of the route's move.
+    other_session: Option<(GroupId, WriteSession)>,
     leader: LeaderTracker,
     /// The Raft term of the newest leader that meta has reported.
     leader_term: u64,
@@ -129,7 +136,9 @@ pub(super) struct Queue<S> {
 impl<S: Recipient> Queue<S> {
     pub fn new(group: GroupId, session: SessionId) -> Self {
         Self {
+            route: group,
             group,
+            other_session: None,
             backlog: Backlog::new(),
             unanswered: Window::default(),
             activity: Activity::default(),
@@ -243,10 +252,15 @@ impl<S: Recipient> Queue<S> {
             && !message.is_full()
             && let Some(commands) = self.backlog.pop()
         {
-            let seq = if commands.has_write { self.session.next_seq() } else { 0 };
-            self.unanswered.push_back(Pending::new(ClosedBatch::new(seq, commands)));
+            self.close(commands);
             self.send(self.unanswered.len() - 1, acked_seq, message);
         }
+    }
+
+    /// Appends a batch from the backlog to the unanswered ones.
+    fn close(&mut self, commands: OpenBatch<S>) {
+        let seq = if commands.has_write { self.session.next_seq() } else { 0 };
+        self.unanswered.push_back(Pending::new(ClosedBatch::new(seq, commands)));
     }
 
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
@@ -263,7 +277,12 @@ impl<S: Recipient> Queue<S> {
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,
-            topology_version: message.routes.version.0,
+            // Version 0 makes the group check the slots of a batch that was routed by an older topology.
+            topology_version: if self.reroute == Some(Reroute::Divided) {
+                0
+            } else {
+                message.routes.version.0
+            },
             id,
             session: self.session.id,
             seq: batch.seq,
@@ -318,6 +337,27 @@ impl<S: Recipient> Queue<S> {
     /// Schedules a reroute because the group has lost slots, unless one is pending already.
     pub fn slots_moved(&mut self) {
         self.reroute.get_or_insert(Reroute::SlotsMoved);
+    }
+
+    /// Schedules a reroute after the commands that are queued now, because a move has divided the group's slots.
+    pub fn divide(&mut self) {
+        if *self.reroute.get_or_insert(Reroute::Divided) == Reroute::Divided {
+            self.backlog.take_all().for_each(|commands| self.close(commands));
+        }
+    }
+
+    pub fn was_refused(&self) -> bool {
+        matches!(self.reroute, Some(Reroute::Refused { .. }))
+    }
+
+    /// Makes the empty queue of a move send to the group of `other`, which is that group's own queue. `session` is used
+    /// unless the queue has sent there before.
+    pub fn turn_to(&mut self, other: &Self, session: SessionId) {
+        let known = self.other_session.take().filter(|(group, _)| *group == other.group);
+        let session = known.map_or_else(|| WriteSession::new(session), |(_, session)| session);
+        self.other_session = Some((self.group, std::mem::replace(&mut self.session, session)));
+        (self.group, self.leader, self.leader_term) = (other.group, other.leader.clone(), other.leader_term);
+        self.is_cut_off = other.is_cut_off;
     }
 
     /// Returns true if a reroute is due, and no batch of this queue can be executed any more.

@@ -80,7 +80,12 @@ impl Fixture {
         shared.clients.insert(info.clone());
         let worker = self.worker.clone();
         spawn_local(async move {
-            serve(worker.clone(), info, Box::new(far) as BoxIo, Transport::PlainText, super::execute).await;
+            serve(
+                worker.clone(),
+                crate::connection::Client::new(info, Box::new(far) as BoxIo, Transport::PlainText),
+                super::execute,
+            )
+            .await;
             worker.shared.clients.remove(id);
         });
         Client { io: near, id }

@@ -54,3 +54,20 @@ fn shutdown_is_refused_after_its_words_were_read() {
     let refusal = "-ERR SHUTDOWN is not available: whoever started this process stops it";
     check(ListenerKind::Plain, &["SHUTDOWN NOSAVE NOW FORCE"], refusal);
 }
+
+#[test]
+fn a_sentinel_answers_once_the_election_after_a_death_is_over() {
+    with_worker(Options::default(), async |fixture| {
+        let (contacts, group) = (&fixture.worker.shared.contacts, topology::GroupId(1));
+        let mut client = fixture.connect(ListenerKind::Plain);
+        contacts.set(group, crate::transport::Contact::Broken { leader: topology::StoreId(1) });
+        client.send("SENTINEL GET-MASTER-ADDR-BY-NAME other\r\n").await;
+        settle().await;
+        assert_eq!(
+            fixture.worker.shared.clients.all()[0].buffers.pending.load(std::sync::atomic::Ordering::Relaxed),
+            1
+        );
+        contacts.set(group, crate::transport::Contact::Silent);
+        client.expect("*-1\r\n").await;
+    });
+}

@@ -67,7 +67,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("lru_clock", ((now_ms / 1000) & LRU_CLOCK_MAX).to_string()),
         ("executable", current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())),
         ("config_file", String::new()),
-        ("io_threads_active", u8::from(shared.stats.workers() > 1).to_string()),
+        ("io_threads_active", u8::from(shared.threads.are_several_in_use()).to_string()),
     ])
 }
 

@@ -204,7 +204,7 @@ impl Source {
     async fn has_any(&self, keys: &[Bytes]) -> Reply {
         let caller = Caller { flags: self.caller.flags | wire::FLAG_NO_TOUCH, ..self.caller };
         let keys = borrow_args(keys);
-        match send_command(&*self.backend, caller, Target::Slot(self.slot), Id::Exists, &keys).await {
+        match send_command(&*self.backend, caller, self.slot, Id::Exists, &keys).await {
             Ok(none) if none == b":0\r\n".as_slice() => NO_KEY,
             Ok(error) if error.starts_with(b"-") => Reply::Raw(error),
             Ok(_) => Reply::OK,

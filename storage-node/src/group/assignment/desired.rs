@@ -5,10 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use proto::v1::MoveProgress;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::Notify;
 use topology::{
-    Classes, Format, Group, GroupId, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet,
+    Classes, Format, Group, GroupId, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, moves::Move,
     namespace::ConflictCheck,
 };
 
@@ -37,13 +38,25 @@ pub struct Desired {
     pub namespaces: Namespaces,
     pub settings: Settings,
     pub cluster_id: String,
+    /// True if a listed move has the group as its source or target.
+    pub has_moves: bool,
+    pub started_move: Option<StartedMove>,
+    /// The version at which an operator last assigned slots by hand.
+    pub repaired_at: u64,
+}
+
+/// The move of a group that meta has started.
+#[derive(Debug, Clone)]
+pub struct StartedMove {
+    pub listed: Move,
+    /// The store ids and addresses of the target's replicas.
+    pub target_nodes: Vec<(u64, String)>,
 }
 
 impl Desired {
-    /// Returns the group's share of `maxmemory` in bytes, which is that of its slots, or `None` without a bound.
-    pub fn bytes_max(&self) -> Option<u64> {
-        let share =
-            || u128::from(self.settings.maxmemory) * self.slots.len() as u128 / u128::from(SLOT_COUNT);
+    /// Returns the share of `maxmemory` in bytes that a group with these slots has, or `None` without a bound.
+    pub fn bytes_max(&self, slots: &SlotSet) -> Option<u64> {
+        let share = || u128::from(self.settings.maxmemory) * slots.len() as u128 / u128::from(SLOT_COUNT);
         (self.settings.maxmemory > 0).then(|| share() as u64)
     }
 
@@ -70,13 +83,21 @@ pub struct MetaLink {
     control: Arc<Control>,
     /// The result of the leader's last search for keys that conflict with a changing namespace rule.
     conflicts: Mutex<ConflictCheck>,
+    /// The progress of the move that the group is the source of.
+    pub move_progress: Mutex<MoveProgress>,
     /// Notified when the replica has something new to report to meta.
     report: Arc<Notify>,
 }
 
 impl MetaLink {
     pub fn new(control: Arc<Control>, report: Arc<Notify>) -> Self {
-        Self { desired: ArcSwap::default(), control, conflicts: Mutex::default(), report }
+        Self {
+            desired: ArcSwap::default(),
+            control,
+            conflicts: Mutex::default(),
+            move_progress: Mutex::default(),
+            report,
+        }
     }
 
     /// Returns the desired configuration, for brief use.

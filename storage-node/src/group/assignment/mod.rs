@@ -13,7 +13,7 @@ use topology::{Namespaces, SlotSet};
 
 use self::conflicts::Search;
 pub use self::{
-    desired::{Desired, MetaLink},
+    desired::{Desired, MetaLink, StartedMove},
     libraries::AssignedLibraries,
 };
 use super::{
@@ -39,6 +39,10 @@ pub struct InForce<'a> {
 #[derive(Default)]
 pub struct Assignment {
     slots: Proposed<SlotSet>,
+    /// The entry that has the proposed slots.
+    slots_entry: EntrySeq,
+    /// True once the group has been in a move, so that its log decides its slots and not meta.
+    pub has_moved: bool,
     namespaces: Proposed<Namespaces>,
     /// The version of the libraries that this leader has proposed or found in the state.
     libraries_version: u64,
@@ -98,14 +102,29 @@ impl Assignment {
         if desired.version <= current.slots_version {
             return false;
         }
-        let changes = desired.slots != *current.slots;
+        let slots = if self.has_moved { current.slots } else { &desired.slots };
+        let changes = slots != current.slots;
         // Log the topology version even if only the members change. A later leader may have an older
         // topology, and the logged version keeps it from undoing changes of slots or members.
-        if changes || !desired.is_settled(applied.membership.membership()) {
-            pending.effects().slots(desired.version, desired.slots.ranges());
-            self.slots = Some((desired.version, desired.slots.clone()));
+        if changes
+            || self.is_repair_due(desired, applied)
+            || !desired.is_settled(applied.membership.membership())
+        {
+            self.propose_slots(desired.version, slots.clone(), applied, pending);
         }
         changes
+    }
+
+    /// Returns true if an operator has assigned slots by hand since the group's slots were last logged.
+    pub fn is_repair_due(&self, desired: &Desired, applied: &Applied) -> bool {
+        desired.repaired_at > self.in_force(applied).slots_version
+    }
+
+    /// Adds slots to the pending entry, with the topology version that they follow from.
+    pub fn propose_slots(&mut self, version: u64, slots: SlotSet, applied: &Applied, pending: &mut Pending) {
+        let version = version.max(self.in_force(applied).slots_version);
+        pending.effects().slots(version, slots.ranges());
+        (self.slots, self.slots_entry) = (Some((version, slots)), pending.entry_seq());
     }
 
     /// Adds newer namespace rules to the pending entry. Returns true if the rules change.
@@ -126,8 +145,8 @@ impl Assignment {
     }
 
     /// Forgets the proposed slots and namespace rules that are applied now. Returns true if there were any.
-    pub fn forget_applied(&mut self, applied: &Applied) -> bool {
-        let slots = self.slots.take_if(|(version, _)| *version <= applied.slots_version);
+    pub fn forget_applied(&mut self, settled: EntrySeq, applied: &Applied) -> bool {
+        let slots = self.slots.take_if(|_| self.slots_entry <= settled);
         let namespaces = self.namespaces.take_if(|(version, _)| *version <= applied.namespaces_version);
         slots.is_some() || namespaces.is_some()
     }

@@ -3,9 +3,13 @@
 use bytes::Bytes;
 use datatypes::key;
 use proto::v1::Refusal;
+use tonic::Status;
+use topology::SlotSet;
 
 use super::Evaluator;
-use crate::group::{EntrySeq, assignment::Desired, store::state::GroupState};
+use crate::group::{
+    EntrySeq, assignment::Desired, move_record, queues::LoadTarget, store::state::GroupState,
+};
 
 impl Evaluator {
     /// Adds meta's latest libraries, slots and namespace rules to the pending entry. Does nothing on a follower or while a
@@ -15,7 +19,22 @@ impl Evaluator {
             return;
         }
         let shared = self.shared.clone();
-        let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
+        let desired = shared.meta.desired_owned();
+        if self.assignment.has_moved && self.assignment.is_repair_due(&desired, &shared.state.lock().applied)
+        {
+            let repair = |group: &mut LoadTarget<'_>| {
+                let repaired = move_record::repair(group.kv, &mut group.slots, &desired.slots);
+                repaired.map_err(|error| Status::internal(error.to_string()))
+            };
+            if let Err(error) = self.run_step(repair) {
+                return tracing::error!(
+                    group = shared.group.0,
+                    error = error.message(),
+                    "cannot adopt the repaired slots; retrying"
+                );
+            }
+        }
+        let state = shared.state.lock();
         // Adopt the libraries first, so that no slot is served without the libraries that were loaded before
         // it was assigned.
         match self.assignment.adopt_libraries(&desired.libraries, &state, &mut self.pending) {
@@ -28,12 +47,7 @@ impl Evaluator {
             }
         }
         if self.assignment.adopt_slots(&desired, &state.applied, &mut self.pending) {
-            // Invalidate all tracked keys, because this group will not see changes in the slots that it
-            // loses.
-            self.observers.tracking.invalidate_all(&mut self.pending.notifications().invalidations);
-            let stays =
-                |head: &Bytes| key::parse_head(head).is_some_and(|at| desired.slots.contains(at.slot));
-            self.reroute_blocked(desired.version, |head| !stays(head));
+            self.leave_other_slots(&desired.slots, desired.version);
         }
         if self.assignment.adopt_namespaces(&desired, &state.applied, &mut self.pending) {
             // Refuse commands blocked on names that a rule covers: when served, they would write without
@@ -44,6 +58,13 @@ impl Evaluator {
             self.reroute_blocked(desired.version, is_covered);
         }
         self.search_conflicts(&desired, &state);
+    }
+
+    /// Invalidates all tracked keys and reroutes blocked commands, because the group serves only `slots` from now on.
+    pub(super) fn leave_other_slots(&mut self, slots: &SlotSet, topology_version: u64) {
+        self.observers.tracking.invalidate_all(&mut self.pending.notifications().invalidations);
+        let stays = |head: &Bytes| key::parse_head(head).is_some_and(|at| slots.contains(at.slot));
+        self.reroute_blocked(topology_version, |head| !stays(head));
     }
 
     /// Refuses the commands that are blocked on an affected key, so that their proxies route them again.
@@ -64,7 +85,7 @@ impl Evaluator {
         }
         let shared = self.shared.clone();
         let state = shared.state.lock();
-        if self.assignment.forget_applied(&state.applied) && self.suspended.is_none() {
+        if self.assignment.forget_applied(settled, &state.applied) && self.suspended.is_none() {
             self.search_conflicts(&shared.meta.desired_owned(), &state);
         }
     }

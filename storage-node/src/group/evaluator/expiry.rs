@@ -71,7 +71,11 @@ impl Evaluator {
     /// Locks the state and adds the deletion of expired keys to the pending entry.
     pub(super) fn expire_keys(&mut self) {
         let shared = self.shared.clone();
+        let ignored = self.pending.settings().hidden.take_if(|_| shared.settings.faults.hidden_expiry);
         self.expire(&shared.state.lock());
+        if ignored.is_some() {
+            self.pending.settings().hidden = ignored;
+        }
     }
 
     /// Adds the deletion of expired keys to the pending entry.

@@ -1,4 +1,5 @@
-//! Holds back the leader's proposals while an export freezes the state of all groups (ADR 39).
+//! Holds back the leader's proposals while an export freezes the state of all groups (ADR 39), or while a move
+//! catches up with the log (ADR 58).
 //!
 //! Invariant: from the answer to a hold until its end, no entry of this leader is in Raft, so the applied state
 //! does not change. Commands are still evaluated. Their writes, and a script that is half done, stay in the
@@ -31,7 +32,10 @@ pub(super) async fn ended(hold: &mut Option<Hold>) -> Option<oneshot::Sender<()>
 
 impl Evaluator {
     /// Accepts a hold if this replica serves.
-    pub(super) fn begin_hold(&mut self, HoldRequest { until, held, release }: HoldRequest) {
+    pub(super) fn begin_hold(&mut self, HoldRequest { until, held, release, yields }: HoldRequest) {
+        if yields && self.hold.is_some() {
+            return;
+        }
         self.hold = self.is_serving().then_some(Hold { until, phase: Phase::Draining(held), release });
     }
 

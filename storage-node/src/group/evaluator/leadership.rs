@@ -9,6 +9,7 @@ use crate::{
     group::{
         execution::Served,
         machine::{self, StateMachine, leader_hint},
+        move_record::MoveRecord,
         queues::refused,
         shared::Shared,
         slot_states::SlotStates,
@@ -66,9 +67,11 @@ impl Evaluator {
         if state.applied.log_id.is_some_and(|id| id.committed_leader_id() == leader) {
             // After a failed read, the next tick tries again.
             let Ok(slot_states) = SlotStates::applied(&state) else { return };
+            let Ok(record) = MoveRecord::applied(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
+            self.follow_move(record);
             self.log_format = state.applied.format;
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());
             self.pending.begin(&state);

@@ -1,6 +1,6 @@
 //! Runs loads, which enter the log as ordinary writes, and answers them once they are settled.
 //!
-//! Invariant: the executor has the states of the slots that the marker at the end of the log gives.
+//! Invariant: the states of the slots, and the hidden ones, are those that the records at the end of the log give.
 
 use datatypes::kv::Savepoints as _;
 use tokio::sync::oneshot;
@@ -9,9 +9,11 @@ use tonic::Status;
 use super::Evaluator;
 use crate::group::{
     EntrySeq,
+    move_record::MoveRecord,
     observers::Watches,
     queues::{LoadAnswer, LoadRequest, LoadTarget},
-    slot_states::SlotStates,
+    slot_states::{self, SlotStates},
+    view::together,
 };
 
 /// The answer to a load, which waits until the entry `due` is settled.
@@ -19,7 +21,7 @@ pub(super) struct HeldAnswer {
     due: EntrySeq,
     answer: LoadAnswer,
     to: oneshot::Sender<LoadAnswer>,
-    /// True if the load has started or ended the loading, which meta must learn.
+    /// True if the load has begun or ended a restore, or a stage of a move, which meta must learn.
     is_news: bool,
 }
 
@@ -29,8 +31,9 @@ impl Evaluator {
         if to.is_closed() || !self.is_serving() || !self.leads_now().await {
             return;
         }
-        let all_served = self.executor.slot_states.all_serve();
         self.advance_time();
+        self.adopt();
+        let (all_served, moved) = (self.executor.slot_states.all_serve(), self.move_stage);
         let answer = self.run_step(step);
         let is_news = self.executor.slot_states.all_serve() != all_served;
         if is_news && all_served {
@@ -38,6 +41,7 @@ impl Evaluator {
             self.observers.watches = Watches::new(self.shared.node.entropy.next_u64());
             self.invalidate_everything();
         }
+        let is_news = is_news || self.move_stage != moved;
         self.held_answers.push_back(HeldAnswer { due: self.pending.latest_entry(), answer, to, is_news });
         // A load takes as long as a time slice, so let the node send its heartbeats.
         tokio::task::yield_now().await;
@@ -53,28 +57,84 @@ impl Evaluator {
         }
     }
 
-    fn run_step(&mut self, step: impl FnOnce(LoadTarget<'_>) -> LoadAnswer) -> LoadAnswer {
-        let format = self.format();
+    /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
+    pub(super) fn run_step(&mut self, step: impl FnOnce(&mut LoadTarget<'_>) -> LoadAnswer) -> LoadAnswer {
+        let (shared, format) = (self.shared.clone(), self.format());
         // An entry is written twice: to the log, and later to RocksDB.
-        let room_bytes = (self.shared.node.disk_space.bytes() / 2).saturating_sub(self.pending.len() as u64);
+        let room_bytes = (shared.node.disk_space.bytes() / 2).saturating_sub(self.pending.len() as u64);
         // The limits of the previous batch do not apply.
         self.pending.effects().begin_batch();
         self.pending.settings().command_bytes = 0;
         self.executor.forget_stored_scripts();
-        let state = self.shared.state.lock();
-        let slots = self.assignment.in_force(&state.applied).slots;
+        let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
+        let before = self.assignment.in_force(&state.applied).slots.clone();
         let mut view = self.pending.view(&state);
-        let mut answer = step(LoadTarget { kv: &mut view, slots, format, room_bytes });
-        if view.is_overfull() {
-            answer = Err(Status::invalid_argument("it has received more than fits into a log entry"));
-        }
-        match &answer {
-            Ok(after) => {
-                view.commit();
-                self.executor.slot_states = after.marker.as_ref().map(SlotStates::marked).unwrap_or_default();
+        let listed = desired.started_move.as_ref().map(|started| &started.listed);
+        let (slots, time_ms) = (before.clone(), self.time.now_ms());
+        let mut target = LoadTarget {
+            kv: &mut view,
+            slots,
+            time_ms,
+            listed,
+            format,
+            faults: shared.settings.faults,
+            room_bytes,
+        };
+        let answer = step(&mut target);
+        let LoadTarget { slots, time_ms, .. } = target;
+        let records = match answer {
+            _ if view.is_overfull() => {
+                Err(Status::invalid_argument("it has more than fits into a log entry"))
             }
-            Err(_) => drop(view.discard()),
+            Err(refusal) => Err(refusal),
+            Ok(()) => slot_states::marker(&mut view)
+                .and_then(|marker| Ok((marker, MoveRecord::read(&mut view)?)))
+                .map_err(|error| Status::unavailable(error.to_string())),
+        };
+        if records.is_ok() {
+            view.commit()
+        } else {
+            view.discard()
+        };
+        // The records of a load are not served yet, so no client is notified of them.
+        self.pending.changes_since(self.pending.writes());
+        let (marker, record) = records?;
+        self.executor.slot_states = SlotStates::marked(&marker);
+        self.time.raise_to(time_ms);
+        if !before.is_subset(&slots) {
+            self.leave_other_slots(&slots, desired.version);
         }
-        answer
+        if !slots.is_subset(&before) {
+            // A token from an earlier time with these slots has missed their changes since.
+            self.observers.watches = Watches::new(shared.node.entropy.next_u64());
+        }
+        if slots != before {
+            self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
+        }
+        self.follow_move(record);
+        Ok(())
+    }
+
+    /// Makes commands follow the record of the group's latest move.
+    pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, .. }: MoveRecord) {
+        self.move_stage = (started, stage);
+        self.assignment.has_moved = started > 0 && !self.shared.settings.faults.meta_decides_slots;
+        self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
+    }
+
+    /// Adds the slots that have newly been used together to the pending entry.
+    pub(super) fn store_together(&mut self) {
+        let now_ms = self.time.now_ms();
+        let Some(slots) = self.pending.together().take_news(now_ms) else { return };
+        let stored = self.run_step(|group| {
+            together::add(group.kv, &slots, now_ms).map_err(|error| Status::internal(error.to_string()))
+        });
+        if let Err(error) = stored {
+            tracing::error!(
+                group = self.shared.group.0,
+                error = error.message(),
+                "cannot store which slots are used together"
+            );
+        }
     }
 }

@@ -37,7 +37,7 @@ use proto::v1::Refusal;
 use raft_rocks::{CommittedLeaderId, Raft};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
-use topology::Format;
+use topology::{Format, moves::MoveStage};
 
 use self::{
     admission::SessionSeqs,
@@ -96,6 +96,8 @@ pub struct Evaluator {
     hold: Option<Hold>,
     /// The answers to loads that wait for their entries, oldest first.
     held_answers: VecDeque<HeldAnswer>,
+    /// The start and the stage of the group's latest move, as of the end of the log.
+    move_stage: (u64, MoveStage),
     observers: Observers,
     assignment: Assignment,
     expiry: ExpirySchedule,
@@ -118,6 +120,7 @@ impl Evaluator {
             proposals: Proposals::default(),
             hold: None,
             held_answers: VecDeque::new(),
+            move_stage: Default::default(),
             observers: Observers::new(shared.node.entropy.next_u64()),
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
@@ -163,6 +166,11 @@ impl Evaluator {
             self.work().await;
             if sources.ticks_slowly() && self.tick_interval() <= TICK {
                 sources.tick_in(TICK);
+            }
+            if self.suspended.is_none() && self.shared.place.follow() {
+                tokio::task::yield_now().await;
+                // A timer of another runtime would wake that runtime's thread whenever it is set.
+                delay_timer.set(tokio::time::sleep(TICK));
             }
         }
     }

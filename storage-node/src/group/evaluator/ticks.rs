@@ -32,6 +32,7 @@ impl Evaluator {
         self.adopt();
         self.observers.waiting.remove_closed();
         self.expire_keys();
+        self.store_together();
         let state = self.shared.state.lock();
         self.pending.usage().reserve(state.applied.key_counts.sum());
         for session in self.idle_sessions.due(&state.sessions, self.time.now_ms()) {

@@ -37,6 +37,13 @@ impl GroupTime {
         self.now_ms
     }
 
+    /// Makes group time at least `ms`, which another group has reached.
+    pub fn raise_to(&mut self, ms: u64) {
+        if ms > self.now_ms {
+            *self = Self::new(ms, Instant::now());
+        }
+    }
+
     /// Advances group time and returns it: the clock's time, or a later one while the clock is behind.
     fn advance(&mut self, clock_ms: u64, now: Instant) -> u64 {
         let passed_ms = now.saturating_duration_since(self.base_at).as_millis() as u64;

@@ -138,9 +138,15 @@ impl Execution<'_> {
                 None if is_backlogged => {
                     (self.pending.writes(), Step::Done((Err(CommandError::TooMuchAtOnce), 0)))
                 }
-                None => (self.pending.writes(), self.run_one(batch.session, &command)),
+                None => {
+                    self.watch_slots(&command);
+                    (self.pending.writes(), self.run_one(batch.session, &command))
+                }
                 Some((before, saved)) => (before, self.resume_one(&command, saved)),
             };
+            if !matches!(step, Step::Interrupted(_)) {
+                self.pending.together().end_watching();
+            }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
             scratch.clear();
             let (result, seen) = match step {

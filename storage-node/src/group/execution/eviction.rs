@@ -9,6 +9,7 @@ use commands::{Spec, flags::flag};
 use datatypes::{
     Kv as _, Savepoints as _, StoreError, database,
     eviction::{self, Candidate, Sweep},
+    slots,
 };
 use topology::EvictionPolicy;
 
@@ -68,7 +69,7 @@ impl Evictor {
 impl Execution<'_> {
     /// Returns the bytes that the group contributes to `used_memory`.
     pub(super) fn used_bytes(&self) -> u64 {
-        EMPTY_GROUP_BYTES + self.pending.stored_bytes(self.state)
+        EMPTY_GROUP_BYTES + self.pending.stored_bytes(self.state).saturating_sub(self.hidden_bytes)
     }
 
     /// Returns true if `maxmemory` refuses the command.
@@ -179,9 +180,14 @@ impl Execution<'_> {
 
     /// Returns the number of keys that the policy may evict, and the number of all keys.
     fn evictable_keys(&mut self) -> (u64, u64) {
-        let view = self.pending.view(self.state);
-        let count =
-            |counter: fn(u8) -> u8| (0..self.settings.databases).map(|db| view.key_count(counter(db))).sum();
+        let mut view = self.pending.view(self.state);
+        let served = view.hidden_slots().is_some().then(|| self.routing.slots());
+        let mut keys_of = |counter: u8| match served {
+            Some(served) => slots::key_count(&mut view, served, counter).unwrap_or(0),
+            None => view.key_count(counter),
+        };
+        let mut count =
+            |counter: fn(u8) -> u8| (0..self.settings.databases).map(|db| keys_of(counter(db))).sum();
         let keys = count(|db| db);
         let evictable = match self.settings.maxmemory_policy {
             EvictionPolicy::Noeviction => 0,

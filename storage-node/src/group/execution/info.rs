@@ -24,6 +24,7 @@ impl Execution<'_> {
     /// - the keys, the expiring keys and the mean time to live of each further database.
     pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Evaluated {
         let slots = self.routing.scope(command).slots();
+        let slots = self.pending.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots);
         let (stats, used, Lookups { hits, misses }) =
             (&self.shared.stats, self.used_bytes(), self.pending.lookups());
         let [expired, evicted] =

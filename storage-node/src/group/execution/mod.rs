@@ -142,7 +142,9 @@ impl Executor {
         settings.event_classes = desired.notifications;
         settings.command_bytes = shared.settings.command_bytes;
         settings.format = desired.format;
-        let bytes_max = desired.bytes_max();
+        let bytes_max = desired.bytes_max(assignment.slots);
+        let hidden_bytes = settings.hidden.as_ref().map_or(0, |hidden| state.sizes.of_slots(hidden));
+        let is_moving = desired.has_moves || settings.hidden.is_some();
         settings.is_bounded = bytes_max.is_some();
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&desired.settings);
@@ -160,11 +162,12 @@ impl Executor {
             observers,
             time_ms,
             slot_states: &self.slot_states,
-            routing: Routing::new(assignment, &desired, &incoming.batch),
+            routing: Routing::new(assignment, &desired, &incoming.batch, is_moving, shared.settings.faults),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
             settings: desired.settings,
             bytes_max,
+            hidden_bytes,
             is_out_of_memory: false,
             tracking: TrackingState::new(shared.node.events.broadcasts()),
             side_effects: Aside::default(),
@@ -205,6 +208,8 @@ pub struct Execution<'a> {
     settings: Settings,
     /// The group's share of `maxmemory`, in bytes.
     bytes_max: Option<u64>,
+    /// The stored bytes of the slots that the group does not serve.
+    hidden_bytes: u64,
     /// True if the group exceeded its share before the current command, and has no key to evict.
     is_out_of_memory: bool,
     tracking: TrackingState,
@@ -284,12 +289,21 @@ impl Execution<'_> {
         }
     }
 
+    /// Begins to note which slots a command uses together.
+    #[inline]
+    fn watch_slots(&mut self, command: &WireCommand<'_>) {
+        if let Some(spec) = commands::by_id(command.id).filter(|spec| may_join_slots(spec, &command.args)) {
+            let named = spec.key_positions(&command.args).map(|at| topology::slot_of(command.args[at]));
+            self.pending.together().watch(named);
+        }
+    }
+
     /// Runs the handler of one command atomically: on failure its writes are rolled back.
     fn call(&mut self, spec: &Spec, command: &WireCommand<'_>) -> Evaluated {
         if self.tracking.tracks_reads() {
             self.track_keys(spec, command);
         }
-        let (cx, scope) = (self.context(command), self.routing.scope(command));
+        let (cx, scope) = (self.context(command), self.routing.named_scope(command));
         let (mut view, args) = (self.pending.view(self.state).with_scope(scope), Args::new(&command.args));
         let result = match spec.handler() {
             Some(Handler::Read(run)) => run(&mut view, &args, &cx),
@@ -320,6 +334,16 @@ impl Execution<'_> {
         let mut view = self.pending.view(self.state);
         let result = task.run(&mut view, &cx);
         Step::Done(view.finish(result))
+    }
+}
+
+/// Returns true if the command may use keys of several slots, and cannot be split by group.
+#[inline]
+fn may_join_slots(spec: &Spec, args: &[&[u8]]) -> bool {
+    match spec.group_command() {
+        Some(what) => matches!(what, GroupCommand::Script(_) | GroupCommand::Transaction),
+        None if matches!(spec.id, Id::Sort | Id::SortRo) => true,
+        None => args.len() > 1 && spec.split.is_none() && spec.key_positions(args).nth(1).is_some(),
     }
 }
 

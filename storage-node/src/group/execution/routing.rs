@@ -10,10 +10,13 @@ use topology::{
     namespace::{Phase, name_of},
 };
 
-use crate::group::{
-    assignment::{Desired, InForce},
-    slot_states::{SlotState, SlotStates},
-    view::{Scope, reach},
+use crate::{
+    Faults,
+    group::{
+        assignment::{Desired, InForce},
+        slot_states::{SlotState, SlotStates},
+        view::{Scope, reach},
+    },
 };
 
 /// Returns true if the command is SWAPDB and the group is searching for keys that conflict with a namespace
@@ -50,15 +53,31 @@ pub struct Routing<'a> {
     /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
     /// checking.
     is_exact: bool,
+    faults: Faults,
 }
 
 impl<'a> Routing<'a> {
-    pub fn new(group: InForce<'a>, desired: &Desired, batch: &'a Batch) -> Self {
-        let is_exact = desired.version > 0
+    /// Compares the group with the batch's topology. While the group `is_moving` slots, that proves nothing, because
+    /// proxies then try both groups of the move.
+    pub fn new(
+        group: InForce<'a>,
+        desired: &Desired,
+        batch: &'a Batch,
+        is_moving: bool,
+        faults: Faults,
+    ) -> Self {
+        let is_exact = (!is_moving || faults.unchecked_slots)
+            && desired.version > 0
             && batch.topology_version == desired.version
             && *group.slots == desired.slots
             && *group.namespaces == desired.namespaces;
-        Self { group, proxy_version: batch.topology_version, announced: batch.announced.as_ref(), is_exact }
+        Self {
+            group,
+            proxy_version: batch.topology_version,
+            announced: batch.announced.as_ref(),
+            is_exact,
+            faults,
+        }
     }
 
     pub fn slots(&self) -> &'a SlotSet {
@@ -78,6 +97,18 @@ impl<'a> Routing<'a> {
     /// database. Such commands never block.
     pub fn scope(&self, command: &WireCommand<'_>) -> Scope<'a> {
         Scope::of(command.has_any_slots(), self.announced, self.group.slots)
+    }
+
+    /// Returns the slots that the command names, or else its [scope](Self::scope).
+    pub fn named_scope<'c>(&self, command: &'c WireCommand<'_>) -> Scope<'c>
+    where
+        'a: 'c,
+    {
+        if command.slots.is_empty() {
+            self.scope(command)
+        } else {
+            Scope::Named(command.slots, self.group.slots)
+        }
     }
 
     /// Checks that all keys of the batch belong to this group. A batch is refused as a whole, before any
@@ -106,8 +137,11 @@ impl<'a> Routing<'a> {
     }
 
     fn owns_keys(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
-        spec.key_positions(&command.args)
-            .all(|at| self.group.slots.contains(topology::slot_of(command.args[at])))
+        let is_served = |at: usize| self.group.slots.contains(topology::slot_of(command.args[at]));
+        spec.key_positions(&command.args).all(is_served)
+            && (command.slots.is_empty()
+                || self.faults.missed_slots
+                || SlotSet::from_bytes(command.slots).is_subset(self.group.slots))
     }
 
     /// Returns true if the command treats a namespace as an ordinary key or the reverse, or uses a name whose
@@ -149,7 +183,7 @@ mod tests {
             reaches_loading(
                 &states,
                 id.spec(),
-                &WireCommand { id: id as u16, flags: 0, db: 0, writer: 0, args },
+                &WireCommand { id: id as u16, flags: 0, db: 0, writer: 0, args, slots: &[] },
             )
         };
         assert!(!reaches(Id::Mget, &["a", "b"]));

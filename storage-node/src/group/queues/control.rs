@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 
 use datatypes::KvMut;
 use parking_lot::Mutex;
-use proto::v1::RestoreState;
 use tokio::{
     sync::{Notify, oneshot},
     time::Instant,
 };
 use tonic::Status;
-use topology::{Format, SlotSet};
+use topology::{Format, SlotSet, moves::Move};
 
 /// The number of loads that may wait for one evaluator.
 const LOADS_MAX: usize = 16;
@@ -31,22 +30,30 @@ pub struct HoldRequest {
     pub held: oneshot::Sender<u64>,
     /// Ends the hold. The evaluator answers on the enclosed channel if it has led and held until then.
     pub release: oneshot::Receiver<oneshot::Sender<()>>,
+    /// True if the request is dropped while there is another hold. Otherwise it ends that one.
+    pub yields: bool,
 }
 
 /// A request to write stored pairs directly, and not by commands. The writes enter the log unless `step` fails.
 pub struct LoadRequest {
-    pub step: Box<dyn FnOnce(LoadTarget<'_>) -> LoadAnswer + Send>,
+    pub step: Box<dyn FnOnce(&mut LoadTarget<'_>) -> LoadAnswer + Send>,
     /// Receives the result of `step` once its writes, and all that it has read, are committed.
     pub answer: oneshot::Sender<LoadAnswer>,
 }
 
-pub type LoadAnswer = Result<RestoreState, Status>;
+pub type LoadAnswer = Result<(), Status>;
 
 /// The group that a load writes to, as of the end of its log.
 pub struct LoadTarget<'a> {
     pub kv: &'a mut dyn KvMut,
-    pub slots: &'a SlotSet,
+    /// The slots that the group serves. A step may change them.
+    pub slots: SlotSet,
+    /// The group time in milliseconds. A step may raise it.
+    pub time_ms: u64,
+    /// The group's move that meta has started, as far as this node knows.
+    pub listed: Option<&'a Move>,
     pub format: Format,
+    pub faults: crate::Faults,
     /// The bytes that the leader's disk has room for.
     pub room_bytes: u64,
 }
@@ -110,7 +117,7 @@ mod tests {
         let control = Control::default();
         let load = |_| {
             let (answer, answered) = oneshot::channel();
-            control.push(Request::Load(LoadRequest { step: Box::new(|_| Ok(Default::default())), answer }));
+            control.push(Request::Load(LoadRequest { step: Box::new(|_| Ok(())), answer }));
             answered
         };
         let mut answers: Vec<_> = (0..=LOADS_MAX).map(load).collect();

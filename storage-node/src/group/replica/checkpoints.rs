@@ -49,8 +49,7 @@ impl Checkpoints {
         machine: StateMachine,
         raft: Raft<StateMachine>,
     ) -> Self {
-        let (log, peers, disk_space) =
-            (config.worker.log.clone(), config.worker.peers.clone(), config.disk_space.clone());
+        let (log, peers, disk_space) = (config.log.clone(), config.peers.clone(), config.disk_space.clone());
         let (log_bytes, archived) = (config.options.checkpoint_log_bytes, config.archived.clone());
         let group = shared.group;
         Self { shared, machine, raft, log, peers, group, log_bytes, disk_space, archived, sent_at: None }

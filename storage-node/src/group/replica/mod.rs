@@ -21,10 +21,11 @@ use topology::{GroupId, ReplicaId};
 use self::checkpoints::Checkpoints;
 pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
 use super::{
+    Workers,
     assignment::Desired,
     evaluator::Evaluator,
     machine::{self, Blocking, FlushPermit, StateMachine},
-    queues::{Incoming, Request},
+    queues::Incoming,
     shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
     store::{memory::Budget, state::GroupState},
 };
@@ -44,20 +45,6 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time without a message from the leader after which a follower counts as disconnected.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The resources of the thread on which replicas run. Its groups share their syncs and messages.
-#[derive(Clone)]
-pub struct Worker {
-    pub log: LogStore,
-    pub peers: Peers,
-    pub commit_delay: Arc<CommitDelay>,
-}
-
-impl Worker {
-    pub fn new(log: LogStore, peers: Peers) -> Self {
-        Self { log, peers, commit_delay: Arc::new(CommitDelay::new(Instant::now())) }
-    }
-}
-
 /// The settings and services that all replicas of a node share.
 #[derive(Clone)]
 pub struct ReplicaConfig {
@@ -69,7 +56,10 @@ pub struct ReplicaConfig {
     /// The node's memory budget for the leaders' caches of scanned ranges.
     pub scan_cache: Arc<Budget>,
     pub fetcher: Fetcher,
-    pub worker: Worker,
+    pub log: LogStore,
+    pub peers: Peers,
+    pub commit_delay: Arc<CommitDelay>,
+    pub workers: Arc<Workers>,
     pub registry: Registry,
     pub blocking: Blocking,
     pub disk_space: Arc<DiskSpace>,
@@ -91,7 +81,8 @@ impl ReplicaConfig {
             scan_share: self.scan_cache.share(),
             fetcher: (self.blocking == Blocking::Threads).then(|| self.fetcher.clone()),
             events: self.events.clone(),
-            commit_delay: self.worker.commit_delay.clone(),
+            commit_delay: self.commit_delay.clone(),
+            workers: self.workers.clone(),
         }
     }
 }
@@ -113,7 +104,9 @@ impl Replica {
     /// Opens the replica's state and starts its Raft and its evaluator on the current runtime.
     pub async fn start(config: &ReplicaConfig, group: GroupId, replica: ReplicaId) -> anyhow::Result<Self> {
         let options = &config.options;
-        let db = config.engine.open(group).context("open the group's database")?;
+        let engine = config.engine.clone();
+        let db =
+            config.blocking.run(move || engine.open(group)).await?.context("open the group's database")?;
         let state = GroupState::open(db)?;
         let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica.0)?;
         let settings = Settings::new(options, config.faults);
@@ -127,14 +120,13 @@ impl Replica {
         ));
         let stop = CancellationToken::new();
         let machine = StateMachine::new(shared.clone(), config.engine.clone(), config.blocking, stop.clone());
-        let log = config.worker.log.group(group);
+        let log = config.log.group(group);
         let voted_before = log.has_history();
         let timings = options.timings();
         let raft_config = raft_config(timings);
-        let raft =
-            Raft::new(replica.0, raft_config, config.worker.peers.network(group), log, machine.clone())
-                .await
-                .context("start Raft")?;
+        let raft = Raft::new(replica.0, raft_config, config.peers.network(group), log, machine.clone())
+            .await
+            .context("start Raft")?;
         let quiet = timings.election_max;
         let refuse_votes_until = voted_before.then(|| Instant::now() + quiet);
         config.registry.insert(group, replica.0, raft_handle(raft.clone()), refuse_votes_until);
@@ -143,12 +135,13 @@ impl Replica {
         let early = raft_rocks::elect_early(raft.clone(), config.registry.clone(), group);
         let elections = elections.then(|()| early);
         tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
-        tokio::spawn(Evaluator::new(shared.clone(), raft.clone()).run(stop.clone()));
+        let evaluator = Evaluator::new(shared.clone(), raft.clone()).run(stop.clone());
+        tokio::spawn(shared.place.clone().run(Box::pin(evaluator)));
         let checkpoints = Checkpoints::new(config, shared.clone(), machine.clone(), raft.clone());
         tokio::spawn(checkpoints.run(stop.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
-        let (log, registry) = (config.worker.log.clone(), config.registry.clone());
+        let (log, registry) = (config.log.clone(), config.registry.clone());
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }
 
@@ -158,10 +151,6 @@ impl Replica {
 
     pub fn submit(&self, incoming: Incoming) {
         self.shared.inbox.push(incoming);
-    }
-
-    pub fn request(&self, request: Request) {
-        self.shared.request(request);
     }
 
     pub fn summary(&self) -> Summary {
@@ -236,9 +225,12 @@ impl Replica {
         self.is_serving() && leader.is_some_and(|leader| !self.shared.status.has_handed_over(leader.term))
     }
 
-    /// Returns true if the group serves the slot according to its applied log.
+    /// Returns true if the group takes the channels of the slot: it serves the slot according to its applied log, or is in
+    /// a move of it.
     pub fn owns(&self, slot: topology::Slot) -> bool {
-        self.shared.state.lock().applied.slots.contains(slot)
+        let desired = self.shared.meta.desired();
+        desired.started_move.as_ref().is_some_and(|started| started.listed.slots.contains(slot))
+            || self.shared.state.lock().applied.slots.contains(slot)
     }
 
     /// Returns true if the replica has ended without being stopped, for example because Raft failed.

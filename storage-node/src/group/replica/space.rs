@@ -64,7 +64,8 @@ async fn measure(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
 }
 
 async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -> io::Result<()> {
-    let bytes_max = shared.meta.desired().bytes_max();
+    let desired = shared.meta.desired_owned();
+    let bytes_max = desired.bytes_max(&desired.slots);
     machine.fit_files_to(bytes_max).await?;
     let Some(bytes_max) = bytes_max else { return Ok(()) };
     let file_bytes = || shared.state.lock().db().file_bytes();

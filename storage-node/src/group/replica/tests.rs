@@ -62,7 +62,7 @@ async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
         write(&busy, key).await;
     }
     let freed = async {
-        while config.worker.log.usage().bytes > LOG_KEPT * CHECKPOINT_BYTES + 2 * SEGMENT_BYTES {
+        while config.log.usage().bytes > LOG_KEPT * CHECKPOINT_BYTES + 2 * SEGMENT_BYTES {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -70,7 +70,7 @@ async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
     // On a nearly full disk, the replicas purge as much of the log as possible.
     config.disk_space.set(0);
     let freed = async {
-        while config.worker.log.usage().segments > 1 {
+        while config.log.usage().segments > 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -195,13 +195,18 @@ impl CommitDelay {
     /// Waits until groups may propose, or slightly longer. The caller provides `timer` and uses it for
     /// nothing else.
     pub async fn opened(&self, mut timer: Pin<&mut Sleep>) {
-        let deadline = self.state.lock().deadline();
+        // A group on another thread may end the delay at any time.
+        let opened = self.opened.notified();
+        let Some(deadline) = Some(self.state.lock()).filter(|it| it.answered > 0).map(|it| it.deadline())
+        else {
+            return;
+        };
         if timer.deadline() != deadline {
             timer.as_mut().reset(deadline);
         }
         tokio::select! {
             biased;
-            () = self.opened.notified() => {}
+            () = opened => {}
             () = timer => {}
         }
     }

@@ -3,6 +3,7 @@
 
 mod commit_delay;
 mod disk_space;
+mod place;
 mod settings;
 mod status;
 
@@ -11,19 +12,21 @@ use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU64};
 use daemon::env::Entropy;
 use parking_lot::Mutex;
 use raft_rocks::NodeHealth;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, ReplicaId};
 
 use self::status::Status;
 pub use self::{
     commit_delay::CommitDelay,
     disk_space::DiskSpace,
+    place::{Load, Place, Workers},
     settings::Settings,
     status::{Phase, Summary},
 };
 use super::{
     assignment::MetaLink,
-    queues::{Control, Inbox, Incoming, Request},
+    move_record::MoveRecord,
+    queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Request},
     store::{
         memory::Share,
         state::{Applied, GroupState},
@@ -55,12 +58,13 @@ pub struct NodeServices {
     /// The node's Pub/Sub hub, which delivers published messages to subscribers.
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,
+    pub workers: Arc<Workers>,
 }
 
 /// The thread on which a batch arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Thread {
-    /// The storage node's own thread, which also runs the evaluator.
+    /// The storage node's own thread.
     Node,
     /// A worker of a proxy in this process, which must not wait for this node's disk.
     Proxy,
@@ -77,10 +81,11 @@ pub struct Shared {
     pub group: GroupId,
     pub replica: ReplicaId,
     /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
-    /// an await. Besides the node's thread, only direct reads take it.
+    /// an await.
     pub(super) state: Mutex<GroupState>,
     pub meta: MetaLink,
     pub stats: GroupStats,
+    pub place: Arc<Place>,
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
@@ -109,6 +114,7 @@ impl Shared {
             state: Mutex::new(state),
             meta: MetaLink::new(control.clone(), report),
             stats: GroupStats::default(),
+            place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
             inbox: Inbox::default(),
             control,
@@ -137,6 +143,42 @@ impl Shared {
 
     pub fn request(&self, request: Request) {
         self.control.push(request);
+    }
+
+    /// Queues a load. The future has its result once its writes, and all that it has read, are committed. It has `None`
+    /// if the replica does not lead until then.
+    pub fn load<T, F>(&self, step: F) -> impl Future<Output = Option<Result<T, tonic::Status>>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut LoadTarget<'_>) -> Result<T, tonic::Status> + Send + 'static,
+    {
+        let ((answer, answered), (result, resulted)) = (oneshot::channel(), oneshot::channel());
+        let step =
+            Box::new(move |target: &mut LoadTarget<'_>| step(target).map(|value| drop(result.send(value))));
+        self.request(Request::Load(LoadRequest { step, answer }));
+        async move {
+            match answered.await.ok()? {
+                Ok(()) => resulted.await.ok().map(Ok),
+                Err(refusal) => Some(Err(refusal)),
+            }
+        }
+    }
+
+    /// Returns the time that the nodes agree on, in Unix milliseconds.
+    pub fn clock_ms(&self) -> u64 {
+        self.node.health.now_ms()
+    }
+
+    /// Calls `read` with the applied state. Waits for the state's lock.
+    pub fn with_state<T>(&self, read: impl FnOnce(&GroupState) -> T) -> T {
+        read(&self.state.lock())
+    }
+
+    /// Returns the number of keys in the slots that the group serves, as of the last applied entry.
+    pub fn served_keys(&self) -> u64 {
+        let state = self.state.lock();
+        let served = MoveRecord::applied(&state).ok().and_then(|record| record.served_keys(&state));
+        served.unwrap_or_else(|| state.applied.key_counts.sum())
     }
 
     /// Returns the applied record. Waits for the state's lock.

@@ -139,6 +139,10 @@ impl SlotSizes {
         self.bytes[first.into()..=last.into()].iter().fold(0, |sum, bytes| sum.wrapping_add(*bytes))
     }
 
+    pub fn of_slots(&self, slots: &SlotSet) -> u64 {
+        slots.ranges().iter().map(|&(first, last)| self.of(first, last)).sum::<i64>().max(0).cast_unsigned()
+    }
+
     pub fn is_exact(&self) -> bool {
         self.unmeasured == 0
     }

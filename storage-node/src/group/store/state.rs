@@ -199,6 +199,11 @@ impl GroupState {
         self.scan_with(self.db.reader(), upper, span, visit)
     }
 
+    /// Visits the keys `from <= key < to` as of the last applied entry.
+    pub fn scan_applied(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), EngineError> {
+        self.scan(&Layer::<()>::default(), Span::forward(from, to), visit).map(drop)
+    }
+
     /// Scans like [`scan`](Self::scan), through a given reader of this state's database.
     pub fn scan_with<T: Copy>(
         &self,

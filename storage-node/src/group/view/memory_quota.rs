@@ -4,6 +4,9 @@
 //! collection would kill the node, and then the next leader. So the reads and writes of a command fail once
 //! it exceeds its quota. Without jemalloc there is no limit.
 
+use std::cell::RefCell;
+
+use parking_lot::{Mutex, MutexGuard};
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 
 /// The allocator's counters of all bytes that this thread has allocated and freed.
@@ -24,23 +27,50 @@ impl Counters {
     }
 }
 
+/// The divisor of a command's quota that gives the memory from which on it is large.
+const LARGE_DIVISOR: u64 = 16;
+
+/// The lock that lets only one thread at a time run a large command, so that all of them share one quota.
+static LARGE_COMMAND: Mutex<()> = Mutex::new(());
+
+thread_local! {
+    static TURN: RefCell<Option<MutexGuard<'static, ()>>> = const { RefCell::new(None) };
+}
+
+/// A guard that lets other threads run a large command once this thread's command has ended or paused.
+pub struct Turn;
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        TURN.set(None);
+    }
+}
+
 /// The memory that one command may still allocate on this thread.
 #[derive(Clone, Copy)]
 pub struct MemoryQuota {
     counters: Option<Counters>,
-    ceiling: u64,
+    /// The thread's usage when the command began.
+    floor: u64,
+    bytes: u64,
 }
 
 impl MemoryQuota {
     /// Creates a quota of `bytes` beyond the thread's current usage; 0 means no limit.
     pub fn new(bytes: u64) -> Self {
         let counters = COUNTERS.with(|counters| *counters).filter(|_| bytes > 0);
-        let ceiling = counters.map_or(0, |counters| counters.held().wrapping_add(bytes));
-        Self { counters, ceiling }
+        Self { counters, floor: counters.map_or(0, Counters::held), bytes }
     }
 
+    /// Returns true if the command holds more than its quota. A large command first waits for its [`Turn`].
     pub fn is_used_up(&self) -> bool {
-        self.counters.is_some_and(|counters| self.ceiling.wrapping_sub(counters.held()).cast_signed() < 0)
+        let held = self.counters.map_or(0, |counters| counters.held().wrapping_sub(self.floor).cast_signed());
+        let held = held.max(0).cast_unsigned();
+        if held <= self.bytes / LARGE_DIVISOR {
+            return false;
+        }
+        TURN.with_borrow_mut(|turn| _ = turn.get_or_insert_with(|| LARGE_COMMAND.lock()));
+        held > self.bytes
     }
 }
 

@@ -12,6 +12,7 @@ mod scope;
 mod sizes;
 #[cfg(test)]
 mod tests;
+pub mod together;
 mod usage;
 
 use std::cell::Cell;
@@ -33,7 +34,7 @@ pub use self::{
     usage::UsageTable,
 };
 use self::{
-    memory_quota::MemoryQuota,
+    memory_quota::{MemoryQuota, Turn},
     overlay::{Overlay, Tag},
 };
 use super::{
@@ -82,6 +83,7 @@ pub struct View<'a> {
     /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
+    _turn: Turn,
     last_read: Option<LastRead>,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
@@ -210,6 +212,7 @@ impl<'a> View<'a> {
             latest_before: overlay.latest,
             marks: Vec::new(),
             quota: MemoryQuota::new(overlay.settings.command_bytes),
+            _turn: Turn,
             last_read: None,
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
@@ -409,6 +412,7 @@ impl Kv for View<'_> {
         if self.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
+        self.overlay.together.read(key);
         let (value, position) = match self.overlay.layer.get(key) {
             Found::Here(value, tag) => {
                 // The command's own writes count as read too, which is harmless: they are in the entry that
@@ -458,6 +462,10 @@ impl Kv for View<'_> {
         }
         Some(counts)
     }
+
+    fn hidden_slots(&self) -> Option<&SlotSet> {
+        self.overlay.settings.hidden.as_ref()
+    }
 }
 
 impl KvMut for View<'_> {
@@ -486,6 +494,10 @@ impl KvMut for View<'_> {
         self.effects.delete(&key);
         self.last_read = None;
         self.set(&key, Value::DELETED, tag, true);
+    }
+
+    fn note_length(&mut self, key: &[u8], length: Option<usize>) {
+        self.overlay.lengths.replace(key, length);
     }
 
     fn delete_range(&mut self, from: Bytes, to: Bytes) {
@@ -601,7 +613,8 @@ impl Observer for View<'_> {
 
 impl ScanContext for View<'_> {
     fn scope(&self) -> SlotSet {
-        self.scope.slots()
+        let slots = self.scope.slots();
+        self.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots)
     }
 
     fn save_bookmark(&mut self, number: u64, key: &[u8]) {

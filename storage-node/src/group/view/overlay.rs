@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use topology::{Classes, Format};
+use topology::{Classes, Format, SlotSet};
 
 use super::{
     Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, scan_cache::ScanCache,
-    sizes::KnownLengths,
+    sizes::KnownLengths, together::Together,
 };
 use crate::group::{
     EntrySeq,
@@ -45,6 +45,8 @@ pub struct ViewSettings {
     pub disk: DiskReads,
     /// The newest format that the cluster is known to write.
     pub format: Format,
+    /// The slots that the group stores and does not serve; `None` instead of an empty set.
+    pub hidden: Option<SlotSet>,
 }
 
 /// The permission of commands to wait for the disk.
@@ -82,6 +84,7 @@ pub struct Overlay {
     pub(super) scan_cache: ScanCache,
     pub cursors: CursorCache,
     pub usage: UsageTable,
+    pub together: Together,
     pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.
     pub lookups: Lookups,

@@ -2,9 +2,9 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
-use topology::{Feature, Format};
+use topology::{Feature, Format, SlotSet};
 
-use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings};
+use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, together::Together};
 use crate::group::{
     EntrySeq,
     observers::{Changes, Notifications},
@@ -181,6 +181,14 @@ impl Pending {
 
     pub fn usage(&mut self) -> &mut UsageTable {
         &mut self.overlay.usage
+    }
+
+    pub fn together(&mut self) -> &mut Together {
+        &mut self.overlay.together
+    }
+
+    pub fn hidden_slots(&self) -> Option<&SlotSet> {
+        self.overlay.settings.hidden.as_ref()
     }
 
     /// Returns the stored bytes of the group, including all uncommitted writes.

@@ -18,6 +18,8 @@ pub enum Scope<'a> {
     /// The command covers the slots announced for the proxy (first field). The second field holds the group's
     /// slots.
     Announced(&'a SlotRanges, &'a SlotSet),
+    /// The command covers the encoded slots that it names (first field), which are among the group's (second field).
+    Named(&'a [u8], &'a SlotSet),
 }
 
 impl<'a> Scope<'a> {
@@ -34,21 +36,23 @@ impl<'a> Scope<'a> {
     pub fn slots(&self) -> SlotSet {
         match self {
             Self::Group | Self::Everything(_) => SlotSet::all(),
-            Self::Announced(announced, here) => {
-                let announced = decode(announced);
-                if here.is_subset(&announced) { SlotSet::all() } else { announced }
-            }
+            Self::Announced(announced, here) => all_if_it_covers(decode(announced), here),
+            Self::Named(named, here) => all_if_it_covers(SlotSet::from_bytes(named), here),
         }
     }
 
     /// Returns true if this group has all covered slots. Otherwise its reply is only a part of the result.
     pub fn is_here(&self) -> bool {
         match self {
-            Self::Group => true,
+            Self::Group | Self::Named(..) => true,
             Self::Everything(here) => **here == SlotSet::all(),
             Self::Announced(announced, here) => decode(announced).is_subset(here),
         }
     }
+}
+
+fn all_if_it_covers(slots: SlotSet, here: &SlotSet) -> SlotSet {
+    if here.is_subset(&slots) { SlotSet::all() } else { slots }
 }
 
 fn decode(announced: &SlotRanges) -> SlotSet {

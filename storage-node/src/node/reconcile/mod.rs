@@ -14,11 +14,15 @@ use std::{
 use daemon::meta_client::Update;
 use raft_rocks::{Member, NodeId};
 use tokio::time::Instant;
-use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId};
+use tokio_util::task::AbortOnDropHandle;
+use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId, moves::Move};
 
 use super::{Replicas, balance::next_transfer};
-use crate::group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig};
-use crate::paths::group_dir;
+use crate::{
+    group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig, StartedMove},
+    paths::group_dir,
+    transfer::moves::mover,
+};
 
 /// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
 /// once, and each further one this much later, in case the earlier ones are down.
@@ -45,6 +49,8 @@ pub struct Reconciler {
     leaders: BTreeMap<GroupId, StoreId>,
     /// The time of the last check of the leader balance.
     last_balance_check: Instant,
+    /// The task of each move whose source this node leads.
+    movers: BTreeMap<GroupId, AbortOnDropHandle<()>>,
 }
 
 impl Reconciler {
@@ -60,6 +66,7 @@ impl Reconciler {
             last_start_attempt: Instant::now(),
             leaders: BTreeMap::new(),
             last_balance_check: Instant::now(),
+            movers: BTreeMap::new(),
         }
     }
 
@@ -93,6 +100,7 @@ impl Reconciler {
             self.start_missing().await;
             self.assign();
             self.drive().await;
+            self.drive_moves();
         } else if update.libraries.is_some() {
             self.assign();
         }
@@ -103,10 +111,7 @@ impl Reconciler {
         let since = |id: GroupId| self.unformed.get(&id).copied().unwrap_or_else(Instant::now);
         self.unformed = unformed.map(|id| (id, since(id))).collect();
         let there = state.stores.iter().filter(|(_, node)| !node.gone);
-        self.config
-            .worker
-            .peers
-            .set_addresses(there.map(|(id, node)| (id.0, node.rpc_addr.clone())).collect());
+        self.config.peers.set_addresses(there.map(|(id, node)| (id.0, node.rpc_addr.clone())).collect());
         self.state = state;
     }
 
@@ -146,7 +151,31 @@ impl Reconciler {
                 namespaces: self.state.namespaces.clone(),
                 settings: self.state.settings,
                 cluster_id: self.state.cluster_id.clone(),
+                has_moves: self.state.moves.involve(*id),
+                started_move: self.state.moves.started_of(*id).map(|listed| self.started_move(listed)),
+                repaired_at: self.state.moves.repaired_at.0,
             });
+        }
+    }
+
+    fn started_move(&self, listed: &Move) -> StartedMove {
+        let target = self.state.groups.get(&listed.target).into_iter();
+        let stores =
+            target.flat_map(|group| group.replicas.iter().chain(&group.leaving)).map(|replica| replica.store);
+        let node = |store: StoreId| Some((store.0, self.state.stores.get(&store)?.rpc_addr.clone()));
+        StartedMove { listed: listed.clone(), target_nodes: stores.filter_map(node).collect() }
+    }
+
+    /// Starts a task for each started move whose source this node leads, unless one runs.
+    pub fn drive_moves(&mut self) {
+        self.movers.retain(|_, mover| !mover.is_finished());
+        for listed in self.state.moves.started() {
+            if let Some(source) = self.replicas.get(listed.source).filter(|source| source.is_serving()) {
+                let start = || {
+                    AbortOnDropHandle::new(tokio::spawn(mover::run(&source, &self.config, listed.clone())))
+                };
+                self.movers.entry(listed.source).or_insert_with(start);
+            }
         }
     }
 
@@ -159,13 +188,14 @@ impl Reconciler {
             self.assign();
         }
         self.drive().await;
+        self.drive_moves();
         if self.last_balance_check.elapsed() >= BALANCE_INTERVAL {
             self.last_balance_check = Instant::now();
             self.balance();
         }
     }
 
-    /// Transfers leadership of one group to another node if that node leads too few groups.
+    /// Transfers leadership of one group to another node if that evens out their load.
     fn balance(&self) {
         let health = self.config.registry.health();
         let may_lead = |store: StoreId| health.is_fit(store.0);
@@ -220,7 +250,10 @@ impl Reconciler {
     async fn remove_replaced(&mut self) {
         for replica in self.replicas.all() {
             let id = GroupId(replica.shared().group.0);
-            if id.0 >= self.state.next_id || self.state.groups.contains_key(&id) {
+            if id.0 >= self.state.next_id
+                || self.state.groups.contains_key(&id)
+                || self.state.moves.removed.contains_key(&id)
+            {
                 continue;
             }
             if self.has_formed(&replica) {
@@ -237,7 +270,7 @@ impl Reconciler {
 
     /// Returns true if this replica's log or state shows that the group may have committed an entry.
     fn has_formed(&self, replica: &Replica) -> bool {
-        self.config.worker.log.has_formed(replica.shared().group) || replica.summary().applied_index.is_some()
+        self.config.log.has_formed(replica.shared().group) || replica.summary().applied_index.is_some()
     }
 
     /// Stops and deletes the replica of a group that never formed. Peers that still call it are told that it
@@ -258,10 +291,11 @@ impl Reconciler {
         Ok(remove_retired(&self.config).await?)
     }
 
-    /// Deletes the local replicas that have been removed from their groups.
+    /// Deletes the local replicas that have been removed from their groups, and those of removed groups.
     async fn remove_left(&self) {
-        for (id, group) in &self.state.groups {
-            let left = group.left.iter().find(|replica| replica.store == self.store);
+        let left = self.state.groups.iter().map(|(id, group)| (id, &group.left));
+        for (id, replicas) in left.chain(&self.state.moves.removed) {
+            let left = replicas.iter().find(|replica| replica.store == self.store);
             if let Some(left) = left
                 && let Err(error) = self.delete_left(*id, left.id.0).await
             {
@@ -284,7 +318,8 @@ impl Reconciler {
         let is_needed =
             CutOff::load(&group_dir(&self.config.options.data_dir, group), replica)?.is_remembered();
         let running = self.replicas.get(group);
-        if is_needed || running.as_ref().is_some_and(|running| running.is_serving()) {
+        let is_needed = is_needed || running.as_ref().is_some_and(|running| running.is_serving());
+        if is_needed && !self.state.moves.removed.contains_key(&group) {
             return Ok(());
         }
         tracing::info!(group = group.0, replica, "deleting a replica that left its group");
@@ -379,7 +414,7 @@ pub async fn remove_retired(config: &ReplicaConfig) -> io::Result<()> {
     let present = config.engine.groups()?;
     for group in config.engine.retired()? {
         if !present.contains(&group) {
-            config.worker.log.remove_group(group).await?;
+            config.log.remove_group(group).await?;
         }
         config.engine.remove_retired(group)?;
     }

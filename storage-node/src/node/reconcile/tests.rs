@@ -110,7 +110,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     let successor = group_of(&state).0;
     reconciler.take_update(&update(&state)).await;
     assert_eq!(groups(&replicas), [successor]);
-    assert_eq!(config.worker.log.recovered_groups(), [GroupId(successor)]);
+    assert_eq!(config.log.recovered_groups(), [GroupId(successor)]);
     assert_eq!(config.engine.groups().expect("listed"), [GroupId(successor)]);
 
     let replica = replicas.get(GroupId(successor)).expect("it runs");
@@ -124,7 +124,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     // A nearly full disk makes the replica purge as much of its log as it can.
     config.disk_space.set(0);
     let freed = async {
-        while config.worker.log.usage().segments > 1 {
+        while config.log.usage().segments > 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -142,7 +142,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     };
     tokio::time::timeout(WAIT, restarted).await.expect("started again");
     assert_eq!(groups(&replicas), [successor]);
-    assert_eq!(config.worker.log.recovered_groups(), [GroupId(successor)]);
+    assert_eq!(config.log.recovered_groups(), [GroupId(successor)]);
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn a_removal_that_was_interrupted_is_finished_at_the_next_start() {
     config.engine.retire(replica.shared().group).expect("retired");
     let replicas = Replicas::default();
     start_known_replicas(&config, &replicas).await.expect("started");
-    assert!(replicas.all().is_empty() && config.worker.log.recovered_groups().is_empty());
+    assert!(replicas.all().is_empty() && config.log.recovered_groups().is_empty());
     assert!(config.engine.retired().expect("listed").is_empty());
 }
 
@@ -173,7 +173,7 @@ async fn deleting_a_retired_group_keeps_the_log_of_a_live_group_with_its_id() {
     until_applied(&replicas.all().pop().expect("it runs")).await;
     remove_retired(&config).await.expect("removed");
     assert!(config.engine.retired().expect("listed").is_empty());
-    assert!(config.worker.log.has_formed(GroupId(group)), "the log stays");
+    assert!(config.log.has_formed(GroupId(group)), "the log stays");
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn a_replica_runs_until_it_has_left_its_group() {
     assert_eq!(groups(&replicas), [group.0], "its group may still need it");
     apply(&mut state, [Command::ReplicaLeft { group, replica }]);
     reconciler.take_update(&update(&state)).await;
-    assert!(replicas.all().is_empty() && config.worker.log.recovered_groups().is_empty());
+    assert!(replicas.all().is_empty() && config.log.recovered_groups().is_empty());
     assert!(config.engine.groups().expect("listed").is_empty());
 }
 

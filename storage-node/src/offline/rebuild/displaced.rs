@@ -1,7 +1,8 @@
 //! Moves the parts of [displaced](datatypes::displaced) values to the slots of their keys, because a restore may give
-//! the two slots to different groups.
+//! the two slots to different groups. Deletes what a group stored for a move and did not serve.
 
 use datatypes::{Record, System, displaced::Displaced, key};
+use topology::SlotSet;
 
 use crate::engine::{EngineError, GroupDb, WriteBatch};
 
@@ -35,4 +36,22 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
         listed.next();
     }
     listed.status().map(|()| true)
+}
+
+/// Deletes the records of the `hidden` slots from a database that nothing else uses.
+pub fn drop_hidden(db: &GroupDb, hidden: &SlotSet) -> Result<(), EngineError> {
+    let mut batch = WriteBatch::default();
+    for range in hidden.ranges().iter().map(|&(first, last)| key::slots(first, last + 1)) {
+        batch.delete_range(range.from, range.to);
+    }
+    let range = System::Displaced.range();
+    let mut listed = db.reader().range(&range.from, &range.to);
+    while let Some((stored, head)) = listed.item() {
+        if key::slot_of_stored(head).is_some_and(|slot| hidden.contains(slot)) {
+            batch.delete(stored);
+        }
+        listed.next();
+    }
+    listed.status()?;
+    db.write(batch)
 }

@@ -8,10 +8,14 @@ use datatypes::key;
 use raft_rocks::{LogId, committed_leader_id};
 use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
 
-use super::{Error, Piece, Plan, Scratch, Stage, displaced::bring_home};
+use super::{
+    Error, Piece, Plan, Scratch, Stage,
+    displaced::{bring_home, drop_hidden},
+    plan::split_copy,
+};
 use crate::{
     engine::{Engine, EngineError},
-    group::{GroupState, stored_libraries, stored_scripts},
+    group::{GroupState, move_record::MoveRecord, stored_libraries, stored_scripts},
     transfer::{
         closed::{Closed, ClosedGroup},
         pages::{Kind, Page, Pair},
@@ -29,6 +33,8 @@ pub struct Rebuilt {
     state: GroupState,
     group: u64,
     piece: Piece,
+    /// The number of keys in the slots that the group served.
+    keys: u64,
     /// The directory of the database. It is the last field, so that the database is closed first.
     scratch: Scratch,
 }
@@ -44,25 +50,22 @@ impl Rebuilt {
     ) -> Result<Self, Error> {
         let mut advance =
             |object: &Object| progress(object.plain_bytes).continue_value().ok_or(Error::Stopped);
-        let (copy, tails) = plan.stages.split_first().expect("a plan begins with a copy");
+        let stages = plan.stages_of(group);
+        let ((copy, tails), piece) = (split_copy(stages), stages[0].piece);
         let failure = |cause| scratch.failure(cause);
         let engine =
             Engine::new(scratch.dir().to_owned(), CACHE_BYTES, MEMTABLE_BYTES, "lz4").map_err(failure)?;
         let mut builder =
             engine.open(GroupId(group)).and_then(|db| db.next_generation(&engine)).map_err(failure)?;
-        plan.fetch(&objects_of([copy], group), |_, object, pages| {
+        plan.fetch(&objects_of(copy, group), |_, object, pages| {
             builder.add_page(pages.into()).map_err(failure)?;
             advance(object)
         })?;
         let state = GroupState::open(builder.finish().map_err(failure)?);
-        let state = state.map_err(|error| Error::Inconsistent {
-            piece: copy.piece,
-            group,
-            what: error.to_string(),
-        })?;
+        let state = state.map_err(|error| Error::Inconsistent { piece, group, what: error.to_string() })?;
 
-        let mut rebuilt = Self { state, group, piece: copy.piece, scratch };
-        let mut unchecked = plan.stages.iter().peekable();
+        let mut rebuilt = Self { state, group, piece, keys: 0, scratch };
+        let mut unchecked = stages.iter().peekable();
         plan.fetch(&objects_of(tails, group), |piece, object, tail| {
             while let Some(complete) = unchecked.next_if(|stage| stage.piece != piece) {
                 rebuilt.check_at(complete)?;
@@ -73,6 +76,8 @@ impl Rebuilt {
         })?;
         unchecked.try_for_each(|complete| rebuilt.check_at(complete))?;
         rebuilt.flush()?;
+        let hidden = rebuilt.move_record()?.hidden;
+        drop_hidden(rebuilt.state.db(), &hidden).map_err(|error| rebuilt.unreadable(error))?;
         match bring_home(rebuilt.state.db()).map_err(|error| rebuilt.unreadable(error))? {
             true => Ok(rebuilt),
             false => Err(rebuilt.inconsistent("it lists a renamed value that it does not have")),
@@ -111,7 +116,9 @@ impl Rebuilt {
         self.piece = stage.piece;
         let (applied, GroupPart { place, keys, .. }) = (&self.state.applied, &stage.groups[&self.group]);
         let term = applied.log_id.map_or(0, |id| id.committed_leader_id().term);
-        let (index, counted) = (applied.index(), applied.key_counts.sum());
+        let (index, counted) =
+            (applied.index(), self.move_record()?.served_keys(&self.state).unwrap_or(*keys));
+        self.keys = counted;
         if (Place { term, index }, counted) == (*place, *keys) {
             return Ok(());
         }
@@ -119,6 +126,10 @@ impl Rebuilt {
             "it ends at entry {index} of term {term} with {counted} keys, not at entry {} of term {} with {keys}",
             place.index, place.term
         )))
+    }
+
+    fn move_record(&self) -> Result<MoveRecord, Error> {
+        MoveRecord::applied(&self.state).map_err(|error| self.inconsistent(error))
     }
 
     /// Checks that every pair is well formed, that every part has its head record, and that the number of head
@@ -150,7 +161,7 @@ impl Rebuilt {
 
     /// Checks that `heads`, the number of head records that were found in all slots, is the group's number of keys.
     pub fn check_count(&self, heads: u64) -> Result<(), Error> {
-        match self.state.applied.key_counts.sum() {
+        match self.keys {
             counted if counted == heads => Ok(()),
             counted => Err(self.inconsistent(format!("it has {heads} keys, but counts {counted}"))),
         }

@@ -55,7 +55,7 @@ impl Stage {
 pub struct Plan {
     pub(super) archive: Archive,
     pub(super) identities: Identities,
-    /// The copy, and then the tails in order. All have the same groups.
+    /// The copy, and then the tails in order.
     pub(super) stages: Vec<Stage>,
     /// The settings at the moment.
     pub settings: Settings,
@@ -78,7 +78,6 @@ impl Plan {
         fetch_ahead(&pieces, |_| 0, |piece| piece.read(archive, catalog), add)?;
         let (archive, identities) = (archive.clone(), identities.clone());
         let mut plan = Self { archive, identities, stages, settings: Settings::default() };
-        plan.check_groups()?;
         plan.check_lengths()?;
         plan.check_keys()?;
         let newest = plan.stages.iter().rev().find_map(|stage| Some((stage.piece, stage.settings.as_ref()?)));
@@ -88,16 +87,10 @@ impl Plan {
         Ok(plan)
     }
 
-    fn check_groups(&self) -> Result<(), Error> {
-        for [before, stage] in self.stages.array_windows() {
-            let mut all = before.groups.keys().chain(stage.groups.keys());
-            let is_in_both = |id: &u64| before.groups.contains_key(id) && stage.groups.contains_key(id);
-            if let Some(&group) = all.find(|id| !is_in_both(id)) {
-                let what = "the previous moment has other groups".to_owned();
-                return Err(Error::Inconsistent { piece: stage.piece, group, what });
-            }
-        }
-        Ok(())
+    /// Returns the stages that lead to a group of the last one: all, or the tails since a move has made the group.
+    pub(super) fn stages_of(&self, group: u64) -> &[Stage] {
+        let without = self.stages.iter().rposition(|stage| !stage.groups.contains_key(&group));
+        &self.stages[without.map_or(0, |at| at + 1)..]
     }
 
     fn check_lengths(&self) -> Result<(), Error> {
@@ -114,8 +107,10 @@ impl Plan {
     fn check_keys(&self) -> Result<(), Error> {
         let mut samples = Vec::new();
         for group in self.groups() {
-            let mut ends =
-                self.stages.iter().filter_map(|it| Some((it.piece, it.groups[&group].objects.last()?)));
+            let mut ends = self
+                .stages_of(group)
+                .iter()
+                .filter_map(|it| Some((it.piece, it.groups[&group].objects.last()?)));
             samples.extend(ends.next().into_iter().chain(ends.next_back()));
         }
         self.fetch(&samples, |_, _, _| Ok(()))
@@ -160,11 +155,17 @@ impl Plan {
     /// Returns the bytes of a group's copy and the bytes of its tails, without compression.
     pub fn bytes_of(&self, group: u64) -> (u64, u64) {
         let bytes = |stage: &Stage| stage.groups[&group].objects.iter().map(|it| it.plain_bytes).sum::<u64>();
-        (bytes(&self.stages[0]), self.stages[1..].iter().map(bytes).sum())
+        let (copy, tails) = split_copy(self.stages_of(group));
+        (copy.iter().map(bytes).sum(), tails.iter().map(bytes).sum())
     }
 
     /// Returns the number of a group's keys at the moment.
     pub fn keys_of(&self, group: u64) -> u64 {
         self.last().groups[&group].keys
     }
+}
+
+/// Splits the stages of a group into its copy, if it has one, and its tails.
+pub(super) fn split_copy(stages: &[Stage]) -> (&[Stage], &[Stage]) {
+    stages.split_at(stages.partition_point(|stage| matches!(stage.piece, Piece::Copy(_))))
 }

@@ -15,17 +15,17 @@ use raft_rocks::{
     AdaptiveExecutor, LogOptions, LogStore, Peers, Raft,
     log::{Disk, RealDisk},
 };
-use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
+use read_only_disk::ReadOnlyDisk;
+use replay::Replay;
+use topology::{GroupId, LibraryRecord, Namespaces, SlotSet, moves::MoveStage};
 
 use crate::{
     engine::Engine,
-    group::{Applied, CutOff, GroupState, stored_applied, stored_libraries},
+    group::{Applied, CutOff, GroupState, move_record::MoveRecord, stored_applied, stored_libraries},
     node::Stopped,
     options::Options,
     paths::{GROUPS, LOG, group_dir},
 };
-use read_only_disk::ReadOnlyDisk;
-use replay::Replay;
 
 /// A description of the data directory of a stopped storage node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +67,10 @@ pub struct Assigned {
     pub slots: SlotSet,
     /// The version of the cluster state that `slots` and the members come from.
     pub slots_version: u64,
+    /// The version at which the group's latest move started; 0 if it has never been in one.
+    pub move_started: u64,
+    /// The slots that the group has given up for a move, and whose records it still has.
+    pub given: SlotSet,
     pub namespaces: Namespaces,
     pub namespaces_version: u64,
     pub libraries: Vec<LibraryRecord>,
@@ -153,7 +157,10 @@ async fn describe_group(
 fn assigned(state: &GroupState) -> anyhow::Result<Assigned> {
     let Applied { slots, slots_version, namespaces, namespaces_version, format, .. } = state.applied.clone();
     let (libraries_version, libraries) = stored_libraries::records(state)?;
+    let record = MoveRecord::applied(state)?;
     Ok(Assigned {
+        move_started: record.started,
+        given: if record.stage == MoveStage::Given { record.hidden } else { SlotSet::default() },
         slots,
         slots_version,
         namespaces,

@@ -148,7 +148,7 @@ async fn freeze(call: &mut Call, replica: Arc<Replica>, purpose: ExportPurpose) 
     let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
     let slots = Some(SlotRanges { bounds: bounds.collect() });
     let place = Some(applied.log_id.map(place_of).unwrap_or_default());
-    call.send(Answer::Held(ExportHeld { slots, time_ms, place, keys: applied.key_counts.sum() })).await?;
+    call.send(Answer::Held(ExportHeld { slots, time_ms, place, keys: held.keys })).await?;
 
     let Step::Release(_) = in_time(call.next()).await?? else { return Err(out_of_order()) };
     let released = in_time(held.release()).await?;

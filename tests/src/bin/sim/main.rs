@@ -1,7 +1,7 @@
 //! The command line of the simulation. Developers run it directly, and tests run it as a child process.
 //!
 //! ```text
-//! sim run --seed N [--layout parts|servers] [--fault F] [--menu M] [--seconds S] [--trace FILE]
+//! sim run --seed N [--layout parts|servers] [--fault F] [--menu M] [--moves yes] [--seconds S] [--trace FILE]
 //! sim suite [--seeds N] [--from N] [--jobs N] [--once] [the arguments of run]
 //! ```
 //!
@@ -104,6 +104,15 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "lost-session" => (&mut faults.lost_session, Menu::BrokenStreams),
             "old-leases" => (&mut faults.old_leases, Menu::Stalls),
             "older-copy" => (&mut faults.older_copy, Menu::OldDisks),
+            "meta-decides-slots" => (&mut faults.meta_decides_slots, Menu::Mixed),
+            "unchecked-slots" => (&mut faults.unchecked_slots, Menu::Mixed),
+            "early-take" => (&mut faults.early_take, Menu::Mixed),
+            "early-reopen" => (&mut faults.early_reopen, Menu::Mixed),
+            "skipped-entry" => (&mut faults.skipped_entry, Menu::Mixed),
+            "skipped-range" => (&mut faults.skipped_range, Menu::Mixed),
+            "repeated-piece" => (&mut faults.repeated_piece, Menu::Mixed),
+            "hidden-expiry" => (&mut faults.hidden_expiry, Menu::Mixed),
+            "missed-slots" => (&mut faults.missed_slots, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };
         *field = true;
@@ -129,8 +138,9 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     };
     let storm_ms = arguments.number("--seconds")?.map_or(STORM_MS, |seconds| seconds * 1_000);
     let trace_file = arguments.value("--trace")?.map(PathBuf::from);
+    let moves = arguments.value("--moves")?.is_some_and(|word| word == "yes");
     arguments.end()?;
-    Ok(Plan { seed, storm_ms, layout, menu, faults, trace_file })
+    Ok(Plan { seed, storm_ms, layout, menu, moves, faults, trace_file })
 }
 
 fn run_suite(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
@@ -160,12 +170,13 @@ fn cores() -> usize {
 fn show(verdict: &Verdict) {
     match verdict {
         Verdict::Fine(report) => println!(
-            "seed {}: fine; {:?}, {} operations, {} of unknown outcome, {} faults, {} s, trace {:016x}",
+            "seed {}: fine; {:?}, {} operations, {} of unknown outcome, {} faults, {} moves, {} s, trace {:016x}",
             report.seed,
             report.layout,
             report.operations,
             report.unknown,
             report.faults,
+            report.moves,
             report.simulated_ms / 1_000,
             report.trace
         ),

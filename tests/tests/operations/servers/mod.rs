@@ -4,11 +4,13 @@ mod any_client;
 mod cache;
 mod directories;
 mod growth;
+mod moves;
 mod redis_settings;
 mod resources;
 mod retire;
 mod sentinel;
 mod support;
+mod threads;
 
 use std::{process::Command, time::Duration};
 

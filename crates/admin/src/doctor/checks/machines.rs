@@ -45,7 +45,9 @@ fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth)
         }
         _ => return None,
     };
-    Some(fault.next("free disk space, or move the node to a larger disk"))
+    Some(fault.next(
+        "free disk space, move the node to a larger disk, or add servers and run `miraft cluster grow`",
+    ))
 }
 
 pub(super) fn clocks(seen: &Collected) -> CheckResult {

@@ -9,6 +9,7 @@ mod format;
 mod groups;
 mod machines;
 mod meta;
+mod moves;
 mod proxies;
 mod restore;
 #[cfg(test)]
@@ -43,6 +44,7 @@ const CHECKS: &[Check] = &[
     check("format", "every process supports the newest data format", format::newest),
     check("slots-assigned", "every slot is assigned", slots::assigned),
     check("slots-owned-once", "the keys of no slot are in two groups", slots::owned_once),
+    check("slots-served", "every group serves the slots that meta gives it", moves::served),
     check("slots-open", "no slot is marked as migrating or importing", slots::open),
     check("groups-led", "every group has a leader with a majority", groups::led),
     check("groups-replicas", "every group has its replicas", groups::replicas),
@@ -54,6 +56,7 @@ const CHECKS: &[Check] = &[
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),
     check("storage-draining", "every drain can complete", stores::draining),
     check("disks", "disks have free space", machines::disks),
+    check("leaders-load", "no leader's thread is nearly full", moves::load),
     check("clocks", "clocks agree", machines::clocks),
     check("proxies-live", "every proxy is live", proxies::live),
     check("proxies-acquainted", "all proxies know each other", proxies::acquainted),
@@ -94,9 +97,11 @@ mod tests {
             unknown.map(|finding| finding.check).collect::<Vec<_>>(),
             [
                 "format",
+                "slots-served",
                 "machine-loss",
                 "restore",
                 "disks",
+                "leaders-load",
                 "clocks",
                 "proxies-current",
                 "certificates",

@@ -21,7 +21,8 @@ pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(CommandError::DatabaseOutOfRange);
     };
     let (shards, other_shards) = (database::shards_of(first), database::shards_of(second));
-    if swap_databases(kv, first, second)? && swap_databases(kv, shards, other_shards)? {
+    let slots = kv.scope();
+    if swap_databases(kv, &slots, first, second)? && swap_databases(kv, &slots, shards, other_shards)? {
         Ok(Reply::OK)
     } else {
         Err(CommandError::TooMuchToSwap)

@@ -178,7 +178,7 @@ impl RankIndex {
             }
             self.total = self.total.saturating_sub(old).saturating_add(new);
         }
-        self.put_entry(kv, key, value);
+        kv.put(Bytes::copy_from_slice(&self.stored(ENTRIES, key)), Bytes::copy_from_slice(value));
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl RankIndex {
             levels => self.split(kv, key, weight, levels)?,
         }
         self.total = self.total.saturating_add(weight);
-        self.put_entry(kv, key, value);
+        self.add_entry(kv, key, value);
         Ok(())
     }
 
@@ -247,14 +247,13 @@ impl RankIndex {
         Ok(true)
     }
 
-    /// Moves the existing entry `old` to the unused key `new`, with a new value of the same weight. Writes
-    /// only the weights that change.
+    /// Moves the existing entry `old`, which has `old_value`, to the unused key `new`, with a new value of the same
+    /// weight. Writes only the weights that change.
     pub fn rekey(
         &mut self,
         kv: &mut dyn KvMut,
-        old: &[u8],
-        new: &[u8],
-        value: &[u8],
+        (old, old_value): (&[u8], &[u8]),
+        (new, value): (&[u8], &[u8]),
     ) -> Result<(), StoreError> {
         if self.levels_of(old) + self.levels_of(new) > 0 {
             self.remove(kv, old)?;
@@ -269,8 +268,10 @@ impl RankIndex {
                 self.set(kv, level, to, to.weight.saturating_add(weight));
             }
         }
-        kv.delete(Bytes::copy_from_slice(&self.stored(ENTRIES, old)));
-        self.put_entry(kv, new, value);
+        let stored = self.stored(ENTRIES, old);
+        kv.note_length(&stored, Some(old_value.len()));
+        kv.delete(Bytes::copy_from_slice(&stored));
+        self.add_entry(kv, new, value);
         Ok(())
     }
 
@@ -397,8 +398,11 @@ impl RankIndex {
         stored
     }
 
-    fn put_entry(&self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) {
-        kv.put(Bytes::copy_from_slice(&self.stored(ENTRIES, key)), Bytes::copy_from_slice(value));
+    /// Stores an entry whose key is new.
+    fn add_entry(&self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) {
+        let stored = self.stored(ENTRIES, key);
+        kv.note_length(&stored, None);
+        kv.put(Bytes::copy_from_slice(&stored), Bytes::copy_from_slice(value));
     }
 
     fn put_separator(&self, kv: &mut dyn KvMut, level: u8, key: &[u8], weight: u64) {

@@ -60,7 +60,7 @@ fn take(index: &mut RankIndex, kv: &mut MemKv, model: &mut BTreeMap<Vec<u8>, u8>
                 return;
             }
             if let Some(weight) = model.remove(&key(old)) {
-                index.rekey(kv, &key(old), &key(new), &[weight]).unwrap();
+                index.rekey(kv, (&key(old), &[weight]), (&key(new), &[weight])).unwrap();
                 model.insert(key(new), weight);
             }
         }

@@ -139,11 +139,11 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                     }
                     Some(old) => {
                         large.replace(kv, member, &score::encode(score));
-                        let old = Boundary::before(old, member);
+                        let (old, old_value) = (Boundary::before(old, member), index_value(old));
                         if old == new {
                             index.put(kv, new.key(), index_value(score))?;
                         } else {
-                            index.rekey(kv, old.key(), new.key(), index_value(score))?;
+                            index.rekey(kv, (old.key(), old_value), (new.key(), index_value(score)))?;
                         }
                     }
                 }

@@ -55,7 +55,7 @@ impl<S: Recipient> Queue<S> {
                 // Neither this batch nor those after it were executed, so they are withdrawn. They are
                 // rerouted after a delay even without a new topology: a slot may be closed only briefly.
                 self.leader.skip_first_delay();
-                if matches!(self.reroute, None | Some(Reroute::SlotsMoved)) {
+                if matches!(self.reroute, None | Some(Reroute::SlotsMoved | Reroute::Divided)) {
                     let version = Version(reply.topology_version.max(routes.version.0 + 1));
                     let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng.next_u64());
                     self.reroute = Some(Reroute::Refused { version, retry_at_ms });
@@ -163,10 +163,11 @@ impl<S: Recipient> Queue<S> {
         // number.
         self.freed_bytes +=
             self.unanswered.drop_unsent(|b| b.seq == 0 && !b.is_awaited(), ClosedBatch::weight);
+        let withdraws = self.reroute.is_some_and(|reroute| reroute != Reroute::Divided);
         for batch in self.unanswered.iter_mut() {
-            if self.reroute.is_some() && batch.seq == 0 {
+            if withdraws && batch.seq == 0 {
                 batch.withdrawal = Withdrawal::Confirmed;
-            } else if self.reroute.is_some() || !batch.is_awaited() {
+            } else if withdraws || !batch.is_awaited() {
                 batch.request_withdrawal();
             }
         }

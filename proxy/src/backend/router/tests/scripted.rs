@@ -131,6 +131,7 @@ fn tracked_keys_are_reported_with_the_reply_of_their_command() {
         let args: [&[u8]; 1] = [b"k"];
         let (target, flags) = (Target::Slot(slot(0)), wire::FLAG_TRACKED);
         let command = Outgoing {
+            slots: None,
             target,
             id: READ,
             flags,
@@ -159,8 +160,17 @@ fn tracked_keys_are_reported_with_the_reply_of_their_command() {
 fn more_replies_than_tracked_commands_are_ignored() {
     let mut router = router();
     let (target, flags, args) = (Target::Slot(slot(0)), wire::FLAG_TRACKED, [&b"k"[..]]);
-    let command =
-        Outgoing { target, id: READ, flags, db: 0, args: &args, write: false, writer: 0, announced: false };
+    let command = Outgoing {
+        slots: None,
+        target,
+        id: READ,
+        flags,
+        db: 0,
+        args: &args,
+        write: false,
+        writer: 0,
+        announced: false,
+    };
     router.submit(0, &command, tag(0));
     let batch = router.collect(0, A).remove(0);
     let chunk = chunks(&batch, &[1]).remove(0);
@@ -204,8 +214,17 @@ fn a_batch_names_the_announced_slots_only_if_a_command_concerns_them() {
         for announced in [false, true] {
             let (target, args) = (Target::Group(GroupId(7)), []);
             let id = Id::Dbsize as u16;
-            let command =
-                Outgoing { target, id, flags: 0, db: 0, args: &args, write: false, writer: 0, announced };
+            let command = Outgoing {
+                slots: None,
+                target,
+                id,
+                flags: 0,
+                db: 0,
+                args: &args,
+                write: false,
+                writer: 0,
+                announced,
+            };
             router.submit(0, &command, tag(1));
             let batch = router.collect(0, A).remove(0);
             router.reply(0, ok(&batch));
@@ -498,8 +517,17 @@ fn newer_commands_for_a_moved_slot_queue_behind_those_under_way() {
 fn submit_mset(router: &mut BatchRouter<Tag>, now_ms: u64, number: u64) {
     let args: [&[u8]; 4] = [b"a", b"1", b"b", b"2"];
     let (target, id) = (Target::Slot(slot_of(b"a")), Id::Mset as u16);
-    let command =
-        Outgoing { target, id, flags: 0, db: 0, args: &args, write: true, writer: 0, announced: false };
+    let command = Outgoing {
+        slots: None,
+        target,
+        id,
+        flags: 0,
+        db: 0,
+        args: &args,
+        write: true,
+        writer: 0,
+        announced: false,
+    };
     router.submit(now_ms, &command, tag(number));
 }
 

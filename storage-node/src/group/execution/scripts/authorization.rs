@@ -41,8 +41,7 @@ pub fn take<'a>(command: &WireCommand<'a>) -> Option<(WireCommand<'a>, Rc<Script
         return None;
     }
     let (text, args) = command.args.split_last().map_or((&b""[..], &[][..]), |(text, args)| (*text, args));
-    let WireCommand { id, flags, db, writer, .. } = *command;
-    Some((WireCommand { id, flags, db, writer, args: args.iter().copied().collect() }, parse_cached(text)))
+    Some((WireCommand { args: args.iter().copied().collect(), ..*command }, parse_cached(text)))
 }
 
 /// Returns the user that `text` describes, from the cache if it was parsed before.
@@ -139,8 +138,14 @@ mod tests {
         user.set(&[b"~own", b"+@all", b"-incr"], Channels::None).unwrap();
         let text = user.named(b"u");
         let args: &[&[u8]] = &[b"script", b"0", &text];
-        let mut command =
-            WireCommand { id: 1, flags: FLAG_USER, db: 2, writer: 0, args: args.iter().copied().collect() };
+        let mut command = WireCommand {
+            id: 1,
+            flags: FLAG_USER,
+            db: 2,
+            writer: 0,
+            args: args.iter().copied().collect(),
+            slots: &[],
+        };
         let (stripped, user) = take(&command).unwrap();
         assert_eq!((&stripped.args[..], stripped.db), (&args[..2], 2));
         let check = |name: &[u8], args: &[&[u8]]| {

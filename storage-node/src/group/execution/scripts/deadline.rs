@@ -6,6 +6,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
+use daemon::cores::thread_time;
 use scripting::{StopReason, Supervisor};
 use tokio::time::Instant;
 
@@ -104,15 +105,6 @@ impl Supervisor for Deadline {
     fn seconds(&self) -> f64 {
         self.ran().as_secs_f64()
     }
-}
-
-/// Returns the processor time that the calling thread has used.
-#[allow(unsafe_code)]
-fn thread_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a timespec that is alive for the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(test)]

@@ -298,7 +298,7 @@ impl Environment<'_> {
         ServerInfo {
             cluster_id: desired.cluster_id.clone(),
             used_memory: self.used_bytes,
-            maxmemory: desired.bytes_max().unwrap_or(0),
+            maxmemory: desired.bytes_max(&desired.slots).unwrap_or(0),
             maxmemory_policy: desired.settings.maxmemory_policy.name(),
         }
     }

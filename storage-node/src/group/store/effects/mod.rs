@@ -161,6 +161,12 @@ impl Effects {
         items(&self.ops[..], take_op)
     }
 
+    /// Returns the operation that begins at the byte `offset`, and the offset of the next. Returns `None` at the end.
+    pub fn op_at(&self, offset: usize) -> Result<Option<(Op<'_>, usize)>, Malformed> {
+        let Some(mut rest) = self.ops.get(offset..).filter(|rest| !rest.is_empty()) else { return Ok(None) };
+        Ok(Some((take_op(&mut rest)?, self.ops.len() - rest.len())))
+    }
+
     /// Returns the entry's key count changes.
     pub fn counts(&self) -> Result<Vec<CountChange>, Malformed> {
         if self.names_slots() {

@@ -10,17 +10,17 @@ mod cleared;
 mod key;
 mod value;
 
-use datatypes::System;
 use std::{collections::BTreeSet, ops::Bound};
 
+pub use budget::{Budget, Share};
 use bytes::Bytes;
+pub use cleared::Ranges as ClearedRanges;
+use datatypes::System;
 use foldhash::quality::RandomState;
 use hashbrown::{HashMap, hash_map::EntryRef};
-use parking_lot::{Mutex, MutexGuard};
-
-pub use budget::{Budget, Share};
-pub use cleared::Ranges as ClearedRanges;
 pub use key::Key;
+use parking_lot::{Mutex, MutexGuard};
+use topology::SLOT_COUNT;
 pub use value::Value;
 
 use super::patch::Patch;
@@ -126,6 +126,12 @@ impl<T: Copy> Clone for Layer<T> {
     }
 }
 
+/// Returns true if a range of store keys covers a sixteenth of all slots or more.
+fn spans_many_slots(from: &[u8], to: &[u8]) -> bool {
+    let slot = |key: &[u8]| key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot)).min(SLOT_COUNT);
+    slot(to).saturating_sub(slot(from)) >= SLOT_COUNT / 16
+}
+
 /// A key in a layer with its value; `None` means that the key is deleted.
 pub type Point<'a> = (&'a Key, Option<&'a [u8]>);
 
@@ -226,8 +232,8 @@ impl<T: Copy> Layer<T> {
             return Hidden { points: Vec::new(), ranges: Vec::new() };
         }
         let order = self.order.get_mut();
-        let points: Vec<_> = if from[..] <= [0, 0][..] {
-            // A flush removes most points, which is not worth sorting them for.
+        let points: Vec<_> = if from[..] <= [0, 0][..] || spans_many_slots(&from, &to) {
+            // A flush or a move removes many points, which is not worth sorting them for.
             let points = self.points.extract_if(|key, _| from[..] <= key[..] && key[..] < to[..]).collect();
             *order = SortedIndex::default();
             order.add_all(self.points.keys());

@@ -121,7 +121,7 @@ impl World {
             }
             &Step::Swap(a, b) => {
                 let mut view = self.view();
-                assert!(swap_databases(&mut view, a, b).unwrap());
+                assert!(swap_databases(&mut view, &SlotSet::all(), a, b).unwrap());
                 view.commit();
             }
             &Step::Fail(key) => {

@@ -4,16 +4,21 @@
 //! Each command is idempotent and safe on its own, so no state is kept between calls, and a new leader
 //! resumes where the last one stopped.
 
+mod moves;
+mod placement;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId,
-    namespace,
+    Version, moves::MoveReport, namespace,
 };
 
 /// The maximum number of dead proxies without slots or other settings that stay in the state; the rest are
 /// removed.
 const ABSENT_PROXIES_MAX: usize = 64;
+/// The least change of a group's load that is recorded, in percent of a core.
+const LOAD_STEP: u32 = 10;
 
 /// The configured goals towards which the reconciler works.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +58,21 @@ pub struct Observed {
     pub expired_proxies: Vec<(ProxyId, u64)>,
     /// The proxies, with their incarnation, that send heartbeats although the state lists them as dead.
     pub returned_proxies: Vec<(ProxyId, u64)>,
+    /// The oldest version of the state that a proxy with a lease may use; `None` if no proxy has a lease.
+    pub proxies_version: Option<Version>,
+    /// The groups that have been retired for so long that no proxy resends a batch to them.
+    pub long_retired: BTreeSet<GroupId>,
+    /// The zones that the healthy stores name.
+    pub zones: BTreeMap<StoreId, String>,
+    /// The load of each group in percent of a core. It is given only when it is time to record it.
+    pub loads: BTreeMap<GroupId, u32>,
+}
+
+impl Observed {
+    /// Returns true if the store of a departed replica knows of its departure, and no longer hosts it.
+    fn has_deleted(&self, replica: &Replica) -> bool {
+        self.informed_stores.contains(&replica.store) && !self.hosted.contains(&replica.id)
+    }
 }
 
 /// The state of a group as its leader reports it in a heartbeat.
@@ -69,6 +89,7 @@ pub struct LeaderReport {
     pub cut_off: BTreeSet<ReplicaId>,
     /// The result of the leader's check for keys that conflict with pending namespace rule changes.
     pub namespaces: namespace::ConflictCheck,
+    pub moved: MoveReport,
 }
 
 /// Returns the commands that meta should propose now, in order; none if the cluster has reached its goal.
@@ -94,9 +115,12 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
     steps.extend(bootstrap(state, observed, policy));
     steps.extend(formed(state, observed));
     steps.extend(give_up_steps(state, observed));
-    steps.extend(placement(state, observed));
+    let facts = facts(state, observed);
+    // Replicas are placed only by zones that are recorded.
+    steps.extend(if facts.is_empty() { placement::next_steps(state, observed) } else { facts });
     steps.extend(departures(state, observed));
     steps.extend(namespaces(state, observed));
+    steps.extend(moves::next_steps(state, observed));
     steps.extend(stale_proxy_steps(state));
     steps.extend(hand_over_steps(state));
     steps
@@ -215,105 +239,20 @@ fn can_lose_stores(
     !missing.contains(&leader.store) && leader.voters.intersection(&healthy).count() > leader.voters.len() / 2
 }
 
-/// Returns commands that replace replicas on lost or draining stores, add missing replicas, and balance
-/// replicas over stores. Each group changes one replica at a time, and only while its others are healthy.
-fn placement(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    let mut load = replicas_per_store(state);
-    let mut steps = Vec::new();
-    let mut are_settled = true;
-    for (&id, group) in &state.groups {
-        let leader = observed.leaders.get(&id);
-        let is_cut_off = |leader: &&LeaderReport| {
-            group.replicas.iter().any(|r| leader.cut_off.contains(&r.id) && !state.is_gone(r))
-        };
-        let leader = leader.filter(|_| group.formed && others_healthy(state, observed, group));
-        let Some(leader) = leader.filter(|leader| !is_cut_off(leader)) else {
-            are_settled = false;
-            continue;
-        };
-        let departing = departing_replica(state, observed, leader, group);
-        let lacking = (group.replicas.len() as u32) < state.replication && is_settled(state, leader, group);
-        are_settled &= departing.is_none() && is_settled(state, leader, group) && group.leaving.is_empty();
-        if departing.is_none() && !lacking {
-            continue;
-        }
-        let Some(store) = emptiest_store(observed, group, &load) else { continue };
-        *load.entry(store).or_default() += 1;
-        steps.push(match departing {
-            Some(old) => Command::ReplaceReplica { group: id, old: old.id, new_store: store },
-            None => Command::AddReplica { group: id, store },
-        });
+/// Returns commands that record new zones, and the loads that have clearly changed.
+fn facts(state: &ClusterState, observed: &Observed) -> Vec<Command> {
+    if !state.allows(Feature::Moves) {
+        return Vec::new();
     }
-    if steps.is_empty() && are_settled && state.allows(Feature::StoreLifeCycle) {
-        steps.extend(balance(state, observed, &load));
-    }
-    steps
-}
-
-/// Returns a command that moves one replica from the fullest store to the emptiest, if their counts differ by
-/// at least two.
-fn balance(state: &ClusterState, observed: &Observed, load: &BTreeMap<StoreId, usize>) -> Option<Command> {
-    let (&fullest, &most) = load.iter().max_by_key(|(_, count)| **count)?;
-    state.groups.iter().find_map(|(&id, group)| {
-        let old = group.replicas.iter().find(|replica| replica.store == fullest)?;
-        let new_store = emptiest_store(observed, group, load)?;
-        (load[&new_store] + 2 <= most).then_some(Command::ReplaceReplica {
-            group: id,
-            old: old.id,
-            new_store,
-        })
-    })
-}
-
-/// Returns true if all of a group's replicas, apart from the lost ones, are on healthy stores.
-fn others_healthy(state: &ClusterState, observed: &Observed, group: &Group) -> bool {
-    let mut others = group.replicas.iter().filter(|r| !is_lost(state, observed, r));
-    others.all(|r| observed.healthy_stores.contains(&r.store))
-}
-
-/// Returns true if the replica's store is gone or has been silent for too long.
-fn is_lost(state: &ClusterState, observed: &Observed, replica: &Replica) -> bool {
-    state.is_gone(replica) || observed.long_silent.contains(&replica.store)
-}
-
-/// Returns true if the group's last membership change is complete: its voters are the desired ones.
-fn is_settled(state: &ClusterState, leader: &LeaderReport, group: &Group) -> bool {
-    let replicas: Vec<ReplicaId> = group.replicas.iter().map(|r| r.id).collect();
-    leader.voters == Group::voters(&replicas, state.replication as usize, &leader.voters)
-}
-
-/// Returns the replica of a group to replace next. One that was lost before it became a voter comes first,
-/// because the change that added it can never complete.
-fn departing_replica<'a>(
-    state: &ClusterState,
-    observed: &Observed,
-    leader: &LeaderReport,
-    group: &'a Group,
-) -> Option<&'a Replica> {
-    let lost = || group.replicas.iter().filter(|r| is_lost(state, observed, r));
-    let without_vote = lost().find(|r| !leader.voters.contains(&r.id));
-    let is_draining = |r: &&Replica| state.stores.get(&r.store).is_some_and(|node| node.draining);
-    let others = || lost().next().or_else(|| group.replicas.iter().find(is_draining));
-    without_vote.or_else(|| others().filter(|_| is_settled(state, leader, group)))
-}
-
-/// Returns the number of replicas on each store that may receive more.
-fn replicas_per_store(state: &ClusterState) -> BTreeMap<StoreId, usize> {
-    let is_staying = |store: &StoreId| !state.stores[store].draining;
-    let mut load: BTreeMap<StoreId, usize> =
-        state.present_stores().filter(is_staying).map(|id| (id, 0)).collect();
-    for replica in state.groups.values().flat_map(|g| &g.replicas) {
-        if let Some(count) = load.get_mut(&replica.store) {
-            *count += 1;
-        }
-    }
-    load
-}
-
-fn emptiest_store(observed: &Observed, group: &Group, load: &BTreeMap<StoreId, usize>) -> Option<StoreId> {
-    let candidates =
-        load.iter().filter(|(store, _)| observed.healthy_stores.contains(store) && !group.is_on(**store));
-    candidates.min_by_key(|(_, count)| **count).map(|(&store, _)| store)
+    let zones =
+        observed.zones.iter().filter(|(id, zone)| state.stores.get(id).is_some_and(|it| it.zone != **zone));
+    let has_changed = |(id, load): &(GroupId, u32)| {
+        state.groups.len() > 1
+            && state.groups.get(id).is_some_and(|it| it.load_percent.abs_diff(*load) >= LOAD_STEP)
+    };
+    let loads: Vec<_> = observed.loads.iter().map(|(&id, &load)| (id, load)).filter(has_changed).collect();
+    let zones = zones.map(|(&store, zone)| Command::SetZone { store, zone: zone.clone() });
+    zones.chain((!loads.is_empty()).then_some(Command::SetLoads { loads })).collect()
 }
 
 /// Returns commands that record when a replaced or removed replica has left the Raft membership, and when its
@@ -325,13 +264,11 @@ fn departures(state: &ClusterState, observed: &Observed) -> Vec<Command> {
             let is_out = |r: &&Replica| !leader.voters.contains(&r.id) && !leader.learners.contains(&r.id);
             // Wait until the new membership is committed, because the leader may still need the old replicas
             // before that.
-            let is_complete = is_settled(state, leader, members);
+            let is_complete = placement::is_settled(state, leader, members);
             let out = members.leaving.iter().filter(|_| is_complete).filter(is_out);
             steps.extend(out.map(|replica| Command::ReplicaLeft { group, replica: replica.id }));
         }
-        let is_deleted =
-            |r: &&Replica| observed.informed_stores.contains(&r.store) && !observed.hosted.contains(&r.id);
-        let deleted = members.left.iter().filter(is_deleted);
+        let deleted = members.left.iter().filter(|replica| observed.has_deleted(replica));
         steps.extend(deleted.map(|replica| Command::ReplicaDeleted { group, replica: replica.id }));
     }
     steps

@@ -1,6 +1,8 @@
 //! Tests the reconciler against a model of the cluster: it must reach its goal in a few steps and then
 //! propose nothing more.
 
+mod placement;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
@@ -78,6 +80,7 @@ impl Model {
                 continue;
             };
             let report = LeaderReport {
+                moved: Default::default(),
                 store: leader.store,
                 replica: leader.id,
                 term: 1,

@@ -1,0 +1,179 @@
+//! The stored side of a move of slots between groups (ADR 58): writes the source's records into the target, and
+//! deletes those that a group no longer needs.
+//!
+//! Only head records and parts travel. Key counts, the expiry index and the list of [displaced] values are derived from
+//! the head records.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use topology::{SLOT_COUNT, SlotSet};
+
+use crate::{
+    Record, database,
+    displaced::{self, Displaced},
+    key,
+    kv::{KvMut, StoreError},
+    slots,
+};
+
+/// The most entries of the expiry index that one call of [`forget_expiries`] examines.
+const INDEX_ENTRIES_MAX: usize = 4096;
+
+/// Stores or deletes a head record or a part. `is_new` promises that the store does not have the key.
+pub fn write(
+    kv: &mut dyn KvMut,
+    stored: Bytes,
+    value: Option<Bytes>,
+    is_new: bool,
+) -> Result<(), StoreError> {
+    if key::parse_head(&stored).is_some() {
+        if !is_new && let Some(old) = kv.get(&stored)? {
+            underive(kv, &stored, &Record::decode(old)?)?;
+        }
+        if let Some(value) = &value {
+            derive(kv, &stored, &Record::decode(value.clone())?);
+        }
+    }
+    if is_new {
+        kv.note_length(&stored, None);
+    }
+    match value {
+        Some(value) => kv.put(stored, value),
+        None => kv.delete(stored),
+    }
+    Ok(())
+}
+
+/// Counts and lists a head record that is about to be stored.
+pub fn derive(kv: &mut dyn KvMut, head: &Bytes, record: &Record) {
+    count(kv, head, record, 1);
+    if let Some(when_ms) = record.next_expiry() {
+        kv.put(key::expiry(when_ms, head), Bytes::new());
+    }
+    displaced::add(kv, record, head);
+}
+
+/// Undoes [`derive`].
+fn underive(kv: &mut dyn KvMut, head: &Bytes, record: &Record) -> Result<(), StoreError> {
+    count(kv, head, record, -1);
+    if let Some(when_ms) = record.next_expiry() {
+        kv.delete(key::expiry(when_ms, head));
+    }
+    // After a RENAME, the value's new head record may have arrived first.
+    if let Some(listed) = displaced::key_of_record(record)
+        && kv.get(&listed)?.as_ref() == Some(head)
+    {
+        kv.delete(listed);
+    }
+    Ok(())
+}
+
+fn count(kv: &mut dyn KvMut, head: &[u8], record: &Record, delta: i64) {
+    let (slot, [.., db]) = (key::slot_of_head(head), key::place(head));
+    kv.add_key_count(slot, db, delta);
+    if record.expiry_ms.is_some() {
+        kv.add_key_count(slot, database::expiring_of(db), delta);
+    }
+}
+
+/// Deletes ranges of store keys. Each has all head records of a slot's database or none, as those of commands do.
+pub fn delete_ranges(kv: &mut dyn KvMut, ranges: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+    let used: Vec<u8> = database::all().filter(|&db| kv.key_count(db) > 0).collect();
+    let mut has_heads = false;
+    for (from, to) in ranges {
+        for &db in &used {
+            let Some((first, last)) = slots_with_heads_in(from, to, db) else { continue };
+            has_heads = true;
+            for counter in [db, database::expiring_of(db)] {
+                let removed = slots::key_count(kv, &SlotSet::from_ranges([(first, last)]), counter)?;
+                kv.clear_key_count((first, last), counter, removed);
+            }
+        }
+        kv.delete_range(from.clone(), to.clone());
+    }
+    if has_heads {
+        let is_deleted = |head: &Bytes| ranges.iter().any(|(from, to)| (from..to).contains(&head));
+        let listed = displaced::all(kv)?.into_iter();
+        listed.filter(|value| is_deleted(&value.head)).for_each(|value| kv.delete(value.key()));
+    }
+    Ok(())
+}
+
+/// Returns the first and last slot whose head records of `db` lie in `from <= key < to`.
+fn slots_with_heads_in(from: &[u8], to: &[u8], db: u8) -> Option<(u16, u16)> {
+    let first = key::slot_of_stored(from)?;
+    let first = first.number() + u16::from(from > &key::heads_of_slot(first, db).from[..]);
+    let end = key::slot_of_stored(to)
+        .map_or(SLOT_COUNT, |slot| slot.number() + u16::from(to >= &key::heads_of_slot(slot, db).to[..]));
+    (first < end).then(|| (first, end - 1))
+}
+
+/// Deletes all records of `slots`, except for the parts of values whose keys are in other slots. Their entries in the
+/// expiry index stay.
+pub fn drop_slots(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> {
+    let mut kept = displaced::all(kv)?;
+    kept.retain(|value| !slots.contains(key::slot_of_head(&value.head)));
+    let mut ranges = Vec::new();
+    for &(first, last) in slots.ranges() {
+        let range = key::slots(first, last + 1);
+        let around = displaced::around(&range.from, &range.to, &kept);
+        ranges.extend(around.map(|(from, to)| (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to))));
+    }
+    delete_ranges(kv, &ranges)
+}
+
+/// Deletes the entries of `slots` from a part of the expiry index, which begins at `from`, or at its start if that is
+/// empty. Returns the start of the next part, or `None` after the last.
+pub fn forget_expiries(
+    kv: &mut dyn KvMut,
+    slots: &SlotSet,
+    from: &[u8],
+) -> Result<Option<Bytes>, StoreError> {
+    let (all, mut entries, mut work, mut next) = (key::expiry_all(), Vec::new(), 0, None);
+    kv.scan(from.max(&all.from[..]), &all.to, &mut |stored, _| {
+        if work >= INDEX_ENTRIES_MAX {
+            next = Some(Bytes::copy_from_slice(stored));
+            return ControlFlow::Break(());
+        }
+        work += 1 + stored.len() / 256;
+        if key::expiry_place(stored).is_some_and(|(slot, _)| slots.contains(slot)) {
+            entries.push(Bytes::copy_from_slice(stored));
+        }
+        ControlFlow::Continue(())
+    })?;
+    entries.into_iter().for_each(|entry| kv.delete(entry));
+    Ok(next)
+}
+
+/// Moves the parts of the displaced values that have only their key or only their parts in `slots` to the slots of
+/// their keys. Begins no value once it has written `bytes_max`. Returns true if no such value is left.
+pub fn separate(kv: &mut dyn KvMut, slots: &SlotSet, bytes_max: usize) -> Result<bool, StoreError> {
+    let is_inside = |stored: &[u8]| slots.contains(key::slot_of_head(stored));
+    let mut written = 0;
+    for value in
+        displaced::all(kv)?.iter().filter(|value| is_inside(&value.head) != is_inside(&value.parts.from))
+    {
+        if written >= bytes_max {
+            return Ok(false);
+        }
+        written += bring_home(kv, value)?;
+    }
+    Ok(true)
+}
+
+/// Moves the parts of a displaced value to the slot and database of its key. Returns their bytes.
+fn bring_home(kv: &mut dyn KvMut, value: &Displaced) -> Result<usize, StoreError> {
+    let record = Record::decode(kv.get(&value.head)?.ok_or(StoreError::Corrupt("list of renamed values"))?)?;
+    let (home, mut parts, mut bytes) = (key::place(&value.head), Vec::new(), 0);
+    kv.scan(&value.parts.from, &value.parts.to, &mut |part, contents| {
+        bytes += part.len() + contents.len();
+        parts.push((Bytes::from([&home, &part[home.len()..]].concat()), Bytes::copy_from_slice(contents)));
+        ControlFlow::Continue(())
+    })?;
+    kv.delete_range(Bytes::copy_from_slice(&value.parts.from), Bytes::copy_from_slice(&value.parts.to));
+    parts.into_iter().for_each(|(part, contents)| kv.put(part, contents));
+    kv.put(value.head.clone(), Record { place: None, ..record }.encode());
+    kv.delete(value.key());
+    Ok(bytes)
+}

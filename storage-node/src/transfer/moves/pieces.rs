@@ -1,0 +1,173 @@
+//! Reads the pieces of a move from the source's log and applied state.
+//!
+//! The log only supplies names, and the state their current values. So patches need no handling, a hot key is sent once
+//! per piece, and the source's writes do no extra work.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    ops::ControlFlow,
+};
+
+use bytes::Bytes;
+use commands::wire::put_bytes;
+use datatypes::{key, size::pair_bytes};
+use proto::v1::{MovePiece, MovePosition};
+use raft_rocks::{Entry, EntryPayload, GroupLog};
+use topology::SlotSet;
+
+use super::END;
+use crate::{
+    faults::Faults,
+    group::{Effects, GroupState, Op},
+};
+
+/// The bytes of changes at which a piece ends, and the most that it copies.
+pub(super) const PIECE_BYTES: usize = 256 << 10;
+/// The bytes that a pair and a deleted range count as in addition to their own, for the target's work on them.
+const PAIR_BYTES: usize = 64;
+const RANGE_BYTES: usize = 256;
+/// The most operations and entries of the log that are examined for one piece.
+const OPS_MAX: usize = 32 << 10;
+
+/// The reader of one move's pieces.
+pub(super) struct Pieces {
+    log: GroupLog,
+    faults: Faults,
+    slots: SlotSet,
+    /// The index of the first entry that is kept from the last read, so that a long one is read only once.
+    first: u64,
+    entries: VecDeque<Option<Effects>>,
+}
+
+/// Returns the position at which a copy of `state` begins.
+pub(super) fn start(state: &GroupState) -> MovePosition {
+    let (read_index, read_term) = (state.applied.index(), term(state));
+    MovePosition { index: read_index + 1, read_index, read_term, ..MovePosition::default() }
+}
+
+fn term(state: &GroupState) -> u64 {
+    state.applied.log_id.map_or(0, |id| id.committed_leader_id().term)
+}
+
+impl Pieces {
+    pub fn new(log: GroupLog, slots: SlotSet, faults: Faults) -> Self {
+        Self { log, faults, slots, first: 0, entries: VecDeque::new() }
+    }
+
+    /// Returns true if a copy was read from the history that `state` has. `miraft recover` may have set that back.
+    pub fn continues(&self, state: &GroupState, position: &MovePosition) -> bool {
+        let logged = || self.log.id_at(position.read_index).map(|id| id.committed_leader_id().term);
+        term(state) == position.read_term || logged() == Some(position.read_term)
+    }
+
+    /// Reads the piece after `from`, which copies about `copy_bytes`. Returns `None` if the log does not reach `from`.
+    pub fn read(
+        &mut self,
+        state: &GroupState,
+        from: &MovePosition,
+        copy_bytes: usize,
+    ) -> anyhow::Result<Option<MovePiece>> {
+        anyhow::ensure!(from.read_index <= state.applied.index(), "a later leader of the source has gone on");
+        let mut to = from.clone();
+        let Some(mut piece) = self.read_changes(state, &mut to)? else { return Ok(None) };
+        piece.copied = self.copy(state, &mut to, copy_bytes)?.into();
+        (to.read_index, to.read_term) = (state.applied.index(), term(state));
+        Ok(Some(MovePiece { from: Some(from.clone()), to: Some(to), ..piece }))
+    }
+
+    /// Drops the entries before `index`, and reads further ones if none is left. Returns false if it is purged.
+    fn seek(&mut self, index: u64, end: u64) -> anyhow::Result<bool> {
+        match index.checked_sub(self.first).filter(|&passed| passed < self.entries.len() as u64) {
+            Some(passed) => drop(self.entries.drain(..passed as usize)),
+            None => {
+                let entries = self.log.read_some(index, end)?.into_iter().zip(index..);
+                let decode = |(entry, index): (Entry, u64)| match entry.payload {
+                    EntryPayload::Normal(payload) if !self.faults.skipped_entry || index % 4 != 0 => {
+                        Effects::decode(&payload.0).map(Some)
+                    }
+                    _ => Ok(None),
+                };
+                let consecutive = entries.take_while(|(entry, index)| entry.log_id.index == *index);
+                self.entries = consecutive.map(decode).collect::<Result<_, _>>()?;
+            }
+        }
+        self.first = index;
+        Ok(!self.entries.is_empty())
+    }
+
+    /// Collects the changes below the cursor that the log has from `at` on, and advances `at` past them.
+    fn read_changes(
+        &mut self,
+        state: &GroupState,
+        at: &mut MovePosition,
+    ) -> anyhow::Result<Option<MovePiece>> {
+        let (mut ranges, mut deleted, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut seen, mut bytes, end) = (HashSet::<Vec<u8>>::new(), 0, state.applied.index() + 1);
+        for _ in 0..OPS_MAX {
+            if at.index >= end || bytes >= PIECE_BYTES {
+                break;
+            }
+            if !self.seek(at.index, end)? {
+                return Ok(None);
+            }
+            let op = self.entries[0].as_ref().map(|effects| effects.op_at(at.offset as usize)).transpose()?;
+            let Some((op, next)) = op.flatten() else {
+                (at.index, at.offset) = (at.index + 1, 0);
+                continue;
+            };
+            at.offset = next as u64;
+            match op {
+                Op::DeleteRange(..) if self.faults.skipped_range => {}
+                Op::DeleteRange(from, to) => {
+                    for range in self.slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1))
+                    {
+                        let (from, to) = (from.max(&range.from[..]), to.min(&range.to[..]));
+                        if from < to && from < &at.cursor[..] {
+                            put_bytes(&mut ranges, from);
+                            put_bytes(&mut ranges, to);
+                            bytes += from.len() + to.len() + RANGE_BYTES;
+                        }
+                    }
+                }
+                Op::Put(stored, _) | Op::Patch(stored, _) | Op::Delete(stored) => {
+                    let is_moving = key::slot_of_stored(stored).is_some_and(|slot| self.slots.contains(slot));
+                    if !is_moving || stored >= &at.cursor[..] || !seen.insert(stored.to_vec()) {
+                        continue;
+                    }
+                    let value = state.get(stored)?;
+                    put_bytes(if value.is_some() { &mut changed } else { &mut deleted }, stored);
+                    value.iter().for_each(|value| put_bytes(&mut changed, value));
+                    bytes += stored.len() + value.map_or(0, |value| value.len()) + PAIR_BYTES;
+                }
+            }
+        }
+        let [deleted_ranges, deleted, changed] = [ranges, deleted, changed].map(Bytes::from);
+        Ok(Some(MovePiece { deleted_ranges, deleted, changed, ..MovePiece::default() }))
+    }
+
+    /// Encodes the pairs from the cursor on until they exceed `bytes_max`, and advances the cursor past them.
+    fn copy(&self, state: &GroupState, at: &mut MovePosition, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
+        let (mut copied, mut bytes, mut next) = (Vec::new(), 0, None);
+        if bytes_max == 0 {
+            return Ok(copied);
+        }
+        for range in self.slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1)) {
+            state.scan_applied((&at.cursor[..]).max(&range.from[..]), &range.to, &mut |stored, value| {
+                if bytes >= bytes_max {
+                    next = Some(Bytes::copy_from_slice(stored));
+                    return ControlFlow::Break(());
+                }
+                put_bytes(&mut copied, stored);
+                put_bytes(&mut copied, value);
+                bytes += stored.len() + value.len() + PAIR_BYTES;
+                at.copied_bytes += pair_bytes(stored, value.len()).cast_unsigned();
+                ControlFlow::Continue(())
+            })?;
+            if next.is_some() {
+                break;
+            }
+        }
+        at.cursor = next.unwrap_or(Bytes::from_static(END));
+        Ok(copied)
+    }
+}

@@ -1,0 +1,90 @@
+//! The steps by which the source of a move changes itself. Each may be repeated.
+
+use datatypes::moving;
+use proto::v1::MoveTake;
+use tonic::Status;
+use topology::moves::{Move, MoveStage};
+
+use super::{check_counted, key_counts, unusable};
+use crate::group::{LoadTarget, move_record::MoveRecord, stored_libraries, together};
+
+/// The bytes of renamed values after which one step moves no further one to its key.
+const RENAMED_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the group's record, unless it is of a later move.
+pub(super) fn record(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveRecord, Status> {
+    let record = MoveRecord::read(group.kv).map_err(unusable)?;
+    if record.started > listed.started.0 {
+        Err(Status::unavailable("the source is in a later move"))
+    } else {
+        Ok(record)
+    }
+}
+
+/// Gives up the slots, and returns what the target needs to take them. Returns `None` if the move is over, or while
+/// renamed values lie across the boundary, of which it then separates some.
+pub(super) fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake>, Status> {
+    let (record, slots) = (record(group, listed)?, &listed.slots);
+    match record.stage_in(listed.started.0) {
+        MoveStage::Given => {}
+        MoveStage::None => {
+            if !slots.is_subset(&group.slots) {
+                return Err(Status::invalid_argument(
+                    "the source does not serve these slots; see `miraft doctor`",
+                ));
+            }
+            check_counted(group.kv)?;
+            if !moving::separate(group.kv, slots, RENAMED_BYTES_MAX).map_err(unusable)? {
+                return Ok(None);
+            }
+            let hidden = record.hidden.union(slots);
+            MoveRecord { slots: slots.clone(), hidden, ..record.at(listed.started.0, MoveStage::Given) }
+                .write(group.kv);
+            group.slots = group.slots.difference(slots);
+        }
+        _ => return Ok(None),
+    }
+    summarize(group, listed).map(Some)
+}
+
+pub(super) fn summarize(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveTake, Status> {
+    let together = together::decode(group.kv.get(together::KEY).map_err(unusable)?, group.time_ms);
+    Ok(MoveTake {
+        key_counts: key_counts(group.kv, &listed.slots).map_err(unusable)?,
+        time_ms: group.time_ms,
+        libraries_version: stored_libraries::version(group.kv).map_err(unusable)?,
+        together: together.intersection(&listed.slots).to_bytes().into(),
+    })
+}
+
+/// Records that the group keeps the slots. Given slots come back only if the target `has_aborted`.
+pub(super) fn cancel(
+    group: &mut LoadTarget<'_>,
+    listed: &Move,
+    reason: String,
+    has_aborted: bool,
+) -> Result<(), Status> {
+    let mut record = record(group, listed)?;
+    match record.stage_in(listed.started.0) {
+        MoveStage::None => {}
+        MoveStage::Given if has_aborted => {
+            record.hidden = record.hidden.difference(&record.slots);
+            group.slots = group.slots.union(&record.slots);
+        }
+        _ => return Ok(()),
+    }
+    MoveRecord { reason, ..record.at(listed.started.0, MoveStage::Cancelled) }.write(group.kv);
+    Ok(())
+}
+
+/// Deletes the records of the slots, after meta has recorded that the target has them.
+pub(super) fn clear(group: &mut LoadTarget<'_>, listed: &Move) -> Result<(), Status> {
+    let record = record(group, listed)?;
+    if record.stage_in(listed.started.0) != MoveStage::Cleared {
+        moving::drop_slots(group.kv, &listed.slots).map_err(unusable)?;
+        let hidden = record.hidden.difference(&listed.slots);
+        MoveRecord { hidden, ..record.at(listed.started.0, MoveStage::Cleared) }.write(group.kv);
+        group.slots = group.slots.difference(&listed.slots);
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! The steps that the target of a move executes. `moves.proto` describes them.
+
+use bytes::Bytes;
+use commands::wire::take_bytes;
+use datatypes::{key, moving};
+use proto::v1::{MoveBegin, MovePiece, MoveRequest, MoveState, MoveTake, move_request::Step};
+use tonic::Status;
+use topology::{SlotSet, moves::MoveStage};
+
+use super::{END, check_counted, key_counts, unusable};
+use crate::group::{LoadTarget, move_record::MoveRecord, store_scripts, stored_libraries, together};
+
+/// Executes a step, unless it does not fit the group's record of the move. Returns the state afterwards.
+pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveState, Status> {
+    let (before, started) = (MoveRecord::read(group.kv).map_err(unusable)?, request.started);
+    if started < before.started || started == 0 {
+        return Err(Status::unavailable("the target is in a later move"));
+    }
+    let is_at = |position: &Option<_>| position.as_ref() == Some(&before.position);
+    let record = match (
+        request.step.as_ref().ok_or_else(|| malformed("an unknown step"))?,
+        before.stage_in(started),
+    ) {
+        (Step::Begin(step), MoveStage::None) => begin(group, before.clone(), started, step)?,
+        (Step::Begin(step), MoveStage::Receiving) if is_at(&step.lost) => {
+            begin(group, before.clone(), started, step)?
+        }
+        (Step::Piece(piece), MoveStage::Receiving) if is_at(&piece.from) => {
+            receive(group, before.clone(), piece)?
+        }
+        (Step::Abort(reason), MoveStage::None | MoveStage::Receiving) => {
+            abort(group, before.clone().at(started, MoveStage::Aborted), reason)?
+        }
+        _ => before.clone(),
+    };
+    if record != before {
+        record.write(group.kv);
+    }
+    Ok(MoveState {
+        stage: record.stage_in(started) as u32,
+        position: Some(record.position),
+        reason: record.reason,
+    })
+}
+
+fn malformed(what: &str) -> Status {
+    Status::invalid_argument(format!("the target has received {what}"))
+}
+
+fn begin(
+    group: &mut LoadTarget<'_>,
+    record: MoveRecord,
+    started: u64,
+    step: &MoveBegin,
+) -> Result<MoveRecord, Status> {
+    let listed = group.listed.filter(|listed| listed.started.0 == started);
+    let slots =
+        &listed.ok_or_else(|| Status::unavailable("the target has not heard of the move from meta"))?.slots;
+    if slots.intersects(&group.slots) {
+        return abort(
+            group,
+            record.at(started, MoveStage::Aborted),
+            "the target serves these slots; see `miraft doctor`",
+        );
+    }
+    check_counted(group.kv)?;
+    moving::drop_slots(group.kv, slots).map_err(unusable)?;
+    let (hidden, position) = (record.hidden.union(slots), step.start.clone().unwrap_or_default());
+    Ok(MoveRecord { slots: slots.clone(), hidden, position, ..record.at(started, MoveStage::Receiving) })
+}
+
+/// Drops the copy.
+fn abort(group: &mut LoadTarget<'_>, record: MoveRecord, reason: &str) -> Result<MoveRecord, Status> {
+    moving::drop_slots(group.kv, &record.slots).map_err(unusable)?;
+    let (hidden, reason) = (record.hidden.difference(&record.slots), reason.to_owned());
+    Ok(MoveRecord { stage: MoveStage::Aborted, hidden, position: Default::default(), reason, ..record })
+}
+
+fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) -> Result<MoveRecord, Status> {
+    let bytes: usize = piece.scripts.iter().chain([&piece.changed, &piece.copied]).map(Bytes::len).sum();
+    if bytes as u64 >= group.room_bytes {
+        return abort(group, record, "the disk of the target's leader is nearly full");
+    }
+    for _ in 0..=u8::from(group.faults.repeated_piece) {
+        apply(group, &record.slots, piece)?;
+    }
+    let record = MoveRecord { position: piece.to.clone().unwrap_or_default(), ..record };
+    match &piece.take {
+        None => Ok(record),
+        Some(_) if record.position.cursor != END => Err(malformed("a take before the end of the copy")),
+        Some(source) => take(group, record, source),
+    }
+}
+
+fn apply(group: &mut LoadTarget<'_>, slots: &SlotSet, piece: &MovePiece) -> Result<(), Status> {
+    let ranges = pairs(&piece.deleted_ranges)?;
+    let is_inside = |(from, to): &(Bytes, Bytes)| {
+        let mut all = slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1));
+        all.any(|range| range.from[..] <= from[..] && to[..] <= range.to[..])
+    };
+    if !ranges.iter().all(is_inside) {
+        return Err(malformed("a range outside the moving slots"));
+    }
+    moving::delete_ranges(group.kv, &ranges).map_err(unusable)?;
+    let deleted = strings(&piece.deleted)?.into_iter().map(|stored| (stored, None, false));
+    let changed = pairs(&piece.changed)?.into_iter().map(|(stored, value)| (stored, Some(value), false));
+    let copied = pairs(&piece.copied)?.into_iter().map(|(stored, value)| (stored, Some(value), true));
+    for (stored, value, is_new) in deleted.chain(changed).chain(copied) {
+        if !key::slot_of_stored(&stored).is_some_and(|slot| slots.contains(slot)) {
+            return Err(malformed("a key outside the moving slots"));
+        }
+        moving::write(group.kv, stored, value, is_new).map_err(unusable)?;
+    }
+    store_scripts(group.kv, &piece.scripts).map_err(unusable)
+}
+
+/// Makes the group serve the slots, if its copy agrees with the source.
+fn take(group: &mut LoadTarget<'_>, record: MoveRecord, source: &MoveTake) -> Result<MoveRecord, Status> {
+    if stored_libraries::version(group.kv).map_err(unusable)? < source.libraries_version {
+        return Err(Status::unavailable("the target has not got the newest function libraries from meta"));
+    }
+    if key_counts(group.kv, &record.slots).map_err(unusable)? != source.key_counts {
+        return abort(group, record, "the copy does not have as many keys as the source");
+    }
+    group.time_ms = group.time_ms.max(source.time_ms);
+    together::add(group.kv, &SlotSet::from_bytes(&source.together), group.time_ms).map_err(unusable)?;
+    group.slots = group.slots.union(&record.slots);
+    Ok(MoveRecord { stage: MoveStage::Taken, hidden: record.hidden.difference(&record.slots), ..record })
+}
+
+fn strings(encoded: &Bytes) -> Result<Vec<Bytes>, Status> {
+    let (mut rest, mut strings) = (&encoded[..], Vec::new());
+    while !rest.is_empty() {
+        strings.push(encoded.slice_ref(take_bytes(&mut rest).map_err(|_| malformed("a truncated piece"))?));
+    }
+    Ok(strings)
+}
+
+fn pairs(encoded: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Status> {
+    let (mut strings, mut pairs) = (strings(encoded)?.into_iter(), Vec::new());
+    while let Some(first) = strings.next() {
+        pairs.push((first, strings.next().ok_or_else(|| malformed("a truncated piece"))?));
+    }
+    Ok(pairs)
+}
