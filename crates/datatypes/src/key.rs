@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use topology::{SLOT_COUNT, Slot, slot_of};
+use topology::{SLOT_COUNT, Slot, SlotSet, slot_of};
 
 /// A buffer for a store key that stays on the stack if the key is short. Used for lookups.
 pub type KeyBuf = SmallVec<[u8; 96]>;
@@ -122,6 +122,11 @@ pub fn database_in_slot(slot: Slot, db: u8) -> Range<4> {
 /// Returns the range of store keys that contains the slots `first..end` of all databases.
 pub fn slots(first: u16, end: u16) -> Range<2> {
     Range { from: first.to_be_bytes(), to: end.to_be_bytes() }
+}
+
+/// Returns the ranges of store keys that contain `set` in all databases, in ascending order.
+pub fn slot_set(set: &SlotSet) -> impl Iterator<Item = Range<2>> {
+    set.ranges().iter().map(|&(first, last)| slots(first, last + 1))
 }
 
 /// Returns the range of store keys that contains all slots of all databases.

@@ -115,8 +115,7 @@ pub fn drop_slots(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError>
     let mut kept = displaced::all(kv)?;
     kept.retain(|value| !slots.contains(key::slot_of_head(&value.head)));
     let mut ranges = Vec::new();
-    for &(first, last) in slots.ranges() {
-        let range = key::slots(first, last + 1);
+    for range in key::slot_set(slots) {
         let around = displaced::around(&range.from, &range.to, &kept);
         ranges.extend(around.map(|(from, to)| (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to))));
     }

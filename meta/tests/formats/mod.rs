@@ -90,9 +90,10 @@ async fn a_process_that_cannot_read_the_format_is_refused() {
     let unknown = topology::ProxyId::of_address("127.0.0.1", 7000);
     let old = proto::v1::RegisterProxyRequest { format: FORMAT - 1, ..registration(&unknown, 7000) };
     let proxy = meta_service.register_proxy(old).await.unwrap_err();
+    let advice = format!("start it with {}", topology::version_for(FORMAT));
     for refused in [store, proxy] {
         assert_eq!(refused.code(), Code::PermissionDenied);
-        assert!(refused.message().contains("start it with Miraft 0.4.0 or newer"), "{refused}");
+        assert!(refused.message().ends_with(&advice), "{refused}");
     }
     meta_service.register_storage(store_of(FORMAT)).await.expect("welcome");
     metas.kill(1);

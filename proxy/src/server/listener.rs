@@ -1,5 +1,5 @@
-//! Accepts client connections, and starts their tasks on the workers. `maxclients` and protected mode are enforced before anything is
-//! read, so a client counts during its TLS handshake.
+//! Accepts client connections, and starts their tasks on the workers. `maxclients` and protected mode are enforced
+//! before anything is read, so a client counts during its TLS handshake.
 
 use std::{
     rc::Rc,

@@ -34,8 +34,7 @@ impl Page {
     /// Reads the pairs of `slots`, beginning at the key `from`, which is empty for the first page.
     pub(crate) fn read(db: Reader<'_>, slots: &SlotSet, from: &[u8]) -> Result<Self, EngineError> {
         let (mut page, mut taken) = (Self::default(), 0);
-        for &(first, last) in slots.ranges() {
-            let range = key::slots(first, last + 1);
+        for range in key::slot_set(slots) {
             if from >= &range.to[..] {
                 continue;
             }

@@ -202,7 +202,7 @@ pub async fn storm(id: u32, shared: Rc<Shared>) -> turmoil::Result {
 
 /// Runs a client that takes one lock after another while faults are injected, and fails if one expires early.
 pub async fn locker(id: u32, shared: Rc<Shared>) -> turmoil::Result {
-    let mut client = Client::new(id, shared.clone());
+    let (mut client, mut keys) = (Client::new(id, shared.clone()), Vec::new());
     while shared.phase.get() < Phase::Healed {
         sleep(LOCK_POLL).await;
         let taken_ms = elapsed_ms();
@@ -217,6 +217,13 @@ pub async fn locker(id: u32, shared: Rc<Shared>) -> turmoil::Result {
             if is_held && matches!(reply, Ok(Value::Int(0))) {
                 return Err(format!("{key} expired early, after {age_ms} of {LOCK_LIFE_MS} ms").into());
             }
+        }
+        keys.push(key);
+    }
+    // A lock that expired while the nodes stop one after another would make their replicas differ.
+    for key in keys {
+        while !matches!(client.call(&["DEL", &key]).await, Ok(Value::Int(_))) {
+            sleep(LOCK_POLL).await;
         }
     }
     Ok(())

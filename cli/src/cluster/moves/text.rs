@@ -46,7 +46,7 @@ pub(super) fn plan(plan: &Plan) -> String {
         (plan.moves.iter().map(|row| row.total_bytes).sum(), storage_node::Options::default().move_rate);
     let seconds = bytes / rate + 2 * plan.moves.len() as u64;
     text += &format!(
-        "Copying {} takes about {} at the default `move_rate`. Clients go on meanwhile.\n",
+        "Copying {} takes about {} at the default `move_rate`, and longer for small keys. Clients go on meanwhile.\n",
         names::bytes(bytes),
         names::duration(seconds * 1000)
     );

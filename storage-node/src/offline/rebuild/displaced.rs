@@ -41,7 +41,7 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
 /// Deletes the records of the `hidden` slots from a database that nothing else uses.
 pub fn drop_hidden(db: &GroupDb, hidden: &SlotSet) -> Result<(), EngineError> {
     let mut batch = WriteBatch::default();
-    for range in hidden.ranges().iter().map(|&(first, last)| key::slots(first, last + 1)) {
+    for range in key::slot_set(hidden) {
         batch.delete_range(range.from, range.to);
     }
     let range = System::Displaced.range();

@@ -6,6 +6,7 @@
 use std::{
     collections::{HashSet, VecDeque},
     ops::ControlFlow,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use commands::wire::put_bytes;
 use datatypes::{key, size::pair_bytes};
 use proto::v1::{MovePiece, MovePosition};
 use raft_rocks::{Entry, EntryPayload, GroupLog};
+use tokio::time::Instant;
 use topology::SlotSet;
 
 use super::END;
@@ -28,6 +30,11 @@ const PAIR_BYTES: usize = 64;
 const RANGE_BYTES: usize = 256;
 /// The most operations and entries of the log that are examined for one piece.
 const OPS_MAX: usize = 32 << 10;
+/// The most pairs that a piece copies while clients write, in addition to two for each pair that they have written
+/// since the last piece. A write that waits for a piece then waits about as long as it does for other writes.
+const PAIRS_BESIDE_WRITES: usize = 128;
+/// The time without writes after which pieces have their full size.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The reader of one move's pieces.
 pub(super) struct Pieces {
@@ -37,6 +44,8 @@ pub(super) struct Pieces {
     /// The index of the first entry that is kept from the last read, so that a long one is read only once.
     first: u64,
     entries: VecDeque<Option<Effects>>,
+    /// The time until which the group counts as written to.
+    busy_until: Instant,
 }
 
 /// Returns the position at which a copy of `state` begins.
@@ -51,7 +60,7 @@ fn term(state: &GroupState) -> u64 {
 
 impl Pieces {
     pub fn new(log: GroupLog, slots: SlotSet, faults: Faults) -> Self {
-        Self { log, faults, slots, first: 0, entries: VecDeque::new() }
+        Self { log, faults, slots, first: 0, entries: VecDeque::new(), busy_until: Instant::now() }
     }
 
     /// Returns true if a copy was read from the history that `state` has. `miraft recover` may have set that back.
@@ -69,8 +78,13 @@ impl Pieces {
     ) -> anyhow::Result<Option<MovePiece>> {
         anyhow::ensure!(from.read_index <= state.applied.index(), "a later leader of the source has gone on");
         let mut to = from.clone();
-        let Some(mut piece) = self.read_changes(state, &mut to)? else { return Ok(None) };
-        piece.copied = self.copy(state, &mut to, copy_bytes)?.into();
+        let Some((mut piece, written)) = self.read_changes(state, &mut to)? else { return Ok(None) };
+        let now = Instant::now();
+        if written > 0 {
+            self.busy_until = now + IDLE_AFTER;
+        }
+        let copy_pairs = if now < self.busy_until { PAIRS_BESIDE_WRITES + 2 * written } else { usize::MAX };
+        piece.copied = self.copy(state, &mut to, copy_bytes, copy_pairs)?.into();
         (to.read_index, to.read_term) = (state.applied.index(), term(state));
         Ok(Some(MovePiece { from: Some(from.clone()), to: Some(to), ..piece }))
     }
@@ -95,13 +109,14 @@ impl Pieces {
         Ok(!self.entries.is_empty())
     }
 
-    /// Collects the changes below the cursor that the log has from `at` on, and advances `at` past them.
+    /// Collects the changes below the cursor that the log has from `at` on, and advances `at` past them. Also
+    /// returns the number of writes to pairs of any slot.
     fn read_changes(
         &mut self,
         state: &GroupState,
         at: &mut MovePosition,
-    ) -> anyhow::Result<Option<MovePiece>> {
-        let (mut ranges, mut deleted, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+    ) -> anyhow::Result<Option<(MovePiece, usize)>> {
+        let (mut ranges, mut deleted, mut changed, mut written) = (Vec::new(), Vec::new(), Vec::new(), 0);
         let (mut seen, mut bytes, end) = (HashSet::<Vec<u8>>::new(), 0, state.applied.index() + 1);
         for _ in 0..OPS_MAX {
             if at.index >= end || bytes >= PIECE_BYTES {
@@ -119,8 +134,7 @@ impl Pieces {
             match op {
                 Op::DeleteRange(..) if self.faults.skipped_range => {}
                 Op::DeleteRange(from, to) => {
-                    for range in self.slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1))
-                    {
+                    for range in key::slot_set(&self.slots) {
                         let (from, to) = (from.max(&range.from[..]), to.min(&range.to[..]));
                         if from < to && from < &at.cursor[..] {
                             put_bytes(&mut ranges, from);
@@ -130,7 +144,9 @@ impl Pieces {
                     }
                 }
                 Op::Put(stored, _) | Op::Patch(stored, _) | Op::Delete(stored) => {
-                    let is_moving = key::slot_of_stored(stored).is_some_and(|slot| self.slots.contains(slot));
+                    let Some(slot) = key::slot_of_stored(stored) else { continue };
+                    written += 1;
+                    let is_moving = self.slots.contains(slot);
                     if !is_moving || stored >= &at.cursor[..] || !seen.insert(stored.to_vec()) {
                         continue;
                     }
@@ -142,24 +158,30 @@ impl Pieces {
             }
         }
         let [deleted_ranges, deleted, changed] = [ranges, deleted, changed].map(Bytes::from);
-        Ok(Some(MovePiece { deleted_ranges, deleted, changed, ..MovePiece::default() }))
+        Ok(Some((MovePiece { deleted_ranges, deleted, changed, ..MovePiece::default() }, written)))
     }
 
-    /// Encodes the pairs from the cursor on until they exceed `bytes_max`, and advances the cursor past them.
-    fn copy(&self, state: &GroupState, at: &mut MovePosition, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
-        let (mut copied, mut bytes, mut next) = (Vec::new(), 0, None);
+    /// Encodes the pairs from the cursor on until they reach either limit, and advances the cursor past them.
+    fn copy(
+        &self,
+        state: &GroupState,
+        at: &mut MovePosition,
+        bytes_max: usize,
+        pairs_max: usize,
+    ) -> anyhow::Result<Vec<u8>> {
+        let (mut copied, mut bytes, mut pairs, mut next) = (Vec::new(), 0, 0, None);
         if bytes_max == 0 {
             return Ok(copied);
         }
-        for range in self.slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1)) {
+        for range in key::slot_set(&self.slots) {
             state.scan_applied((&at.cursor[..]).max(&range.from[..]), &range.to, &mut |stored, value| {
-                if bytes >= bytes_max {
+                if bytes >= bytes_max || pairs == pairs_max {
                     next = Some(Bytes::copy_from_slice(stored));
                     return ControlFlow::Break(());
                 }
                 put_bytes(&mut copied, stored);
                 put_bytes(&mut copied, value);
-                bytes += stored.len() + value.len() + PAIR_BYTES;
+                (bytes, pairs) = (bytes + stored.len() + value.len() + PAIR_BYTES, pairs + 1);
                 at.copied_bytes += pair_bytes(stored, value.len()).cast_unsigned();
                 ControlFlow::Continue(())
             })?;

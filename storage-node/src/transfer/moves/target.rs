@@ -95,7 +95,7 @@ fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) ->
 fn apply(group: &mut LoadTarget<'_>, slots: &SlotSet, piece: &MovePiece) -> Result<(), Status> {
     let ranges = pairs(&piece.deleted_ranges)?;
     let is_inside = |(from, to): &(Bytes, Bytes)| {
-        let mut all = slots.ranges().iter().map(|&(first, last)| key::slots(first, last + 1));
+        let mut all = key::slot_set(slots);
         all.any(|range| range.from[..] <= from[..] && to[..] <= range.to[..])
     };
     if !ranges.iter().all(is_inside) {

@@ -32,8 +32,10 @@ use storage_node::Faults;
 /// The environment variable that marks the re-executed process, which runs the simulation.
 const PREPARED: &str = "MIRAFT_SIM_PREPARED";
 const STORM_MS: u64 = 25_000;
-/// The timeout of one simulation run, in real time.
-const TIMEOUT: Duration = Duration::from_secs(300);
+/// The processor time after which a simulation counts as hanging.
+const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(300);
+/// The real time without any use of the processor after which a simulation counts as hanging.
+const STANDSTILL_MAX: Duration = Duration::from_secs(120);
 const HANGS: i32 = 3;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -78,12 +80,17 @@ fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     Ok(if report.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Starts a watchdog thread that exits the process if the simulation hangs, as it does when a task never
-/// yields and so stops simulated time. Dropping the returned sender cancels the watchdog.
+/// Starts a watchdog thread that exits the process if the simulation hangs: if a task never yields, and so stops
+/// simulated time, or blocks. A busy machine is no hang. Dropping the returned sender cancels the watchdog.
 fn watch(root: PathBuf) -> mpsc::Sender<()> {
     let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
-        if finished.recv_timeout(TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let mut before = Duration::ZERO;
+        while finished.recv_timeout(STANDSTILL_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let used = processor_time();
+            if used < PROCESSOR_TIME_MAX && used != std::mem::replace(&mut before, used) {
+                continue;
+            }
             eprintln!("the simulation hangs");
             // Cleaning up is best effort: the process exits even if files remain.
             let _ = std::fs::remove_dir_all(root);
@@ -91,6 +98,12 @@ fn watch(root: PathBuf) -> mpsc::Sender<()> {
         }
     });
     done
+}
+
+/// Returns the processor time of the main thread, which runs the simulation.
+fn processor_time() -> Duration {
+    let stat = std::fs::read_to_string(format!("/proc/self/task/{}/schedstat", std::process::id()));
+    Duration::from_nanos(stat.ok().and_then(|stat| stat.split(' ').next()?.parse().ok()).unwrap_or(0))
 }
 
 fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {

@@ -1,5 +1,6 @@
 //! Tests moves of slots between groups: `miraft cluster grow`, `split`, `merge`, `move` and `moves`.
 
+mod grpc;
 mod placement;
 mod recovery;
 mod twin;
@@ -29,6 +30,12 @@ fn start(hosts: &mut Hosts, host: u8, rate: u64) {
 async fn plain(hosts: &Hosts, host: u8) -> Connection {
     hosts.client(host).await;
     Connection::open(&hosts.plain(host)).await.unwrap()
+}
+
+/// Connects as a Sentinel client that asks `host`.
+async fn sentinels_master(hosts: &Hosts, host: u8) -> Connection {
+    let named = plain(hosts, host).await.run("SENTINEL get-master-addr-by-name mymaster").await.unwrap();
+    Connection::open(&flat(&named).replace(' ', ":")).await.unwrap()
 }
 
 /// Runs `miraft cluster` with these words until it succeeds, which it need not during an election.
@@ -106,6 +113,10 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
     let leaders =
         async || groups(&hosts, 1).await.iter().map(|it| it["leader"].to_string()).collect::<BTreeSet<_>>();
     wait::until_true("each host leads a group", TIMEOUT, async || leaders().await.len() == 6).await;
+    let mut master = sentinels_master(&hosts, 6).await;
+    assert!(flat(&master.run("ROLE").await.unwrap()).starts_with("master "));
+    let some: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
+    assert_eq!(run(&mut master, &format!("EXISTS {}", some.join(" "))).await, "100");
     assert_eq!(cluster(&hosts, 1, "grow --yes").await["moves"], Value::Array(Vec::new()));
 
     let ids = group_ids(&hosts, 1).await;
@@ -212,11 +223,8 @@ async fn slots_that_were_used_together_stay_together() {
     let script =
         format!("EVAL return(redis.call('incr',KEYS[1])+redis.call('incr','{undeclared}')) 1 {declared}");
     let together = format!("RPUSH {from} job => 1\nLMOVE {from} {to} LEFT LEFT => job");
-    play(
-        &mut client,
-        &format!("LMOVE {from} {to} LEFT LEFT => nil\n{script} => 2\nMSET a 1 b 2 c 3 => OK"),
-    )
-    .await;
+    play(&mut client, &format!("LMOVE {from} {to} LEFT LEFT => nil\n{script} => 2\nMSET a 1 b 2 c 3 => OK"))
+        .await;
     let kept = async || cluster(&hosts, 1, &format!("split {id} --dry-run")).await["kept_slots"] == 4;
     wait::until_true("meta knows the slots", TIMEOUT, kept).await;
     cluster(&hosts, 1, &format!("split {id} --yes")).await;

@@ -1,6 +1,6 @@
-//! Tests what meta does by itself: keeping replicas in different zones, and splitting large groups.
+//! Tests what meta does by itself: keeping replicas in different zones, spreading leaders, and splitting large groups.
 
-use super::*;
+use super::{super::support::leader, *};
 
 #[tokio::test]
 async fn replicas_move_to_a_zone_that_has_none() {
@@ -20,6 +20,35 @@ async fn replicas_move_to_a_zone_that_has_none() {
     })
     .await;
     play(&mut plain(&hosts, 4).await, "GET greeting => hello").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_host_of_a_busy_group_gives_its_other_groups_away() {
+    if std::env::var_os("MIRAFT_SLOW_TESTS").is_none() {
+        eprintln!("skipped: meta records the loads once a minute; set MIRAFT_SLOW_TESTS");
+        return;
+    }
+    let mut hosts = Hosts::new(3);
+    for host in 1..=3 {
+        let mut server = hosts.server(host);
+        server.env("MIRAFT_META_GROUPS", "6");
+        hosts.spawn(host, server);
+    }
+    let mut client = plain(&hosts, 1).await;
+    let led_beside_the_first = async || {
+        let name = format!("{}:7400", hosts.address(leader(&hosts, 1).await));
+        groups(&hosts, 1).await.iter().filter(|group| group["leader"] == name).count()
+    };
+    wait::until_true("leaders are even", 2 * TIMEOUT, async || led_beside_the_first().await == 2).await;
+    let key = (0..).map(|n: u32| n.to_string()).find(|key| slot_of(key.as_bytes()).number() < 1000).unwrap();
+    let load = tokio::spawn(async move {
+        loop {
+            let reply = client.call(["EVAL", "for i = 1, 1e6 do end", "1", &key]).await.unwrap();
+            assert_eq!(reply.error(), None);
+        }
+    });
+    wait::until_true("it leads alone", 2 * TIMEOUT, async || led_beside_the_first().await == 1).await;
+    assert!(!load.is_finished());
 }
 
 #[tokio::test]
