@@ -71,6 +71,11 @@ pub trait ReplyTarget {
     /// arrived in the same message.
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool;
 
+    /// Returns true if a reply of this size is logged, so that its command must be reported like a slow one.
+    fn is_large(&self, _reply_bytes: usize) -> bool {
+        false
+    }
+
     /// Reports that a command was slow, just before its reply is delivered. The command is passed in
     /// `commands::wire` encoding, so that it can be entered into SLOWLOG.
     fn report_slow(&self, _token: u64, _command: &[u8]) {}

@@ -94,6 +94,9 @@ daemon::server_options! {
         /// Host name announced to cluster clients in addition to the address. May be empty.
         #[advanced]
         pub announce_hostname: String = String::new(),
+        /// Redis version announced in HELLO and INFO. It changes no command.
+        #[advanced]
+        pub announce_version: String = commands::REDIS_VERSION.to_owned(),
         /// Redirection of cluster clients to the announced master of a slot: never (every proxy serves all
         /// slots) or always (as in Redis).
         #[advanced]
@@ -219,6 +222,11 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
         || options.sentinel_name.contains(|c: char| c.is_whitespace() || c == ',')
     {
         problems.push(("sentinel_name", "write a name without blanks and commas".to_owned()));
+    }
+    let numbers: Option<Vec<u8>> =
+        options.announce_version.split('.').map(|number| number.parse().ok()).collect();
+    if numbers.is_none_or(|numbers| numbers.len() != 3) {
+        problems.push(("announce_version", "write three numbers, such as \"7.2.6\"".to_owned()));
     }
     if options.workers == Some(0) {
         problems.push(("workers", "must be at least 1".to_owned()));

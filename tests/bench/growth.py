@@ -77,6 +77,18 @@ KINDS = {
         "XDEL k #-1",
         ("XRANGE k ? + COUNT 10", "XRANGE k - + COUNT 10", "XREVRANGE k + - COUNT 10", "XLEN k"),
     ),
+    "group": Kind(
+        f"XADD k #-1 f {FILLER}, XREADGROUP GROUP g c STREAMS k >",
+        "XACKDEL k g IDS 1 #-1",
+        ("XREADGROUP GROUP g d COUNT 10 CLAIM 0 STREAMS k >", "XNACK k g FAIL IDS 1 ?-1", "XADD k IDMP p ? * f v"),
+        "XGROUP CREATE k g 0 MKSTREAM",
+    ),
+    "array": Kind(
+        f"ARSET k # {FILLER}",
+        "ARDEL k #",
+        ("ARGET k ?", f"ARSET k ? {FILLER}", "ARLEN k", "ARSCAN k 0 99999999 LIMIT 10", "ARSCAN k 99999999 0 LIMIT 10"),
+    ),
+    "bloom": Kind("BF.ADD k m#", "BF.CARD k", ("BF.EXISTS k m?", "BF.ADD k n?"), "BF.RESERVE k 0.01 200000"),
     "json": Kind(
         f'JSON.SET k $.f# {{"n":1,"text":"{FILLER}"}}',
         "JSON.DEL k $.f#",
@@ -123,7 +135,7 @@ class Side:
             for number in range(live.stop):
                 # A string cannot lose its beginning, so it only gets its live part.
                 if number in live or not kind.remove.startswith("STRLEN"):
-                    yield kind.add.replace("#", str(number))
+                    yield from kind.add.replace("#", str(number)).split(", ")
                 if number >= len(live):
                     yield kind.remove.replace("#", str(number - len(live)))
 

@@ -1,6 +1,8 @@
 //! Runs a real redis-server for tests that compare with Redis or exchange data with it.
 
 use std::{
+    ffi::OsStr,
+    io::Write as _,
     net::TcpListener,
     process::{Child, Command, Stdio},
     time::Duration,
@@ -22,9 +24,26 @@ impl RealRedis {
     /// Starts a redis-server on a free port with the extra command-line `options`, and waits until it
     /// replies.
     pub async fn start(options: &[&str]) -> Self {
+        Self::start_program("redis-server".as_ref(), options).await
+    }
+
+    /// Starts the server that the environment variable names, such as `MIRAFT_VALKEY`. Without it, says so and returns
+    /// `None`.
+    pub async fn start_named(variable: &str, options: &[&str]) -> Option<Self> {
+        let Some(program) = std::env::var_os(variable).filter(|program| !program.is_empty()) else {
+            let test = std::thread::current().name().unwrap_or("a test").to_owned();
+            // The test harness captures `eprintln!` of a test that passes, but not this.
+            let _ =
+                writeln!(std::io::stderr(), "skipped, because {variable} names no server: a part of {test}");
+            return None;
+        };
+        Some(Self::start_program(&program, options).await)
+    }
+
+    async fn start_program(program: &OsStr, options: &[&str]) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command
             .args(["--port", &port, "--save", "", "--dir"])
             .arg(dir.path())

@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// Time, moment id or name of the backup, as for a restore [default: the newest moment].
     #[arg(long, value_name = "WHEN")]
     at: Option<String>,
-    /// RDB version: 10, 11, 12, or 80 for Valkey 9 [default: the oldest that can store the data].
+    /// RDB version: 10, 11, 12, 14, or 80 for Valkey 9 [default: the oldest that can store the data].
     #[arg(long, value_name = "N", value_parser = parse_version)]
     rdb_version: Option<Version>,
     #[command(flatten)]

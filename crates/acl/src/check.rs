@@ -14,6 +14,8 @@ pub enum Denial {
     Command,
     Key(usize),
     Channel(usize),
+    /// The user may not access the database that this argument names, or else one that the command implies.
+    Database(Option<usize>),
     /// This SORT option (BY or GET) reads keys through a pattern, and the user may not read all keys.
     SortOption(&'static str),
 }
@@ -23,7 +25,7 @@ impl Denial {
     /// priority is reported.
     fn rank(self) -> (u8, usize) {
         match self {
-            Self::SortOption(_) => (0, 0),
+            Self::SortOption(_) | Self::Database(_) => (0, 0),
             Self::Command => (1, 0),
             Self::Key(at) => (2, at),
             Self::Channel(at) => (4, at),
@@ -50,6 +52,7 @@ impl Denial {
             }
             Self::Key(_) => b"No permissions to access a key".to_vec(),
             Self::Channel(_) => b"No permissions to access a channel".to_vec(),
+            Self::Database(_) => b"No permissions to access database".to_vec(),
             Self::SortOption(_) => self.text(user, spec),
         }
     }
@@ -59,6 +62,10 @@ impl Denial {
         let (at, kind): (usize, &[u8]) = match self {
             Self::Key(at) => (at, b"key"),
             Self::Channel(at) => (at, b"channel"),
+            Self::Database(_) => {
+                return [b"User ", user, b" has no permissions to access database ", self.object(spec, args)]
+                    .concat();
+            }
             Self::Command | Self::SortOption(_) => return self.reason(user, spec),
         };
         let name = shown(args[at]);
@@ -68,39 +75,40 @@ impl Denial {
     /// Returns the denied key, channel or command name, for the `object` field of ACL LOG.
     pub fn object<'a>(self, spec: &'a Spec, args: &[&'a [u8]]) -> &'a [u8] {
         match self {
-            Self::Key(at) | Self::Channel(at) => args[at],
-            Self::Command | Self::SortOption(_) => spec.full_name.as_bytes(),
+            Self::Key(at) | Self::Channel(at) | Self::Database(Some(at)) => args[at],
+            Self::Command | Self::Database(None) | Self::SortOption(_) => spec.full_name.as_bytes(),
         }
     }
 }
 
 impl User {
-    /// Checks that one of the user's selectors allows the command; `args` exclude the command's name.
-    pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+    /// Checks that one of the user's selectors allows the command in database `db`; `args` exclude the command's name.
+    pub fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let mut keys = None;
-        let mut denial = Denial::Command;
+        let mut denial: Option<Denial> = None;
         for selector in &self.selectors {
-            match selector.check(spec, args, &mut keys) {
-                Ok(()) => return self.check_sort(spec, args),
-                Err(other) if other.rank() > denial.rank() => denial = other,
+            match selector.check(db, spec, args, &mut keys) {
+                Ok(()) => return self.check_sort(db, spec, args),
+                Err(other) if denial.is_none_or(|known| other.rank() > known.rank()) => denial = Some(other),
                 Err(_) => {}
             }
         }
-        Err(denial)
+        Err(denial.unwrap_or(Denial::Command))
     }
 
     /// Returns true if one of the user's selectors allows both the command and reading every key.
-    pub fn may_read_all_keys_with(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        let may =
-            |selector: &Selector| selector.reads_all_keys() && selector.check(spec, args, &mut None).is_ok();
+    pub fn may_read_all_keys_with(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> bool {
+        let may = |selector: &Selector| {
+            selector.reads_all_keys() && selector.check(db, spec, args, &mut None).is_ok()
+        };
         self.selectors.iter().any(may)
     }
 
     /// Checks that a user who runs SORT with a BY or GET pattern may read all keys, because a pattern can
     /// produce any key.
-    fn check_sort(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+    fn check_sort(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let Some(option) = access::sort_pattern(spec, args) else { return Ok(()) };
-        match self.may_read_all_keys_with(spec, args) {
+        match self.may_read_all_keys_with(db, spec, args) {
             true => Ok(()),
             false => Err(Denial::SortOption(option)),
         }
@@ -108,7 +116,8 @@ impl User {
 }
 
 impl Selector {
-    fn check(&self, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denial> {
+    fn check(&self, db: u8, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denial> {
+        self.databases.check(db, spec, args)?;
         let needs_no_auth = spec.flags.has(commands::flags::flag::NO_AUTH);
         if !needs_no_auth && !self.commands.allows(spec, args) {
             return Err(Denial::Command);

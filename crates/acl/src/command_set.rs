@@ -3,7 +3,7 @@
 //! The set keeps the rules that built it, because it is listed and stored as those rules. So a command added
 //! by a later version is covered by the existing rules for its category.
 
-use commands::{Id, Spec, flags::Categories, introspect, table};
+use commands::{Id, Spec, absent, flags::Categories, introspect, table};
 
 use crate::RuleError;
 
@@ -66,6 +66,7 @@ impl CommandSet {
         let what = what.to_ascii_lowercase();
         match what.strip_prefix(b"@") {
             Some(b"all") => *self = if allow { Self::everything() } else { Self::nothing() },
+            _ if absent::contains(&what) && !crate::has_spaces(&what) => self.keep_rule(allow, &what),
             Some(category) => {
                 let category = Categories::parse(category).ok_or(RuleError::Unknown)?;
                 self.keep_rule(allow, &what);

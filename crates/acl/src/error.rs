@@ -25,6 +25,8 @@ pub enum RuleError {
     Digest,
     #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgOfSubcommand,
+    #[error("The provided database ID is out of range")]
+    Database,
 }
 
 /// The reason why ACL SETUSER rejects its rules.

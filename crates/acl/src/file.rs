@@ -11,7 +11,7 @@ pub fn parse(name: &str, content: &[u8], channels: Channels) -> Result<BTreeMap<
     let mut errors = Vec::new();
     for (at, line) in content.split(|&byte| byte == b'\n').enumerate() {
         let line = line.trim_ascii();
-        if !line.is_empty() {
+        if !line.is_empty() && !line.starts_with(b"#") {
             parse_line(&mut users, line, &format!("{name}:{}", at + 1), at + 1, channels, &mut errors);
         }
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! password    hashes passwords
 //! command_set the allowed commands, as bits over the command table and as rules
+//! databases   the allowed databases
 //! selector    commands, keys and channels that are allowed together
 //! user        flags, passwords and selectors; applies rules
 //! access      finds the keys and channels that a command accesses
@@ -18,6 +19,7 @@
 pub mod access;
 mod check;
 mod command_set;
+mod databases;
 mod error;
 pub mod file;
 mod password;
@@ -27,10 +29,11 @@ mod text;
 mod user;
 
 pub use check::Denial;
+pub use databases::Databases;
 pub use error::{RuleError, SetError};
 pub use password::Digest;
 pub use selector::{KeyPattern, Selector};
-pub use text::{StoredError, latin1, unlatin1};
+pub use text::{StoredError, has_recent_rules, latin1, unlatin1};
 pub use user::{Channels, User};
 
 /// The name of the user that a connection has before it authenticates.

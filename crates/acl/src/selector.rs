@@ -4,7 +4,7 @@
 use commands::glob;
 
 use crate::{
-    RuleError, User,
+    Databases, RuleError, User,
     access::{self, grant},
     command_set::CommandSet,
     has_spaces,
@@ -26,6 +26,7 @@ pub struct Selector {
     pub keys: Vec<KeyPattern>,
     pub all_channels: bool,
     pub channels: Vec<Vec<u8>>,
+    pub databases: Databases,
 }
 
 impl Selector {
@@ -38,12 +39,13 @@ impl Selector {
             keys: Vec::new(),
             all_channels,
             channels: Vec::new(),
+            databases: Databases::All,
         }
     }
 
-    /// Returns true if the selector allows all commands, keys and channels.
+    /// Returns true if the selector allows all commands, keys, channels and databases.
     pub fn is_unrestricted(&self) -> bool {
-        self.commands.is_all() && self.all_keys && self.all_channels
+        self.commands.is_all() && self.all_keys && self.all_channels && self.databases == Databases::All
     }
 
     /// Applies one ACL rule about commands, keys or channels to the selector.
@@ -65,6 +67,9 @@ impl Selector {
                 self.all_channels = false;
                 self.channels.clear();
             }
+            b"alldbs" => self.databases = Databases::All,
+            b"resetdbs" => self.databases = Databases::Only(Default::default()),
+            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
             b"allcommands" => self.commands = CommandSet::everything(),
             b"nocommands" => self.commands = CommandSet::nothing(),
             _ => return self.apply_pattern(rule),
@@ -132,6 +137,7 @@ impl Selector {
         words.extend(self.keys.iter().map(KeyPattern::word));
         words.push(if self.all_channels { b"&*".to_vec() } else { b"resetchannels".to_vec() });
         words.extend(self.channels.iter().map(|channel| [b"&", &channel[..]].concat()));
+        words.extend(self.databases.word());
         words.extend(self.commands.words().map(<[u8]>::to_vec));
         words
     }

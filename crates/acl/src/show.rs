@@ -14,12 +14,12 @@ pub fn user(user: &User) -> Reply {
     ];
     let mut selectors = user.selectors.iter();
     fields.extend(selectors.next().map(selector).into_iter().flatten());
-    let others = selectors.map(|other| Reply::Map(selector(other).into())).collect();
+    let others = selectors.map(|other| Reply::Map(selector(other))).collect();
     fields.push((Reply::bulk("selectors"), Reply::Array(others)));
     Reply::Map(fields)
 }
 
-fn selector(selector: &Selector) -> [(Reply, Reply); 3] {
+fn selector(selector: &Selector) -> Vec<(Reply, Reply)> {
     let joined = |words: Vec<Vec<u8>>| Reply::bulk(words.join(&b' '));
     let commands = selector.commands.words().map(<[u8]>::to_vec).collect();
     let keys = match selector.all_keys {
@@ -30,11 +30,13 @@ fn selector(selector: &Selector) -> [(Reply, Reply); 3] {
         true => vec![b"&*".to_vec()],
         false => selector.channels.iter().map(|channel| [b"&", &channel[..]].concat()).collect(),
     };
-    [
+    let mut fields = vec![
         (Reply::bulk("commands"), joined(commands)),
         (Reply::bulk("keys"), joined(keys)),
         (Reply::bulk("channels"), joined(channels)),
-    ]
+    ];
+    fields.extend(selector.databases.word().map(|rule| (Reply::bulk("databases"), Reply::bulk(rule))));
+    fields
 }
 
 /// Builds the reply of ACL CAT without arguments: the names of all categories.

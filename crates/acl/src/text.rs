@@ -147,3 +147,14 @@ pub fn latin1(bytes: &[u8]) -> String {
 pub fn unlatin1(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|character| u8::try_from(u32::from(character)).ok()).collect()
 }
+
+/// Returns true if a user's stored form has a rule that builds before data format 7 cannot read.
+pub fn has_recent_rules(stored: &str) -> bool {
+    let is_recent = |name: &str| {
+        ["array", "bloom"].iter().chain(&commands::absent::CATEGORIES).any(|known| *known == name)
+    };
+    stored.split([' ', '\n']).any(|rule| {
+        let category = rule.strip_prefix("+@").or_else(|| rule.strip_prefix("-@"));
+        rule == "resetdbs" || rule.starts_with("db=") || category.is_some_and(is_recent)
+    })
+}

@@ -25,7 +25,7 @@ fn refusal(rules: &[&[u8]]) -> String {
 fn check(user: &User, command: &str) -> String {
     let argv = words(command);
     let spec = resolve(&argv).unwrap();
-    match user.check(spec, &argv[1..]) {
+    match user.check(0, spec, &argv[1..]) {
         Ok(()) => "ok".to_owned(),
         Err(denial) => {
             let details = denial.details(b"u", spec, &argv[1..]);
@@ -175,7 +175,7 @@ fn a_selector_allows_all_of_a_command_or_nothing() {
 fn sort_by_patterns_needs_all_keys() {
     let argv: &[&[u8]] = &[b"sort", b"list", b"by", b"v*"];
     let spec = resolve(argv).unwrap();
-    let text = |user: &User, args: &[&[u8]]| match user.check(spec, args) {
+    let text = |user: &User, args: &[&[u8]]| match user.check(0, spec, args) {
         Ok(()) => "ok".to_owned(),
         Err(denial) => String::from_utf8(denial.text(b"u", spec)).unwrap(),
     };
@@ -457,11 +457,11 @@ proptest! {
         let all: Vec<_> = commands::table::all().filter(|spec| !spec.internal).collect();
         let spec = all[at % all.len()];
         let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
-        if let Err(Denial::Key(at) | Denial::Channel(at)) = user.check(spec, &args) {
+        if let Err(Denial::Key(at) | Denial::Channel(at)) = user.check(0, spec, &args) {
             prop_assert!(at < args.len());
         }
         if user.is_unrestricted() {
-            prop_assert!(user.check(spec, &args).is_ok());
+            prop_assert!(user.check(0, spec, &args).is_ok());
         }
     }
 }

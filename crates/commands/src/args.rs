@@ -1,6 +1,6 @@
 //! Accessors and parsers for the arguments of a command.
 
-use datatypes::number::parse_i64;
+use datatypes::number::{parse_i64, parse_u64};
 
 use crate::CommandError;
 
@@ -66,17 +66,9 @@ pub fn database(text: &[u8], databases: u8) -> Result<u8, CommandError> {
     db.ok_or(CommandError::DatabaseOutOfRange)
 }
 
-/// Parses a SCAN cursor like C's `strtoul`: an empty argument is 0, and a negative number wraps around.
+/// Parses a SCAN cursor.
 pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
-    let (negative, digits) = match text {
-        [] => return Ok(0),
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] | digits => (false, digits),
-    };
-    let plain = digits.first().is_some_and(u8::is_ascii_digit);
-    let number = std::str::from_utf8(digits).ok().filter(|_| plain).and_then(|text| text.parse::<u64>().ok());
-    let number = number.ok_or(CommandError::InvalidCursor)?;
-    Ok(if negative { number.wrapping_neg() } else { number })
+    parse_u64(text).ok_or(CommandError::InvalidCursor)
 }
 
 /// Returns true if `argument` equals `word`, ignoring ASCII case.

@@ -90,6 +90,8 @@ pub enum CommandError {
     Loading,
     /// The stored data exceeds `maxmemory`, and no key can be evicted.
     OutOfMemory,
+    /// The command would store data that some process of the cluster cannot read yet.
+    NeedsUpgrade(topology::Feature),
     FrequencyNotTracked,
     IdleTimeNotTracked,
     GetKeysUnknown,
@@ -252,6 +254,7 @@ impl CommandError {
                 | Self::TooMuchAtOnce
                 | Self::OverMemoryLimit(_)
                 | Self::TooMuchToSwap
+                | Self::NeedsUpgrade(_)
                 | Self::Payload(RdbError::TooLarge)
                 | Self::Json(TooDeep | TooLarge | TooMuchMemory | TooMuchWork)
                 | Self::Namespace(NamespaceError::Changing)
@@ -295,6 +298,14 @@ impl CommandError {
                     ": a command may use {bytes} bytes, so do less at once or raise `command_memory_bytes`"
                 );
                 return one_line([&Self::TooMuchAtOnce.text(), limit.as_bytes(), b""]);
+            }
+            Self::NeedsUpgrade(feature) => {
+                let version = topology::version_for(feature.format().0);
+                return one_line([
+                    b"ERR this needs ",
+                    version.as_bytes(),
+                    b" on every process of the cluster: finish the upgrade first",
+                ]);
             }
             Self::Function(error) => return error.text(),
             Self::Sort(error) => error.text(),
@@ -400,7 +411,8 @@ impl CommandError {
             quoted.extend_from_slice(shown(arg, room));
             quoted.extend_from_slice(b"' ");
         }
-        let parts = [b"'", shown(name, SHOWN_BYTES_MAX), b"', with args beginning with: ", &quoted];
+        let lead: &[u8] = if args.is_empty() { b"'" } else { b"', with args beginning with: " };
+        let parts = [b"'", shown(name, SHOWN_BYTES_MAX), lead, &quoted];
         Self::UnknownCommand { shown: parts.concat() }
     }
 }

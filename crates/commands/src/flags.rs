@@ -47,6 +47,8 @@ pub mod category {
     pub const TRANSACTION: u32 = 1 << 19;
     pub const SCRIPTING: u32 = 1 << 20;
     pub const JSON: u32 = 1 << 21;
+    pub const ARRAY: u32 = 1 << 22;
+    pub const BLOOM: u32 = 1 << 23;
 }
 
 /// The names of the command flags, in the order in which COMMAND INFO lists them.
@@ -73,7 +75,7 @@ const FLAG_NAMES: [(u32, &str); 19] = [
 ];
 
 /// The names of the ACL categories, in the order in which ACL CAT lists them.
-const CATEGORY_NAMES: [(u32, &str); 22] = [
+const CATEGORY_NAMES: [(u32, &str); 24] = [
     (category::KEYSPACE, "keyspace"),
     (category::READ, "read"),
     (category::WRITE, "write"),
@@ -82,6 +84,7 @@ const CATEGORY_NAMES: [(u32, &str); 22] = [
     (category::LIST, "list"),
     (category::HASH, "hash"),
     (category::STRING, "string"),
+    (category::ARRAY, "array"),
     (category::BITMAP, "bitmap"),
     (category::HYPERLOGLOG, "hyperloglog"),
     (category::GEO, "geo"),
@@ -96,6 +99,7 @@ const CATEGORY_NAMES: [(u32, &str); 22] = [
     (category::TRANSACTION, "transaction"),
     (category::SCRIPTING, "scripting"),
     (category::JSON, "json"),
+    (category::BLOOM, "bloom"),
 ];
 
 /// A set of command flags.

@@ -2,7 +2,9 @@
 //!
 //! A handler is a pure function over a view of one group's data.
 
+pub mod array;
 pub mod bitmap;
+pub mod bloom;
 mod elements;
 mod expiry;
 pub mod geo;
@@ -22,7 +24,8 @@ use datatypes::{
     Edit, Elements, Entry, Keyspace, ReadView, Reader, Record, Text, TextEdit, Type, WriteView,
     collection::ListpackLimits, event,
 };
-use resp::Reply;
+use resp::{Protocol, Reply};
+use topology::{Feature, Format};
 
 use crate::{CommandError, Cx};
 
@@ -41,6 +44,32 @@ fn reader<'a>(kv: &'a mut dyn ReadView, cx: &Cx) -> Reader<'a> {
 
 fn keyspace<'a>(kv: &'a mut dyn WriteView, cx: &Cx) -> Keyspace<'a> {
     Keyspace::new(kv, cx.db, cx.now_ms, cx.seed)
+}
+
+/// Fails unless a cluster of this `format` may store what came with Redis 8.
+fn expect_recent(format: Format) -> Result<(), CommandError> {
+    if format.allows(Feature::Redis8) { Ok(()) } else { Err(CommandError::NeedsUpgrade(Feature::Redis8)) }
+}
+
+/// Looks up `key` for writing; fails with WRONGTYPE if its type is not `kind`.
+fn typed_entry(keyspace: &mut Keyspace<'_>, key: &[u8], kind: Type) -> Result<Entry, CommandError> {
+    let entry = keyspace.entry(key)?;
+    if entry.kind().is_some_and(|found| found != kind) { Err(CommandError::WrongType) } else { Ok(entry) }
+}
+
+/// Looks up `key` for reading; fails with WRONGTYPE if its type is not `kind`.
+fn typed_record(
+    kv: &mut dyn ReadView,
+    key: &[u8],
+    kind: Type,
+    cx: &Cx,
+) -> Result<Option<Record>, CommandError> {
+    let record = reader(kv, cx).lookup(key)?;
+    if record.as_ref().is_some_and(|record| record.kind != kind) {
+        Err(CommandError::WrongType)
+    } else {
+        Ok(record)
+    }
 }
 
 /// Deletes `key`, whose looked-up entry is `entry`, and emits a `del` keyspace event if the key existed.
@@ -77,10 +106,7 @@ fn edit<'a, 'kv>(
     kind: Type,
     limits: ListpackLimits,
 ) -> Result<Edit<'a, 'kv>, CommandError> {
-    let entry = keyspace.entry(key)?;
-    if entry.live().is_some_and(|record| record.kind != kind) {
-        return Err(CommandError::WrongType);
-    }
+    let entry = typed_entry(keyspace, key, kind)?;
     Ok(keyspace.edit(entry, kind, limits)?)
 }
 
@@ -132,6 +158,14 @@ fn print_score(score: f64) -> Vec<u8> {
     let mut text = Vec::new();
     resp::number::put_double(&mut text, score);
     text
+}
+
+/// Returns a number with exactly these digits: a bulk string in RESP2, and a double in RESP3.
+fn decimal(digits: &str, cx: &Cx) -> Reply {
+    match cx.protocol {
+        Protocol::Resp2 => Reply::bulk(digits),
+        Protocol::Resp3 => Reply::Raw(Bytes::from(format!(",{digits}\r\n"))),
+    }
 }
 
 fn flag(yes: bool) -> Reply {

@@ -19,6 +19,7 @@
 //! Handlers are synchronous and pure: time, randomness and storage are parameters. When a handler fails, its
 //! caller discards the handler's writes.
 
+pub mod absent;
 pub mod args;
 pub mod blocking;
 pub mod doc;
@@ -53,3 +54,7 @@ pub use datatypes::{
     hyperloglog::self_test as hyperloglog_self_test,
     rdb::export as rdb_export,
 };
+
+/// The newest versions of Redis and of Valkey whose commands the table has.
+pub const REDIS_VERSION: &str = "8.8.0";
+pub const VALKEY_VERSION: &str = "9.1.0";

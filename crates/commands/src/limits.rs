@@ -2,6 +2,7 @@
 //!
 //! The proxy sends their values to storage nodes as a list of numbers in the order of [`LIMITS`].
 
+use datatypes::stream::Retention;
 use datatypes::{EncodingLimits, ListLimit};
 
 /// One CONFIG parameter that limits a compact encoding.
@@ -73,9 +74,13 @@ pub static LIMITS: [Limit; COUNT] = [
     limit("stream-node-max-bytes", None, 4096, |limits, n| limits.stream.node_bytes = entries(n)).memory(),
     limit("stream-node-max-entries", None, 100, |limits, n| limits.stream.node_entries = entries(n)),
     limit("hll-sparse-max-bytes", None, 3000, |limits, n| limits.hll_sparse_bytes = bytes(n)).memory(),
+    limit("stream-idmp-duration", None, 100, |limits, n| limits.stream.retention.seconds = entries(n))
+        .between(1, Retention::MAX.seconds as i32),
+    limit("stream-idmp-maxsize", None, 100, |limits, n| limits.stream.retention.messages = entries(n))
+        .between(1, Retention::MAX.messages as i32),
 ];
 
-pub const COUNT: usize = 11;
+pub const COUNT: usize = 13;
 
 /// Converts values in the order of [`LIMITS`] into encoding limits; a missing value keeps its default.
 pub fn from_numbers(numbers: &[i64]) -> EncodingLimits {

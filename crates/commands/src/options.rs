@@ -50,7 +50,7 @@ pub static GEORADIUS: Options = Options {
 
 /// The options of XREAD and XREADGROUP.
 pub static XREAD: Options = Options {
-    known: &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2), ("STREAMS", 0)],
+    known: &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2), ("STREAMS", 0)],
     targets: &[],
     last: Some("STREAMS"),
 };

@@ -1,7 +1,9 @@
 //! The rows of the command table, in one module for each command family.
 
 mod acl;
+mod array;
 mod bitmap;
+mod bloom;
 mod cluster;
 mod connection;
 mod geo;
@@ -34,7 +36,9 @@ static FAMILIES: &[&[Spec]] = &[
     hash_expiry::ROWS,
     set::ROWS,
     list::ROWS,
+    array::ROWS,
     json::ROWS,
+    bloom::ROWS,
     sorted_set::ROWS,
     sorted_set_range::ROWS,
     geo::ROWS,

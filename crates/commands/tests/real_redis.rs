@@ -1,7 +1,4 @@
-//! Compares the case scripts and the command table with a real redis-server, if one is installed.
-//!
-//! Debian ships Redis 7.0, so a row whose `since` is later is skipped, and rows that later versions changed
-//! are excluded by name. The scenarios marked `[recent]` meet a newer server instead.
+//! Compares the case scripts and the command table with real servers.
 
 mod support;
 
@@ -12,21 +9,18 @@ use commands::{Args, Spec, introspect, table};
 use datatypes::rdb;
 use resp::Reply;
 use support::script::{self, Oracle, Scenario, Step};
-use support::server::Server;
+use support::server::{Server, VALKEY};
 use support::shard::Shard;
 use support::text::show;
 
-#[test]
-fn real_redis_answers_the_scripts_alike() {
-    let Some(server) = Server::start() else { return };
-    compare_replies(server, &script::of(Oracle::Installed));
-}
+const ORACLES: [Oracle; 3] = [Oracle::Any, Oracle::Recent, Oracle::Valkey];
 
 #[test]
-fn recent_redis_answers_its_scripts_alike() {
-    let scenarios = script::of(Oracle::Recent);
-    let Some(server) = Server::start_recent(&scenarios) else { return };
-    compare_replies(server, &scenarios);
+fn real_servers_answer_the_scripts_alike() {
+    ORACLES
+        .into_iter()
+        .filter_map(Server::start_for)
+        .for_each(|(server, scenarios)| compare_replies(server, &scenarios));
 }
 
 fn compare_replies(mut server: Server, scenarios: &[Scenario]) {
@@ -36,22 +30,18 @@ fn compare_replies(mut server: Server, scenarios: &[Scenario]) {
 }
 
 /// Returns false for keyspace events whose timing differs from Redis 7.0: `expired` is emitted here when the
-/// key is deleted, and since 7.2 a consumer is created even if it reads nothing.
+/// key is deleted, and since 7.2 a consumer is created even if it reads nothing. Also returns false
+/// for the events that Redis 7.0 lacks.
 fn is_comparable((_, event, _): &(u8, String, Bytes)) -> bool {
-    !["expired", "xgroup-createconsumer"].contains(&&event[..])
+    !["expired", "xgroup-createconsumer", "overwritten", "type_changed"].contains(&&event[..])
 }
 
 #[test]
-fn real_redis_announces_the_same_events() {
-    let Some(server) = Server::start() else { return };
-    compare_events(server, &script::of(Oracle::Installed));
-}
-
-#[test]
-fn recent_redis_announces_the_same_events() {
-    let scenarios = script::of(Oracle::Recent);
-    let Some(server) = Server::start_recent(&scenarios) else { return };
-    compare_events(server, &scenarios);
+fn real_servers_announce_the_same_events() {
+    ORACLES
+        .into_iter()
+        .filter_map(Server::start_for)
+        .for_each(|(server, scenarios)| compare_events(server, &scenarios));
 }
 
 /// Checks that every step of the scenarios emits the same keyspace events, in the same order, as a real Redis.
@@ -250,7 +240,7 @@ fn dumped_sorted_sets_travel_both_ways() {
 
 #[test]
 fn dumped_streams_travel_both_ways() {
-    let Some(mut server) = Server::start() else { return };
+    let Some(mut server) = Server::start_recent() else { return };
     let mut shard = Shard::default();
     server.run(&[b"SET", b"k", b""]);
     let version = version_of(&bulk(server.run(&[b"DUMP", b"k"])));
@@ -289,6 +279,39 @@ fn dumped_streams_travel_both_ways() {
             assert_eq!(without_tree(shard.run(&of_s)), theirs, "{line}");
             assert_eq!(without_tree(server.run(&of_copy)).replace("'copy'", "'s'"), theirs, "{line}");
         }
+    }
+}
+
+#[test]
+fn dumped_arrays_and_released_entries_travel_both_ways() {
+    let Some(mut server) = Server::start_recent() else { return };
+    let mut shard = Shard::default();
+    shard.cx.now_ms = server.now_ms();
+    let words = |line: &'static str| line.split(' ').map(str::as_bytes).collect::<Vec<&[u8]>>();
+    for (at, value) in strings().iter().enumerate() {
+        server.run(&[b"ARSET", b"a", (at * at * 997).to_string().as_bytes(), value]);
+    }
+    for line in [
+        "ARINSERT a 1.5 -0.25",
+        "XADD s 2 a 2",
+        "XADD s 4102444800000 a 1",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+        "XNACK s g FAIL IDS 1 2",
+        "XIDMPRECORD s p m 4102444800000-0",
+    ] {
+        server.run(&words(line));
+    }
+    for (key, asks) in
+        [(b"a", ["ARSCAN a 0 99999999", "ARNEXT a"]), (b"s", ["XADD s IDMP p m * a 1", "XPENDING s g"])]
+    {
+        let expected = asks.map(|line| show(&server.run(&words(line))));
+        assert_eq!(shard.run(&[b"RESTORE", key, b"0", &bulk(server.run(&[b"DUMP", key]))]), Reply::OK);
+        shard.check_invariants();
+        assert_eq!(asks.map(|line| show(&shard.run(&words(line)))), expected);
+        let ours = bulk(shard.run(&[b"DUMP", key]));
+        assert_eq!(show(&server.run(&[b"RESTORE", key, b"0", &ours, b"REPLACE"])), "+OK");
+        assert_eq!(asks.map(|line| show(&server.run(&words(line)))), expected);
     }
 }
 
@@ -349,83 +372,51 @@ fn for_version(payload: &[u8], version: u16) -> BytesMut {
     resealed
 }
 
-/// The commands that exist only in Miraft, or in Redis only in Sentinel mode.
-const OURS: [&str; 2] = ["cluster|metaraft", "sentinel"];
+/// The beginnings of the names of commands that neither server has by itself: those of Miraft, of Sentinel, of
+/// modules and of Redis Enterprise.
+const OURS: [&str; 5] = ["cluster|metaraft", "sentinel", "json.", "bf.", "client|maint_notifications"];
 
-/// The name prefixes of commands that Redis provides only through modules.
-const OF_MODULES: [&str; 1] = ["json."];
-
-/// Returns true if a real Redis of `version` is not expected to have the command: its row says that a later
-/// version introduced it, or it is not part of Redis itself.
-fn is_absent(spec: &Spec, version: &[u32]) -> bool {
-    let name = spec.full_name;
-    parse_version(spec.doc.since).as_slice() > version
-        || OURS.contains(&name)
-        || OF_MODULES.iter().any(|module| name.starts_with(module))
-}
-
-/// Returns the version of the real Redis as numbers, such as `[7, 0, 15]`.
-fn redis_version(server: &mut Server) -> Vec<u32> {
-    let info = bulk(server.run(&[b"INFO", b"server"]));
-    let mut lines = std::str::from_utf8(&info).unwrap().lines();
-    parse_version(lines.find_map(|line| line.strip_prefix("redis_version:")).expect("INFO has the version"))
-}
-
-fn parse_version(text: &str) -> Vec<u32> {
-    text.split('.').map(|number| number.parse().expect("a version consists of numbers")).collect()
-}
-
-/// The commands whose COMMAND INFO changed in Redis 7.2.
-const CHANGED: [&str; 13] = [
-    "blmove",
-    "blpop",
-    "brpop",
-    "brpoplpush",
-    "cluster|shards",
-    "cluster|slots",
-    "command|getkeys",
-    "command|getkeysandflags",
-    "bzpopmax",
-    "bzpopmin",
-    "wait",
+/// The commands whose COMMAND INFO differs from Redis's: one has an option of Valkey, and `maxmemory` does not
+/// refuse the others.
+const OTHER_INFO: [&str; 4] = ["cluster|replicate", "psubscribe", "ssubscribe", "subscribe"];
+/// The commands whose COMMAND DOCS differ from Redis's, most because they also have Valkey's options.
+const OTHER_DOCS: [&str; 13] = [
+    "cluster|migration",
+    "migrate",
     "zrank",
     "zrevrank",
-];
-/// The commands whose COMMAND DOCS changed in Redis 7.2 or later.
-const REDOCUMENTED: [&str; 17] = [
-    "bitop",
+    "bgsave",
     "client|kill",
     "client|list",
-    "client|pause",
-    "config|get",
-    "pfmerge",
-    "zrank",
-    "zrevrank",
-    "geohash",
-    "migrate",
-    "geopos",
-    "georadius",
-    "hscan",
-    "module|loadex",
-    "psubscribe",
-    "georadiusbymember",
-    "xinfo|stream",
+    "cluster|replicate",
+    "cluster|setslot",
+    "geosearch",
+    "geosearchstore",
+    "hsetex",
+    "zscan",
 ];
 
 #[test]
 fn rows_agree_with_command_info() {
-    let Some(mut server) = Server::start() else { return };
-    let version = redis_version(&mut server);
-    let mut real = rows(server.run(&[b"COMMAND"]));
-    let mut failures = Vec::new();
-    for (name, ours) in rows(introspect::all_info()) {
-        match real.remove(&name) {
-            Some(theirs) if theirs == ours || CHANGED.contains(&name.as_str()) => {}
+    let Some(mut server) = Server::start_recent() else { return };
+    let Some(mut valkey) = Server::start_named(VALKEY, "the rows of the command table") else { return };
+    let (real, of_valkey) = (rows(server.run(&[b"COMMAND"])), rows(valkey.run(&[b"COMMAND"])));
+    let (all, mut failures) = (rows(introspect::all_info()), Vec::new());
+    for (name, ours) in &all {
+        match real.get(name) {
+            Some(theirs) if theirs == ours || OTHER_INFO.contains(&name.as_str()) => {}
             Some(theirs) => failures.push(format!("{name}\n  ours {ours:?}\n  real {theirs:?}")),
-            None if is_absent(introspect::by_full_name(name.as_bytes()).unwrap(), &version) => {}
-            None => failures.push(format!("{name} is unknown to real Redis")),
+            None if of_valkey.get(name).is_some_and(|theirs| theirs[0] == ours[0]) => {}
+            None if OURS.iter().any(|start| name.starts_with(start)) => {}
+            None => failures.push(format!("{name} is unknown to both servers, or has another arity")),
         }
     }
+    let is_missing = |name: &&String| {
+        !all.contains_key(*name) && !commands::absent::contains(name.to_lowercase().as_bytes())
+    };
+    failures.extend(
+        real.keys().chain(of_valkey.keys()).filter(is_missing).map(|name| format!("{name} is missing")),
+    );
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
@@ -463,10 +454,9 @@ fn sorted(field: &Reply) -> String {
 /// Checks that COMMAND DOCS agrees with a real Redis on version, group, deprecation and argument structure.
 #[test]
 fn docs_agree_with_command_docs() {
-    let Some(mut server) = Server::start() else { return };
-    let mut failures = Vec::new();
-    let version = redis_version(&mut server);
-    let skipped = |spec: &Spec| is_absent(spec, &version) || REDOCUMENTED.contains(&spec.full_name);
+    let Some(mut server) = Server::start_recent() else { return };
+    let (known, mut failures) = (rows(server.run(&[b"COMMAND"])), Vec::new());
+    let skipped = |spec: &Spec| !known.contains_key(spec.full_name) || OTHER_DOCS.contains(&spec.full_name);
     for spec in table::all().filter(|spec| !spec.internal && !skipped(spec)) {
         let name = spec.full_name.as_bytes();
         let real = facts(server.run(&[b"COMMAND", b"DOCS", name]));
@@ -494,7 +484,7 @@ fn shape(value: &Reply) -> String {
     let argument = |argument: &Reply| {
         let fields = entries(argument)
             .into_iter()
-            .filter(|(field, _)| !matches!(field.as_str(), "name" | "display_text"));
+            .filter(|(field, _)| !matches!(field.as_str(), "name" | "display_text" | "summary"));
         let fields = fields.map(|(field, value)| match field.as_str() {
             "arguments" => format!("[{}]", shape(&value)),
             _ => format!("{field}={}", show(&value)),

@@ -81,29 +81,57 @@ pub enum Operation {
     Xor,
     /// Inverts the first source string, which is the only source.
     Not,
+    /// Keeps the bits of the first source that no other has.
+    Diff,
+    /// Keeps the bits that the first source lacks and another has.
+    Diff1,
+    /// Keeps the bits of the first source that another has too.
+    AndOr,
+    /// Keeps the bits that exactly one source has.
+    One,
 }
 
 /// Applies a bitwise operation to `sources`, padding shorter ones with zero bytes. Writes the result to
 /// `out`, which must be zeroed and as long as the longest source.
 pub fn combine(operation: Operation, sources: &[&[u8]], out: &mut [u8]) {
     let Some((first, others)) = sources.split_first() else { return };
-    out[..first.len()].copy_from_slice(first);
-    if operation == Operation::Not {
-        return out.iter_mut().for_each(|byte| *byte = !*byte);
-    }
-    for other in others {
-        let (shared, after) = out.split_at_mut(other.len());
-        let pairs = shared.iter_mut().zip(*other);
-        match operation {
-            Operation::And => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                after.fill(0);
+    match operation {
+        Operation::Or => sources.iter().for_each(|source| merge(out, source, |a, b| a | b)),
+        Operation::Xor => sources.iter().for_each(|source| merge(out, source, |a, b| a ^ b)),
+        Operation::Not => merge(out, first, |_, b| !b),
+        Operation::And => {
+            out[..first.len()].copy_from_slice(first);
+            others.iter().for_each(|other| merge_padded(out, other, |a, b| a & b));
+        }
+        Operation::Diff | Operation::Diff1 | Operation::AndOr => {
+            combine(Operation::Or, others, out);
+            match operation {
+                Operation::Diff => merge_padded(out, first, |others, first| first & !others),
+                Operation::Diff1 => merge(out, first, |others, first| others & !first),
+                _ => merge_padded(out, first, |others, first| others & first),
             }
-            Operation::Or => pairs.for_each(|(byte, other)| *byte |= other),
-            Operation::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-            Operation::Not => unreachable!("has one source"),
+        }
+        Operation::One => {
+            let mut seen = vec![0; out.len()];
+            for source in sources {
+                for ((once, seen), byte) in out.iter_mut().zip(&mut seen).zip(*source) {
+                    *once = *once & !byte | byte & !*seen;
+                    *seen |= byte;
+                }
+            }
         }
     }
+}
+
+/// Combines each byte of `source` into `out`, whose further bytes stay.
+fn merge(out: &mut [u8], source: &[u8], of: impl Fn(u8, u8) -> u8) {
+    out.iter_mut().zip(source).for_each(|(byte, other)| *byte = of(*byte, *other));
+}
+
+/// Combines like [`merge`], for an operation that gives zero beyond the end of `source`.
+fn merge_padded(out: &mut [u8], source: &[u8], of: impl Fn(u8, u8) -> u8) {
+    merge(out, source, of);
+    out[source.len()..].fill(0);
 }
 
 #[cfg(test)]

@@ -38,7 +38,11 @@ impl Event {
         Self { class: Classes::STREAM, name }
     }
 
-    /// Creates an event of the module class, for a type that Redis implements as a module (JSON).
+    pub const fn array(name: &'static str) -> Self {
+        Self { class: Classes::ARRAY, name }
+    }
+
+    /// Creates an event of the module class, for a type that Redis implements as a module, such as JSON.
     pub const fn module(name: &'static str) -> Self {
         Self { class: Classes::MODULE, name }
     }
@@ -57,3 +61,7 @@ pub const HASH_EXPIRED: Event = Event::hash("hexpired");
 pub const NEW: Event = Event { class: Classes::NEW, name: "new" };
 /// The event for a read of a key that does not exist.
 pub const KEYMISS: Event = Event { class: Classes::MISS, name: "keymiss" };
+/// The event for a key whose whole value was replaced.
+pub const OVERWRITTEN: Event = Event { class: Classes::OVERWRITTEN, name: "overwritten" };
+/// The event for a key whose value was replaced by one of another type.
+pub const TYPE_CHANGED: Event = Event { class: Classes::TYPE_CHANGED, name: "type_changed" };

@@ -23,6 +23,8 @@ const HIDDEN_DELAY_MS: u64 = 1000;
 pub struct Round {
     /// The number of keys and hash fields that were deleted.
     pub expired: usize,
+    /// The number of hash fields among them.
+    pub fields: usize,
     /// True if the round stopped at its work limit, so more expired keys may remain.
     pub is_full: bool,
 }
@@ -31,6 +33,7 @@ pub struct Round {
 struct Work {
     /// The number of keys and hash fields that were deleted.
     expired: usize,
+    fields: usize,
     /// The number of bytes of names and values that were read.
     read: usize,
     /// The number of bytes of names and small hashes that were written.
@@ -44,6 +47,7 @@ pub fn active_expire(kv: &mut dyn WriteView, now_ms: u64, limit: usize) -> Resul
     for entry in &expired_entries(kv, now_ms, limit)? {
         let done = expire(kv, entry, now_ms, limit - work)?;
         round.expired += done.expired;
+        round.fields += done.fields;
         work += done.expired.max(1) + done.read / BYTES_PER_KEY;
         written += done.written;
         round.is_full = work >= limit || written >= WRITTEN_BYTES_MAX;
@@ -85,7 +89,8 @@ fn expired_entries(kv: &mut dyn Kv, now_ms: u64, limit: usize) -> Result<Vec<Exp
 fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) -> Result<Work, StoreError> {
     let stored = kv.get(&entry.head)?;
     let name = entry.head.len();
-    let work = Work { expired: 0, read: name + stored.as_ref().map_or(0, Bytes::len), written: name };
+    let work =
+        Work { expired: 0, fields: 0, read: name + stored.as_ref().map_or(0, Bytes::len), written: name };
     let stored = stored.map(Record::decode).transpose()?;
     kv.delete(key::expiry(entry.when_ms, &entry.head));
     let Some(record) = stored.filter(|record| record.next_expiry().is_some_and(|when| when <= entry.when_ms))
@@ -102,9 +107,13 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
         notify(kv, entry, event::EXPIRED);
         return Ok(Work { expired: 1, ..work });
     }
+    let fields = match kv.wants_fields() {
+        true => layout::expired_names(kv, &record, &entry.head, now_ms, limit)?,
+        false => Vec::new(),
+    };
     let (left, removed, names) = layout::expire_fields(kv, &record, &entry.head, now_ms, limit)?;
-    if removed > 0 {
-        notify(kv, entry, event::HASH_EXPIRED);
+    if let Some(at) = key::parse_head(&entry.head).filter(|_| removed > 0) {
+        kv.notify_fields(at.db, at.key, event::HASH_EXPIRED, &mut fields.iter().map(|name| &name[..]));
     }
     let payload = left.as_ref().map_or(0, |record| record.payload.len());
     match left {
@@ -119,7 +128,12 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
             kv.put(entry.head.clone(), record.encode());
         }
     }
-    Ok(Work { expired: removed, read: work.read + names, written: work.written + names + payload })
+    Ok(Work {
+        expired: removed,
+        fields: removed,
+        read: work.read + names,
+        written: work.written + names + payload,
+    })
 }
 
 fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {

@@ -19,7 +19,7 @@ use crate::key::{self, Parts};
 use crate::kv::StoreError;
 use crate::layout::{Large, all_fields_expired, drop_parts};
 use crate::random::Random;
-use crate::record::Record;
+use crate::record::{Record, Type};
 use crate::view::{ReadView, Usage, WriteView};
 use crate::{database, displaced};
 
@@ -108,6 +108,11 @@ impl Entry {
         self.stored.as_ref().filter(|_| self.live)
     }
 
+    /// Returns the type of the key's value, or `None` if the key is missing or has expired.
+    pub fn kind(&self) -> Option<Type> {
+        self.live().map(|record| record.kind)
+    }
+
     /// Returns the store key of the head record.
     pub(crate) fn head(&self) -> &[u8] {
         &self.head
@@ -178,14 +183,53 @@ impl<'a> Keyspace<'a> {
         self.kv.notify(db, key, event);
     }
 
+    /// Emits `event` for these fields of the hash at `key`, unless there are none.
+    pub fn notify_fields<'f>(
+        &mut self,
+        key: &[u8],
+        event: Event,
+        fields: impl IntoIterator<Item = &'f [u8]>,
+    ) {
+        let mut fields = fields.into_iter().peekable();
+        if fields.peek().is_some() {
+            self.kv.notify_fields(self.db, key, event, &mut fields);
+        }
+    }
+
+    /// Emits the events for a key of database `db` whose value of type `old`, if it had one, gives way to one of
+    /// type `new`.
+    pub fn notify_overwritten(&mut self, db: u8, key: &[u8], old: Option<Type>, new: Type) {
+        if let Some(old) = old.filter(|_| self.kv.wants_events()) {
+            self.kv.notify(db, key, event::OVERWRITTEN);
+            if old != new {
+                self.kv.notify(db, key, event::TYPE_CHANGED);
+            }
+        }
+    }
+
+    /// Looks up `key` like [`Self::entry`], for a command that then replaces its value by one of type `new`.
+    pub fn entry_to_overwrite(&mut self, key: &[u8], new: Type) -> Result<Entry, StoreError> {
+        let entry = self.entry(key)?;
+        self.notify_overwritten(self.db, key, entry.kind(), new);
+        Ok(entry)
+    }
+
+    /// Returns the newest format in which values may be written.
+    pub fn format(&self) -> topology::Format {
+        self.kv.format()
+    }
+
     /// Emits `event` after elements were removed from the collection at `key`, followed by a `del` event if
     /// removing the last element deleted the key.
     pub fn notify_removed(&mut self, key: &[u8], event: Event) -> Result<(), StoreError> {
-        if self.kv.wants_events() {
-            self.notify(key, event);
-            if self.kv.get(&key::head_buf(self.db, key))?.is_none() {
-                self.notify(key, event::DEL);
-            }
+        self.notify(key, event);
+        self.notify_if_emptied(key)
+    }
+
+    /// Emits a `del` event if `key`, from which elements were removed, no longer exists.
+    pub fn notify_if_emptied(&mut self, key: &[u8]) -> Result<(), StoreError> {
+        if self.kv.wants_events() && self.kv.get(&key::head_buf(self.db, key))?.is_none() {
+            self.notify(key, event::DEL);
         }
         Ok(())
     }

@@ -2,15 +2,16 @@
 //!
 //! The layers, lowest first. A module uses only its own layer and those before it, and there are no cycles.
 //! 1. Helpers that know no store: [`number`] parses and formats numbers as Redis does, [`bits`] and
-//!    [`hyperloglog`] interpret strings, and [`geo`] encodes coordinates as scores; also [`glob`], [`random`]
-//!    and [`varint`].
+//!    [`hyperloglog`] interpret strings, and [`geo`] encodes coordinates as scores; also [`glob`], [`random`],
+//!    `murmur` and [`varint`].
 //! 2. [`kv`] is the storage interface, [`view`] adds the hooks for [events](event), statistics and scans, and
 //!    [`mem`] implements both in memory.
 //! 3. [`key`], [`database`] and [`record`] define stored keys and head records. [`layout`] defines small and
 //!    large collections and the expiry of hash fields, and [`displaced`] lists the values that were renamed.
 //! 4. [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
 //!    [`expiry`], [`eviction`], [`lifetime`], [`size`], [`slots`] and [`swap`] also work on keys of any type.
-//! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`] and [`json`] their types.
+//! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`], [`json`], [`array`] and
+//!    [`bloom`] their types.
 //! 6. `rdb_codec` has the RDB encodings of each type. [`list`] implements lists with its listpacks, and
 //!    [`limits`] gathers the encoding limits of all types.
 //! 7. [`types`] defines what each type does for the commands that take a key of any type.
@@ -19,7 +20,9 @@
 //! The crate deliberately knows no wall clock, entropy, Raft or slot ownership. Callers pass in the time and
 //! random seeds.
 
+pub mod array;
 pub mod bits;
+pub mod bloom;
 pub mod check;
 pub mod collection;
 #[cfg(test)]
@@ -42,6 +45,7 @@ pub mod limits;
 pub mod list;
 pub mod mem;
 pub mod moving;
+mod murmur;
 pub mod number;
 pub mod random;
 pub mod rdb;

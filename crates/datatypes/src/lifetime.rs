@@ -1,54 +1,84 @@
-//! Estimates the average remaining time to live of expiring keys from a small sample.
+//! Estimates from small samples of keys: their mean time to live, and how many are hashes with expiring fields.
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use topology::{Slot, SlotSet};
 
 use crate::database;
 use crate::key;
 use crate::kv::{Kv, StoreError};
-use crate::record;
+use crate::record::{self, Record};
 
-/// The number of expiring keys that are sampled in a database.
+/// The number of keys that are sampled in a database.
 const SAMPLES: u64 = 16;
 /// The maximum number of keys that are scanned to find one sample.
 const SCANNED_MAX: usize = 16;
 
-/// The number of sampled keys and the sum of their remaining times to live.
+/// Returns the number that a stored head record adds to a sample, or `None` if it is not of the sampled kind.
+type Measure<'a> = &'a dyn Fn(&[u8]) -> Result<Option<u64>, StoreError>;
+
+/// The number of keys of the sampled kind, the number of those that were measured, and the sum of their measures.
 #[derive(Default)]
 struct Sample {
+    total: u64,
     keys: u128,
-    ttl_ms: u128,
+    sum: u128,
 }
 
 /// Estimates the mean remaining time to live, in milliseconds, of the expiring keys of `db` in `slots`.
 /// Returns 0 if the store has no key counts for its slots.
 pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Result<u64, StoreError> {
-    if kv.key_count(database::expiring_of(db)) == 0 {
-        return Ok(0);
+    let ttl_ms = |head: &[u8]| {
+        Ok(record::peek(head)?.1.filter(|when_ms| *when_ms > now_ms).map(|when_ms| when_ms - now_ms))
+    };
+    let Sample { keys, sum, .. } = sample(kv, slots, db, database::expiring_of(db), &ttl_ms)?;
+    Ok((sum / keys.max(1)) as u64)
+}
+
+/// Estimates the number of hashes with expiring fields among the keys of `db` in `slots`.
+pub fn hashes_with_expiring_fields(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<u64, StoreError> {
+    let has_any = |head: &[u8]| {
+        let is_hash = record::peek(head)?.0 == record::Type::Hash;
+        let hash = is_hash.then(|| Record::decode(Bytes::copy_from_slice(head))).transpose()?;
+        Ok(Some(hash.and_then(|hash| Record { expiry_ms: None, ..hash }.next_expiry()).is_some().into()))
+    };
+    let Sample { total, keys, sum } = sample(kv, slots, db, db, &has_any)?;
+    Ok((u128::from(total) * sum / keys.max(1)) as u64)
+}
+
+/// Measures some keys of `db`, spread evenly over those that the key counts of `counted` cover.
+fn sample(
+    kv: &mut dyn Kv,
+    slots: &SlotSet,
+    db: u8,
+    counted: u8,
+    measure: Measure<'_>,
+) -> Result<Sample, StoreError> {
+    if kv.key_count(counted) == 0 {
+        return Ok(Sample::default());
     }
-    let Some(counts) = kv.key_counts(database::expiring_of(db)) else { return Ok(0) };
+    let Some(counts) = kv.key_counts(counted) else { return Ok(Sample::default()) };
     let count_of = |slot: Slot| u64::from(counts[usize::from(slot.number())]);
     let total: u64 = slots.iter().map(count_of).sum();
-    let (mut passed, mut taken, mut sample) = (0, 0, Sample::default());
+    let (mut passed, mut taken, mut sample) = (0, 0, Sample { total, ..Sample::default() });
     for slot in slots.iter().filter(|&slot| count_of(slot) > 0) {
-        // Spread the samples evenly over all expiring keys, taken in slot order.
         passed += count_of(slot);
         let quota = passed * total.min(SAMPLES) / total;
         if quota > taken {
-            sample_slot(kv, slot, db, now_ms, (quota - taken) as usize, &mut sample)?;
+            sample_slot(kv, slot, db, measure, (quota - taken) as usize, &mut sample)?;
             taken = quota;
         }
     }
-    Ok((sample.ttl_ms / sample.keys.max(1)) as u64)
+    Ok(sample)
 }
 
-/// Samples up to `wanted` expiring keys of a slot and adds their remaining times to live to `sample`.
+/// Adds up to `wanted` keys of a slot to `sample`.
 fn sample_slot(
     kv: &mut dyn Kv,
     slot: Slot,
     db: u8,
-    now_ms: u64,
+    measure: Measure<'_>,
     wanted: usize,
     sample: &mut Sample,
 ) -> Result<(), StoreError> {
@@ -56,13 +86,13 @@ fn sample_slot(
     let (mut found, mut passed, mut failed) = (0, 0, None);
     kv.scan(&range.from, &range.to, &mut |_, value| {
         passed += 1;
-        match record::peek(value) {
-            Ok((_, Some(when_ms))) if when_ms > now_ms => {
+        match measure(value) {
+            Ok(Some(measured)) => {
                 found += 1;
                 sample.keys += 1;
-                sample.ttl_ms += u128::from(when_ms - now_ms);
+                sample.sum += u128::from(measured);
             }
-            Ok(_) => {}
+            Ok(None) => {}
             Err(error) => failed = Some(error),
         }
         let wants_more = failed.is_none() && found < wanted && passed < wanted * SCANNED_MAX;

@@ -27,11 +27,22 @@ pub enum Type {
     Hash = 5,
     Stream = 6,
     Json = 7,
+    Array = 8,
+    Bloom = 9,
 }
 
 impl Type {
-    pub const ALL: [Self; 7] =
-        [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
+    pub const ALL: [Self; 9] = [
+        Self::String,
+        Self::List,
+        Self::Set,
+        Self::SortedSet,
+        Self::Hash,
+        Self::Stream,
+        Self::Json,
+        Self::Array,
+        Self::Bloom,
+    ];
 
     /// Returns the name of the type as the TYPE command replies it.
     pub fn name(self) -> &'static str {
@@ -43,6 +54,8 @@ impl Type {
             Self::Hash => "hash",
             Self::Stream => "stream",
             Self::Json => "ReJSON-RL",
+            Self::Array => "array",
+            Self::Bloom => "MBbloom--",
         }
     }
 }

@@ -33,7 +33,7 @@ pub fn stored_bytes(
     let Some(large) = Large::of(record, &head)? else { return Ok(own) };
     let range = large.parts();
     let parts = match record.kind {
-        Type::String | Type::Json => large.len(),
+        Type::String | Type::Json | Type::Bloom => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
         // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {

@@ -32,9 +32,19 @@ pub trait Observer {
     /// Records a keyspace event. Subscribed clients are notified once the command's writes are committed.
     fn notify(&mut self, _db: u8, _key: &[u8], _event: Event) {}
 
+    /// Records a keyspace event that concerns these fields of a hash.
+    fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, _fields: &mut dyn Iterator<Item = &[u8]>) {
+        self.notify(db, key, event);
+    }
+
     /// Returns true if keyspace events are being collected, so that callers can skip work needed only for
     /// events.
     fn wants_events(&self) -> bool {
+        false
+    }
+
+    /// Returns true if events are published with the hash fields that they concern.
+    fn wants_fields(&self) -> bool {
         false
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use commands::{Args, Cx, DATABASES_MAX, Handler, Id, Reach, Spec, doc::Group};
+use commands::{Args, Cx, DATABASES_MAX, Handler, Id, Reach, Spec, doc::Group, handler::stream};
 use datatypes::{
     EncodingLimits, Kv as _,
     mem::MemKv,
@@ -180,6 +180,8 @@ impl Replay {
             limits,
         };
         let outcome = match spec.handler() {
+            _ if spec.id == Id::Xadd => stream::xadd_of_file(&mut self.kv, &Args::new(args), &cx),
+            _ if spec.id == Id::Xtrim => stream::xtrim_of_file(&mut self.kv, &Args::new(args), &cx),
             Some(Handler::Read(read)) => read(&mut self.kv, &Args::new(args), &cx),
             Some(Handler::Write(write)) => write(&mut self.kv, &Args::new(args), &cx),
             None => bail!("{} cannot be executed in memory", spec.full_name),

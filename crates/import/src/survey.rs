@@ -33,6 +33,8 @@ pub struct Survey {
     uses_all_keys: bool,
     /// The number of occurrences, and the first key or argument, of each unsupported type or command.
     unsupported: BTreeMap<String, (u64, Bytes)>,
+    /// The unsupported commands that may change keys of supported types.
+    unknown_commands: BTreeSet<String>,
     /// The sentences about data that is left out or may be missing.
     remarks: Vec<String>,
 }
@@ -54,9 +56,16 @@ impl Survey {
         if self.unsupported.keys().all(|name| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name))) {
             return Ok(());
         }
+        let is_skipped = |name: &&String| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name));
+        let unknown: Vec<&str> =
+            self.unknown_commands.iter().filter(|name| !is_skipped(name)).map(String::as_str).collect();
+        ensure!(
+            unknown.is_empty(),
+            "Miraft cannot replay {}, and the keys would be wrong without that; import a dump.rdb, which has no commands",
+            unknown.join(",")
+        );
         let names = self.unsupported.keys().cloned().collect::<Vec<_>>().join(",");
-        let rewrite = if self.commands > 0 { ", or import a dump.rdb, which has no commands" } else { "" };
-        bail!("Miraft does not support {names}; leave that out with --skip={names}{rewrite}")
+        bail!("Miraft does not support {names}; leave that out with --skip={names}")
     }
 
     fn add(&mut self, record: Record) -> anyhow::Result<()> {
@@ -91,6 +100,9 @@ impl Survey {
             Action::ChangeLibraries | Action::Ignore => {}
             Action::Unsupported => {
                 let name = printable(&words[0]).to_uppercase();
+                if !commands::absent::is_of_type(&words[0].to_ascii_lowercase()) {
+                    self.unknown_commands.insert(name.clone());
+                }
                 self.add_unsupported(name, words.get(1).cloned().unwrap_or_default());
             }
         }

@@ -29,7 +29,7 @@ pub trait Host {
 pub trait Rights {
     /// Checks that the user may run the command, or returns the error text; `args` exclude the command's
     /// name.
-    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>>;
+    fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>>;
 
     /// Checks that the server can execute the command now, whoever the user is.
     fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
@@ -38,8 +38,8 @@ pub trait Rights {
     }
 
     /// Reports that the script called a command that `check` denied, so that it can be logged.
-    fn refused(&self, spec: &Spec, args: &[&[u8]]) {
-        let _ = (spec, args);
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
+        let _ = (db, spec, args);
     }
 }
 

@@ -1,9 +1,7 @@
 //! INFO for scripts. It has the fields that a group knows; the others are known only to proxies.
 
-use commands::args::is;
+use commands::{REDIS_VERSION, args::is};
 use resp::Reply;
-
-use crate::api::VERSION;
 
 /// The state of the server that a script can ask for.
 #[derive(Debug, Default)]
@@ -25,7 +23,9 @@ impl ServerInfo {
         let all = [
             (
                 "Server",
-                format!("redis_version:{VERSION}\r\nrun_id:{cluster_id:0<40}\r\nserver_time_usec:{time_us}"),
+                format!(
+                    "redis_version:{REDIS_VERSION}\r\nrun_id:{cluster_id:0<40}\r\nserver_time_usec:{time_us}"
+                ),
             ),
             (
                 "Memory",

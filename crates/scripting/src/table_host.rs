@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use commands::args::{database, int32};
-use commands::blocking::Timeout;
 use commands::flags::flag;
 use commands::{
     Args, CommandError, Cx, Handler, Id, Spec, introspect, named,
@@ -270,7 +269,7 @@ impl<'a> TableHost<'a> {
 
     fn check_rights(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let Some(rights) = self.rights else { return Ok(()) };
-        rights.check(spec, args).map_err(|text| Reply::Error(text.into()))
+        rights.check(self.cx.db, spec, args).map_err(|text| Reply::Error(text.into()))
     }
 
     fn check_slots(&mut self, spec: &Spec, args: &[&[u8]], cross_slot: bool) -> Result<(), Rejection> {
@@ -304,13 +303,12 @@ impl<'a> TableHost<'a> {
     }
 
     /// Checks that the script may run a command, or returns the error reply that refuses it.
-    fn admit(&mut self, spec: &'static Spec, argv: &[&[u8]], call: Call) -> Result<(), Reply> {
-        let args = &argv[1..];
+    fn admit(&mut self, spec: &'static Spec, args: &[&[u8]], call: Call) -> Result<(), Reply> {
         if spec.flags.has(flag::NOSCRIPT) {
             return Err(Rejection::NotAllowed.into());
         }
         if let Err(refusal) = self.check_rights(spec, args) {
-            self.rights.iter().for_each(|rights| rights.refused(spec, args));
+            self.rights.iter().for_each(|rights| rights.refused(self.cx.db, spec, args));
             return Err(refusal);
         }
         if let Some(Err(error)) = self.rights.map(|rights| rights.check_available(spec)) {
@@ -340,15 +338,6 @@ impl<'a> TableHost<'a> {
         }
         if !self.any_slots {
             spec.check_one_database(args)?;
-        }
-        // Commands like BLPOP are tried once without blocking, but an explicit BLOCK option (XREAD) is an
-        // error, as in Redis.
-        if let Some(timeout @ Timeout::Option { .. }) = spec.timeout
-            && matches!(timeout.of(&Args::new(args), self.cx.now_ms), Ok(Some(_)))
-        {
-            let name = String::from_utf8_lossy(argv[0]);
-            let text = format!("ERR {name} command is not allowed with BLOCK option from scripts");
-            return Err(Reply::error(text));
         }
         Ok(())
     }
@@ -408,18 +397,21 @@ impl<'a> TableHost<'a> {
             Id::Select => self.select(args),
             Id::CommandCount => introspect::count(),
             Id::Info => self.info.map(|info| info()).unwrap_or_default().reply(args, self.cx.now_ms),
-            Id::Wait => self.wait(args),
+            Id::Wait => self.wait(WaitRequest::wait(&Args::new(args), self.cx.now_ms)),
+            Id::Waitaof => self.wait(WaitRequest::wait_aof(&Args::new(args), self.cx.now_ms)),
             Id::Publish => self.publish(false, args),
             Id::Spublish => self.publish(true, args),
             _ => Rejection::NotAllowed.into(),
         }
     }
 
-    /// Executes WAIT for a script: returns the current number of replicas without blocking.
-    fn wait(&self, args: &[&[u8]]) -> Reply {
+    /// Executes WAIT or WAITAOF for a script: returns the current number of replicas without blocking.
+    fn wait(&self, request: Result<WaitRequest, CommandError>) -> Reply {
         let Some(progress) = self.progress else { return Rejection::NotAllowed.into() };
-        WaitRequest::wait(&Args::new(args), self.cx.now_ms)
-            .map_or_else(Reply::from, |wait| wait.reply(&[progress()]))
+        let groups = [progress()];
+        request
+            .and_then(|wait| wait.refusal(&groups).map_or(Ok(wait.reply(&groups)), Err))
+            .unwrap_or_else(Reply::from)
     }
 
     fn publish(&mut self, to_shard: bool, args: &[&[u8]]) -> Reply {
@@ -455,7 +447,7 @@ impl Host for TableHost<'_> {
             Err(refusal) => return refusal.into(),
         };
         let args = &argv[1..];
-        match self.admit(spec, argv, call) {
+        match self.admit(spec, args, call) {
             Ok(()) => {
                 if let Some(note) = self.note_read.filter(|_| spec.flags.has(flag::READONLY)) {
                     spec.key_positions(args).for_each(|at| note(args[at]));

@@ -439,6 +439,7 @@ impl<'a> Builder<'a> {
         }
         self.complete_api(vm_kind)?;
         globals.raw_set("redis", &self.api)?;
+        globals.raw_set("server", crate::api::server_library(self.lua, &self.api)?)?;
         globals.raw_set("_G", globals)?;
         globals.raw_set("_VERSION", "Lua 5.1")
     }
@@ -472,6 +473,9 @@ impl<'a> Builder<'a> {
         LOG_CONSTANTS.iter().try_for_each(|(name, value)| api.raw_set(*name, *value))?;
         self.refuse_unknown(&api)?;
         let load_globals = self.lua.create_table()?;
+        let server = crate::api::server_library(self.lua, &api)?;
+        self.refuse_unknown(&server)?;
+        load_globals.raw_set("server", server)?;
         load_globals.raw_set("redis", api)?;
         self.refuse_unknown(&load_globals)?;
         protect(&load_globals)?;

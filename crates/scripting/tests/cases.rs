@@ -21,16 +21,9 @@ fn every_reply_is_the_expected_one() {
 }
 
 #[test]
-fn a_real_server_answers_the_same() {
-    let Some(server) = Server::start() else { return };
-    compare(server, &script::of(Oracle::Installed));
-}
-
-#[test]
-fn a_recent_server_answers_the_same() {
-    let scenarios = script::of(Oracle::Recent);
-    let Some(server) = Server::start_recent(&scenarios) else { return };
-    compare(server, &scenarios);
+fn real_servers_answer_the_same() {
+    let servers = [Oracle::Any, Oracle::Recent, Oracle::Valkey].into_iter().filter_map(Server::start_for);
+    servers.for_each(|(server, scenarios)| compare(server, &scenarios));
 }
 
 fn compare(mut server: Server, scenarios: &[Scenario]) {

@@ -235,7 +235,7 @@ fn commands_of_the_proxy_mean_something() {
         "-ERR This Redis command is not allowed from script"
     );
     let version = "return string.match(redis.call('info', 'server'), 'redis_version:(%S+)')";
-    assert_eq!(reply_of(version, &[]), "\"7.2.6\"");
+    assert_eq!(reply_of(version, &[]), "\"8.8.0\"");
     assert_eq!(reply_of("return redis.call('info') == redis.call('info', 'ALL') and 1", &[]), ":1");
     assert_eq!(reply_of("return redis.call('info', 'clients')", &[]), "\"\"");
     assert!(reply_of("return redis.call('info', 'memory')", &[]).contains("maxmemory_policy:"));

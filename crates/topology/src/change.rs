@@ -51,6 +51,8 @@ pub enum Change {
     Replicate {
         master: String,
     },
+    /// CLUSTER REPLICATE NO ONE: a replica proxy becomes a master without slots.
+    StopReplicating,
     /// CLUSTER RESET: the proxy drops its slots and its master, and leaves its realm. With `hard`, it also
     /// gets a new node id.
     Reset {
@@ -100,6 +102,7 @@ impl ClusterState {
             Change::SetSlot { slot, to } => self.set_slot(at, *slot, to),
             Change::MoveSlots { slots, node } => self.move_slots(at, slots, node),
             Change::Replicate { master } => self.replicate(at, master),
+            Change::StopReplicating => self.stop_replicating(at),
             Change::Reset { hard } => self.reset(at, *hard),
             Change::SetConfigEpoch { epoch } => self.set_config_epoch(at, *epoch),
             Change::BumpEpoch => return self.bump_epoch(at),
@@ -216,6 +219,12 @@ impl ClusterState {
         me.fronts.clear();
         me.master_id = Some(master);
         me.pinned = true;
+        Ok(())
+    }
+
+    fn stop_replicating(&mut self, at: &ProxyId) -> Result<(), Refused> {
+        let me = self.proxy_mut(at)?;
+        me.pinned |= me.master_id.take().is_some();
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,6 +46,8 @@ pub enum Feature {
     DisplacedParts,
     /// Slots move between groups, and commands name the slots that they cover.
     Moves,
+    /// The data, event classes and ACL rules of Redis 8.8 and Valkey 9.1, and Bloom filters.
+    Redis8,
 }
 
 impl Feature {
@@ -58,13 +60,14 @@ impl Feature {
             Self::Settings | Self::SlotSizes | Self::WideFlags => 4,
             Self::ValueParts | Self::DisplacedParts => 5,
             Self::Moves => 6,
+            Self::Redis8 => 7,
         })
     }
 }
 
 /// The version that introduced each format, by the format's number.
 const INTRODUCED_BY: [&str; FORMAT as usize + 1] =
-    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0"];
+    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
 const UNNUMBERED: &str = "0.1.0";

@@ -11,7 +11,7 @@ use proto::v1::{
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
-use topology::{Change, ClusterState, Command, GroupId, MoveId, Refused, moves::plan::Wish};
+use topology::{Change, ClusterState, Command, GroupId, MoveId, Refused, Setting, moves::plan::Wish};
 
 use super::{Service, moves::slots_of, not_leader};
 use crate::proposal::{Proposal, ProposalResult};
@@ -205,7 +205,18 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         0..=2 if needs_third => Some(Refused::EarlierFormat),
         0..=3 if needs_fourth => Some(Refused::EarlierFormat),
         0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
+        0..=6 if needs_seventh(command) => Some(Refused::EarlierFormat),
         _ => None,
+    }
+}
+
+fn needs_seventh(command: &Command) -> bool {
+    let is_recent = |setting: &Setting| matches!(setting, Setting::NotifyKeyspaceEvents(classes) if classes.has_recent_letters());
+    match command {
+        Command::SetNotifications { classes } => classes.has_recent_letters(),
+        Command::Configure { settings } => settings.iter().any(is_recent),
+        Command::Cluster { changes, .. } => changes.contains(&Change::StopReplicating),
+        _ => false,
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use commands::Spec;
 use resp::Reply;
 use tokio::time::{Instant, timeout_at};
-use topology::UsersChange;
+use topology::{Feature, UsersChange};
 
 use crate::{clients::ClientInfo, cluster::Cluster, users::UserTable, worker::Shared};
 
@@ -59,7 +59,11 @@ impl UserEditor {
             let table = self.shared.users.table();
             let (edit, answer) = edit(&table)?;
             let Some(edit) = edit else { return Ok(answer) };
-            match self.cluster.change_users(change_of(&table, edit)).await? {
+            let change = change_of(&table, edit);
+            if change.rules.values().flatten().any(|rules| acl::has_recent_rules(rules)) {
+                self.cluster.require(Feature::Redis8)?;
+            }
+            match self.cluster.change_users(change).await? {
                 Some(version) => {
                     self.cluster.reached(version, deadline).await?;
                     return Ok(answer);

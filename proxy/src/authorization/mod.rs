@@ -37,7 +37,7 @@ pub fn check_current(shared: &Shared, client: &ClientInfo, spec: &Spec) -> Resul
     let args = [spec.name().as_bytes()];
     account
         .user
-        .check(spec, &args)
+        .check(client.selected_db(), spec, &args)
         .map_err(|denial| deny(shared, client, account, denial, Context::Toplevel, spec, &args))
 }
 

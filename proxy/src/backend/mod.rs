@@ -49,6 +49,10 @@ impl Recipient for Sink {
         self.origin
     }
 
+    fn is_large(&self, reply_bytes: usize) -> bool {
+        self.to.is_large(reply_bytes)
+    }
+
     fn report_slow(&self, command: &[u8]) {
         self.to.report_slow(self.token, command);
     }

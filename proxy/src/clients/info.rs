@@ -78,6 +78,22 @@ impl Flags {
     }
 }
 
+/// The form of the push message MOVING that a client has asked for with CLIENT MAINT_NOTIFICATIONS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MovingNotice {
+    WithAddress,
+    WithoutAddress,
+}
+
+/// The traffic of one client since it connected.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    pub input_bytes: AtomicU64,
+    pub output_bytes: AtomicU64,
+    pub commands: AtomicU64,
+    pub reads: AtomicU64,
+}
+
 /// The fill levels of a client's buffers and queues.
 #[derive(Debug, Default)]
 pub struct BufferSizes {
@@ -91,6 +107,8 @@ pub struct BufferSizes {
     pub pending: AtomicUsize,
     /// The bytes of the commands that are queued in a transaction.
     pub transaction_bytes: AtomicUsize,
+    /// The number of keys under WATCH.
+    pub watched: AtomicUsize,
     /// The bytes with which the client counts towards the limit of all clients.
     pub charged_bytes: AtomicUsize,
     /// True while the client's commands are held back because it does not read its replies.
@@ -137,6 +155,11 @@ pub struct ClientInfo {
     pub last_command: Mutex<&'static str>,
     pub flags: Flags,
     pub buffers: BufferSizes,
+    pub traffic: Traffic,
+    /// True after CLIENT CAPA REDIRECT. It is only shown, because every proxy serves every command.
+    pub follows_redirects: AtomicBool,
+    /// The message that the client is due before this proxy stops.
+    pub moving_notice: Mutex<Option<MovingNotice>>,
     pub login: Login,
     pub activity: Activity,
     pub tracking: TrackingStatus,
@@ -166,6 +189,9 @@ impl ClientInfo {
             last_command: Mutex::new("NULL"),
             flags: Flags::default(),
             buffers: BufferSizes::default(),
+            traffic: Traffic::default(),
+            follows_redirects: AtomicBool::new(false),
+            moving_notice: Mutex::default(),
             login: Login::default(),
             activity: Activity::default(),
             tracking: TrackingStatus::default(),
@@ -174,6 +200,10 @@ impl ClientInfo {
             lifecycle: AtomicU8::new(Lifecycle::Open as u8),
             waker: Mutex::new(Waker::noop().clone()),
         }
+    }
+
+    pub fn selected_db(&self) -> u8 {
+        self.db.load(Relaxed) as u8
     }
 
     /// Closes the connection without waiting for pending replies. Can be called from any thread.
@@ -272,13 +302,16 @@ impl ClientInfo {
         let seconds = |since: u64| now_ms.saturating_sub(since) / 1000;
         let output = self.buffers.output_bytes.load(Relaxed) + self.buffers.message_bytes.load(Relaxed);
         let query = self.buffers.query_bytes.load(Relaxed);
+        let (commands, reads) = (self.traffic.commands.load(Relaxed), self.traffic.reads.load(Relaxed));
         let mut line = String::with_capacity(400);
         // Writing to a string cannot fail.
         let _ = write!(
             line,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} \
-             qbuf={query} qbuf-free=0 argv-mem=0 multi-mem=0 rbs={output} rbp={output} obl={output} oll=0 \
-             omem={output} tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
+             watch={} qbuf={query} qbuf-free=0 argv-mem=0 multi-mem=0 rbs={output} rbp={output} obl={output} oll=0 \
+             omem={output} omem-shared=0 omem-unshared={output} tot-mem={} events={} cmd={} user={} redir={} resp={} \
+             lib-name={} lib-ver={} io-thread=0 tot-net-in={} tot-net-out={} tot-cmds={commands} read-events={reads} \
+             avg-pipeline-len-sum={commands} avg-pipeline-len-cnt={reads} capa={}",
             self.id,
             self.peer,
             self.local,
@@ -291,6 +324,7 @@ impl ClientInfo {
             self.subscriptions.patterns.load(Relaxed),
             self.subscriptions.shards.load(Relaxed),
             self.queued.load(Relaxed),
+            self.buffers.watched.load(Relaxed),
             self.memory_bytes(),
             if output > 0 { "rw" } else { "r" },
             *self.last_command.lock(),
@@ -299,11 +333,14 @@ impl ClientInfo {
             if self.resp3.load(Relaxed) { 3 } else { 2 },
             text(&names.lib_name),
             text(&names.lib_ver),
+            self.traffic.input_bytes.load(Relaxed),
+            self.traffic.output_bytes.load(Relaxed),
+            if self.follows_redirects.load(Relaxed) { "r" } else { "" },
         );
         line
     }
 
-    fn flag_letters(&self) -> String {
+    pub fn flag_letters(&self) -> String {
         let set = |flag: &AtomicBool| flag.load(Relaxed);
         let known = [
             (set(&self.flags.monitor), 'O'),

@@ -15,7 +15,7 @@ mod tracking_status;
 
 pub use self::{
     activity::UnblockReason,
-    info::{ClientInfo, Keyspace, ListenerKind},
+    info::{ClientInfo, Keyspace, ListenerKind, MovingNotice},
     registry::Clients,
     subscriber::{OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };

@@ -39,6 +39,13 @@ pub fn parse(id: Id, args: &[&[u8]]) -> Result<TopologyRequest, Reply> {
         (Id::ClusterMeet, [host, port, bus_port]) => return meet(host, port, Some(bus_port)),
         (Id::ClusterForget, [node]) => Change::Forget { node: text(node) },
         (Id::ClusterReplicate, [node]) => Change::Replicate { master: text(node) },
+        (Id::ClusterReplicate, [no, one]) if is(no, "NO") && is(one, "ONE") => Change::StopReplicating,
+        (Id::ClusterReplicate, _) => return Err(CommandError::WrongArity(id.spec().full_name).into()),
+        // The timeout is for the replicas to confirm, which meta's reply implies.
+        (Id::ClusterSetslot, [_, _, .., word, timeout]) if is(word, "TIMEOUT") => {
+            commands::blocking::block_ms(timeout, 0)?;
+            return parse(id, &args[..args.len() - 2]);
+        }
         (Id::ClusterSetslot, [slot, rest @ ..]) => {
             Change::SetSlot { slot: self::slot(slot)?.number(), to: mark(rest)? }
         }
@@ -93,7 +100,7 @@ fn ranges(bounds: &[&[u8]], name: &str) -> Result<SlotSet, Reply> {
     once_each(named)
 }
 
-pub(super) fn slot(arg: &[u8]) -> Result<Slot, Reply> {
+pub fn slot(arg: &[u8]) -> Result<Slot, Reply> {
     let number = parse_i64(arg).and_then(|n| u16::try_from(n).ok());
     number.and_then(Slot::new).ok_or_else(|| error("Invalid or out of range slot".to_owned()))
 }

@@ -26,7 +26,13 @@ mod sentinel;
 mod tests;
 mod unanswered;
 
-use std::{future::Future, pin::Pin, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::Pin,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use commands::Id;
@@ -42,7 +48,7 @@ use topology::{
 };
 
 pub use self::{
-    changes::TopologyRequest,
+    changes::{TopologyRequest, slot as parse_slot},
     meet::address_of,
     metaraft::{Action as MetaRaftAction, parse as parse_meta_raft},
     migrations::{MigrationHistory, parse as parse_migration},
@@ -52,7 +58,7 @@ pub use self::{
 use self::{health::Health, meta::MetaAccess};
 use crate::{
     backend_api::RouteError,
-    clients::ListenerKind,
+    clients::{ClientInfo, ListenerKind},
     routing::{LinkOptions, Routes, Topologies},
     transport::Contacts,
 };
@@ -181,6 +187,34 @@ impl Cluster {
     /// Returns the cluster-wide settings of the newest known cluster state.
     pub fn settings(&self) -> Settings {
         self.routes().state.settings
+    }
+
+    /// Fails while the cluster has processes of a version without `feature`.
+    pub fn require(&self, feature: Feature) -> Result<(), Reply> {
+        if self.routes().state.allows(feature) {
+            Ok(())
+        } else {
+            Err(commands::CommandError::NeedsUpgrade(feature).into())
+        }
+    }
+
+    /// Returns the `host:port` at which another proxy offers what `client` uses here. It prefers the client's port,
+    /// because some clients change only the host.
+    pub fn successor(&self, client: &ClientInfo) -> Option<String> {
+        let state = &self.routes().state;
+        let realm = state.proxies.get(&self.myself.id)?.realm;
+        let port = |proxy: &Proxy| match client.listener {
+            ListenerKind::Cluster => proxy.announce_port,
+            ListenerKind::Plain if client.uses_tls.load(Relaxed) && proxy.details.tls_port != 0 => {
+                proxy.details.tls_port
+            }
+            ListenerKind::Plain => proxy.details.plain_port,
+            ListenerKind::Sentinel => proxy.details.sentinel_port,
+        };
+        let others = state.proxies.iter().filter(|(id, _)| **id != self.myself.id).map(|(_, proxy)| proxy);
+        let others = others.filter(|proxy| proxy.is_available() && proxy.realm == realm && port(proxy) != 0);
+        let next = others.min_by_key(|proxy| port(proxy) != port(&self.myself.proxy))?;
+        Some(format!("{}:{}", next.announce_host, port(next)))
     }
 
     /// Changes settings of the whole cluster.

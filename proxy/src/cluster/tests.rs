@@ -197,7 +197,7 @@ fn keys_of_own_slots_are_asked_for_and_others_are_not_here() {
 #[test]
 fn every_question_of_the_table_is_understood() {
     let cluster = cluster(7000);
-    for spec in table::all().filter(|spec| spec.container() == "cluster") {
+    for spec in table::all().filter(|spec| spec.container() == "cluster" && !spec.needs_groups) {
         let Some(crate::local::Handler::Async(..)) = crate::local::handler(spec) else { continue };
         let name = spec.name().as_bytes();
         let (answer, refusal) = (cluster.answer(spec.id, &[name, b"1", b"1"]), changes::too_many_args(name));

@@ -82,6 +82,7 @@ fn is_idempotent_topology_change(change: &Change) -> bool {
         Meet { .. } | Forget { .. } | FlushSlots | SetSlot { .. } | MoveSlots { .. } | Replicate { .. } => {
             true
         }
+        StopReplicating => true,
         Reset { hard } => !hard,
         AddSlots { .. } | DelSlots { .. } | SetConfigEpoch { .. } | BumpEpoch | Failover { .. } => false,
     }

@@ -18,7 +18,11 @@ use crate::{
     backend_api::Sink,
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
     requests::{internal::Caller, scope::Scope},
-    stats::{error_of, slowlog::SavedArgs},
+    stats::{
+        error_of,
+        hot_keys::Sample,
+        slowlog::{Log, request_bytes},
+    },
     worker::{Call, Worker},
 };
 
@@ -44,11 +48,23 @@ pub struct ClientContext {
     /// The most recent command that passed admission, for CLIENT LIST.
     pub last_command: Option<&'static Spec>,
     progress: Cell<Progress>,
+    /// The keys of the current command for HOTKEYS, until it has a place in the reply queue.
+    sample: Cell<Option<Box<Sample>>>,
+    /// The size in bytes of the current command's immediate reply.
+    reply_bytes: usize,
 }
 
 impl ClientContext {
     pub(super) fn new(conn: Rc<Connection>, session: ClientSession) -> Self {
-        Self { worker: conn.worker.clone(), conn, session, last_command: None, progress: Cell::default() }
+        Self {
+            worker: conn.worker.clone(),
+            conn,
+            session,
+            last_command: None,
+            progress: Cell::default(),
+            sample: Cell::default(),
+            reply_bytes: 0,
+        }
     }
 
     /// Runs a command's handler, and records the command in the statistics and the slow log.
@@ -56,9 +72,20 @@ impl ClientContext {
         self.progress.set(Progress::Running(call));
         self.session.track(call.spec);
         let is_tracked = self.session.wire_flags & wire::FLAG_TRACKED != 0;
+        self.sample.set(self.worker.shared.stats.hot_keys.sample(call.spec, args));
+        self.reply_bytes = 0;
         handler(self);
         self.session.wire_flags &= !wire::FLAG_TRACKED;
         self.record(None);
+        for (log, bytes) in
+            [(Log::LargeRequests, request_bytes(call.spec, args)), (Log::LargeReplies, self.reply_bytes)]
+        {
+            if bytes > 0 && self.worker.recorder.is_large(log, bytes) {
+                self.worker.recorder.log(log, &self.conn.info, call, bytes as u64, || {
+                    Some(self.worker.recorder.save(call.spec, args))
+                });
+            }
+        }
         match self.progress.take() {
             Progress::Reserved { token } => {
                 if is_tracked {
@@ -69,7 +96,7 @@ impl ClientContext {
                 self.conn.save_args(token, args);
             }
             Progress::Slow { duration_us } => {
-                let args = || Some(SavedArgs::of(call.spec, args));
+                let args = || Some(self.worker.recorder.save(call.spec, args));
                 self.worker.recorder.log_slow(&self.conn.info, call, duration_us, args);
             }
             Progress::Idle | Progress::Running(_) => {}
@@ -97,7 +124,9 @@ impl ClientContext {
     pub fn reply(&mut self, reply: &Reply) {
         self.record(error_of(reply));
         if !self.session.is_silent() {
+            let before = self.conn.output.borrow().bytes();
             self.conn.push(reply, self.session.protocol);
+            self.reply_bytes = self.conn.output.borrow().bytes() - before;
         }
     }
 
@@ -135,6 +164,9 @@ impl ClientContext {
 
     fn reserve(&self, call: Call, silent: bool) -> u64 {
         let token = self.conn.reserve(call, silent);
+        if let Some(sample) = self.sample.take() {
+            self.conn.output.borrow_mut().save_sample(token, sample);
+        }
         self.progress.set(Progress::Reserved { token });
         // BCAST invalidations arrive on a different stream than replies, so they must be held until this
         // reply is there.
@@ -196,13 +228,9 @@ impl ClientContext {
         Caller { origin: self.conn.info.id, protocol, db, flags, writer, keyspace }
     }
 
-    /// Returns the slots that this client's whole-database commands cover. In the announced keyspace, a write
-    /// covers only the slots whose master is this proxy.
+    /// Returns the slots that this client's whole-database commands cover.
     pub fn scope(&self, writes: bool) -> Scope {
-        match self.session.keyspace {
-            Keyspace::Announced => Scope::of(self.worker.backend.visible_slots(writes)),
-            Keyspace::Whole => Scope::everything(),
-        }
+        Scope::seen_in(self.session.keyspace, &*self.worker.backend, writes)
     }
 
     /// Returns true if the client is in RESP2 subscriber mode, where messages cannot be told apart from

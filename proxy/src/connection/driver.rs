@@ -239,6 +239,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let ended = (self.ctx.session.closing || self.eof && !self.has_backlog) && output.is_done();
         let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
         if output.bytes() > limit {
+            conn.worker.recorder.increment(|counters| &counters.closed_for_output);
             tracing::warn!(client = %conn.info.peer, limit, "closed a client whose unread replies exceed the limit");
             return Err(Closed);
         }
@@ -350,6 +351,8 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let read = Pin::new(io).poll_read(cx, &mut buf);
         let count = buf.filled().len();
         Counters::add(&conn.worker.recorder.counters().input_bytes, count as u64);
+        Counters::add(&conn.info.traffic.input_bytes, count as u64);
+        Counters::add(&conn.info.traffic.reads, u64::from(count > 0));
         match read {
             // Many TLS clients close without `close_notify`. Their complete requests count, as in plain text.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
@@ -375,6 +378,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     fn check_input_limit(&self) -> Result<(), Closed> {
         let limit = self.ctx.worker.shared.settings.limit(Number::QueryBytesMax);
         if self.input.len() > limit {
+            self.ctx.worker.recorder.increment(|counters| &counters.closed_for_input);
             tracing::warn!(client = %self.ctx.conn.info.peer, limit, "closed a client over the query buffer limit");
             return Err(Closed);
         }
@@ -445,6 +449,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                         break;
                     }
                     count += u64::from(!self.decoder.is_empty());
+                    Counters::add(&self.ctx.conn.info.traffic.commands, u64::from(!self.decoder.is_empty()));
                     self.turn.count_command(|| shared.now_us());
                     at += consumed;
                     self.requested += consumed;
@@ -541,6 +546,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         info.buffers.message_bytes.store(messages, Relaxed);
         let queued = self.ctx.session.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
         info.buffers.transaction_bytes.store(queued, Relaxed);
+        info.buffers.watched.store(self.ctx.session.watched.len(), Relaxed);
         info.buffers.is_stalled.store(self.has_backlog && self.is_stalled(), Relaxed);
         self.ctx.conn.publish_sizes(&self.ctx.conn.output.borrow());
     }

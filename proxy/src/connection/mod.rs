@@ -57,7 +57,7 @@ use crate::{
     clients::{CLIENT, ClientInfo, Subscriber},
     requests::args::client_args,
     settings::Number,
-    stats::{Counters, error_in, slowlog::SavedArgs},
+    stats::{Counters, error_in, slowlog::Log},
     worker::{Call, Worker},
 };
 
@@ -296,17 +296,33 @@ impl Connection {
         self.waker.borrow().wake_by_ref();
     }
 
-    /// Keeps a copy of a pending command's arguments for the slow log, if the slow log is on.
+    /// Keeps a copy of a pending command's arguments for the logs of slow commands and large replies, if one is on.
     fn save_args(&self, token: u64, args: &[&[u8]]) {
-        if self.worker.shared.settings.number(Number::SlowlogSlowerUs) >= 0 {
-            self.output.borrow_mut().save_args(token, |call| SavedArgs::of(call.spec, args));
+        if [Number::SlowlogSlowerUs, Number::LargeReplyBytes]
+            .into_iter()
+            .any(|limit| self.worker.shared.settings.number(limit) >= 0)
+        {
+            self.output.borrow_mut().save_args(token, |call| self.worker.recorder.save(call.spec, args));
         }
     }
 
     /// Records a completed command in the statistics and, if it was slow, in the slow log.
-    fn record_completed(&self, Completed { call, args }: Completed, error: Option<&[u8]>) {
+    fn record_completed(
+        &self,
+        Completed { call, args, sample }: Completed,
+        reply_bytes: usize,
+        error: Option<&[u8]>,
+    ) {
         let duration_us = self.worker.now_us().saturating_sub(call.started_us);
         self.worker.recorder.executed(call.spec, duration_us, error);
+        if let Some(sample) = sample {
+            self.worker.recorder.record_keys(&sample, duration_us, reply_bytes);
+        }
+        if self.worker.recorder.is_large(Log::LargeReplies, reply_bytes) {
+            self.worker
+                .recorder
+                .log(Log::LargeReplies, &self.info, call, reply_bytes as u64, || args.clone());
+        }
         if self.worker.recorder.is_slow(duration_us) {
             self.worker.recorder.log_slow(&self.info, call, duration_us, || args);
         }
@@ -330,6 +346,7 @@ impl Connection {
     fn count_written(&self, count: u64) {
         if count > 0 {
             Counters::add(&self.worker.recorder.counters().output_bytes, count);
+            Counters::add(&self.info.traffic.output_bytes, count);
             self.info.active_ms.store(self.worker.now_us() / 1000, Relaxed);
         }
     }
@@ -350,7 +367,7 @@ impl Connection {
 impl ReplyTarget for Connection {
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool {
         let bytes = result.unwrap_or_else(error_reply);
-        let error = error_in(&bytes).map(Bytes::copy_from_slice);
+        let (reply_bytes, error) = (bytes.len(), error_in(&bytes).map(Bytes::copy_from_slice));
         let mut output = self.output.borrow_mut();
         let completed = output.complete(token, bytes);
         let wants_flush = output.wants_flush();
@@ -367,9 +384,13 @@ impl ReplyTarget for Connection {
         drop(output);
         self.run_due(first);
         if let Some(completed) = completed {
-            self.record_completed(completed, error.as_deref());
+            self.record_completed(completed, reply_bytes, error.as_deref());
         }
         wants_flush
+    }
+
+    fn is_large(&self, reply_bytes: usize) -> bool {
+        self.worker.recorder.is_large(Log::LargeReplies, reply_bytes)
     }
 
     fn report_slow(&self, token: u64, command: &[u8]) {

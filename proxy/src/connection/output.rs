@@ -22,7 +22,10 @@ use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
 
 use super::window::Window;
-use crate::{stats::slowlog::SavedArgs, worker::Call};
+use crate::{
+    stats::{hot_keys::Sample, slowlog::SavedArgs},
+    worker::Call,
+};
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
 const BUFFER_BYTES_KEPT: usize = 4 * 1024;
@@ -43,6 +46,7 @@ struct PendingReply {
     call: Call,
     /// The command's arguments, kept in case it enters the slow log.
     args: Option<SavedArgs>,
+    sample: Option<Box<Sample>>,
     /// True if CLIENT REPLY suppresses this reply.
     silent: bool,
     /// True if push messages must not overtake this reply.
@@ -65,6 +69,8 @@ enum Socket {
 pub struct Completed {
     pub call: Call,
     pub args: Option<SavedArgs>,
+    /// The keys of the command, while HOTKEYS tracks them.
+    pub sample: Option<Box<Sample>>,
 }
 
 /// The ordered reply queue of a connection and the bytes that are ready to be written.
@@ -135,6 +141,7 @@ impl Output {
         self.queue.push_back(Entry::Pending(PendingReply {
             call,
             args: None,
+            sample: None,
             silent,
             holds_messages: false,
         }));
@@ -219,11 +226,19 @@ impl Output {
         }
     }
 
+    /// Stores the keys of a pending command for HOTKEYS.
+    pub fn save_sample(&mut self, token: u64, sample: Box<Sample>) {
+        if let Some(pending) = self.pending(token) {
+            pending.sample = Some(sample);
+        }
+    }
+
     /// Stores the reply of `token` and returns its command; `None` if the token is unknown or the connection
     /// closed.
     pub fn complete(&mut self, token: u64, bytes: Bytes) -> Option<Completed> {
         let pending = self.pending(token)?;
-        let completed = Completed { call: pending.call, args: pending.args.take() };
+        let completed =
+            Completed { call: pending.call, args: pending.args.take(), sample: pending.sample.take() };
         let bytes = if pending.silent { Bytes::new() } else { bytes };
         self.window.record(bytes.len());
         if token > self.first {

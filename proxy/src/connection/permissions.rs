@@ -54,7 +54,8 @@ impl ClientContext {
     /// Returns NOAUTH or NOPERM if the client's user may not run the command. Needed only for restricted
     /// clients.
     pub fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
-        let denial = match self.session.access.check(spec, args) {
+        let db = self.session.transaction.as_ref().map_or(self.session.db, |transaction| transaction.db);
+        let denial = match self.session.access.check(db, spec, args) {
             Ok(()) => return Ok(()),
             Err(Refusal::NoAuth) => return Err(Reply::error(authorization::NOAUTH)),
             Err(Refusal::Denied(denial)) => denial,
@@ -66,8 +67,8 @@ impl ClientContext {
 
     /// Checks a queued command again at EXEC; returns its NOPERM error if the user has lost the permission
     /// since.
-    pub fn recheck_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Option<Reply> {
-        let Err(Refusal::Denied(denial)) = self.session.access.check(spec, args) else { return None };
+    pub fn recheck_permissions(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Option<Reply> {
+        let Err(Refusal::Denied(denial)) = self.session.access.check(db, spec, args) else { return None };
         self.deny(denial, Context::Multi, spec, args);
         let reason = match denial {
             Denial::Command => "no permission to execute the command or subcommand",
@@ -75,6 +76,7 @@ impl ClientContext {
             Denial::Channel(_) => {
                 "no permission to access one of the channels used as arguments to the command"
             }
+            Denial::Database(_) => "no permission to access database",
             Denial::SortOption(_) => "insufficient permissions for an option of SORT",
         };
         Some(Reply::error(format!(

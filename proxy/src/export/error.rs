@@ -5,11 +5,8 @@
 pub enum ExportError {
     #[error(transparent)]
     Moment(#[from] moment::Error),
-    #[error(
-        "some hash fields expire, which RDB version {0} cannot store; run CONFIG SET rdb-version 12 for Redis 7.4 \
-         and later, or 80 for Valkey 9"
-    )]
-    FieldExpiry(u8),
+    #[error("{0}; run CONFIG SET rdb-version {versions}", versions = .0.versions())]
+    Unfit(commands::rdb_export::Unfit),
     #[error("the client has disconnected")]
     Disconnected,
     #[error("the client has read nothing for longer than repl-timeout")]

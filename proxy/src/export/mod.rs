@@ -10,19 +10,25 @@ mod error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use commands::rdb_export::{Frame, Survey, Version};
+use commands::rdb_export::{Frame, Needs, Survey, Version};
 use daemon::env::Env;
 use futures::future::try_join_all;
 use moment::{GroupStream, Groups, Moment};
-use proto::v1::{ExportNamespace, ExportPurpose, ExportSurvey, export_reply::Answer, export_request::Step};
+use proto::v1::{
+    ExportNamespace, ExportPurpose, ExportSlots, ExportSurvey, export_reply::Answer, export_request::Step,
+};
+
+use topology::{SlotSet, slot_of};
 
 pub use self::error::ExportError;
 use crate::routing::Topologies;
 
 /// The contents and the format of an export.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Request {
     pub keys: bool,
+    /// The slots whose keys and namespaces the file has; `None` for all.
+    pub slots: Option<SlotSet>,
     pub functions: bool,
     /// The RDB version; `None` selects the oldest one that can store the data.
     pub version: Option<Version>,
@@ -55,13 +61,24 @@ impl Export {
         let searches = request.keys && Survey::searches(request.version);
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
-                Answer::Survey(ExportSurvey { libraries_version, libraries, has_field_expiry }) => {
-                    Ok(Survey { libraries_version, libraries, has_field_expiry })
+                Answer::Survey(survey) => {
+                    let ExportSurvey {
+                        libraries_version,
+                        libraries,
+                        has_field_expiry: field_expiry,
+                        has_arrays: arrays,
+                        has_recent_streams: recent_streams,
+                    } = survey;
+                    Ok(Survey {
+                        libraries_version,
+                        libraries,
+                        needs: Needs { field_expiry, arrays, recent_streams },
+                    })
                 }
                 _ => Err(group.unexpected()),
             });
         let joined = Survey::join(try_join_all(surveys).await?, request.version);
-        let (version, libraries) = joined.map_err(|unfit| ExportError::FieldExpiry(unfit as u8))?;
+        let (version, libraries) = joined.map_err(ExportError::Unfit)?;
         let libraries = if request.functions { libraries } else { Vec::new() };
         Ok(Self { request, moment, version, libraries })
     }
@@ -80,16 +97,18 @@ impl Export {
     pub async fn write(mut self, to: &impl Destination) -> Result<(), ExportError> {
         let (frame, start) = Frame::begin(self.version, self.moment.time_ms, &self.libraries);
         to.write(&start).await?;
-        let mut file = File { frame, to, stall_timeout: self.request.stall_timeout };
+        let mut file = File { frame, to, stall_timeout: self.request.stall_timeout, is_skipping: false };
         if self.request.keys {
             let (version, groups) = (self.version(), &mut self.moment.groups);
             for group in groups.iter_mut() {
-                group.send(Step::CopyKeys(version));
+                group.send(self.request.slots.as_ref().map_or(Step::CopyKeys(version), |slots| {
+                    Step::CopySlots(ExportSlots { version, slots: slots.to_bytes().into() })
+                }));
                 if file.copy(group).await?.is_some() {
                     return Err(group.unexpected().into());
                 }
             }
-            file.merge_namespaces(groups, version).await?;
+            file.merge_namespaces(groups, version, self.request.slots.as_ref()).await?;
         }
         to.write(&file.frame.end()).await
     }
@@ -100,6 +119,8 @@ struct File<'a, D> {
     frame: Frame,
     to: &'a D,
     stall_timeout: Duration,
+    /// True while the fields of a namespace arrive that belongs in another node's file.
+    is_skipping: bool,
 }
 
 impl<D: Destination> File<'_, D> {
@@ -108,6 +129,7 @@ impl<D: Destination> File<'_, D> {
     async fn copy(&mut self, group: &mut GroupStream) -> Result<Option<ExportNamespace>, ExportError> {
         loop {
             match group.answer_within(self.stall_timeout).await? {
+                Answer::Bytes(_) if self.is_skipping => {}
                 Answer::Bytes(bytes) => self.to.write(&self.frame.pass(bytes)).await?,
                 Answer::Namespace(namespace) => return Ok(Some(namespace)),
                 Answer::Copied(_) => return Ok(None),
@@ -121,6 +143,7 @@ impl<D: Destination> File<'_, D> {
         &mut self,
         groups: &mut [GroupStream],
         version: u32,
+        slots: Option<&SlotSet>,
     ) -> Result<(), ExportError> {
         let mut next = Vec::new();
         for group in groups {
@@ -133,7 +156,10 @@ impl<D: Destination> File<'_, D> {
                 share.as_ref().filter(|share| place(share) == first).map(|share| share.fields)
             };
             let fields = next.iter().filter_map(|(share, _)| fields_of(share)).fold(0, u64::saturating_add);
-            self.to.write(&self.frame.namespace(first.0 as u8, &first.1, fields)).await?;
+            self.is_skipping = slots.is_some_and(|slots| !slots.contains(slot_of(&first.1)));
+            if !self.is_skipping {
+                self.to.write(&self.frame.namespace(first.0 as u8, &first.1, fields)).await?;
+            }
             for (share, group) in next.iter_mut().filter(|(share, _)| fields_of(share).is_some()) {
                 *share = self.copy(group).await?;
             }

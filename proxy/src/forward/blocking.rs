@@ -139,7 +139,9 @@ async fn until_denied(conn: &Connection, spec: &Spec, args: &[&[u8]]) -> Denial 
         let table = conn.worker.shared.users.table();
         // If the user was deleted, its clients are closed elsewhere, so there is nothing to check here.
         let account = table.of_account(&conn.info.login.account()).cloned();
-        if let Some(Err(denial)) = account.map(|account| account.user.check(spec, args)) {
+        if let Some(Err(denial)) =
+            account.map(|account| account.user.check(conn.info.selected_db(), spec, args))
+        {
             return denial;
         }
         if changes.changed().await.is_err() {

@@ -87,7 +87,7 @@ pub fn dry_run(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
         Err(_) => return Err(error(b"Command '", argv[0], b"' not found")),
     };
     let args = &argv[1..];
-    Ok(match account.user.check(spec, args) {
+    Ok(match account.user.check(ctx.session.db, spec, args) {
         Ok(()) | Err(acl::Denial::SortOption(_)) => Reply::OK,
         Err(denial) => Reply::bulk(denial.details(&account.name, spec, args)),
     })

@@ -9,15 +9,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::{blocking::block_ms, wire};
-use resp::Reply;
+use commands::{Id, blocking::block_ms, wire};
+use resp::{Protocol, Reply};
 use tokio::time::timeout;
 
-use super::{Outcome, integer, is, syntax_error, too_many_args};
+use super::{Outcome, client_filter, integer, is, syntax_error, too_many_args};
 use crate::{
-    clients::{ClientInfo, UnblockReason, pause::PauseMode},
+    clients::{ClientInfo, MovingNotice, UnblockReason, pause::PauseMode},
     connection::{ClientContext, ReplyMode},
-    users::UserTable,
+    stats::slowlog::request_bytes,
     worker::Call,
 };
 
@@ -101,59 +101,49 @@ pub fn no_touch(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
     Ok(set)
 }
 
-/// The client type by which CLIENT LIST and CLIENT KILL filter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Type {
-    Normal,
-    /// Clients with at least one subscription.
-    PubSub,
-    /// The types `master` and `replica`, which match no client: replication does not use client connections.
-    None,
+/// Executes CLIENT CAPA. Unknown capabilities are ignored, as in Valkey.
+pub fn capabilities(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    ctx.conn.info.follows_redirects.fetch_or(args[1..].iter().any(|word| is(word, "REDIRECT")), Relaxed);
+    Ok(Reply::OK)
 }
 
-impl Type {
-    fn includes(self, client: &ClientInfo) -> bool {
-        match self {
-            Self::Normal => !client.is_subscribed(),
-            Self::PubSub => client.is_subscribed(),
-            Self::None => false,
+/// Executes CLIENT MAINT_NOTIFICATIONS. Every kind of endpoint but `none` gets the address that a proxy announces.
+pub fn maintenance(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    const ENDPOINTS: [&str; 4] = ["internal-ip", "internal-fqdn", "external-ip", "external-fqdn"];
+    let endpoint = match args[2..] {
+        [] => ENDPOINTS[0].as_bytes(),
+        [word, endpoint] if is(word, "MOVING-ENDPOINT-TYPE") => endpoint,
+        _ => return Err(syntax_error()),
+    };
+    let notice = match args[1] {
+        word if is(word, "OFF") => None,
+        word if !is(word, "ON") => return Err(syntax_error()),
+        _ if ctx.session.protocol != Protocol::Resp3 => {
+            return Err(Reply::error("ERR maintenance notifications need RESP3: send HELLO 3 first"));
         }
-    }
-}
-
-fn parse_type(kind: &[u8]) -> Result<Type, Reply> {
-    match kind {
-        k if is(k, "normal") => Ok(Type::Normal),
-        k if is(k, "pubsub") => Ok(Type::PubSub),
-        k if ["master", "replica", "slave"].iter().any(|word| is(k, word)) => Ok(Type::None),
-        k => Err(Reply::error(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(k)))),
-    }
+        _ if is(endpoint, "none") => Some(MovingNotice::WithoutAddress),
+        _ if ENDPOINTS.iter().any(|known| is(endpoint, known)) => Some(MovingNotice::WithAddress),
+        _ => return Err(syntax_error()),
+    };
+    *ctx.conn.info.moving_notice.lock() = notice;
+    Ok(Reply::OK)
 }
 
 /// Updates this client's own entry for CLIENT LIST, which is otherwise updated only when the client goes
 /// idle.
 fn publish_own_entry(ctx: &ClientContext, args: &[&[u8]]) {
     ctx.publish_last_command();
-    ctx.conn.info.buffers.query_bytes.store(request_bytes(args), Relaxed);
-}
-
-/// Returns the size in bytes of the RESP request `CLIENT args…`.
-fn request_bytes(args: &[&[u8]]) -> usize {
-    let line = |number: usize| number.to_string().len() + 3;
-    let words = args.iter().map(|arg| arg.len()).chain(["client".len()]);
-    line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
+    ctx.conn.info.buffers.query_bytes.store(request_bytes(Id::ClientList.spec(), args), Relaxed);
+    ctx.conn.info.buffers.watched.store(ctx.session.watched.len(), Relaxed);
 }
 
 pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     publish_own_entry(ctx, args);
     let shared = &ctx.worker.shared;
     let clients = match args {
-        [_] => shared.clients.all(),
-        [_, word, kind] if is(word, "TYPE") => {
-            let kind = parse_type(kind)?;
-            shared.clients.all().into_iter().filter(|client| kind.includes(client)).collect()
-        }
-        [_, word, ids @ ..] if is(word, "ID") && !ids.is_empty() => {
+        [_, word, ids @ ..]
+            if is(word, "ID") && !ids.is_empty() && !ids.iter().any(|id| client_filter::is_option(id)) =>
+        {
             let mut found = Vec::new();
             for id in ids {
                 let id = resp::number::parse_i64(id).ok_or_else(|| Reply::error("ERR Invalid client ID"))?;
@@ -161,95 +151,29 @@ pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
             }
             found
         }
-        _ => return Err(syntax_error()),
+        _ => client_filter::select(ctx, &args[1..], false)?,
     };
     let now_ms = shared.now_ms();
     Ok(text(clients.iter().map(|client| client.describe(now_ms) + "\n").collect()))
 }
 
-/// The filters of CLIENT KILL; a filter that is `None` matches every client.
-#[derive(Default)]
-struct KillFilter<'a> {
-    id: Option<u64>,
-    addr: Option<&'a [u8]>,
-    laddr: Option<&'a [u8]>,
-    kind: Option<Type>,
-    user: Option<&'a [u8]>,
-    /// MAXAGE: matches clients that have been connected for at least this many milliseconds.
-    age_min_ms: Option<u64>,
-    skip_me: bool,
-}
-
-impl KillFilter<'_> {
-    fn matches(&self, client: &ClientInfo, now_ms: u64) -> bool {
-        self.id.is_none_or(|id| id == client.id)
-            && self.addr.is_none_or(|addr| addr == client.peer.to_string().as_bytes())
-            && self.laddr.is_none_or(|addr| addr == client.local.to_string().as_bytes())
-            && self.kind.is_none_or(|kind| kind.includes(client))
-            && self.user.is_none_or(|user| user == &client.login.account().name[..])
-            && self.age_min_ms.is_none_or(|age| now_ms.saturating_sub(client.created_ms) >= age)
-    }
-}
-
 pub fn kill(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let old_style = args.len() == 2;
-    let filter = match *args {
-        [_, addr] => KillFilter { addr: Some(addr), ..KillFilter::default() },
-        _ => parse_kill_filter(&args[1..], &ctx.worker.shared.users.table())?,
+    let clients = match *args {
+        [_, addr] => client_filter::select(ctx, &[b"ADDR", addr], false)?,
+        _ => client_filter::select(ctx, &args[1..], true)?,
     };
-    let me = ctx.conn.info.id;
-    let now_ms = ctx.worker.shared.now_ms();
-    let mut killed = 0;
-    for client in ctx.worker.shared.clients.all() {
-        if !filter.matches(&client, now_ms) || filter.skip_me && client.id == me {
-            continue;
-        }
-        killed += 1;
-        match client.id == me {
+    for client in &clients {
+        match client.id == ctx.conn.info.id {
             // A client that kills itself is closed only after its reply is sent.
             true => ctx.session.closing = true,
             false => client.kill(),
         }
     }
-    match (old_style, killed) {
-        (true, 0) => Err(Reply::error("ERR No such client")),
-        (true, _) => Ok(Reply::OK),
-        (false, _) => Ok(Reply::Int(killed)),
+    match (args.len(), clients.len()) {
+        (2, 0) => Err(Reply::error("ERR No such client")),
+        (2, _) => Ok(Reply::OK),
+        (_, killed) => Ok(Reply::Int(killed as i64)),
     }
-}
-
-fn parse_kill_filter<'a>(args: &[&'a [u8]], users: &UserTable) -> Result<KillFilter<'a>, Reply> {
-    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
-    let (pairs, rest) = args.as_chunks::<2>();
-    for &[option, value] in pairs {
-        match option {
-            o if is(o, "ID") => {
-                let id =
-                    resp::number::parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
-                let id = id.ok_or_else(|| Reply::error("ERR client-id should be greater than 0"))?;
-                filter.id = Some(id);
-            }
-            o if is(o, "TYPE") => filter.kind = Some(parse_type(value)?),
-            o if is(o, "ADDR") => filter.addr = Some(value),
-            o if is(o, "LADDR") => filter.laddr = Some(value),
-            o if is(o, "MAXAGE") => {
-                let age = resp::number::parse_i64(value)
-                    .ok_or_else(|| Reply::error("ERR maxage is not an integer or out of range"))?;
-                let age = u64::try_from(age).ok().filter(|age| *age > 0);
-                let age = age.ok_or_else(|| Reply::error("ERR maxage should be greater than 0"))?;
-                filter.age_min_ms = Some(age.saturating_mul(1000));
-            }
-            o if is(o, "USER") && users.get(value).is_some() => filter.user = Some(value),
-            o if is(o, "USER") => {
-                let user = String::from_utf8_lossy(value);
-                return Err(Reply::error(format!("ERR No such user '{user}'")));
-            }
-            o if is(o, "SKIPME") && is(value, "YES") => filter.skip_me = true,
-            o if is(o, "SKIPME") && is(value, "NO") => filter.skip_me = false,
-            _ => return Err(syntax_error()),
-        }
-    }
-    if rest.is_empty() { Ok(filter) } else { Err(syntax_error()) }
 }
 
 pub fn pause(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
@@ -322,6 +246,9 @@ mod tests {
 
     #[test]
     fn a_request_is_counted_as_it_was_sent() {
-        assert_eq!(request_bytes(&[b"list"]), b"*2\r\n$6\r\nclient\r\n$4\r\nlist\r\n".len());
+        assert_eq!(
+            request_bytes(Id::ClientList.spec(), &[b"list"]),
+            b"*2\r\n$6\r\nclient\r\n$4\r\nlist\r\n".len()
+        );
     }
 }

@@ -49,7 +49,7 @@ pub async fn run_in_transaction(
     }
 }
 
-fn disabled() -> Reply {
+pub fn disabled() -> Reply {
     Reply::error("ERR This instance has cluster support disabled")
 }
 

@@ -21,9 +21,6 @@ use crate::{
     worker::{Call, Worker},
 };
 
-/// The Redis version that the proxy emulates and reports to clients.
-pub const REDIS_VERSION: &str = "7.2.6";
-
 /// Executes AUTH or HELLO. Before it checks credentials, it waits for a lease of meta so that the users are
 /// up to date.
 pub fn log_in(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
@@ -150,7 +147,7 @@ fn greeting(ctx: &ClientContext) -> Reply {
     let role = (text("role"), text(if is_master { "master" } else { "replica" }));
     let mut fields = vec![
         (text("server"), text("redis")),
-        (text("version"), text(REDIS_VERSION)),
+        (text("version"), text(&ctx.worker.shared.settings.version)),
         (text("proto"), Reply::Int(proto)),
         (text("id"), Reply::Int(ctx.conn.info.id as i64)),
         (text("mode"), text(listener.mode())),
@@ -197,6 +194,7 @@ pub fn reset(ctx: &mut ClientContext) -> Outcome {
     let info = &ctx.conn.info;
     info.names.lock().name = Bytes::new();
     info.flags.reset();
+    *info.moving_notice.lock() = None;
     info.db.store(0, Relaxed);
     Ok(Reply::Simple("RESET"))
 }

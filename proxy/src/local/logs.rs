@@ -1,11 +1,14 @@
-//! Executes TIME, MONITOR and SLOWLOG.
+//! Executes TIME, MONITOR, SLOWLOG and COMMANDLOG.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use resp::Reply;
 
-use super::{Outcome, integer, too_many_args};
-use crate::{connection::ClientContext, stats::slowlog::Entry};
+use super::{Outcome, integer, is, too_many_args};
+use crate::{
+    connection::ClientContext,
+    stats::slowlog::{Entry, Log},
+};
 
 /// The number of entries that SLOWLOG GET shows by default.
 const SLOWLOG_SHOWN: usize = 10;
@@ -26,27 +29,45 @@ pub fn monitor(ctx: &mut ClientContext) {
     }
 }
 
-pub fn slowlog_len(ctx: &ClientContext) -> Reply {
-    Reply::Int(ctx.worker.shared.stats.slowlog.lock().len() as i64)
+pub fn len(ctx: &ClientContext, log: Log) -> Reply {
+    Reply::Int(ctx.worker.shared.stats.log(log).lock().len() as i64)
 }
 
-pub fn slowlog_reset(ctx: &ClientContext) -> Reply {
-    ctx.worker.shared.stats.slowlog.lock().clear();
+pub fn reset(ctx: &ClientContext, log: Log) -> Reply {
+    ctx.worker.shared.stats.log(log).lock().clear();
     Reply::OK
 }
 
-pub fn slowlog_get(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let count = match args {
-        [_] => SLOWLOG_SHOWN,
-        [_, count] => match integer(count) {
-            Ok(-1) => usize::MAX,
-            Ok(count @ 0..) => usize::try_from(count).unwrap_or(usize::MAX),
-            _ => return Err(Reply::error("ERR count should be greater than or equal to -1")),
-        },
-        _ => return Err(too_many_args("slowlog", args)),
-    };
-    let slowlog = ctx.worker.shared.stats.slowlog.lock();
-    Ok(Reply::Array(slowlog.entries().take(count).map(describe).collect()))
+/// Executes SLOWLOG GET.
+pub fn get_slow(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    match args {
+        [_] => Ok(get(ctx, SLOWLOG_SHOWN, Log::Slow)),
+        [_, text] => Ok(get(ctx, count(text)?, Log::Slow)),
+        _ => Err(too_many_args("slowlog", args)),
+    }
+}
+
+pub fn get(ctx: &ClientContext, count: usize, log: Log) -> Reply {
+    Reply::Array(ctx.worker.shared.stats.log(log).lock().entries().take(count).map(describe).collect())
+}
+
+/// Parses the number of entries to show.
+pub fn count(text: &[u8]) -> Result<usize, Reply> {
+    match integer(text) {
+        Ok(-1) => Ok(usize::MAX),
+        Ok(count @ 0..) => Ok(usize::try_from(count).unwrap_or(usize::MAX)),
+        _ => Err(Reply::error("ERR count should be greater than or equal to -1")),
+    }
+}
+
+/// Parses the name of a log of COMMANDLOG.
+pub fn named(name: &[u8]) -> Result<Log, Reply> {
+    let logs =
+        [("slow", Log::Slow), ("large-request", Log::LargeRequests), ("large-reply", Log::LargeReplies)];
+    let found = logs.into_iter().find_map(|(known, log)| is(name, known).then_some(log));
+    found.ok_or_else(|| {
+        Reply::error("ERR type should be one of the following: slow, large-request, large-reply")
+    })
 }
 
 fn describe(entry: &Entry) -> Reply {
@@ -54,7 +75,7 @@ fn describe(entry: &Entry) -> Reply {
     Reply::Array(vec![
         Reply::Int(entry.id as i64),
         Reply::Int(entry.time_s as i64),
-        Reply::Int(entry.duration_us as i64),
+        Reply::Int(entry.amount as i64),
         Reply::Array(words),
         Reply::bulk(entry.client.to_string()),
         Reply::Bulk(entry.client_name.clone()),

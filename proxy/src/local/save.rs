@@ -34,8 +34,8 @@ static WARNED_IN_MINUTE: AtomicU64 = AtomicU64::new(0);
 
 /// Executes BGSAVE or SAVE outside a transaction.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    if !are_valid(args) {
-        return ctx.reply(&syntax_error());
+    if let Some(refusal) = refusal(&ctx.worker, args) {
+        return ctx.reply(&refusal);
     }
     let (worker, is_background) = (ctx.worker.clone(), call.spec.id == Id::Bgsave);
     ctx.reply_async(call, async move {
@@ -50,8 +50,8 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 
 /// Executes BGSAVE after the key commands of a transaction. Redis refuses SAVE there.
 pub async fn run_in_transaction(worker: &Worker, args: &[&[u8]]) -> Reply {
-    if !are_valid(args) {
-        return syntax_error();
+    if let Some(refusal) = refusal(worker, args) {
+        return refusal;
     }
     match has_archive(worker).await {
         Ok(true) => worker.cluster.request_backup().await.err().unwrap_or(SCHEDULED),
@@ -60,8 +60,21 @@ pub async fn run_in_transaction(worker: &Worker, args: &[&[u8]]) -> Reply {
     }
 }
 
-fn are_valid(args: &[&[u8]]) -> bool {
-    args.len() <= 1 && args.iter().all(|word| is(word, "SCHEDULE"))
+/// Returns the error for arguments that start no save.
+fn refusal(worker: &Worker, args: &[&[u8]]) -> Option<Reply> {
+    match args {
+        [] => None,
+        [word] if is(word, "SCHEDULE") => None,
+        [word] if is(word, "CANCEL") => {
+            Some(Reply::error(match worker.cluster.backups().and_then(|backups| backups.requested) {
+                Some(_) => {
+                    "ERR A backup cannot be cancelled: let it end, and remove it with `miraft backup delete`"
+                }
+                None => "ERR Background saving is currently not in progress or scheduled",
+            }))
+        }
+        _ => Some(syntax_error()),
+    }
 }
 
 /// Returns true if the cluster has an archive, and warns otherwise. Waits while the cluster is starting: storage

@@ -40,6 +40,29 @@ pub async fn run_in_transaction(worker: &Worker, caller: Caller, id: Id, args: &
     }
 }
 
+/// Executes SCRIPT SHOW.
+pub fn show(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let (backend, caller, digest) =
+        (ctx.worker.backend.clone(), ctx.caller(), Bytes::copy_from_slice(args[1]));
+    ctx.reply_async(call, source(backend, caller, digest));
+}
+
+/// Returns the script with this digest from any group that has it.
+pub async fn source(backend: Rc<dyn Submit>, caller: Caller, digest: Bytes) -> Reply {
+    let caller = Caller { protocol: Protocol::Resp2, db: 0, ..caller };
+    let found = |(_, reply)| match reply {
+        Reply::Array(mut scripts) => scripts.pop().filter(|script| matches!(script, Reply::Bulk(_))),
+        error => Some(error),
+    };
+    match send_to_all_groups(backend, caller, Id::KnowScripts, vec![digest]).await {
+        Ok(replies) => replies
+            .into_iter()
+            .find_map(found)
+            .unwrap_or_else(|| Reply::error("NOSCRIPT No matching script.")),
+        Err(error) => error.into(),
+    }
+}
+
 /// An internal command and its arguments, to be sent to every group.
 type InternalCommand = (Id, Vec<Bytes>);
 

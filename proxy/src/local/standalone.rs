@@ -3,7 +3,7 @@
 
 use resp::Reply;
 
-use super::{Outcome, connection::REDIS_VERSION, integer, is, syntax_error};
+use super::{Outcome, integer, is, syntax_error};
 use crate::clients::Keyspace;
 
 /// Executes BGREWRITEAOF, which does nothing because there is no append-only file.
@@ -27,7 +27,7 @@ pub fn not_allowed(name: &str) -> Reply {
 }
 
 /// Executes LOLWUT. It draws nothing, but validates the numeric arguments of versions 5 and 6 as Redis does.
-pub fn lolwut(args: &[&[u8]]) -> Outcome {
+pub fn lolwut(announced: &str, args: &[&[u8]]) -> Outcome {
     if let [word, version, numbers @ ..] = args
         && is(word, "VERSION")
     {
@@ -38,7 +38,7 @@ pub fn lolwut(args: &[&[u8]]) -> Outcome {
         };
         numbers.iter().take(most).try_for_each(|number| integer(number).map(drop))?;
     }
-    Ok(Reply::Verbatim(*b"txt", format!("Redis ver. {REDIS_VERSION}\n").into()))
+    Ok(Reply::Verbatim(*b"txt", format!("Redis ver. {announced}\n").into()))
 }
 
 pub fn shutdown(args: &[&[u8]]) -> Reply {

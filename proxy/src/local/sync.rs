@@ -1,5 +1,5 @@
-//! SYNC, PSYNC and REPLCONF, as far as `redis-cli --rdb` needs them: the client gets an RDB file of the whole
-//! cluster, and no stream of commands after it.
+//! SYNC, PSYNC and REPLCONF, as far as `redis-cli --rdb` needs them: the client gets an RDB file of the keys
+//! that it sees, and no stream of commands after it.
 //!
 //! ```text
 //! "\n"*  ["+FULLRESYNC id 0\r\n"]  "$EOF:" mark "\r\n"  file  mark        mark: 40 random bytes
@@ -68,7 +68,8 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let version = RDB_VERSIONS.get(settings.limit(Number::RdbVersion)).and_then(|word| word.parse().ok());
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
     let (keys, functions) = (!options.skips_keys, !options.skips_functions);
-    let request = Request { keys, functions, version: version.and_then(Version::of), stall_timeout };
+    let slots = (ctx.session.keyspace == Keyspace::Announced).then(|| ctx.scope(false).slots().clone());
+    let request = Request { keys, slots, functions, version: version.and_then(Version::of), stall_timeout };
     let client = Client { conn: ctx.conn.clone(), stall_timeout };
     ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
         ctx.session.closing |= refused.is_none();
@@ -81,10 +82,8 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
     let session = &ctx.session;
     let gets_messages =
         ctx.conn.info.is_subscribed() || session.monitor.is_some() || session.tracking.is_some();
-    Some(if !session.access.account().user.may_read_all_keys_with(call.spec, args) {
+    Some(if !session.access.account().user.may_read_all_keys_with(session.db, call.spec, args) {
         "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
-    } else if session.keyspace == Keyspace::Announced {
-        "ERR an export contains the whole cluster, so it is served on the plain listener of a proxy (`plain_listen`)"
     } else if !session.sync.rdb_only {
         "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"
     } else if !session.sync.reads_end_mark {

@@ -10,10 +10,10 @@ use resp::Reply;
 use super::{
     Outcome, acl,
     asynchronous::{AsyncCall, AsyncContext},
-    client, cluster, config, connection, function, info, latency, logs, migrate, pubsub, replication, save,
-    script, sentinel, standalone, sync, tracking, transaction, watch,
+    client, cluster, config, connection, function, hot_keys, info, latency, logs, migrate, pubsub,
+    replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
 };
-use crate::{connection::ClientContext, worker::Call};
+use crate::{connection::ClientContext, stats::slowlog::Log, worker::Call};
 
 /// A function that returns the command's reply at once.
 type ImmediateFn = fn(&mut ClientContext, &[&[u8]]) -> Outcome;
@@ -58,12 +58,14 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         AclWhoami => Immediate(|ctx, _| Ok(Reply::Bulk(ctx.session.access.account().name.clone()))),
 
         ClientCaching => Immediate(|ctx, args| tracking::caching(ctx, args[1])),
+        ClientCapa => Immediate(client::capabilities),
         ClientGetname => Immediate(|ctx, _| Ok(client::name(ctx))),
         ClientGetredir => Immediate(|ctx, _| Ok(Reply::Int(ctx.conn.info.tracking.redirect()))),
         ClientId => Immediate(|ctx, _| Ok(Reply::Int(ctx.conn.info.id as i64))),
         ClientInfo => Immediate(|ctx, args| Ok(client::info(ctx, args))),
         ClientKill => Immediate(client::kill),
         ClientList => Immediate(client::list),
+        ClientMaintNotifications => Immediate(client::maintenance),
         ClientNoEvict => Immediate(|ctx, args| client::set_flag(&ctx.conn.info.flags.no_evict, args[1])),
         ClientNoTouch => Immediate(|ctx, args| client::no_touch(ctx, args[1])),
         ClientPause => Immediate(client::pause),
@@ -79,6 +81,9 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Readonly => Immediate(|ctx, _| connection::cluster_mode(ctx, Some(true))),
         Readwrite => Immediate(|ctx, _| connection::cluster_mode(ctx, Some(false))),
         ClusterHelp => Immediate(|ctx, _| cluster::help(ctx)),
+        ClusterFlushslot | ClusterSlotStats | Clusterscan => Async(slots::run, |cx, call| {
+            Box::pin(slots::execute(&cx.worker, cx.listener, call.caller, call.spec.id, call.args))
+        }),
         ClusterMetaraft => Unqueued(cluster::meta_raft),
         ClusterCancelslotmigrations | ClusterGetslotmigrations | ClusterMigrateslots | ClusterMigration => {
             Unqueued(cluster::migrate)
@@ -150,6 +155,9 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
             Async(function::run, |cx, call| Box::pin(cx.functions.execute(call.spec, call.args)))
         }
         ScriptDebug => Immediate(|_, args| script::debug(args)),
+        ScriptShow => Async(script::show, |cx, call| {
+            Box::pin(script::source(cx.worker.backend.clone(), call.caller, call.args[1].to_vec().into()))
+        }),
         ScriptKill => Unqueued(|ctx, _, call| script::kill(ctx, b"script", call)),
         ScriptExists | ScriptFlush | ScriptLoad => Async(script::run, |cx, call| {
             Box::pin(script::run_in_transaction(&cx.worker, call.caller, call.spec.id, call.args))
@@ -169,9 +177,18 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         MemoryPurge => Immediate(|_, _| Ok(memory::purge())),
         MemoryStats => Async(info::memory_stats, |cx, _| Box::pin(cx.info.memory_stats())),
         Monitor => Unqueued(|ctx, _, _| logs::monitor(ctx)),
-        SlowlogGet => Immediate(logs::slowlog_get),
-        SlowlogLen => Immediate(|ctx, _| Ok(logs::slowlog_len(ctx))),
-        SlowlogReset => Immediate(|ctx, _| Ok(logs::slowlog_reset(ctx))),
+        SlowlogGet => Immediate(logs::get_slow),
+        SlowlogLen => Immediate(|ctx, _| Ok(logs::len(ctx, Log::Slow))),
+        SlowlogReset => Immediate(|ctx, _| Ok(logs::reset(ctx, Log::Slow))),
+        CommandlogGet => {
+            Immediate(|ctx, args| Ok(logs::get(ctx, logs::count(args[1])?, logs::named(args[2])?)))
+        }
+        CommandlogLen => Immediate(|ctx, args| Ok(logs::len(ctx, logs::named(args[1])?))),
+        CommandlogReset => Immediate(|ctx, args| Ok(logs::reset(ctx, logs::named(args[1])?))),
+        HotkeysGet => Immediate(|ctx, _| Ok(hot_keys::get(ctx))),
+        HotkeysReset => Immediate(|ctx, _| hot_keys::reset(ctx)),
+        HotkeysStart => Immediate(hot_keys::start),
+        HotkeysStop => Immediate(|ctx, _| Ok(hot_keys::stop(ctx))),
         Time => Immediate(|ctx, _| Ok(logs::time(ctx))),
 
         Psubscribe | Publish | PubsubChannels | PubsubNumpat | PubsubNumsub | PubsubShardchannels
@@ -192,7 +209,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Bgrewriteaof => Immediate(|_, _| Ok(standalone::rewrite_log())),
         Debug => Immediate(|_, _| Err(CommandError::DebugDisabled.into())),
         Failover => Immediate(|_, _| Err(standalone::not_allowed("FAILOVER"))),
-        Lolwut => Immediate(|_, args| standalone::lolwut(args)),
+        Lolwut => Immediate(|ctx, args| standalone::lolwut(&ctx.worker.shared.settings.version, args)),
         ModuleList => Immediate(|_, _| Ok(Reply::Array(Vec::new()))),
         ModuleLoad | ModuleLoadex | ModuleUnload => {
             Immediate(|_, _| Err(Reply::error("ERR modules cannot be loaded here")))

@@ -74,8 +74,21 @@ impl Scope {
         Self(Arc::new(SlotSet::all()))
     }
 
+    /// Returns the slots that a client's whole-database commands cover. In the announced keyspace, a write covers only
+    /// the slots whose master is this proxy.
+    pub fn seen_in(keyspace: Keyspace, backend: &dyn Submit, writes: bool) -> Self {
+        match keyspace {
+            Keyspace::Announced => Self::of(backend.visible_slots(writes)),
+            Keyspace::Whole => Self::everything(),
+        }
+    }
+
     pub fn of(slots: Arc<SlotSet>) -> Self {
         Self(slots)
+    }
+
+    pub fn slots(&self) -> &SlotSet {
+        &self.0
     }
 
     pub fn is_empty(&self) -> bool {

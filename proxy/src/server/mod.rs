@@ -5,6 +5,7 @@
 
 mod listener;
 mod metrics;
+mod moving;
 pub mod script_reports;
 mod sockets;
 mod tls;
@@ -152,12 +153,14 @@ async fn run_until_stopped(
 
     stop.cancelled().await;
     cluster.withdraw().await;
+    let noticed_at = tokio::time::Instant::now() + READINESS_GRACE;
+    moving::send_clients_away(&shared, &cluster).await;
     if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
         tracing::info!(
             "shutting down: still accepting clients for {} s, until load balancers have noticed",
             READINESS_GRACE.as_secs()
         );
-        sleep(READINESS_GRACE).await;
+        tokio::time::sleep_until(noticed_at).await;
     }
     closing.cancel();
     drain_clients(&shared).await;

@@ -55,6 +55,7 @@ impl ScriptEvents for ScriptReports {
             denied_call::Reason::Command => Reason::Command,
             denied_call::Reason::Key => Reason::Key,
             denied_call::Reason::Channel => Reason::Channel,
+            denied_call::Reason::Database => Reason::Database,
         };
         let name = client.login.account().name.clone();
         authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);

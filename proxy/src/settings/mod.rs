@@ -46,6 +46,14 @@ pub enum Number {
     OutputBytesMax,
     SlowlogSlowerUs,
     SlowlogLen,
+    /// The number of words, and of bytes per word, that a log keeps of a command.
+    SlowlogWords,
+    SlowlogWordBytes,
+    /// The sizes in bytes above which COMMANDLOG records a request or a reply, and the lengths of those logs.
+    LargeRequestBytes,
+    LargeRequestsLen,
+    LargeReplyBytes,
+    LargeRepliesLen,
     LatencyThresholdMs,
     ProtectedMode,
     PubsubHardBytes,
@@ -112,6 +120,8 @@ pub struct Settings {
     pub acl_file: Option<String>,
     /// The path of the Unix socket.
     pub unixsocket: Option<String>,
+    /// The Redis version that HELLO and INFO announce.
+    pub version: String,
     /// The name under which Sentinel clients ask for the master.
     pub sentinel_name: String,
     /// True if clients of the Sentinel listener must log in.
@@ -137,6 +147,7 @@ impl Settings {
             file: options.settings_file.as_deref().map(SettingsFile::new),
             acl_file: options.aclfile.clone(),
             unixsocket: options.unixsocket.clone(),
+            version: options.announce_version.clone(),
             sentinel_name: options.sentinel_name.clone(),
             sentinel_auth: options.sentinel_auth,
         };
@@ -152,6 +163,12 @@ impl Settings {
             (Number::PubsubHardBytes, 32 << 20),
             (Number::PubsubSoftBytes, 8 << 20),
             (Number::PubsubSoftS, 60),
+            (Number::LargeRequestBytes, 1 << 20),
+            (Number::LargeRequestsLen, 128),
+            (Number::LargeReplyBytes, 1 << 20),
+            (Number::LargeRepliesLen, 128),
+            (Number::SlowlogWords, 32),
+            (Number::SlowlogWordBytes, 128),
             (Number::AclLogLen, 128),
             (Number::LatencyTracking, 1),
             (Number::TrackingTableKeys, 1_000_000),

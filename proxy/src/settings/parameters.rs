@@ -63,7 +63,7 @@ pub const BYTES_MAX: i64 = resp::request::BUFFER_BYTES_MAX as i64;
 pub const INT_MAX: i64 = i32::MAX as i64;
 
 /// The values of `rdb-version`. With `auto`, an export has the oldest version that can store the data.
-pub const RDB_VERSIONS: &[&str] = &["auto", "10", "11", "12", "80"];
+pub const RDB_VERSIONS: &[&str] = &["auto", "10", "11", "12", "14", "80"];
 
 const MAJORITY: &str = "each write waits for a majority of the replicas";
 const NO_DUMPS: &str = "keys are in the data directories of the storage nodes, and there are no dump files";
@@ -77,6 +77,14 @@ static PARAMETERS: &[Parameter] = &[
     parameter("client-query-buffer-limit", Kind::Number(Number::QueryBytesMax, 1 << 20, BYTES_MAX, true)),
     parameter("slowlog-log-slower-than", Kind::Number(Number::SlowlogSlowerUs, -1, i64::MAX, false)),
     parameter("slowlog-max-len", Kind::Number(Number::SlowlogLen, 0, i64::MAX, false)),
+    parameter("slowlog-entry-max-argc", Kind::Number(Number::SlowlogWords, 2, INT_MAX, false)),
+    parameter("slowlog-entry-max-string-len", Kind::Number(Number::SlowlogWordBytes, 1, BYTES_MAX, true)),
+    parameter("commandlog-execution-slower-than", Kind::Number(Number::SlowlogSlowerUs, -1, i64::MAX, false)),
+    parameter("commandlog-slow-execution-max-len", Kind::Number(Number::SlowlogLen, 0, i64::MAX, false)),
+    parameter("commandlog-request-larger-than", Kind::Number(Number::LargeRequestBytes, -1, i64::MAX, false)),
+    parameter("commandlog-large-request-max-len", Kind::Number(Number::LargeRequestsLen, 0, i64::MAX, false)),
+    parameter("commandlog-reply-larger-than", Kind::Number(Number::LargeReplyBytes, -1, i64::MAX, false)),
+    parameter("commandlog-large-reply-max-len", Kind::Number(Number::LargeRepliesLen, 0, i64::MAX, false)),
     parameter("latency-monitor-threshold", Kind::Number(Number::LatencyThresholdMs, 0, i64::MAX, false)),
     parameter("busy-reply-threshold", Kind::Number(Number::BusyReplyMs, 0, i64::MAX, false)),
     parameter("lua-time-limit", Kind::Number(Number::BusyReplyMs, 0, i64::MAX, false)),
@@ -120,6 +128,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("no-appendfsync-on-rewrite", Kind::IgnoredFlag("no")),
     parameter("repl-backlog-size", Kind::IgnoredNumber("1048576", 1, i64::MAX, true)),
     parameter("repl-backlog-ttl", Kind::IgnoredNumber("3600", 0, i64::MAX, false)),
+    parameter("repl-ping-replica-period", Kind::IgnoredNumber("10", 1, INT_MAX, false)),
     parameter("repl-diskless-sync", Kind::IgnoredFlag("yes")),
     // These are fixed, because a stricter value would not be enforced.
     parameter("min-replicas-to-write", Kind::Fixed("0", MAJORITY)),
@@ -129,6 +138,11 @@ static PARAMETERS: &[Parameter] = &[
     // These tune internals of Redis that do not exist here, and have no effect.
     parameter("hz", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
     parameter("dynamic-hz", Kind::IgnoredFlag("yes")),
+    parameter("array-slice-size", Kind::IgnoredNumber("4096", 256, 65536, false)),
+    parameter("array-sparse-kmax", Kind::IgnoredNumber("10", 0, 256, false)),
+    parameter("array-sparse-kmin", Kind::IgnoredNumber("5", 0, 256, false)),
+    parameter("sanitize-dump-payload", Kind::IgnoredEnum("yes", &["no", "yes", "clients"])),
+    parameter("extended-redis-compatibility", Kind::IgnoredFlag("yes")),
     parameter("activedefrag", Kind::IgnoredFlag("no")),
     parameter("activerehashing", Kind::IgnoredFlag("no")),
     parameter("loglevel", Kind::IgnoredEnum("notice", &["debug", "verbose", "notice", "warning", "nothing"])),
@@ -146,6 +160,11 @@ static PARAMETERS: &[Parameter] = &[
     parameter("tls-port", Kind::Tls(TlsParameter::Port)),
     parameter("unixsocket", Kind::Fixed("", "the option `unixsocket` of the proxy says it")),
     // These are fixed.
+    parameter(
+        "cluster-databases",
+        Kind::Fixed("1", "several announced masters have one database, as in Redis"),
+    ),
+    parameter("cluster-slot-stats-enabled", Kind::Fixed("no", "CLUSTER SLOT-STATS counts only keys")),
     parameter("daemonize", Kind::Fixed("no", "a proxy stays in the foreground")),
     parameter(
         "io-threads",

@@ -11,6 +11,12 @@ pub struct Counters {
     pub input_bytes: AtomicU64,
     pub output_bytes: AtomicU64,
     pub protocol_errors: AtomicU64,
+    /// The numbers of clients that were closed for exceeding the limit of a buffer.
+    pub closed_for_input: AtomicU64,
+    pub closed_for_output: AtomicU64,
+    /// The number of commands that entered the slow log, and the sum of their durations.
+    pub slow_commands: AtomicU64,
+    pub slow_us: AtomicU64,
 }
 
 impl Counters {
@@ -27,6 +33,10 @@ impl Counters {
             &self.input_bytes,
             &self.output_bytes,
             &self.protocol_errors,
+            &self.closed_for_input,
+            &self.closed_for_output,
+            &self.slow_commands,
+            &self.slow_us,
         ] {
             counter.store(0, Relaxed);
         }

@@ -5,8 +5,8 @@ use std::{array, collections::BTreeMap};
 
 use topology::GroupId;
 
-/// A leader's counters of expired keys, keyspace hits, keyspace misses and evicted keys.
-pub type LeaderCounters = [u64; 4];
+/// A leader's counters of expired keys, keyspace hits, keyspace misses, evicted keys and expired fields.
+pub type LeaderCounters = [u64; 5];
 
 #[derive(Debug, Default)]
 pub struct LeaderBaselines(BTreeMap<GroupId, LeaderCounters>);
@@ -34,11 +34,11 @@ mod tests {
     #[test]
     fn counters_of_a_new_leader_start_at_zero() {
         let mut leader_baselines = LeaderBaselines::default();
-        assert_eq!(leader_baselines.since(GroupId(1), [1, 5, 9, 0]), [1, 5, 9, 0]);
-        leader_baselines.remember(GroupId(1), [1, 5, 9, 0]);
-        assert_eq!(leader_baselines.since(GroupId(1), [1, 6, 9, 0]), [0, 1, 0, 0]);
-        assert_eq!(leader_baselines.since(GroupId(1), [3, 2, 0, 0]), [3, 2, 0, 0]);
-        assert_eq!(leader_baselines.since(GroupId(1), [3, 7, 1, 0]), [3, 7, 1, 0]);
-        assert_eq!(leader_baselines.since(GroupId(2), [1, 1, 1, 0]), [1, 1, 1, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [1, 5, 9, 0, 0]), [1, 5, 9, 0, 0]);
+        leader_baselines.remember(GroupId(1), [1, 5, 9, 0, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [1, 6, 9, 0, 0]), [0, 1, 0, 0, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [3, 2, 0, 0, 0]), [3, 2, 0, 0, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [3, 7, 1, 0, 0]), [3, 7, 1, 0, 0]);
+        assert_eq!(leader_baselines.since(GroupId(2), [1, 1, 1, 0, 0]), [1, 1, 1, 0, 0]);
     }
 }

@@ -3,6 +3,7 @@
 mod counters;
 mod errors;
 mod histogram;
+pub mod hot_keys;
 pub mod latency;
 pub mod leaders;
 pub mod memory;
@@ -31,10 +32,11 @@ pub use self::{
 };
 use self::{
     errors::Counts as ErrorCounts,
+    hot_keys::HotKeys,
     latency::Latency,
     leaders::LeaderBaselines,
     rates::{Rates, Totals},
-    slowlog::Slowlog,
+    slowlog::{Log, Slowlog},
 };
 
 /// All statistics of a proxy process. Each worker writes only its own counters, and readers sum them.
@@ -43,7 +45,10 @@ pub struct Statistics {
     counters: Vec<Counters>,
     /// The command statistics of each worker.
     commands: Vec<CommandStats>,
-    pub slowlog: Mutex<Slowlog>,
+    logs: [Mutex<Slowlog>; 3],
+    pub hot_keys: HotKeys,
+    /// The longest duration of a command that entered the slow log.
+    pub slowest_us: AtomicU64,
     pub latency: Mutex<Latency>,
     pub rates: Mutex<Rates>,
     /// The counters of the group leaders at the last CONFIG RESETSTAT, which INFO subtracts.
@@ -60,7 +65,9 @@ impl Statistics {
         Self {
             counters: repeat_with(Counters::default).take(workers).collect(),
             commands: repeat_with(CommandStats::default).take(workers).collect(),
-            slowlog: Mutex::default(),
+            logs: Default::default(),
+            hot_keys: HotKeys::default(),
+            slowest_us: AtomicU64::default(),
             latency: Mutex::default(),
             rates: Mutex::default(),
             leader_baselines: Mutex::default(),
@@ -68,6 +75,10 @@ impl Statistics {
             used_bytes: AtomicU64::default(),
             used_bytes_peak: AtomicU64::default(),
         }
+    }
+
+    pub fn log(&self, log: Log) -> &Mutex<Slowlog> {
+        &self.logs[log as usize]
     }
 
     /// Returns the traffic counters of one worker.
@@ -113,6 +124,7 @@ impl Statistics {
     /// Resets the traffic counters and command statistics of all workers, for CONFIG RESETSTAT.
     pub fn reset(&self) {
         self.counters.iter().for_each(Counters::reset);
+        self.slowest_us.store(0, Relaxed);
         self.commands.iter().for_each(CommandStats::reset);
     }
 }

@@ -8,45 +8,54 @@ use commands::{Kind, Spec};
 
 use super::redact;
 
-/// The maximum number of words kept per command, as in Redis.
-const WORDS_MAX: usize = 32;
-/// The maximum number of bytes kept per word, as in Redis.
-const WORD_BYTES_MAX: usize = 128;
 /// The size in bytes of a count or length in the encoding of [`SavedArgs`].
 const NUMBER_BYTES: usize = size_of::<u64>();
+
+/// Returns the size in bytes of a command as a RESP request; `args` exclude the command's name.
+pub fn request_bytes(spec: &Spec, args: &[&[u8]]) -> usize {
+    let line = |number: usize| number.checked_ilog10().unwrap_or(0) as usize + 4;
+    let words = args.iter().map(|arg| arg.len()).chain([spec
+        .full_name
+        .bytes()
+        .take_while(|&byte| byte != b'|')
+        .count()]);
+    line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
+}
 
 /// The arguments of a command, truncated and with secrets redacted, in one allocation:
 ///
 /// ```text
-/// arguments:u64le  n × ( len:u64le  bytes )
+/// arguments:u64le  n × ( len:u64le  kept:u64le  bytes )
 /// ```
 ///
 /// `arguments` and `len` are the original count and length, although only a prefix is stored.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct SavedArgs(Box<[u8]>);
 
 impl SavedArgs {
     /// Truncates and redacts a command's arguments; `args` exclude the command name.
-    pub fn of(spec: &Spec, args: &[&[u8]]) -> Self {
+    pub fn of(spec: &Spec, args: &[&[u8]], words_max: usize, word_bytes_max: usize) -> Self {
         // The limit includes the command name and the final "... (n more arguments)" word.
-        let kept = if args.len() < WORDS_MAX { args.len() } else { WORDS_MAX - 2 };
+        let kept = if args.len() < words_max { args.len() } else { words_max - 2 };
         // Only commands that the proxy answers itself can contain secrets.
         if !matches!(spec.kind, Kind::Local) {
-            return Self::truncated(args.len(), &args[..kept]);
+            return Self::truncated(args.len(), &args[..kept], word_bytes_max);
         }
         let mut words: Vec<&[u8]> = vec![spec.container().as_bytes()];
         words.extend(&args[..kept]);
-        Self::truncated(args.len(), &redact::shown(&words)[1..])
+        Self::truncated(args.len(), &redact::shown(&words)[1..], word_bytes_max)
     }
 
     /// Encodes the `kept` arguments of a command that had `count` arguments in total.
-    fn truncated(count: usize, kept: &[&[u8]]) -> Self {
-        let bytes: usize = kept.iter().map(|arg| NUMBER_BYTES + arg.len().min(WORD_BYTES_MAX)).sum();
+    fn truncated(count: usize, kept: &[&[u8]], word_bytes_max: usize) -> Self {
+        let bytes: usize = kept.iter().map(|arg| 2 * NUMBER_BYTES + arg.len().min(word_bytes_max)).sum();
         let mut out = Vec::with_capacity(NUMBER_BYTES + bytes);
         out.put_u64_le(count as u64);
         for arg in kept {
             out.put_u64_le(arg.len() as u64);
-            out.put_slice(&arg[..arg.len().min(WORD_BYTES_MAX)]);
+            let start = &arg[..arg.len().min(word_bytes_max)];
+            out.put_u64_le(start.len() as u64);
+            out.put_slice(start);
         }
         Self(out.into())
     }
@@ -57,7 +66,8 @@ impl SavedArgs {
         let mut list = Vec::new();
         while rest.has_remaining() {
             let len = rest.get_u64_le() as usize;
-            let start = rest.copy_to_bytes(len.min(WORD_BYTES_MAX));
+            let kept = rest.get_u64_le() as usize;
+            let start = rest.copy_to_bytes(kept);
             list.push(match len - start.len() {
                 0 => start,
                 more => [&start[..], format!("... ({more} more bytes)").as_bytes()].concat().into(),
@@ -77,7 +87,8 @@ pub struct Entry {
     pub id: u64,
     /// The time of logging, in seconds since the Unix epoch.
     pub time_s: u64,
-    pub duration_us: u64,
+    /// The duration in microseconds, or in the logs of large commands the size in bytes.
+    pub amount: u64,
     pub spec: &'static Spec,
     /// True if the client wrote the command name in upper case.
     pub in_capitals: bool,
@@ -97,6 +108,14 @@ impl Entry {
         let args = self.args.as_ref().map_or_else(subcommand, SavedArgs::list);
         std::iter::once(name.into()).chain(args).collect()
     }
+}
+
+/// The three logs of COMMANDLOG. SLOWLOG shows the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Log {
+    Slow,
+    LargeRequests,
+    LargeReplies,
 }
 
 /// The bounded log of the most recent slow commands.
@@ -138,7 +157,7 @@ mod tests {
         Entry {
             id: 0,
             time_s: 1,
-            duration_us: 0,
+            amount: 0,
             spec: commands::named(line).unwrap(),
             in_capitals: line[0][0].is_ascii_uppercase(),
             args,
@@ -148,7 +167,7 @@ mod tests {
     }
 
     fn shown(line: &[&[u8]]) -> Vec<String> {
-        let args = SavedArgs::of(commands::named(line).unwrap(), &line[1..]);
+        let args = SavedArgs::of(commands::named(line).unwrap(), &line[1..], 32, 128);
         let words = entry(line, Some(args)).words();
         words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
     }
@@ -156,10 +175,10 @@ mod tests {
     #[test]
     fn only_the_newest_entries_are_kept() {
         let mut log = Slowlog::default();
-        for duration_us in 0..5 {
-            log.push(Entry { duration_us, ..entry(&[b"get"], None) }, 3);
+        for amount in 0..5 {
+            log.push(Entry { amount, ..entry(&[b"get"], None) }, 3);
         }
-        let kept: Vec<_> = log.entries().map(|e| (e.id, e.duration_us)).collect();
+        let kept: Vec<_> = log.entries().map(|e| (e.id, e.amount)).collect();
         assert_eq!(kept, [(4, 4), (3, 3), (2, 2)]);
     }
 

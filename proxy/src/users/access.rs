@@ -112,11 +112,11 @@ impl Access {
     }
 
     /// Checks that the client may run the command; `args` exclude the command's name.
-    pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Refusal> {
+    pub fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Refusal> {
         if self.needs_login() && !spec.flags.has(flag::NO_AUTH) {
             return Err(Refusal::NoAuth);
         }
-        self.account.user.check(spec, args).map_err(Refusal::Denied)
+        self.account.user.check(db, spec, args).map_err(Refusal::Denied)
     }
 }
 

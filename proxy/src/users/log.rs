@@ -27,6 +27,7 @@ pub enum Reason {
     Command,
     Key,
     Channel,
+    Database,
     Auth,
     /// A client certificate named a user that does not exist or is disabled.
     TlsCert,
@@ -38,6 +39,7 @@ impl Reason {
             Self::Command => "command",
             Self::Key => "key",
             Self::Channel => "channel",
+            Self::Database => "database",
             Self::Auth => "auth",
             Self::TlsCert => "tls-cert",
         }
@@ -49,6 +51,7 @@ impl Reason {
             Denial::Command => Some(Self::Command),
             Denial::Key(_) => Some(Self::Key),
             Denial::Channel(_) => Some(Self::Channel),
+            Denial::Database(_) => Some(Self::Database),
             Denial::SortOption(_) => None,
         }
     }
@@ -74,7 +77,7 @@ impl Context {
 
 /// Counters of ACL denials since the process started, one for each reason.
 #[derive(Debug, Default)]
-pub struct Denied([AtomicU64; 5]);
+pub struct Denied([AtomicU64; 6]);
 
 impl Denied {
     pub fn count(&self, reason: Reason) {

@@ -31,7 +31,7 @@ fn store(list: &[(&str, u64, &str)]) -> UserStore {
 fn may(access: &Access, command: &str) -> bool {
     let argv: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     let spec = commands::resolve(&argv).unwrap();
-    !access.is_restricted || access.check(spec, &argv[1..]).is_ok()
+    !access.is_restricted || access.check(0, spec, &argv[1..]).is_ok()
 }
 
 pub const OPEN: &str = "on nopass ~* &* +@all";
@@ -56,7 +56,7 @@ fn everyone_may_do_everything_until_users_say_otherwise() {
 fn no_login_is_needed_while_the_default_user_has_no_password() {
     let store = store(&[("default", 1, "off nopass ~* &* +@all")]);
     let mut access = Access::new(&store);
-    assert!(matches!(access.check(commands::lookup(b"get").unwrap(), &[b"k"]), Err(Refusal::NoAuth)));
+    assert!(matches!(access.check(0, commands::lookup(b"get").unwrap(), &[b"k"]), Err(Refusal::NoAuth)));
     for (revision, rules, may_get) in [(2, OPEN, true), (3, "off >x ~* +@all", false)] {
         store.install(store.table().next(&users(revision, &[("default", 1, rules)])));
         access.refresh(&store).unwrap();

@@ -1,6 +1,9 @@
 //! Records one worker's commands in the statistics, the slow log and the latency monitor.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use commands::{Spec, flags::flag};
 
@@ -9,9 +12,9 @@ use crate::{
     clients::ClientInfo,
     settings::Number,
     stats::{
-        CommandStats, Counters,
+        CommandStats, Counters, hot_keys,
         latency::Sample,
-        slowlog::{self, SavedArgs},
+        slowlog::{self, Log, SavedArgs},
     },
 };
 
@@ -59,6 +62,18 @@ impl Recorder {
         }
     }
 
+    /// Adds a finished command to the results of HOTKEYS.
+    pub fn record_keys(&self, sample: &hot_keys::Sample, duration_us: u64, reply_bytes: usize) {
+        let env = &self.shared.env;
+        self.shared.stats.hot_keys.record(
+            sample,
+            duration_us,
+            reply_bytes,
+            env.clock.now_ms(),
+            env.entropy.next_u64(),
+        );
+    }
+
     /// Returns true if a duration reaches the threshold of SLOWLOG or of LATENCY.
     pub fn is_slow(&self, duration_us: u64) -> bool {
         let settings = &self.shared.settings;
@@ -72,7 +87,7 @@ impl Recorder {
     pub fn log_slow(
         &self,
         client: &ClientInfo,
-        Call { spec, in_capitals, .. }: Call,
+        call: Call,
         duration_us: u64,
         args: impl FnOnce() -> Option<SavedArgs>,
     ) {
@@ -80,23 +95,67 @@ impl Recorder {
         let time_s = self.shared.env.clock.now_ms() / 1000;
         let (latency_ms, threshold_ms) = (duration_us / 1000, settings.number(Number::LatencyThresholdMs));
         if threshold_ms > 0 && latency_ms >= threshold_ms as u64 {
-            let event = if spec.flags.has(flag::FAST) { "fast-command" } else { "command" };
+            let event = if call.spec.flags.has(flag::FAST) { "fast-command" } else { "command" };
             self.shared.stats.latency.lock().push(event, Sample { time_s, latency_ms });
         }
         let slower_us = settings.number(Number::SlowlogSlowerUs);
         let is_slow = u64::try_from(slower_us).is_ok_and(|limit| duration_us >= limit);
-        if is_slow && !spec.flags.has(flag::SKIP_SLOWLOG) {
-            let entry = slowlog::Entry {
-                id: 0,
-                time_s,
-                duration_us,
-                spec,
-                in_capitals,
-                args: args(),
-                client: client.peer,
-                client_name: client.names.lock().name.clone(),
-            };
-            self.shared.stats.slowlog.lock().push(entry, settings.limit(Number::SlowlogLen));
+        if is_slow {
+            self.log(Log::Slow, client, call, duration_us, args);
         }
+    }
+
+    /// Returns true if a request or a reply of this size belongs in `log`.
+    #[inline]
+    pub fn is_large(&self, log: Log, bytes: usize) -> bool {
+        let limit =
+            if log == Log::LargeRequests { Number::LargeRequestBytes } else { Number::LargeReplyBytes };
+        usize::try_from(self.shared.settings.number(limit)).is_ok_and(|limit| bytes >= limit)
+    }
+
+    /// Returns as much of a command's arguments as a log keeps.
+    pub fn save(&self, spec: &Spec, args: &[&[u8]]) -> SavedArgs {
+        let settings = &self.shared.settings;
+        SavedArgs::of(
+            spec,
+            args,
+            settings.limit(Number::SlowlogWords),
+            settings.limit(Number::SlowlogWordBytes),
+        )
+    }
+
+    /// Adds a command to a log, with its duration in microseconds or its size in bytes.
+    pub fn log(
+        &self,
+        log: Log,
+        client: &ClientInfo,
+        Call { spec, in_capitals, .. }: Call,
+        amount: u64,
+        args: impl FnOnce() -> Option<SavedArgs>,
+    ) {
+        if spec.flags.has(flag::SKIP_SLOWLOG) {
+            return;
+        }
+        if log == Log::Slow {
+            self.increment(|counters| &counters.slow_commands);
+            Counters::add(&self.counters().slow_us, amount);
+            self.shared.stats.slowest_us.fetch_max(amount, Relaxed);
+        }
+        let len = match log {
+            Log::Slow => Number::SlowlogLen,
+            Log::LargeRequests => Number::LargeRequestsLen,
+            Log::LargeReplies => Number::LargeRepliesLen,
+        };
+        let entry = slowlog::Entry {
+            id: 0,
+            time_s: self.shared.env.clock.now_ms() / 1000,
+            amount,
+            spec,
+            in_capitals,
+            args: args(),
+            client: client.peer,
+            client_name: client.names.lock().name.clone(),
+        };
+        self.shared.stats.log(log).lock().push(entry, self.shared.settings.limit(len));
     }
 }

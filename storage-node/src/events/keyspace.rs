@@ -11,6 +11,8 @@ pub struct KeyspaceEvent {
     db: u8,
     key: Bytes,
     event: &'static str,
+    /// The hash fields that the event concerns, if a kind of channel names them.
+    fields: Vec<Bytes>,
     channels: Classes,
 }
 
@@ -19,21 +21,28 @@ impl KeyspaceEvent {
     /// is a shard of a namespace, because an event on one shard is not an event on the namespace.
     pub fn new(wanted: Classes, db: u8, key: &[u8], event: Event) -> Option<Self> {
         let is_wanted = wanted.contains(event.class) && !database::is_shards(db);
-        let announced = || Self { db, key: Bytes::copy_from_slice(key), event: event.name, channels: wanted };
+        let announced = || Self {
+            db,
+            key: Bytes::copy_from_slice(key),
+            event: event.name,
+            fields: Vec::new(),
+            channels: wanted,
+        };
         is_wanted.then(announced)
     }
 
     /// Returns the channel and payload of each message to publish, in the order that Redis uses.
-    pub fn messages(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
-        let by_key = self.channels.contains(Classes::KEYSPACE).then(|| {
-            let channel = notifications::keyspace_channel(self.db, &self.key);
-            (Bytes::from(channel), Bytes::from_static(self.event.as_bytes()))
-        });
-        let by_event = self.channels.contains(Classes::KEYEVENT).then(|| {
-            let channel = notifications::keyevent_channel(self.db, self.event);
-            (Bytes::from(channel), self.key.clone())
-        });
-        by_key.into_iter().chain(by_event)
+    pub fn messages(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let messages = notifications::messages(self.channels, self.db, &self.key, self.event, &self.fields);
+        messages.into_iter().map(|[channel, payload]| (channel.into(), payload.into()))
+    }
+
+    /// Adds the hash fields that the event concerns, if they are published.
+    pub fn with_fields(mut self, fields: &mut dyn Iterator<Item = &[u8]>) -> Self {
+        if self.channels.announces_fields() {
+            self.fields = fields.map(Bytes::copy_from_slice).collect();
+        }
+        self
     }
 }
 

@@ -5,7 +5,7 @@ use commands::wire;
 use datatypes::{
     Kv, Slot, StoreError,
     kv::Visit,
-    rdb::export::{Exporter, Survey},
+    rdb::export::{Exporter, Needs, Survey},
 };
 use scripting::Library;
 
@@ -36,9 +36,9 @@ impl<'a> Closed<'a> {
         Exporter { kv: self, slots: &self.groups[0].applied.slots, now_ms }
     }
 
-    /// Returns what the start of an RDB file depends on. Looks for hash fields that expire only if it `searches`.
+    /// Returns what the start of an RDB file depends on. Reads the keys only if it `searches`.
     pub fn survey(mut self, now_ms: u64, searches: bool) -> Result<Survey, StoreError> {
-        let has_field_expiry = searches && self.exporter(now_ms).has_field_expiry()?;
+        let needs = if searches { self.exporter(now_ms).needs()? } else { Needs::default() };
         let encoded = stored_libraries::encoded(&mut self)?;
         let mut rest = &encoded[..];
         let mut libraries = Vec::new();
@@ -46,7 +46,7 @@ impl<'a> Closed<'a> {
             let library = wire::take_bytes(&mut rest).and_then(Library::decode);
             libraries.push(library.map_err(|_| StoreError::Corrupt("function library"))?.code);
         }
-        Ok(Survey { libraries_version: stored_libraries::version(&mut self)?, libraries, has_field_expiry })
+        Ok(Survey { libraries_version: stored_libraries::version(&mut self)?, libraries, needs })
     }
 
     fn owner(self, key: &[u8]) -> Result<Reader<'a>, StoreError> {

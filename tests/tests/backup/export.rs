@@ -157,6 +157,36 @@ fn assert_same(found: &[String], expected: &[String]) {
     assert_eq!(found.len(), expected.len());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_backup_has_every_key_in_one_file() {
+    let cluster = TestCluster::start_with(|config| config.option(Role::Meta, "groups", 2)).await;
+    let (client, dir) = (&mut cluster.connect().await, tempfile::tempdir().unwrap());
+    cluster.miraft("cluster namespaces add ns:*").unwrap();
+    fill(client, 0).await;
+    let seed = cluster.proxy_address(1, Listener::Cluster);
+    let output = block_in_place(|| {
+        Command::new("redis-cli").args(["--cluster", "backup", &seed]).arg(dir.path()).output()
+    })
+    .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let expected = contents(client).await;
+    play(client, "FLUSHALL => OK").await;
+    let files: Vec<_> = fs::read_dir(&dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().unwrap() == "rdb")
+        .collect();
+    let mut keys = 0;
+    for file in &files {
+        let report =
+            miraft(["import", file.to_str().unwrap(), "--to", &cluster.plain(), "--replace"]).unwrap();
+        keys +=
+            report.split_once("imported ").unwrap().1.split(' ').next().unwrap().parse::<usize>().unwrap();
+    }
+    assert_eq!((files.len(), keys), (3, 22));
+    assert_same(&contents(client).await, &expected);
+}
+
 // covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_type_arrives_in_redis_and_in_another_cluster() {
@@ -384,8 +414,6 @@ async fn only_a_reader_of_all_keys_on_the_plain_listener_gets_a_file() {
             (outcome, _) => panic!("{rules}: {outcome:?}"),
         }
     }
-    let refusal = export_with(&cluster.proxy_address(1, Listener::Cluster), &["--rdb"]).unwrap_err();
-    assert!(refusal.contains("plain listener"), "{refusal}");
 
     assert!(run(client, "PSYNC ? -1").await.contains("cannot have a Redis replica"));
     play(client, "REPLCONF listening-port 1 rdb-only 1 => OK\nREPLCONF capa => -ERR syntax error").await;

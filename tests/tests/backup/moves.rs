@@ -18,8 +18,15 @@ fn cluster_command(cluster: &TestCluster, words: &str) -> Json {
 
 /// Changes keys in all slots, and returns a later moment with the cluster's contents.
 async fn change(cluster: &TestCluster, name: &str) -> (String, Vec<String>) {
-    let writes =
-        (0..50).flat_map(|n| [format!("DEL first:{n}{}", name.len()), format!("HSET hash:{n} {name} 1")]);
+    let writes = (0..50).flat_map(|n| {
+        [
+            format!("DEL first:{n}{}", name.len()),
+            format!("HSET hash:{n} {name} 1"),
+            format!("ARINSERT array:{n} {name}"),
+            format!("BF.ADD filter:{n} {name}"),
+            format!("XADD stream:{n} IDMP producer {} * f v", name.len()),
+        ]
+    });
     send_all(&mut cluster.connect().await, writes.chain(filler(name, 50, 32))).await;
     (moments::next(cluster).await, contents(cluster).await)
 }

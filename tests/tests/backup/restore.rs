@@ -175,7 +175,10 @@ async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     let files = tempdir().unwrap();
     let file = files.path().join("out.rdb").display().to_string();
     let words = format!("rdb --archive {} --at {moment} {file}", archive.path().display());
-    assert_says(&backup_alone(&format!("{words} --rdb-version 10")).await.failed(), &["fields that expire"]);
+    assert_says(
+        &backup_alone(&format!("{words} --rdb-version 10")).await.failed(),
+        &["some hash fields expire"],
+    );
     assert_eq!(fs::read_dir(&files).unwrap().count(), 0);
     assert_says(&backup_alone(&words).await.ok(), &["RDB version 12"]);
     assert_says(&backup_alone(&words).await.failed(), &["exists"]);

@@ -1,17 +1,19 @@
 //! Runs SeaweedFS, a real S3 server, on the loopback address, with dummy credentials and without telemetry.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     net::TcpListener,
     path::PathBuf,
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
-use miraft_tests::wait;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
+    time::{sleep, timeout},
 };
 
 use crate::{
@@ -22,12 +24,16 @@ use crate::{
 
 /// The parts of the server. Each has a port for HTTP and one for gRPC.
 const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
+const STARTS_MAX: usize = 3;
 
 /// A server with one bucket, which is killed when this is dropped.
 pub struct Weed {
     child: Child,
     dir: TempDir,
     grpc_ports: [u16; 4],
+    /// The addresses of the filer and of the S3 part.
+    filer: String,
+    s3: String,
     /// The way to the server's HTTP port.
     pub gateway: Gateway,
     /// The address of the server's HTTPS port.
@@ -42,6 +48,19 @@ impl Weed {
             eprintln!("skipped: {test} needs SeaweedFS; name its program `weed` in MIRAFT_WEED");
             return None;
         };
+        // Another test may take a port between its choice and the server's start.
+        let mut log = String::new();
+        for _ in 0..STARTS_MAX {
+            let mut server = Self::spawn(&program).await;
+            if timeout(TIMEOUT, server.becomes_ready()).await == Ok(true) {
+                return Some(server);
+            }
+            log = fs::read_to_string(server.dir.path().join("log")).unwrap();
+        }
+        panic!("SeaweedFS does not start: {log}");
+    }
+
+    async fn spawn(program: &OsStr) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 -keyout key -out \
                        certificate -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
@@ -66,14 +85,19 @@ impl Weed {
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         let [.., filer, s3] = http_ports.map(|port| format!("127.0.0.1:{port}"));
         let (gateway, tls_address) = (Gateway::start(&s3).await, format!("127.0.0.1:{tls}"));
-        let server = Self { child: command.spawn().unwrap(), dir, grpc_ports, gateway, tls_address };
-        wait::until("SeaweedFS starts", TIMEOUT, async || {
-            let is_ready =
-                create_bucket(&filer).await.unwrap_or(false) && TcpStream::connect(&s3).await.is_ok();
-            if is_ready { Ok(()) } else { Err(fs::read_to_string(server.dir.path().join("log")).unwrap()) }
-        })
-        .await;
-        Some(server)
+        Self { child: command.spawn().unwrap(), dir, grpc_ports, filer, s3, gateway, tls_address }
+    }
+
+    /// Waits until the server has its bucket and accepts connections. Returns false if it ends first.
+    async fn becomes_ready(&mut self) -> bool {
+        while self.child.try_wait().unwrap().is_none() {
+            if create_bucket(&self.filer).await.unwrap_or(false) && TcpStream::connect(&self.s3).await.is_ok()
+            {
+                return true;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        false
     }
 
     /// Returns the file with the certificate of the HTTPS port, which is its own authority.

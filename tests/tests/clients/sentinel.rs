@@ -132,7 +132,14 @@ async fn stop_the_master_in_order(hosts: &mut Hosts) {
     command.args(HOSTS.map(|host| hosts.address(host))).stdin(Stdio::piped());
     let master = named_master(hosts, None).await;
     let client = ready("redis_py_orderly_stop", launch(command)).await;
+    let mut command = program::command("python");
+    command
+        .arg(program::path("python", "redis_py_moving.py"))
+        .arg(hosts.address(master))
+        .stdin(Stdio::piped());
+    let moving = ready("redis_py_moving", launch(command)).await;
     hosts.stop(master).await;
+    timeout(TIMEOUT, moving.end()).await.unwrap().unwrap_or_else(|complaint| panic!("{complaint}"));
     let output = timeout(TIMEOUT, client.end()).await.unwrap();
     eprintln!("redis_py_orderly_stop: {}", output.unwrap_or_else(|complaint| panic!("{complaint}")));
 }

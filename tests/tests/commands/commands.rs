@@ -237,7 +237,7 @@ async fn pipelines_keep_order_across_groups() {
                 0 => number.to_string(),
                 1 => "OK".to_owned(),
                 2 => (number - 1).to_string(),
-                3 => "-ERR unknown command 'NOSUCH', with args beginning with: ".to_owned(),
+                3 => "-ERR unknown command 'NOSUCH'".to_owned(),
                 _ => format!("[{} nil]", number - 3),
             };
             assert_eq!(reply.to_string(), expected, "reply {number} at {address}");

@@ -126,7 +126,9 @@ async fn info_counts_keys_and_those_that_expire() {
         let reply = connection.run(command).await.unwrap();
         assert!(reply.error().is_none(), "{command}: {reply}");
         let shown = info_field(&mut connection, "INFO keyspace", "db12").await.unwrap();
-        let ttl_ms = shown.strip_prefix(&format!("keys={keys},expires={expires},avg_ttl="));
+        let ttl_ms = shown
+            .trim_end_matches(",subexpiry=0")
+            .strip_prefix(&format!("keys={keys},expires={expires},avg_ttl="));
         let ttl_ms: u64 = ttl_ms.unwrap_or_else(|| panic!("{shown} after {command}")).parse().unwrap();
         assert!(if expires == 0 { ttl_ms == 0 } else { (900_000..=1_000_000).contains(&ttl_ms) }, "{shown}");
     }

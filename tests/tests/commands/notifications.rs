@@ -130,7 +130,7 @@ async fn an_unknown_event_class_is_refused() {
     let set = ["CONFIG", "SET", "timeout", "7", "notify-keyspace-events", "Kq"];
     let refused = client.call(set).await.unwrap();
     let text = "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - \
-                Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+                Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.";
     assert_eq!(refused.error(), Some(text));
     assert_eq!(client.run("CONFIG GET timeout").await.unwrap().to_string(), "[timeout 0]");
 }

@@ -32,7 +32,7 @@ async fn transactions_are_atomic() {
          GET {t}a => 2
          DISCARD => -ERR DISCARD without MULTI
          MULTI => OK
-         NOSUCH => -ERR unknown command 'NOSUCH', with args beginning with: 
+         NOSUCH => -ERR unknown command 'NOSUCH'
          SET {t}a 5 => QUEUED
          EXEC => -EXECABORT Transaction discarded because of previous errors.
          MULTI => OK

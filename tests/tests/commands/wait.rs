@@ -36,9 +36,10 @@ async fn wait_counts_the_replicas_that_have_what_was_written() {
     assert_eq!(run(&mut client, "WAIT 2 0").await, "2");
     assert_eq!(run(&mut client, "WAITAOF 1 2 0").await, "[1 2]");
     // In a script, WAIT returns immediately, however many replicas it asks for.
-    let script = "return {redis.call('WAIT', 9, 0), redis.pcall('WAIT', 1, -1).err, redis.pcall('WAITAOF', 0, 0, 0).err}";
+    let script =
+        "return {redis.call('WAIT', 9, 0), redis.pcall('WAIT', 1, -1).err, redis.call('WAITAOF', 0, 9, 0)}";
     let told = client.call(["EVAL", script, "1", "{w}a"]).await.unwrap().to_string();
-    assert_eq!(told, "[2 ERR timeout is negative ERR This Redis command is not allowed from script]");
+    assert_eq!(told, "[2 ERR timeout is negative [1 2]]");
     let mut newcomer = cluster.connect().await;
     assert_eq!(run(&mut newcomer, "WAIT 2 5000").await, "2", "who wrote nothing asks about all");
 

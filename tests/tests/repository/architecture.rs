@@ -558,15 +558,10 @@ fn the_documents_keep_up() {
     expect_none("documents", offenders);
 }
 
-/// Returns the numbers of passed and of applicable tests in Redis's own suite, summed over the table in
-/// COMPATIBILITY.md.
+/// Returns the numbers of passed and of applicable tests in Redis's own suite, from the table in COMPATIBILITY.md.
 fn suite_of_redis(compatibility: &str) -> [u32; 2] {
-    let mut sums = [0; 2];
-    for row in compatibility.lines().filter(|line| line.starts_with("| `unit/")) {
-        let counts = row.split('|').skip(2).map(|cell| cell.trim().parse::<u32>().unwrap());
-        sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-    }
-    sums
+    let row = compatibility.lines().find(|line| line.starts_with("| Redis 8.8 |")).unwrap();
+    [2, 3].map(|column| row.split('|').nth(column).unwrap().trim().parse().unwrap())
 }
 
 #[test]

@@ -11,7 +11,7 @@ use local_cluster::{Config, Listener, MemberId, Role};
 use miraft_tests::{
     cluster::{self, TestCluster, info_field},
     python::python,
-    resp::{Connection, Value, encode},
+    resp::{Connection, Value, encode, play, run},
     wait,
 };
 
@@ -342,4 +342,47 @@ async fn without_meta_users_stay_as_they_are() {
     .await;
     expect_error(&mut open(&cluster.plain()).await, "AUTH steady x", "WRONGPASS ").await;
     expect(&mut client, "GET k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rules_of_redis_8_and_valkey_carry_over() {
+    let cluster = TestCluster::start_small(|config| config).await;
+    let (admin, client) = (&mut cluster.connect().await, &mut cluster.connect().await);
+    play(admin, "ACL SETUSER app on >pw sanitize-payload ~* &* alldbs +@all -@array -@search -vadd -ft.dropindex db=0,3 => OK
+ACL SETUSER app +nonsense => -ERR Error in ACL SETUSER modifier '+nonsense': Unknown command or category name in ACL").await;
+    assert!(run(admin, "ACL LIST").await.contains("db=0,3 +@all -@array -@search -vadd -ft.dropindex"));
+    let denied = "-NOPERM No permissions to access database";
+    play(
+        client,
+        &format!(
+            "SELECT 1 => OK
+AUTH app pw => OK
+GET k => {denied}
+SELECT 2 => {denied}
+SELECT 3 => OK
+SET k v => OK
+ARLEN a => -NOPERM User app has no permissions to run the 'arlen' command
+MOVE k 1 => {denied}
+COPY k l DB 1 => {denied}
+SWAPDB 3 1 => {denied}
+FLUSHALL => {denied}
+MULTI => OK
+SELECT 1 => {denied}
+DISCARD => OK
+MOVE k 0 => 1"
+        ),
+    )
+    .await;
+    let escape = client
+        .call(["EVAL", "redis.call('SELECT', 1) return redis.call('SET', 'k', 'v')", "0"])
+        .await
+        .unwrap();
+    assert!(
+        escape.error().is_some_and(|error| error.contains("No permissions to access database")),
+        "{escape}"
+    );
+    assert!(run(admin, "ACL LOG 1").await.contains("reason database context lua object 1"));
+    play(client, "MULTI => OK\nSET k v => QUEUED").await;
+    play(admin, "ACL SETUSER app resetdbs => OK").await;
+    assert!(run(client, "EXEC").await.contains("no permission to access database"));
 }

@@ -37,7 +37,7 @@ const COMMANDS: [&str; 9] = [
 fn verdicts(user: &User) -> [bool; COMMANDS.len()] {
     COMMANDS.map(|command| {
         let argv: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-        user.check(commands::resolve(&argv).unwrap(), &argv[1..]).is_ok()
+        user.check(0, commands::resolve(&argv).unwrap(), &argv[1..]).is_ok()
     })
 }
 

@@ -25,12 +25,17 @@ pub enum StreamError {
     /// XREAD or XREADGROUP was given different numbers of keys and ids.
     Unbalanced {
         command: &'static str,
-        symbol: char,
+        /// The kinds of id that the command takes.
+        ids: &'static str,
     },
     GroupOfXread,
     NoackOfXread,
     NewOfXread,
     LastOfXreadgroup,
+    LastEntryOfXreadgroup,
+    ClaimOfXread,
+    ClaimNotInteger,
+    NegativeClaim,
     MissingGroup,
     NoKeyOrGroup {
         key: Vec<u8>,
@@ -56,7 +61,8 @@ pub enum StreamError {
     MinIdle(&'static str),
     /// The XCLAIM option whose name this holds has an invalid value.
     ClaimOption(&'static str),
-    UnknownClaimOption(Vec<u8>),
+    /// The command whose name this holds has no such option.
+    UnknownOption(&'static str, Vec<u8>),
     CountNotPositive,
     /// The subcommand `name` of XGROUP or XINFO (`container`) was given invalid arguments.
     Subcommand {
@@ -76,12 +82,12 @@ impl StreamError {
 
     pub(crate) fn text(&self) -> Cow<'static, [u8]> {
         match self {
-            Self::Unbalanced { command, symbol } => owned(&[
+            Self::Unbalanced { command, ids } => owned(&[
                 b"ERR Unbalanced '",
                 command.as_bytes(),
-                b"' list of streams: for each stream key an ID or '",
-                symbol.encode_utf8(&mut [0; 4]).as_bytes(),
-                b"' must be specified.",
+                b"' list of streams: for each stream key an ",
+                ids.as_bytes(),
+                b" must be specified.",
             ]),
             Self::NoKeyOrGroup { key, group } => {
                 owned(&[b"NOGROUP No such key '", text(key), b"' or consumer group '", text(group), b"'"])
@@ -106,8 +112,8 @@ impl StreamError {
             Self::ClaimOption(option) => {
                 owned(&[b"ERR Invalid ", option.as_bytes(), b" option argument for XCLAIM"])
             }
-            Self::UnknownClaimOption(option) => {
-                owned(&[b"ERR Unrecognized XCLAIM option '", text(option), b"'"])
+            Self::UnknownOption(command, option) => {
+                owned(&[b"ERR Unrecognized ", command.as_bytes(), b" option '", text(option), b"'"])
             }
             Self::Subcommand { container, name } => owned(&[
                 b"ERR unknown subcommand or wrong number of arguments for '",
@@ -155,6 +161,16 @@ impl StreamError {
                  consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
                  an empty result set."
             }
+            Self::LastEntryOfXreadgroup => {
+                "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+                 consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would just return \
+                 an empty result set."
+            }
+            Self::ClaimOfXread => {
+                "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead."
+            }
+            Self::ClaimNotInteger => "ERR min-idle-time is not an integer or out of range",
+            Self::NegativeClaim => "ERR min-idle-time must be a positive integer",
             Self::MissingGroup => "ERR Missing GROUP option for XREADGROUP",
             Self::NoKey => {
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -180,7 +196,7 @@ impl StreamError {
             | Self::NoGroup { .. }
             | Self::MinIdle(_)
             | Self::ClaimOption(_)
-            | Self::UnknownClaimOption(_)
+            | Self::UnknownOption(..)
             | Self::Subcommand { .. } => "ERR",
         }
     }

@@ -56,7 +56,7 @@ pub fn remove_all(mut collection: impl RemoveByName, names: &[&[u8]]) -> Result<
     Ok(removed)
 }
 
-/// Returns the reply of HDEL, SREM or ZREM, and emits the keyspace `event` if any element was removed.
+/// Returns the reply of SREM or ZREM, and emits the keyspace `event` if any element was removed.
 pub fn removal_reply(keyspace: &mut Keyspace<'_>, key: &[u8], removed: usize, event: Event) -> Outcome {
     if removed > 0 {
         keyspace.notify_removed(key, event)?;
@@ -104,7 +104,7 @@ pub struct Page {
     pub next: u32,
     /// The elements of this step that match the MATCH pattern.
     pub found: Vec<Element>,
-    /// True if NOVALUES was given, so fields are returned without their values.
+    /// True if NOVALUES or NOSCORES was given, so only the names of elements are returned.
     pub names_only: bool,
 }
 

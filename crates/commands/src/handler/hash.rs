@@ -48,3 +48,12 @@ fn edit<'a, 'kv>(
 ) -> Result<Edit<'a, 'kv>, CommandError> {
     super::edit(keyspace, args.at(0)?, Type::Hash, cx.limits.hash)
 }
+
+/// Emits the events for these fields that were deleted from the hash at `key`, if there are any.
+fn notify_deleted(keyspace: &mut Keyspace<'_>, key: &[u8], fields: &[&[u8]]) -> Result<(), CommandError> {
+    if !fields.is_empty() {
+        keyspace.notify_fields(key, DELETED, fields.iter().copied());
+        keyspace.notify_if_emptied(key)?;
+    }
+    Ok(())
+}

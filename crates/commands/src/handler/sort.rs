@@ -55,6 +55,7 @@ fn store(
         remove(keyspace, target, entry);
         return Ok(());
     }
+    keyspace.notify_overwritten(cx.db, target, entry.kind(), datatypes::Type::List);
     let mut list = keyspace.create_list(entry, cx.limits.list, None);
     list.fill(elements)?;
     list.save()?;

@@ -81,6 +81,7 @@ pub(super) fn store(
         remove(&mut keyspace, key, entry);
         return Ok(count(0));
     }
+    keyspace.notify_overwritten(cx.db, key, entry.kind(), Type::SortedSet);
     let limits = cx.limits.sorted_set;
     let mut set = keyspace.create_sorted(entry, limits, None);
     let is_large = elements.len() as u64 > limits.entries;

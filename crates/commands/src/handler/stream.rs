@@ -12,7 +12,9 @@ mod delete;
 mod group;
 mod info;
 mod info_full;
+mod nack;
 mod pending;
+mod producers;
 mod range;
 mod read;
 mod read_group;
@@ -27,7 +29,9 @@ pub use claim::*;
 pub use delete::*;
 pub use group::*;
 pub use info::*;
+pub use nack::*;
 pub use pending::*;
+pub use producers::{xcfgset, xidmprecord};
 pub use range::*;
 pub use read::*;
 pub use read_group::*;
@@ -35,29 +39,36 @@ pub use setid::*;
 pub use trim::*;
 
 use bytes::Bytes;
-use datatypes::stream::{GroupEdit, Stream, StreamEdit, StreamEntry, StreamId};
+use datatypes::stream::{GroupEdit, References, Stream, StreamEdit, StreamEntry, StreamId};
 use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
 use resp::Reply;
 
-use super::reader;
+use super::{expect_recent, typed_entry, typed_record};
+use crate::args::is;
 use crate::{CommandError, Cx};
 
 /// Returns the stream at `key`, or `None` if the key is missing.
 fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandError> {
-    match reader(kv, cx).lookup(key)? {
-        None => Ok(None),
-        Some(record) if record.kind != Type::Stream => Err(CommandError::WrongType),
-        Some(record) => Ok(Stream::of(&record, cx.db, key)?),
-    }
+    Ok(typed_record(kv, key, Type::Stream, cx)?.map_or(Ok(None), |record| Stream::of(&record, cx.db, key))?)
 }
 
 /// Looks up `key` for writing; fails with WRONGTYPE if it holds a value that is not a stream.
 fn entry(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Entry, CommandError> {
-    let entry = keyspace.entry(key)?;
-    match entry.live() {
-        Some(record) if record.kind != Type::Stream => Err(CommandError::WrongType),
-        _ => Ok(entry),
+    typed_entry(keyspace, key, Type::Stream)
+}
+
+/// Starts a new stream at the entry's key, with the configured retention if the cluster's format can store one.
+fn create_stream<'a, 'kv>(
+    keyspace: &'a mut Keyspace<'kv>,
+    entry: Entry,
+    cx: &Cx,
+) -> Result<StreamEdit<'a, 'kv>, CommandError> {
+    let mut edit = keyspace.create_stream(entry, None)?;
+    let (stream, kv) = edit.split();
+    if expect_recent(kv.format()).is_ok() {
+        stream.set_retention(kv, cx.limits.stream.retention);
     }
+    Ok(edit)
 }
 
 /// Opens the stream at `key` for writing, or returns `None` if the key is missing.
@@ -116,6 +127,13 @@ fn touch_consumer(
         kv.notify(cx.db, key, CONSUMER_CREATED);
     }
     Ok(())
+}
+
+/// Parses KEEPREF, DELREF or ACKED.
+fn parse_references(word: &[u8]) -> Option<References> {
+    let known =
+        [("KEEPREF", References::Keep), ("DELREF", References::Delete), ("ACKED", References::Acknowledged)];
+    known.into_iter().find(|(name, _)| is(word, name)).map(|(_, references)| references)
 }
 
 /// Parses a stream id; a missing sequence number defaults to 0.

@@ -1,6 +1,8 @@
 //! The handlers of the string commands.
 
+mod compare;
 mod get;
+mod increx;
 mod lcs;
 mod multi;
 mod number;
@@ -8,7 +10,9 @@ mod options;
 mod range;
 mod set;
 
+pub use compare::{delex, delifeq, digest};
 pub use get::*;
+pub use increx::*;
 pub use lcs::*;
 pub use multi::*;
 pub use number::*;

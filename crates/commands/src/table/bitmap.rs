@@ -85,7 +85,19 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         "Combines several strings bit by bit and stores the result.",
     )
     .args(&[
-        one_of("operation", &[word("and", "AND"), word("or", "OR"), word("xor", "XOR"), word("not", "NOT")]),
+        one_of(
+            "operation",
+            &[
+                word("and", "AND"),
+                word("or", "OR"),
+                word("xor", "XOR"),
+                word("not", "NOT"),
+                word("diff", "DIFF"),
+                word("diff1", "DIFF1"),
+                word("andor", "ANDOR"),
+                word("one", "ONE"),
+            ],
+        ),
         key_arg("destkey", 0),
         key_arg("key", 1).multiple(),
     ]),

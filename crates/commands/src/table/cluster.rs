@@ -1,8 +1,9 @@
 //! The table rows of the cluster commands, which the proxy executes itself.
 
-use crate::doc::{Group, block, integer, one_of, string, word};
+use crate::doc::{Group, block, integer, one_of, pattern, string, word};
 use crate::flags::category;
-use crate::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
+use crate::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NOSCRIPT, READONLY, STALE, WRITE};
+use crate::keyspec::{key, key_flag::NOT_KEY};
 use crate::spec::{Family, at_least, container, exactly, help, local};
 use crate::{Id, Spec};
 
@@ -37,7 +38,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .flags(CHANGE)
                 .doc("9.0.0", "O(1)", "Ends moves of slots that are under way, which there never are."),
             local(Id::ClusterCountFailureReports, "cluster|count-failure-reports", exactly(3))
-                .flags(ADMIN | STALE)
+                .flags(ADMIN | LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("3.0.0", "O(1)", "Returns how many nodes hold a node for failed.")
                 .args(&[string("node-id")]),
@@ -63,6 +64,15 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .args(&[
                     one_of("options", &[word("force", "FORCE"), word("takeover", "TAKEOVER")]).optional()
                 ]),
+            local(Id::ClusterFlushslot, "cluster|flushslot", at_least(3))
+                .flags(WRITE | ADMIN | NO_ASYNC_LOADING)
+                .acl(category::KEYSPACE)
+                .needs_groups()
+                .doc("9.0.0", "O(1)", "Deletes the keys of a slot of this node.")
+                .args(&[
+                    integer("slot"),
+                    one_of("flush-type", &[word("async", "ASYNC"), word("sync", "SYNC")]).optional(),
+                ]),
             local(Id::ClusterFlushslots, "cluster|flushslots", exactly(2)).flags(CHANGE).doc(
                 "3.0.0",
                 "O(1)",
@@ -84,15 +94,15 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             ),
             help(Id::ClusterHelp, "cluster|help", "5.0.0"),
             local(Id::ClusterInfo, "cluster|info", exactly(2))
-                .flags(STALE)
+                .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("3.0.0", "O(1)", "Returns the state of the cluster as this node sees it."),
             local(Id::ClusterKeyslot, "cluster|keyslot", exactly(3))
-                .flags(STALE)
+                .flags(LOADING | STALE)
                 .doc("3.0.0", "O(N) in the length of the key", "Returns the slot of a key.")
                 .args(&[string("key")]),
             local(Id::ClusterLinks, "cluster|links", exactly(2))
-                .flags(STALE)
+                .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("7.0.0", "O(N) where N is the number of nodes", "Describes the links to other nodes."),
             local(Id::ClusterMeet, "cluster|meet", at_least(4))
@@ -144,28 +154,34 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                             .token("STATUS"),
                     ],
                 )]),
-            local(Id::ClusterMyid, "cluster|myid", exactly(2)).flags(STALE).doc(
+            local(Id::ClusterMyid, "cluster|myid", exactly(2)).flags(LOADING | STALE).doc(
                 "3.0.0",
                 "O(1)",
                 "Returns the id of this node.",
             ),
             local(Id::ClusterMyshardid, "cluster|myshardid", exactly(2))
-                .flags(STALE)
+                .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("7.2.0", "O(1)", "Returns the id of this node's shard."),
             local(Id::ClusterNodes, "cluster|nodes", exactly(2))
-                .flags(STALE)
+                .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("3.0.0", "O(N) where N is the number of nodes", "Describes all nodes of the cluster."),
             local(Id::ClusterReplicas, "cluster|replicas", exactly(3))
-                .flags(ADMIN | STALE)
+                .flags(ADMIN | LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("5.0.0", "O(N) where N is the number of replicas", "Describes the replicas of a node.")
                 .args(&[string("node-id")]),
-            local(Id::ClusterReplicate, "cluster|replicate", exactly(3))
+            local(Id::ClusterReplicate, "cluster|replicate", at_least(3))
                 .flags(CHANGE)
                 .doc("3.0.0", "O(1)", "Makes this node a replica of a master.")
-                .args(&[string("node-id")]),
+                .args(&[one_of(
+                    "args",
+                    &[
+                        string("node-id"),
+                        block("no-one", &[word("no", "NO"), word("one", "ONE")]).since("9.0.0"),
+                    ],
+                )]),
             local(Id::ClusterReset, "cluster|reset", at_least(2))
                 .flags(ADMIN | STALE | NOSCRIPT)
                 .doc(
@@ -197,6 +213,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                             word("stable", "STABLE"),
                         ],
                     ),
+                    integer("timeout").token("TIMEOUT").since("8.0.0").optional(),
                 ]),
             local(Id::ClusterShards, "cluster|shards", exactly(2))
                 .flags(LOADING | STALE)
@@ -207,11 +224,36 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                     "Describes which nodes serve which slots.",
                 ),
             local(Id::ClusterSlaves, "cluster|slaves", exactly(3))
-                .flags(ADMIN | STALE)
+                .flags(ADMIN | LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc("3.0.0", "O(N) where N is the number of replicas", "Describes the replicas of a node.")
                 .deprecated("5.0.0", "`CLUSTER REPLICAS`")
                 .args(&[string("node-id")]),
+            local(Id::ClusterSlotStats, "cluster|slot-stats", at_least(4))
+                .flags(LOADING | STALE)
+                .tips(&["nondeterministic_output", "request_policy:all_shards"])
+                .needs_groups()
+                .doc(
+                    "8.2.0",
+                    "O(N) where N is the number of slots",
+                    "Counts the keys of each slot of this node.",
+                )
+                .args(&[one_of(
+                    "filter",
+                    &[
+                        block("slotsrange", &[integer("start-slot"), integer("end-slot")])
+                            .token("SLOTSRANGE"),
+                        block(
+                            "orderby",
+                            &[
+                                string("metric"),
+                                integer("limit").token("LIMIT").optional(),
+                                one_of("order", &[word("asc", "ASC"), word("desc", "DESC")]).optional(),
+                            ],
+                        )
+                        .token("ORDERBY"),
+                    ],
+                )]),
             local(Id::ClusterSlots, "cluster|slots", exactly(2))
                 .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
@@ -224,6 +266,24 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     )
     .doc("3.0.0", "Depends on the subcommand.", "Looks at and changes the cluster."),
+    local(Id::Clusterscan, "clusterscan", at_least(2))
+        .flags(READONLY)
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .keys(&[key(1, NOT_KEY)])
+        .acl(category::KEYSPACE)
+        .needs_groups()
+        .doc(
+            "9.1.0",
+            "O(N) where N is the number of keys that one call visits",
+            "Iterates over the keys of the whole cluster.",
+        )
+        .args(&[
+            string("cursor"),
+            pattern("match-pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            string("type").token("TYPE").optional(),
+            integer("slot").token("SLOT").optional(),
+        ]),
     local(Id::Readonly, "readonly", exactly(1)).flags(FAST | LOADING | STALE).acl(category::CONNECTION).doc(
         "3.0.0",
         "O(1)",

@@ -1,12 +1,52 @@
 //! The table rows of the connection commands, which the proxy executes itself.
 
-use crate::doc::{Group, block, integer, one_of, string, word};
+use crate::doc::{Arg, Group, block, integer, one_of, string, word};
 use crate::flags::category;
-use crate::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
+use crate::flags::flag::{ADMIN, ALLOW_BUSY, BLOCKING, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::spec::{Family, at_least, container, exactly, help, local};
 use crate::{Id, Spec};
 
 const FAMILY: Family = Family { group: Group::Connection, categories: category::CONNECTION };
+
+const CLIENT_TYPES: &[Arg] = &[
+    word("normal", "NORMAL"),
+    word("master", "MASTER").since("3.2.0"),
+    word("primary", "PRIMARY").since("8.0.0"),
+    word("slave", "SLAVE"),
+    word("replica", "REPLICA").since("5.0.0"),
+    word("pubsub", "PUBSUB"),
+];
+
+/// The filters of CLIENT LIST and CLIENT KILL.
+const CLIENT_FILTERS: &[Arg] = &[
+    integer("id").token("ID").since("2.8.12").optional().multiple(),
+    one_of("client-type", CLIENT_TYPES).token("TYPE").since("2.8.12").optional(),
+    string("user").token("USER").since("6.0.0").optional(),
+    string("addr").token("ADDR").since("2.8.12").optional().display("ip:port"),
+    string("laddr").token("LADDR").since("6.2.0").optional().display("ip:port"),
+    one_of("skipme", &[word("yes", "YES"), word("no", "NO")]).token("SKIPME").optional(),
+    integer("maxage").token("MAXAGE").since("7.4.0").optional(),
+    integer("idle").token("IDLE").since("9.0.0").optional(),
+    integer("db").token("DB").since("9.0.0").optional(),
+    string("name").token("NAME").since("9.0.0").optional(),
+    string("flags").token("FLAGS").since("9.0.0").optional(),
+    string("lib-name").token("LIB-NAME").since("9.0.0").optional(),
+    string("lib-ver").token("LIB-VER").since("9.0.0").optional(),
+    string("capa").token("CAPA").since("9.0.0").optional(),
+    string("ip").token("IP").since("9.0.0").optional(),
+    integer("not-id").token("NOT-ID").since("9.0.0").optional().multiple(),
+    one_of("not-client-type", CLIENT_TYPES).token("NOT-TYPE").since("9.0.0").optional(),
+    integer("not-db").token("NOT-DB").since("9.0.0").optional(),
+    string("not-user").token("NOT-USER").since("9.0.0").optional(),
+    string("not-addr").token("NOT-ADDR").since("9.0.0").optional(),
+    string("not-laddr").token("NOT-LADDR").since("9.0.0").optional(),
+    string("not-name").token("NOT-NAME").since("9.0.0").optional(),
+    string("not-flags").token("NOT-FLAGS").since("9.0.0").optional(),
+    string("not-lib-name").token("NOT-LIB-NAME").since("9.0.0").optional(),
+    string("not-lib-ver").token("NOT-LIB-VER").since("9.0.0").optional(),
+    string("not-capa").token("NOT-CAPA").since("9.0.0").optional(),
+    string("not-ip").token("NOT-IP").since("9.0.0").optional(),
+];
 
 pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Auth, "auth", at_least(2))
@@ -21,6 +61,10 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .flags(NOSCRIPT | LOADING | STALE)
                 .doc("6.0.0", "O(1)", "Says whether the keys of the next command are tracked.")
                 .args(&[one_of("mode", &[word("yes", "YES"), word("no", "NO")])]),
+            local(Id::ClientCapa, "client|capa", at_least(3))
+                .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+                .doc("8.0.0", "O(1)", "Records what the client can handle.")
+                .args(&[string("capability").multiple()]),
             local(Id::ClientGetname, "client|getname", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
                 "2.6.9",
                 "O(1)",
@@ -48,32 +92,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                     "filter",
                     &[
                         string("old-format").display("ip:port"),
-                        one_of(
-                            "new-format",
-                            &[
-                                integer("client-id").token("ID").since("2.8.12").optional(),
-                                one_of(
-                                    "client-type",
-                                    &[
-                                        word("normal", "normal"),
-                                        word("master", "master").since("3.2.0"),
-                                        word("slave", "slave"),
-                                        word("replica", "replica").since("5.0.0"),
-                                        word("pubsub", "pubsub"),
-                                    ],
-                                )
-                                .token("TYPE")
-                                .since("2.8.12")
-                                .optional(),
-                                string("username").token("USER").optional(),
-                                string("addr").token("ADDR").display("ip:port").optional(),
-                                string("laddr").token("LADDR").display("ip:port").since("6.2.0").optional(),
-                                one_of("skipme", &[word("yes", "YES"), word("no", "NO")])
-                                    .token("SKIPME")
-                                    .optional(),
-                            ],
-                        )
-                        .multiple(),
+                        one_of("new-format", CLIENT_FILTERS).multiple(),
                     ],
                 )]),
             local(Id::ClientList, "client|list", at_least(2))
@@ -84,20 +103,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                     "O(N) where N is the number of connections",
                     "Describes all connections of this node.",
                 )
+                .args(CLIENT_FILTERS),
+            local(Id::ClientMaintNotifications, "client|maint_notifications", at_least(3))
+                .flags(NOSCRIPT | LOADING | STALE)
+                .doc("8.0.0", "O(1)", "Asks for the address of another node before this one stops.")
                 .args(&[
-                    one_of(
-                        "client-type",
-                        &[
-                            word("normal", "normal"),
-                            word("master", "master"),
-                            word("replica", "replica"),
-                            word("pubsub", "pubsub"),
-                        ],
-                    )
-                    .token("TYPE")
-                    .since("5.0.0")
-                    .optional(),
-                    integer("client-id").token("ID").since("6.2.0").optional().multiple(),
+                    one_of("enabled", &[word("on", "ON"), word("off", "OFF")]),
+                    string("type").token("MOVING-ENDPOINT-TYPE").optional(),
                 ]),
             local(Id::ClientNoEvict, "client|no-evict", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
@@ -124,7 +136,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .doc("7.2.0", "O(1)", "Records the name or version of the client library.")
                 .args(&[one_of(
                     "attr",
-                    &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
+                    &[string("libname").token("LIB-NAME"), string("libver").token("LIB-VER")],
                 )]),
             local(Id::ClientSetname, "client|setname", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
@@ -205,6 +217,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
 pub static WAIT_ROWS: &[Spec] = &Family { group: Group::Generic, ..FAMILY }.rows([
     local(Id::Wait, "wait", exactly(3))
         .needs_groups()
+        .flags(BLOCKING)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
             "3.0.0",
@@ -214,7 +227,7 @@ pub static WAIT_ROWS: &[Spec] = &Family { group: Group::Generic, ..FAMILY }.rows
         .args(&[integer("numreplicas"), integer("timeout")]),
     local(Id::Waitaof, "waitaof", exactly(4))
         .needs_groups()
-        .flags(NOSCRIPT)
+        .flags(BLOCKING)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
             "7.2.0",

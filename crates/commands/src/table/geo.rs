@@ -24,7 +24,9 @@ const FROM: &[Arg] =
     &[string("member").token("FROMMEMBER"), block("fromlonlat", FROMLONLAT).token("FROMLONLAT")];
 const CIRCLE: &[Arg] = &[double("radius").token("BYRADIUS"), one_of("unit", UNIT)];
 const BOX: &[Arg] = &[double("width").token("BYBOX"), double("height"), one_of("unit", UNIT)];
-const BY: &[Arg] = &[block("circle", CIRCLE), block("box", BOX)];
+const POLYGON: &[Arg] =
+    &[integer("num-vertices").token("BYPOLYGON"), block("vertices", FROMLONLAT).multiple()];
+const BY: &[Arg] = &[block("circle", CIRCLE), block("box", BOX), block("polygon", POLYGON).since("9.0.0")];
 /// The documented arguments of GEORADIUS.
 const AROUND_POINT: &[Arg] = &[
     key_arg("key", 0),
@@ -147,7 +149,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "6.2.0",
             "O(N+log(M)) where N is the number of members around the area and M the size of the set",
-            "Finds the members in a circle or a box.",
+            "Finds the members in a circle, a box or a polygon.",
         )
         .args(&[
             key_arg("key", 0),
@@ -170,7 +172,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .doc(
         "6.2.0",
         "O(N+log(M)) where N is the number of members around the area and M the size of the set",
-        "Stores the members in a circle or a box of another sorted set.",
+        "Stores the members in a circle, a box or a polygon of another sorted set.",
     )
     .args(&[
         key_arg("destination", 0),

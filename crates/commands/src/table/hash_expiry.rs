@@ -27,7 +27,7 @@ const BY_FIELD: Spread = Spread::Counted { step: 1, merge: Some(Merge::ByKeyOrde
 const COST: &str = "O(N) where N is the number of fields named";
 
 const fn set(id: Id, name: &'static str, handler: WriteFn) -> Spec {
-    write(id, name, at_least(6), WRITTEN_KEY, handler).flags(DENYOOM | FAST)
+    write(id, name, at_least(6), WRITTEN_KEY, handler).flags(FAST)
 }
 
 const fn ttl_query(id: Id, name: &'static str, handler: ReadFn, summary: &'static str) -> Spec {
@@ -61,15 +61,21 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(FAST)
         .doc("8.0.0", COST, "Returns the values of fields of a hash and deletes the fields.")
         .args(KEY_AND_FIELDS),
-    write(Id::Hgetex, "hgetex", at_least(5), &[key(1, RW | ACCESS | UPDATE)], hash::hgetex)
-        .spread(BY_FIELD)
-        .flags(FAST)
-        .doc("8.0.0", COST, "Returns the values of fields of a hash, and sets or removes their expiry.")
-        .args(&[
-            key_arg("key", 0),
-            one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
-            FIELDS,
-        ]),
+    write(
+        Id::Hgetex,
+        "hgetex",
+        at_least(5),
+        &[key(1, RW | ACCESS | UPDATE).notes("RW and UPDATE because it changes the TTL")],
+        hash::hgetex,
+    )
+    .spread(BY_FIELD)
+    .flags(FAST)
+    .doc("8.0.0", COST, "Returns the values of fields of a hash, and sets or removes their expiry.")
+    .args(&[
+        key_arg("key", 0),
+        one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
+        FIELDS,
+    ]),
     write(Id::Hpersist, "hpersist", at_least(5), WRITTEN_KEY, hash::hpersist)
         .spread(BY_FIELD)
         .flags(FAST)
@@ -104,6 +110,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc("8.0.0", COST, "Sets fields of a hash and when they expire.")
         .args(&[
             key_arg("key", 0),
+            one_of("key-condition", &[word("nx", "NX"), word("xx", "XX")]).optional(),
             one_of("condition", &[word("fnx", "FNX"), word("fxx", "FXX")]).optional(),
             one_of("expiration", &[EX, PX, EXAT, PXAT, word("keepttl", "KEEPTTL")]).optional(),
             PAIRS,

@@ -97,6 +97,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc("2.6.0", "O(N) where N is the length of the script", "Stores a script in every group.")
                 .args(&[string("script")]),
+            local(Id::ScriptShow, "script|show", exactly(3))
+                .flags(NOSCRIPT | STALE)
+                .needs_groups()
+                .doc("8.0.0", "O(1)", "Returns a script by its digest.")
+                .args(&[string("sha1")]),
         ]),
     )
     .doc("2.6.0", "Depends on the subcommand.", "Manages scripts."),

@@ -1,7 +1,7 @@
 //! The table rows of server commands such as COMMAND, CONFIG and INFO. The proxy executes all of them except
 //! MEMORY USAGE.
 
-use crate::doc::{Group, block, integer, key_arg, one_of, pattern, string};
+use crate::doc::{Group, block, integer, key_arg, one_of, pattern, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, FAST, LOADING, NOSCRIPT, STALE};
 use crate::handler::keyspace;
@@ -19,6 +19,61 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .acl(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
         .doc("2.8.13", "O(N) where N is the number of commands", "Describes all commands."),
+    container(
+        Id::Commandlog,
+        "commandlog",
+        &FAMILY.rows([
+            local(Id::CommandlogGet, "commandlog|get", exactly(4))
+                .flags(ADMIN | LOADING | STALE)
+                .tips(&["request_policy:all_nodes", "nondeterministic_output"])
+                .doc(
+                    "8.1.0",
+                    "O(N) where N is the number of entries",
+                    "Returns the latest slow or large commands.",
+                )
+                .args(&[
+                    integer("count"),
+                    one_of(
+                        "type",
+                        &[
+                            word("slow", "SLOW"),
+                            word("large-request", "LARGE-REQUEST"),
+                            word("large-reply", "LARGE-REPLY"),
+                        ],
+                    ),
+                ]),
+            help(Id::CommandlogHelp, "commandlog|help", "8.1.0"),
+            local(Id::CommandlogLen, "commandlog|len", exactly(3))
+                .flags(ADMIN | LOADING | STALE)
+                .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
+                .doc("8.1.0", "O(1)", "Counts the entries of a log.")
+                .args(&[one_of(
+                    "type",
+                    &[
+                        word("slow", "SLOW"),
+                        word("large-request", "LARGE-REQUEST"),
+                        word("large-reply", "LARGE-REPLY"),
+                    ],
+                )]),
+            local(Id::CommandlogReset, "commandlog|reset", exactly(3))
+                .flags(ADMIN | LOADING | STALE)
+                .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .doc("8.1.0", "O(N) where N is the number of entries", "Empties a log.")
+                .args(&[one_of(
+                    "type",
+                    &[
+                        word("slow", "SLOW"),
+                        word("large-request", "LARGE-REQUEST"),
+                        word("large-reply", "LARGE-REPLY"),
+                    ],
+                )]),
+        ]),
+    )
+    .doc(
+        "8.1.0",
+        "Depends on the subcommand.",
+        "Looks at the logs of slow commands, large requests and large replies.",
+    ),
     container(
         Id::Config,
         "config",
@@ -48,6 +103,45 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     )
     .doc("2.0.0", "Depends on the subcommand.", "Reads and changes the configuration of this node."),
+    container(
+        Id::Hotkeys,
+        "hotkeys",
+        &FAMILY.rows([
+            local(Id::HotkeysGet, "hotkeys|get", exactly(2))
+                .flags(ADMIN | NOSCRIPT)
+                .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+                .doc(
+                    "8.6.0",
+                    "O(N log N) where N is the number of tracked keys",
+                    "Returns the keys that took the most time and traffic.",
+                ),
+            help(Id::HotkeysHelp, "hotkeys|help", "8.6.1"),
+            local(Id::HotkeysReset, "hotkeys|reset", exactly(2))
+                .flags(ADMIN | NOSCRIPT)
+                .tips(&["request_policy:special"])
+                .doc("8.6.0", "O(1)", "Discards the results."),
+            local(Id::HotkeysStart, "hotkeys|start", at_least(2))
+                .flags(ADMIN | NOSCRIPT)
+                .tips(&["request_policy:special"])
+                .doc("8.6.0", "O(1)", "Starts to track the keys of the commands that this node receives.")
+                .args(&[
+                    block(
+                        "metrics",
+                        &[integer("count"), word("cpu", "CPU").optional(), word("net", "NET").optional()],
+                    )
+                    .token("METRICS"),
+                    integer("k").token("COUNT").optional(),
+                    integer("seconds").token("DURATION").optional(),
+                    integer("ratio").token("SAMPLE").optional(),
+                    block("slots", &[integer("count"), integer("slot").multiple()]).token("SLOTS").optional(),
+                ]),
+            local(Id::HotkeysStop, "hotkeys|stop", exactly(2))
+                .flags(ADMIN | NOSCRIPT)
+                .tips(&["request_policy:special"])
+                .doc("8.6.0", "O(1)", "Stops tracking, and keeps the results."),
+        ]),
+    )
+    .doc("8.6.0", "Depends on the subcommand.", "Finds the most used keys."),
     local(Id::Info, "info", at_least(1))
         .flags(LOADING | STALE)
         .acl(category::DANGEROUS)

@@ -69,7 +69,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::Sinterstore,
         "sinterstore",
         at_least(3),
-        &[key(1, RW | UPDATE), keys(2, -1, 1, RO | ACCESS)],
+        &[key(1, OW | UPDATE), keys(2, -1, 1, RO | ACCESS)],
         set::sinterstore,
     )
     .flags(DENYOOM)

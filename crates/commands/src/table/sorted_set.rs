@@ -14,7 +14,8 @@ use crate::{Id, Spec};
 
 const WHERE: &[Arg] = &[word("min", "MIN"), word("max", "MAX")];
 const WAITING: &[Arg] = &[key_arg("key", 0).multiple(), double("timeout")];
-const AGGREGATE: &[Arg] = &[word("sum", "SUM"), word("min", "MIN"), word("max", "MAX")];
+const AGGREGATE: &[Arg] =
+    &[word("sum", "SUM"), word("min", "MIN"), word("max", "MAX"), word("count", "COUNT").since("8.8.0")];
 const COMBINED: &[Arg] = &[
     integer("numkeys"),
     key_arg("key", 0).multiple(),
@@ -230,6 +231,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             integer("cursor"),
             pattern("pattern").token("MATCH").optional(),
             integer("count").token("COUNT").optional(),
+            word("noscores", "NOSCORES").optional(),
         ]),
     read(Id::Zscore, "zscore", exactly(3), &[key(1, RO | ACCESS)], sorted_set::zscore)
         .flags(FAST)

@@ -25,7 +25,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Bgsave, "bgsave", at_least(1))
         .flags(STANDALONE_ADMIN)
         .doc("1.0.0", "O(1)", "Starts a backup of the cluster, if it has an archive.")
-        .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
+        .args(&[one_of(
+            "operation",
+            &[word("schedule", "SCHEDULE").since("3.2.2"), word("cancel", "CANCEL").since("8.1.0")],
+        )
+        .optional()]),
     local(Id::Failover, "failover", at_least(1))
         .flags(ADMIN | NOSCRIPT | STALE)
         .doc("6.2.0", "O(1)", "Refused: the cluster fails over by itself.")

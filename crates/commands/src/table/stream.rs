@@ -37,6 +37,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .args(&[
         key_arg("key", 0),
         word("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
+        REFERENCES,
+        one_of(
+            "idmp",
+            &[string("pid").token("IDMPAUTO"), block("idmp", &[string("pid"), string("iid")]).token("IDMP")],
+        )
+        .since("8.6.0")
+        .optional(),
         block("trim", TRIM).optional(),
         one_of("id-selector", &[word("auto-id", "*"), string("id")]),
         block("data", &[string("field"), string("value")]).multiple(),
@@ -163,6 +170,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         block("group-block", &[string("group"), string("consumer")]).token("GROUP"),
         integer("count").token("COUNT").optional(),
         integer("milliseconds").token("BLOCK").optional(),
+        integer("min-idle-time").token("CLAIM").optional(),
         word("noack", "NOACK").optional(),
         block("streams", STREAMS).token("STREAMS"),
     ]),
@@ -194,11 +202,74 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             "O(N) where N is the number of entries trimmed",
             "Deletes the first entries of a stream.",
         )
-        .args(&[key_arg("key", 0), block("trim", TRIM)]),
+        .args(&[
+            key_arg("key", 0),
+            block(
+                "trim",
+                &[
+                    one_of("strategy", &[word("maxlen", "MAXLEN"), word("minid", "MINID").since("6.2.0")]),
+                    one_of("operator", &[word("equal", "="), word("approximately", "~")]).optional(),
+                    string("threshold"),
+                    integer("count").token("LIMIT").since("6.2.0").optional(),
+                    REFERENCES,
+                ],
+            ),
+        ]),
+    write(Id::Xackdel, "xackdel", at_least(6), &[key(1, RW | UPDATE | DELETE)], stream::xackdel)
+        .flags(FAST)
+        .doc("8.2.0", "O(1) for each id and group", "Acknowledges entries and deletes them.")
+        .args(&[
+            key_arg("key", 0),
+            string("group"),
+            REFERENCES,
+            block("ids", &[integer("numids"), string("id").multiple()]).token("IDS"),
+        ]),
+    write(Id::Xcfgset, "xcfgset", at_least(2), &[key(1, RW | UPDATE)], stream::xcfgset)
+        .flags(FAST)
+        .doc("8.6.0", "O(1)", "Sets what a stream remembers of idempotent producers.")
+        .args(&[
+            key_arg("key", 0),
+            integer("idmp-duration").token("IDMP-DURATION").optional(),
+            integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
+        ]),
+    write(Id::Xdelex, "xdelex", at_least(5), &[key(1, RW | DELETE)], stream::xdelex)
+        .flags(FAST)
+        .doc(
+            "8.2.0",
+            "O(1) for each id and group",
+            "Deletes entries, with regard to the groups that refer to them.",
+        )
+        .args(&[
+            key_arg("key", 0),
+            REFERENCES,
+            block("ids", &[integer("numids"), string("id").multiple()]).token("IDS"),
+        ]),
+    write(Id::Xidmprecord, "xidmprecord", exactly(5), &[key(1, RW | UPDATE)], stream::xidmprecord)
+        .flags(DENYOOM | FAST)
+        .doc("8.6.2", "O(1)", "Records a producer's message for an entry, as append-only files do.")
+        .args(&[key_arg("key", 0), string("pid"), string("iid"), string("stream-id")]),
+    write(Id::Xnack, "xnack", at_least(7), &[key(1, RW | UPDATE)], stream::xnack)
+        .flags(FAST)
+        .doc(
+            "8.8.0",
+            "O(1) for each id",
+            "Takes pending entries from their consumers, so that others can claim them at once.",
+        )
+        .args(&[
+            key_arg("key", 0),
+            string("group"),
+            one_of("mode", &[word("silent", "SILENT"), word("fail", "FAIL"), word("fatal", "FATAL")]),
+            block("ids", &[integer("numids"), string("id").multiple()]).token("IDS"),
+            integer("count").token("RETRYCOUNT").optional(),
+            word("force", "FORCE").optional(),
+        ]),
 ]);
 
 const BLOCK: Timeout = Timeout::Option { name: "BLOCK", options: &options::XREAD };
 
+const REFERENCES: Arg =
+    one_of("condition", &[word("keepref", "KEEPREF"), word("delref", "DELREF"), word("acked", "ACKED")])
+        .optional();
 const STREAMS: &[Arg] = &[key_arg("key", 0).multiple(), string("ID").multiple()];
 
 const TRIM: &[Arg] = &[
@@ -268,7 +339,7 @@ const XINFO: &[Spec] = &FAMILY.rows([
     read(Id::XinfoStream, "xinfo|stream", at_least(3), &[key(2, RO | ACCESS)], stream::stream)
         .doc(
             "5.0.0",
-            "O(1); with FULL O(N) where N is what is returned",
+            "O(N) where N is what is returned, and the remembered messages of producers",
             "Returns what is known of a stream.",
         )
         .args(&[

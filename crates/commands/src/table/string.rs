@@ -5,14 +5,26 @@ use crate::doc::{Group, block, double, integer, key_arg, one_of, string, unix_ti
 use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::string;
-use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RM, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::keyspec::{counted_keys, key, keys};
 use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
 
 /// Returns the key flags of SET, which reads the old value only with the GET option.
 fn set_key_flags(args: &[&[u8]]) -> u16 {
-    if args.iter().skip(2).any(|arg| is(arg, "GET")) { RW | ACCESS | UPDATE } else { OW | UPDATE }
+    match args.get(2..).unwrap_or_default() {
+        options if options.iter().any(|arg| is(arg, "GET")) => RW | ACCESS | UPDATE,
+        options if compares(options) => RW | UPDATE,
+        _ => OW | UPDATE,
+    }
+}
+
+fn delex_key_flags(args: &[&[u8]]) -> u16 {
+    if compares(args.get(1..).unwrap_or_default()) { RW | DELETE } else { RM | DELETE }
+}
+
+fn compares(options: &[&[u8]]) -> bool {
+    options.iter().any(|arg| ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|word| is(arg, word)))
 }
 
 const FAMILY: Family = Family { group: Group::String, categories: category::STRING };
@@ -182,7 +194,19 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .args(&[
         key_arg("key", 0),
         string("value"),
-        one_of("condition", &[word("nx", "NX"), word("xx", "XX")]).since("2.6.12").optional(),
+        one_of(
+            "condition",
+            &[
+                word("nx", "NX"),
+                word("xx", "XX"),
+                string("ifeq-value").token("IFEQ").since("8.4.0"),
+                string("ifne-value").token("IFNE").since("8.4.0"),
+                integer("ifdeq-digest").token("IFDEQ").since("8.4.0"),
+                integer("ifdne-digest").token("IFDNE").since("8.4.0"),
+            ],
+        )
+        .since("2.6.12")
+        .optional(),
         word("get", "GET").since("6.2.0").optional(),
         one_of(
             "expiration",
@@ -226,4 +250,56 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         )
         .deprecated("2.0.0", "`GETRANGE`")
         .args(&[key_arg("key", 0), integer("start"), integer("end")]),
+    write(Id::Delex, "delex", at_least(2), &[key(1, RW | DELETE | VARIABLE_FLAGS)], string::delex)
+        .flags(FAST)
+        .variable_key_flags(delex_key_flags)
+        .doc(
+            "8.4.0",
+            "O(N) in the length of the string, if there is a condition",
+            "Deletes a key, or only a string whose value or digest meets a condition.",
+        )
+        .args(&[
+            key_arg("key", 0),
+            one_of(
+                "condition",
+                &[
+                    string("ifeq-value").token("IFEQ"),
+                    string("ifne-value").token("IFNE"),
+                    integer("ifdeq-digest").token("IFDEQ"),
+                    integer("ifdne-digest").token("IFDNE"),
+                ],
+            )
+            .optional(),
+        ]),
+    write(Id::Delifeq, "delifeq", exactly(3), &[key(1, RM | DELETE)], string::delifeq)
+        .flags(FAST)
+        .doc("9.0.0", "O(N) in the length of the string", "Deletes a string that has a given value (Valkey).")
+        .args(&[key_arg("key", 0), string("value")]),
+    read(Id::Digest, "digest", exactly(2), &[key(1, RO | ACCESS)], string::digest)
+        .flags(FAST)
+        .doc("8.4.0", "O(N) in the length of the string", "Returns the XXH3 hash of a string.")
+        .args(&[key_arg("key", 0)]),
+    write(Id::Increx, "increx", at_least(2), &[key(1, RW | ACCESS | UPDATE)], string::increx)
+        .flags(DENYOOM | FAST)
+        .doc("8.8.0", "O(1)", "Increments a number within bounds, and sets its expiry.")
+        .args(&[
+            key_arg("key", 0),
+            one_of("increment", &[double("float").token("BYFLOAT"), integer("integer").token("BYINT")])
+                .optional(),
+            word("saturate", "SATURATE").optional(),
+            string("lowerbound").token("LBOUND").optional(),
+            string("upperbound").token("UBOUND").optional(),
+            one_of(
+                "expiration",
+                &[
+                    integer("seconds").token("EX"),
+                    integer("milliseconds").token("PX"),
+                    unix_time("unix-time-seconds").token("EXAT"),
+                    unix_time("unix-time-milliseconds").token("PXAT"),
+                    word("persist", "PERSIST"),
+                ],
+            )
+            .optional(),
+            word("enx", "ENX").optional(),
+        ]),
 ]);

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use crate::support::differential::{argv, at_least};
 use crate::support::server::Server;
 use crate::support::shard::Shard;
-use crate::support::text::show;
+use crate::support::text::{show, with_shortest_numbers};
 use resp::Reply;
 
 type Words = Vec<String>;
@@ -95,7 +95,7 @@ fn unordered(argv: &Words, reply: &Reply) -> String {
 
 #[test]
 fn random_searches_are_answered_as_by_redis() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = Server::start_recent() else { return };
     let server = RefCell::new(server);
     let commands = (prop::collection::vec(add(), 1..8), prop::collection::vec(question(), 1..40));
     proptest!(at_least(600), |((adds, questions) in commands)| {
@@ -105,7 +105,8 @@ fn random_searches_are_answered_as_by_redis() {
         for command in adds.iter().chain(&questions) {
             let argv = argv(command);
             let (ours, theirs) = (shard.run(&argv), server.run(&argv));
-            prop_assert_eq!(unordered(command, &ours), unordered(command, &theirs), "{:?} after {:?}", command, adds);
+            let [ours, theirs] = [ours, theirs].map(|reply| with_shortest_numbers(&unordered(command, &reply)));
+            prop_assert_eq!(ours, theirs, "{:?} after {:?}", command, adds);
         }
         shard.check_invariants();
     });

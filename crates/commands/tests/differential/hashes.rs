@@ -101,7 +101,7 @@ fn flat(reply: Reply) -> Reply {
 
 #[test]
 fn random_commands_on_hashes_are_answered_as_by_redis() {
-    let Some(mut server) = Server::start() else { return };
+    let Some(mut server) = Server::start_recent() else { return };
     server.config_set("hash-max-listpack-entries", ENTRIES);
     server.config_set("hash-max-listpack-value", VALUE_BYTES);
     let server = RefCell::new(server);

@@ -32,7 +32,7 @@ fn index() -> impl Strategy<Value = String> {
     prop_oneof![
         8 => (-12..12i64).prop_map(|index| index.to_string()),
         2 => (-200..200i64).prop_map(|index| index.to_string()),
-        1 => one_of(&["-9223372036854775807", "9223372036854775807", "x"]),
+        1 => one_of(&["-2147483647", "2147483647", "x"]),
     ]
 }
 

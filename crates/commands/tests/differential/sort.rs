@@ -8,7 +8,7 @@ type Words = Vec<Vec<u8>>;
 
 const KEYS: [&str; 4] = ["{k}l", "{k}s", "{k}z", "{k}d"];
 const TEXTS: [&str; 14] =
-    ["1", "2", "10", "-3", "2.5", "1e1", "a", "b", "ab", "", "01", "inf", "nan", "9223372036854775807"];
+    ["1", "2", "10", "-3", "2.5", "1e1", "a", "b", "ab", "1x", "01", "inf", "nan", "9223372036854775807"];
 
 fn words(line: &str) -> Words {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()

@@ -133,36 +133,18 @@ fn flat(reply: Reply) -> Reply {
 
 #[test]
 fn random_commands_on_streams_are_answered_as_by_redis() {
-    let Some(mut server) = Server::start() else { return };
+    let Some(mut server) = Server::start_recent() else { return };
     server.config_set("stream-node-max-entries", NODE_ENTRIES);
     let server = RefCell::new(server);
     proptest!(at_least(150), |(commands in prop::collection::vec(command(), 1..60))| {
         let mut server = server.borrow_mut();
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();
-        shard.cx.limits.stream = StreamLimits { node_entries: NODE_ENTRIES, node_bytes: 0 };
+        shard.cx.limits.stream = StreamLimits { node_entries: NODE_ENTRIES, node_bytes: 0, ..StreamLimits::DEFAULT };
         for words in &commands {
             let argv = argv(words);
             shard.cx.now_ms = server.now_ms();
-            // Create the consumer on both sides first: Redis 7.2 always creates it, but 7.0 only if it
-            // receives entries.
-            let place = match words[0].as_str() {
-                "XCLAIM" | "XAUTOCLAIM" => Some([argv[1], argv[2], argv[3]]),
-                "XREADGROUP" => Some([argv[argv.len() - 2], argv[2], argv[3]]),
-                _ => None,
-            };
-            if let Some([key, group, consumer]) = place {
-                let create: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, consumer];
-                shard.run(&create);
-                server.run(&create);
-            }
             let (ours, theirs) = (shard.run(&argv), server.run(&argv));
-            if show(&ours).contains("smaller than current max_deleted_entry_id") {
-                // Redis 7.0 accepts this command although 7.2 refuses it, so reset the key on both sides.
-                shard.run(&[b"DEL", argv[1]]);
-                server.run(&[b"DEL", argv[1]]);
-                continue;
-            }
             prop_assert_eq!(comparable(words, ours), comparable(words, theirs), "{}", script(&commands));
         }
         shard.check_invariants();

@@ -1,6 +1,7 @@
 //! Tests that case scripts cannot express, such as costs, large values and models, with one module for each
 //! command family.
 
+mod bloom;
 mod database;
 mod hash_expiry;
 mod hashes;

@@ -98,8 +98,8 @@ fn resp3_has_maps() {
     assert_eq!(ask(&mut shard, "XREADGROUP GROUP g c STREAMS s 0"), streams());
     assert_eq!(ask(&mut shard, "XREAD STREAMS s $"), Reply::NullArray);
     assert_eq!(ask(&mut shard, "XADD none NOMKSTREAM * f v"), Reply::Null);
-    assert!(matches!(ask(&mut shard, "XINFO STREAM s"), Reply::Map(fields) if fields.len() == 10));
-    assert!(matches!(ask(&mut shard, "XINFO STREAM s FULL"), Reply::Map(fields) if fields.len() == 9));
+    assert!(matches!(ask(&mut shard, "XINFO STREAM s"), Reply::Map(fields) if fields.len() == 16));
+    assert!(matches!(ask(&mut shard, "XINFO STREAM s FULL"), Reply::Map(fields) if fields.len() == 15));
 }
 
 #[test]

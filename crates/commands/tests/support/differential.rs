@@ -28,7 +28,7 @@ pub fn compare(
     steps: usize,
     watched: &'static [&'static str],
 ) {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = Server::start_recent() else { return };
     let server = RefCell::new(server);
     proptest!(at_least(cases), |(commands in prop::collection::vec(command, 1..steps))| {
         let mut server = server.borrow_mut();

@@ -13,7 +13,7 @@ use resp::{Protocol, Reply};
 
 use super::server::{Client, Server};
 use super::shard::Shard;
-use super::text::{show, show_typed};
+use super::text::{show, show_typed, with_shortest_numbers};
 
 /// The number of commands after which all keys are deleted.
 const ROUND: u64 = 400;
@@ -21,9 +21,13 @@ const ROUND: u64 = 400;
 const SHOWN: usize = 60;
 
 /// The commands that are excluded because they have their own tests or cannot be compared: geo commands on
-/// arbitrary scores; replies that depend on randomness, time, encoding or order; features of a standalone
-/// server; and XSETID, which is stricter since Redis 7.2.
-const LEFT_OUT: [&str; 39] = [
+/// arbitrary scores; replies that depend on randomness, time, encoding or order; features of a standalone server.
+const LEFT_OUT: [&str; 43] = [
+    "arinfo",
+    "hexpiretime",
+    "hpexpiretime",
+    "hpttl",
+    "httl",
     "copy",
     "dump",
     "expiretime",
@@ -60,7 +64,6 @@ const LEFT_OUT: [&str; 39] = [
     "xclaim",
     "xinfo",
     "xpending",
-    "xsetid",
     "zrandmember",
     "zscan",
 ];
@@ -127,14 +130,16 @@ const IDS: [&str; 12] = [
     "18446744073709551615-18446744073709551615",
 ];
 
-struct Words {
+struct Words<'a> {
     random: Random,
+    /// The server's COMMAND DOCS of the command. Options that they lack are left out.
+    docs: &'a str,
     out: Vec<Vec<u8>>,
     /// The number of repetitions of the next repeatable argument, as set by a preceding `numkeys`.
     times: Option<usize>,
 }
 
-impl Words {
+impl Words<'_> {
     fn below(&mut self, end: u64) -> u64 {
         self.random.below(end)
     }
@@ -151,7 +156,9 @@ impl Words {
     }
 
     fn argument(&mut self, arg: &Arg) {
-        if arg.since.is_some_and(|since| since > "7.0.99") || arg.optional && self.below(5) > 1 {
+        let is_unknown =
+            |token: &str| !self.docs.contains(&format!("\"token\", \"{}\"", token.to_lowercase()));
+        if arg.token.is_some_and(is_unknown) || arg.optional && self.below(5) > 1 {
             return;
         }
         let times = match arg.multiple {
@@ -182,7 +189,7 @@ impl Words {
                 }
             }
             ArgType::Block => arg.args.iter().for_each(|part| self.argument(part)),
-            ArgType::Integer if arg.name == "numkeys" => {
+            ArgType::Integer if ["numkeys", "numfields", "numids"].contains(&arg.name) => {
                 let keys = 1 + self.below(3) as usize;
                 self.times = Some(keys);
                 let numkeys = if self.below(20) == 0 { keys + 1 } else { keys };
@@ -214,20 +221,20 @@ fn takes_part(spec: &Spec) -> bool {
         && spec.timeout.is_none()
         && !spec.internal
         && !LEFT_OUT.contains(&spec.container())
-        && !spec.full_name.starts_with("json.")
-        && spec.doc.since < "7.0.99"
 }
 
 /// Returns true for a command whose reply cannot be compared: ids generated from the clock, GT and LT on
-/// expiries that may be in the same millisecond, an LPOS rank that only Redis 7.2 refuses, and lexicographic
+/// expiries that may be in the same millisecond, an index that LSET of Redis 8.8 truncates, a
+/// malformed digest to which its SET GET replies twice, and lexicographic
 /// ranges over members of different scores.
 fn is_left_out(spec: &Spec, argv: &[&[u8]]) -> bool {
     let has = |word: &str| argv[1..].contains(&word.as_bytes());
     spec.full_name.contains("lex")
         || spec.full_name.starts_with("zrange") && argv.iter().any(|word| word.eq_ignore_ascii_case(b"bylex"))
+        || spec.full_name == "lset" && argv[2].len() > 18
+        || spec.full_name == "set" && has("GET") && (has("IFDEQ") || has("IFDNE"))
         || spec.full_name == "xadd" && has("*")
-        || ["expire", "pexpire"].contains(&spec.full_name) && (has("GT") || has("LT"))
-        || spec.full_name == "lpos" && has("-9223372036854775808")
+        || ["expire", "pexpire", "hexpire", "hpexpire"].contains(&spec.full_name) && (has("GT") || has("LT"))
 }
 
 /// Formats a reply, sorting its elements if Redis promises no order for the command.
@@ -241,17 +248,6 @@ fn shown(spec: &Spec, reply: &Reply, protocol: Protocol) -> String {
         }
         reply => show(reply),
     }
-}
-
-/// Returns true if two formatted replies are equal apart from the digits of scores, of which Redis 7.0 prints
-/// more than 7.2.
-fn alike(ours: &str, real: &str) -> bool {
-    let words = |text: &str| text.split([',', '[', ']', '"']).map(str::to_owned).collect::<Vec<_>>();
-    let number = |word: &str| word.parse::<f64>().ok();
-    let (ours, real) = (words(ours), words(real));
-    let same =
-        |(our, real): (&String, &String)| our == real || number(our).is_some_and(|n| Some(n) == number(real));
-    ours.len() == real.len() && ours.iter().zip(&real).all(same)
 }
 
 fn sorted(items: impl Iterator<Item = String>) -> String {
@@ -311,19 +307,38 @@ impl Candidate for Client {
     }
 }
 
-/// Returns the rows of the comparable commands that the real Redis server knows.
-fn known(server: &mut Client) -> Vec<&'static Spec> {
-    let mut is_known = |spec: &&Spec| {
-        let known = server.run(&[b"COMMAND", b"INFO", spec.container().as_bytes()]);
-        !matches!(&known, Reply::Array(rows) if matches!(rows[..], [Reply::Null | Reply::NullArray]))
+/// Returns the rows of the comparable commands that the real server knows, each with its COMMAND DOCS there.
+fn known(server: &mut Client) -> Vec<(&'static Spec, String)> {
+    let documented = |spec: &'static Spec| {
+        (spec, show(&server.run(&[b"COMMAND", b"DOCS", spec.full_name.as_bytes()])).to_lowercase())
     };
-    table::all().filter(|spec| takes_part(spec)).filter(|spec| is_known(spec)).collect()
+    table::all().filter(|spec| takes_part(spec)).map(documented).filter(|(_, docs)| docs != "[]").collect()
 }
 
-/// Sends `commands` random commands to `ours` and to a real redis-server, if one is installed, and compares
+/// Sends `commands` random commands to `ours` and to Redis 8.8, or else to the installed redis-server, and compares
 /// the replies.
 pub fn compare(ours: &mut impl Candidate, commands: u64) {
-    let Some(mut server) = Server::start() else { return };
+    if let Some(server) = Server::start_recent() {
+        compare_with(server, ours, commands, |ours, real| ours == real);
+    } else if let Some(server) = Server::start() {
+        compare_with(server, ours, commands, is_alike_in_another_version);
+    }
+}
+
+/// Returns true if the replies agree as far as they can with a server other than Redis 8.8, which refuses other input
+/// and prints other digits of scores.
+pub fn is_alike_in_another_version(ours: &str, real: &str) -> bool {
+    ours.starts_with('-')
+        || real.starts_with('-')
+        || with_shortest_numbers(ours) == with_shortest_numbers(real)
+}
+
+pub fn compare_with(
+    mut server: Server,
+    ours: &mut impl Candidate,
+    commands: u64,
+    is_alike: fn(&str, &str) -> bool,
+) {
     let theirs = known(&mut server);
     assert!(theirs.len() > 100, "{} commands", theirs.len());
     let seed = number("MIRAFT_FUZZ_SEED", 1);
@@ -344,8 +359,8 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
             ours.speak(protocol);
             server.speak(protocol);
         }
-        let spec = theirs[random.below(theirs.len() as u64) as usize];
-        let mut words = Words { random: Random::new(random.next_u64()), out: Vec::new(), times: None };
+        let (spec, docs) = &theirs[random.below(theirs.len() as u64) as usize];
+        let mut words = Words { random: Random::new(random.next_u64()), docs, out: Vec::new(), times: None };
         spec.full_name.split('|').for_each(|name| words.push(name));
         spec.doc.args.iter().for_each(|arg| words.argument(arg));
         let argv: Vec<&[u8]> = words.out.iter().map(Vec::as_slice).collect();
@@ -364,13 +379,15 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
             empty(ours, &mut server, &mut history);
             continue;
         }
-        if !alike(&our, &real) {
+        if !is_alike(&our, &real) {
             if differences.is_empty() {
                 let history: Vec<_> = history.drain(..).collect();
                 differences.push(format!("seed {seed}, {protocol:?}, after\n{}", history.join("\n")));
             }
             differences.push(format!("{}\n  ours {our}\n  real {real}", line(&words.out)));
-            // The two stores may have diverged, so empty both.
+        }
+        // The two stores may have diverged, so empty both.
+        if !is_alike(&our, &real) || our.starts_with('-') != real.starts_with('-') {
             empty(ours, &mut server, &mut history);
         }
         assert!(differences.len() < 40, "{}", differences.join("\n"));

@@ -22,10 +22,12 @@ pub struct Scenario {
 /// The real Redis that must give the scenario's replies too.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Oracle {
-    /// The installed redis-server, which on Debian is 7.0.
-    Installed,
+    /// Any Redis from 7.0 on: 8.8 if there is one, or else the installed redis-server.
+    Any,
     /// The Redis 8.8 that `MIRAFT_RECENT_REDIS` names. The scenario's name ends with `[recent]`.
     Recent,
+    /// The Valkey 9.1 that `MIRAFT_VALKEY` names. The scenario's name ends with `[valkey]`.
+    Valkey,
     /// No server, because the replies depend on the clock or on a module, or deliberately differ. The scenario's
     /// name ends with `[here]`.
     None,
@@ -85,7 +87,8 @@ fn parse(text: &str) -> Vec<Scenario> {
             let oracle = match name.rsplit(' ').next() {
                 Some("[here]") => Oracle::None,
                 Some("[recent]") => Oracle::Recent,
-                _ => Oracle::Installed,
+                Some("[valkey]") => Oracle::Valkey,
+                _ => Oracle::Any,
             };
             scenarios.push(Scenario { name: name.to_owned(), oracle, steps: Vec::new() });
             continue;

@@ -1,6 +1,6 @@
 //! Starts a real redis-server to compare with, and provides a minimal blocking RESP client.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
@@ -10,7 +10,15 @@ use std::process::{Child, Command, Stdio};
 use bytes::{Bytes, BytesMut};
 use resp::{Protocol, Reply};
 
-use super::script::Scenario;
+use super::script::{self, Oracle, Scenario};
+
+/// The environment variables that name the programs of Redis 8.8 and of Valkey 9.1.
+pub const RECENT_REDIS: &str = "MIRAFT_RECENT_REDIS";
+pub const VALKEY: &str = "MIRAFT_VALKEY";
+
+pub fn program_in(variable: &str) -> Option<OsString> {
+    std::env::var_os(variable).filter(|path| !path.is_empty())
+}
 
 /// A redis-server process that listens on a Unix socket in a temporary directory.
 pub struct Server {
@@ -51,23 +59,40 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts the installed redis-server, or returns `None` if there is none.
+    /// Starts Redis 8.8 if there is one, or else the installed redis-server. Returns `None` if there is neither.
     pub fn start() -> Option<Self> {
-        let started = Self::start_program("redis-server".as_ref());
-        started.inspect_err(|_| eprintln!("no redis-server: nothing to compare with")).ok()
+        let program = program_in(RECENT_REDIS).unwrap_or_else(|| "redis-server".into());
+        Self::start_program(&program)
+            .inspect_err(|_| eprintln!("no redis-server: nothing to compare with"))
+            .ok()
     }
 
-    /// Starts the redis-server that `MIRAFT_RECENT_REDIS` names, for the scenarios marked `[recent]`. Without the
-    /// variable, names those `scenarios` as skipped and returns `None`.
-    pub fn start_recent(scenarios: &[Scenario]) -> Option<Self> {
-        let Some(program) = std::env::var_os("MIRAFT_RECENT_REDIS").filter(|path| !path.is_empty()) else {
-            let names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
-            let reason = "MIRAFT_RECENT_REDIS names no redis-server 8.8";
+    /// Starts the server that the environment variable names. Without it, says what is `skipped` and returns `None`.
+    pub fn start_named(variable: &str, skipped: &str) -> Option<Self> {
+        let Some(program) = program_in(variable) else {
             // The test harness captures `eprintln!` of a test that passes, but not this.
-            let _ = writeln!(std::io::stderr(), "skipped, because {reason}: {}", names.join("; "));
+            let _ = writeln!(std::io::stderr(), "skipped, because {variable} names no server: {skipped}");
             return None;
         };
-        Some(Self::start_program(&program).expect("MIRAFT_RECENT_REDIS names a program"))
+        Some(Self::start_program(&program).expect("the variable names a program"))
+    }
+
+    /// Starts Redis 8.8 for the current test, or says that the test is skipped.
+    pub fn start_recent() -> Option<Self> {
+        Self::start_named(RECENT_REDIS, std::thread::current().name().unwrap_or("a test"))
+    }
+
+    /// Starts the server for the scenarios that are compared with `oracle`, and returns it with them.
+    pub fn start_for(oracle: Oracle) -> Option<(Self, Vec<Scenario>)> {
+        let scenarios = script::of(oracle);
+        let names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
+        let server = match oracle {
+            Oracle::Any => Self::start(),
+            Oracle::Recent => Self::start_named(RECENT_REDIS, &names.join("; ")),
+            Oracle::Valkey => Self::start_named(VALKEY, &names.join("; ")),
+            Oracle::None => None,
+        };
+        Some((server?, scenarios))
     }
 
     fn start_program(program: &OsStr) -> std::io::Result<Self> {
@@ -90,6 +115,8 @@ impl Server {
     /// Enables keyspace notifications and returns a subscriber to all events from now on.
     pub fn events(&mut self) -> Events {
         self.run(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"Eg$lshzetdnm"]);
+        // An older server refuses the class of arrays.
+        self.run(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"Eg$lshzetdnma"]);
         let mut client = Client::of(connect(&self.dir));
         client.run(&[b"PSUBSCRIBE", b"__keyevent@*"]);
         client.run(&[b"SUBSCRIBE", Events::END]);
@@ -162,7 +189,8 @@ impl Client {
 
     /// Returns the server's time in Unix milliseconds.
     pub fn now_ms(&mut self) -> u64 {
-        let Reply::Array(parts) = self.run(&[b"TIME"]) else { panic!("TIME answers an array") };
+        let reply = self.run(&[b"TIME"]);
+        let Reply::Array(parts) = &reply else { panic!("TIME answers {reply:?}") };
         let number = |part: &Reply| match part {
             Reply::Bulk(text) => std::str::from_utf8(text).unwrap().parse::<u64>().unwrap(),
             other => panic!("TIME answers texts, not {other:?}"),

@@ -9,7 +9,8 @@ pub fn show(reply: &Reply) -> String {
         Reply::Status(text) => format!("+{}", escaped(text)),
         Reply::Error(text) => format!("-{}", escaped(text)),
         Reply::Int(number) => format!(":{number}"),
-        Reply::Bulk(bytes) => format!("\"{}\"", escaped(bytes)),
+        Reply::Bool(is_true) => format!(":{}", u8::from(*is_true)),
+        Reply::Bulk(bytes) | Reply::BigNumber(bytes) => format!("\"{}\"", escaped(bytes)),
         Reply::Null | Reply::NullArray => "nil".to_owned(),
         Reply::Array(items) | Reply::Set(items) => format!("[{}]", joined(items.iter().map(show))),
         Reply::Map(pairs) => {
@@ -36,9 +37,17 @@ pub fn show_typed(reply: &Reply) -> String {
             pairs.sort();
             format!("map [{}]", joined(pairs.into_iter()))
         }
+        Reply::Bool(is_true) => is_true.to_string(),
         Reply::Double(_) => format!("double {}", show(reply)),
         reply => show(reply),
     }
+}
+
+/// Rewrites each number in quotes with the fewest digits that give the same double. Redis sometimes prints more.
+pub fn with_shortest_numbers(shown: &str) -> String {
+    let shortest =
+        |word: &str| word.parse::<f64>().map_or_else(|_| word.to_owned(), |number| number.to_string());
+    shown.split('"').map(shortest).collect::<Vec<_>>().join("\"")
 }
 
 fn joined(items: impl Iterator<Item = String>) -> String {

@@ -1,4 +1,4 @@
-//! Search areas (circles and boxes), and the grid cells that cover them.
+//! Search areas (circles, boxes and polygons), and the grid cells that cover them.
 
 use super::cell::{Area, Cell, Point};
 use super::distance::{EARTH_RADIUS_M, distance_m, latitude_distance_m, to_degrees, to_radians};
@@ -9,17 +9,27 @@ const STEP_MAX: u8 = 26;
 
 /// The shape of a geo search around a centre point. Lengths are in the client's unit, which is `unit_m`
 /// metres.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
-    Circle { radius: f64, unit_m: f64 },
-    Box { width: f64, height: f64, unit_m: f64 },
+    Circle {
+        radius: f64,
+        unit_m: f64,
+    },
+    Box {
+        width: f64,
+        height: f64,
+        unit_m: f64,
+    },
+    /// The corners of a polygon whose edges are straight in longitude and latitude.
+    Polygon(Vec<Point>),
 }
 
 impl Shape {
     /// Returns the distance in metres from the centre to `point`, or `None` if the point is outside the
     /// shape.
-    pub fn distance_inside_m(self, middle: Point, point: Point) -> Option<f64> {
-        match self {
+    pub fn distance_inside_m(&self, middle: Point, point: Point) -> Option<f64> {
+        match *self {
+            Self::Polygon(ref corners) => encloses(corners, point).then(|| distance_m(middle, point)),
             Self::Circle { radius, unit_m } => {
                 let distance = distance_m(middle, point);
                 // A distance of NaN counts as inside, as in Redis.
@@ -36,8 +46,15 @@ impl Shape {
     }
 
     /// Returns the distance in metres from the centre of the shape to its farthest point.
-    fn reach_m(self) -> f64 {
-        match self {
+    fn reach_m(&self, middle: Point) -> f64 {
+        match *self {
+            Self::Polygon(_) => {
+                let Bounds { west, east, south, north } = self.bounds(middle);
+                let corners = [(west, north), (east, north), (west, south), (east, south)];
+                let distances =
+                    corners.map(|(longitude, latitude)| distance_m(middle, Point { longitude, latitude }));
+                distances.into_iter().fold(0.0, f64::max)
+            }
             Self::Circle { radius, unit_m } => radius * unit_m,
             Self::Box { width, height, unit_m } => {
                 let (width, height) = (width / 2.0, height / 2.0);
@@ -47,8 +64,18 @@ impl Shape {
     }
 
     /// Returns the bounding box of the shape, in degrees of longitude and latitude.
-    fn bounds(self, middle: Point) -> Bounds {
-        let (width, height) = match self {
+    fn bounds(&self, middle: Point) -> Bounds {
+        let (width, height) = match *self {
+            Self::Polygon(ref corners) => {
+                let longitudes = || corners.iter().map(|corner| corner.longitude);
+                let latitudes = || corners.iter().map(|corner| corner.latitude);
+                return Bounds {
+                    west: longitudes().fold(f64::MAX, f64::min),
+                    east: longitudes().fold(f64::MIN, f64::max),
+                    south: latitudes().fold(f64::MAX, f64::min),
+                    north: latitudes().fold(f64::MIN, f64::max),
+                };
+            }
             Self::Circle { radius, unit_m } => (unit_m * radius, unit_m * radius),
             Self::Box { width, height, unit_m } => (unit_m * (width / 2.0), unit_m * (height / 2.0)),
         };
@@ -65,6 +92,28 @@ impl Shape {
     }
 }
 
+/// Returns true if a ray from `point` to the east crosses an odd number of the polygon's edges.
+fn encloses(corners: &[Point], point: Point) -> bool {
+    let crosses = |(from, to): &(&Point, &Point)| {
+        let (run, rise) = (to.longitude - from.longitude, to.latitude - from.latitude);
+        (from.latitude > point.latitude) != (to.latitude > point.latitude)
+            && point.longitude < run * (point.latitude - from.latitude) / rise + from.longitude
+    };
+    corners.iter().zip(corners.last().into_iter().chain(corners)).filter(crosses).count() % 2 == 1
+}
+
+/// Returns the point on the globe above the mean of the corners, from which distances in a polygon are measured.
+pub fn middle_of(corners: &[Point]) -> Point {
+    let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+    for corner in corners {
+        let (longitude, latitude) = (to_radians(corner.longitude), to_radians(corner.latitude));
+        x += latitude.cos() * longitude.cos();
+        y += latitude.cos() * longitude.sin();
+        z += latitude.sin();
+    }
+    Point { longitude: to_degrees(y.atan2(x)), latitude: to_degrees(z.atan2((x * x + y * y).sqrt())) }
+}
+
 struct Bounds {
     west: f64,
     east: f64,
@@ -74,9 +123,9 @@ struct Bounds {
 
 /// Returns the grid cells that cover a shape, in Redis's order: the cell of the centre, then the neighbouring
 /// cells that the shape reaches.
-pub fn cells_around(shape: Shape, middle: Point) -> Vec<Cell> {
+pub fn cells_around(shape: &Shape, middle: Point) -> Vec<Cell> {
     let bounds = shape.bounds(middle);
-    let mut step = step_for(shape.reach_m(), middle.latitude);
+    let mut step = step_for(shape.reach_m(middle), middle.latitude);
     if step > 1 && !neighbours_suffice(Cell::at(middle, step), &bounds) {
         step -= 1;
     }

@@ -2,7 +2,7 @@
 //! `geohash.c` and `geohash_helper.c`.
 //!
 //! [`cell`] maps between coordinates and grid cells, whose numbers are the scores. [`distance`] computes
-//! distances. [`area`] finds the cells that cover a circle or box; the caller reads their members from the
+//! distances. [`area`] finds the cells that cover a shape; the caller reads their members from the
 //! sorted set.
 
 pub mod area;
@@ -11,6 +11,6 @@ pub mod distance;
 #[cfg(test)]
 mod tests;
 
-pub use area::{Shape, cells_around};
+pub use area::{Shape, cells_around, middle_of};
 pub use cell::{Cell, Point, geohash, score_of};
 pub use distance::distance_m;

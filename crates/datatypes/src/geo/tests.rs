@@ -43,7 +43,7 @@ proptest! {
         let shape = Shape::Circle { radius: km, unit_m: 1000.0 };
         let score = score_of(point);
         if shape.distance_inside_m(middle, Point::of_score(score)).is_some() {
-            let cells = cells_around(shape, middle);
+            let cells = cells_around(&shape, middle);
             let found = cells.iter().filter(|cell| (cell.scores().0..cell.scores().1).contains(&score));
             prop_assert_eq!(found.count(), 1);
         }
@@ -53,7 +53,7 @@ proptest! {
     fn numbers_of_any_size_never_panic(longitude: f64, latitude: f64, width: f64, height: f64, unit_m: f64, score: f64) {
         let point = Point { longitude, latitude };
         for shape in [Shape::Circle { radius: width, unit_m }, Shape::Box { width, height, unit_m }] {
-            prop_assert!(cells_around(shape, point).len() <= 9);
+            prop_assert!(cells_around(&shape, point).len() <= 9);
             let _ = shape.distance_inside_m(point, Point::of_score(score));
         }
         let _ = (geohash(point), score_of(point));

@@ -137,6 +137,28 @@ pub fn expire_fields(
     Ok(((left > 0).then(|| Record { payload, ..record.clone() }), removed, names))
 }
 
+/// Returns the names of the fields that [`expire_fields`] deletes. If it deletes a whole large hash, that may be
+/// only the first of them.
+pub fn expired_names(
+    kv: &mut dyn Kv,
+    record: &Record,
+    head: &[u8],
+    now_ms: u64,
+    limit: usize,
+) -> Result<Vec<Bytes>, StoreError> {
+    if let Some(large) = Large::of(record, head)? {
+        let found = large.fields_expiring_until(kv, now_ms, limit, WRITTEN_BYTES_MAX)?;
+        return Ok(found.into_iter().map(|(_, name)| name).collect());
+    }
+    let (mut cursor, mut names) = (Cursor::new(&record.payload)?, Vec::new());
+    while let Some(found) = cursor.next()? {
+        if found.expiry_ms.is_some_and(|when| when <= now_ms) {
+            names.push(Bytes::copy_from_slice(found.name));
+        }
+    }
+    Ok(names)
+}
+
 /// Panics unless the field expiry index of a large hash matches its fields. Returns the number of index
 /// entries. Only tests call this function.
 pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {

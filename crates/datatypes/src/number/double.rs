@@ -13,13 +13,6 @@ pub fn parse_f64_like_c(text: &[u8]) -> Option<f64> {
     if text.is_empty() { Some(0.0) } else { parse_entire(without_blanks(text)) }
 }
 
-/// Parses a double like [`parse_f64_like_c`], but returns `None` where `strtod` reports an overflow or
-/// underflow.
-pub fn parse_f64_in_range(text: &[u8]) -> Option<f64> {
-    let number = without_blanks(until_nul(text));
-    parse_f64_like_c(text).filter(|&value| is_in_range(value, number) && !value.is_subnormal())
-}
-
 fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
@@ -199,18 +192,6 @@ mod tests {
         }
         for text in [" ", "1 ", "nan", "x", "(1"] {
             assert_eq!(parse_f64_like_c(text.as_bytes()), None, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn overflow_and_underflow_are_rejected() {
-        for (text, value) in
-            [(" 1e2", Some(100.0)), ("inf", Some(f64::INFINITY)), ("", Some(0.0)), ("0\x001", Some(0.0))]
-        {
-            assert_eq!(parse_f64_in_range(text.as_bytes()), value, "{text:?}");
-        }
-        for text in ["1e400", "-1e400", "1e-400", " 1e-400", "1e-310", "x"] {
-            assert_eq!(parse_f64_in_range(text.as_bytes()), None, "{text:?}");
         }
     }
 

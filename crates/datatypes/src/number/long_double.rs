@@ -1,4 +1,4 @@
-//! Emulates the 80-bit x86 `long double`, which Redis uses for INCRBYFLOAT and HINCRBYFLOAT. The emulation
+//! Emulates the 80-bit x86 `long double`, which Redis uses for INCRBYFLOAT, INCREX and AROP. The emulation
 //! uses integer arithmetic, so that every machine produces the same digits.
 //!
 //! A finite number is zero or `±mantissa · 2^exponent` with bit 63 of the mantissa set. Parsing, addition and
@@ -34,6 +34,23 @@ enum Magnitude {
 }
 
 impl LongDouble {
+    pub const ZERO: Self = Self { negative: false, size: Magnitude::Zero };
+    /// The largest finite number.
+    pub const MAX: Self =
+        Self { negative: false, size: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
+
+    /// Converts a finite double exactly.
+    pub fn from_f64(number: f64) -> Self {
+        let (biased, fraction) =
+            ((number.to_bits() >> 52 & 0x7FF) as i32, number.to_bits() & ((1 << 52) - 1));
+        let size = match (biased, fraction) {
+            (0, 0) => Magnitude::Zero,
+            (0, _) => round(fraction.into(), -1074, false),
+            _ => round((fraction | 1 << 52).into(), biased - 1075, false),
+        };
+        Self { negative: number.is_sign_negative(), size }
+    }
+
     /// Parses the entire `text` like C's `strtold`: decimal, hexadecimal, `inf` or `infinity`. Returns `None`
     /// for other text, for NaN, and on overflow or underflow.
     pub fn parse(text: &[u8]) -> Option<Self> {
@@ -61,13 +78,56 @@ impl LongDouble {
 
     /// Returns the sum of two numbers, or `None` if the sum is NaN or infinite.
     pub fn checked_add(self, other: Self) -> Option<Self> {
-        let sum = match (self.size, other.size) {
-            (Magnitude::Infinite, _) | (_, Magnitude::Infinite) => return None,
-            (Magnitude::Zero, _) => other,
-            (_, Magnitude::Zero) => self,
+        self.plus(other).filter(|sum| sum.is_finite())
+    }
+
+    /// Returns the sum of two numbers, or `None` if the sum is NaN.
+    pub fn plus(self, other: Self) -> Option<Self> {
+        Some(match (self.size, other.size) {
+            (Magnitude::Infinite, Magnitude::Infinite) if self.negative != other.negative => return None,
+            (Magnitude::Zero, Magnitude::Zero) => Self { negative: self.negative && other.negative, ..self },
+            (Magnitude::Infinite, _) | (_, Magnitude::Zero) => self,
+            (_, Magnitude::Infinite) | (Magnitude::Zero, _) => other,
             (Magnitude::Finite { .. }, Magnitude::Finite { .. }) => self.add_finite(other),
+        })
+    }
+
+    #[must_use]
+    pub fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
+    /// Returns true if this number is less than `other`. The two zeros are equal.
+    pub fn is_below(self, other: Self) -> bool {
+        let difference = self.plus(other.negated());
+        difference.is_some_and(|difference| difference.negative && difference.size != Magnitude::Zero)
+    }
+
+    /// Rounds towards zero. Returns `None` if the number lies outside the range of an `i64`.
+    pub fn truncated(self) -> Option<i64> {
+        let whole = match self.size {
+            Magnitude::Zero => 0,
+            Magnitude::Finite { mantissa, exponent: exponent @ ..=0 } => {
+                let whole = mantissa.checked_shr(exponent.unsigned_abs()).unwrap_or(0);
+                // The number 2^63 - 0.5 is above the range, although its whole part is not.
+                if exponent == -1 && mantissa == u64::MAX && !self.negative {
+                    return None;
+                }
+                i128::from(whole)
+            }
+            _ => return None,
         };
-        sum.is_finite().then_some(sum)
+        i64::try_from(if self.negative { -whole } else { whole }).ok()
+    }
+
+    /// Formats the number like C's `%.17Lg`.
+    pub fn to_general_text(self) -> String {
+        let digits = match self.size {
+            Magnitude::Zero => "0".to_owned(),
+            Magnitude::Infinite => "inf".to_owned(),
+            Magnitude::Finite { mantissa, exponent } => general(mantissa, exponent),
+        };
+        if self.negative { format!("-{digits}") } else { digits }
     }
 
     fn add_finite(self, other: Self) -> Self {
@@ -237,6 +297,28 @@ fn fixed(mantissa: u64, exponent: i32) -> String {
     let (whole, places) = digits.split_at(digits.len() - PLACES);
     let places = places.trim_end_matches('0');
     if places.is_empty() { whole.to_owned() } else { format!("{whole}.{places}") }
+}
+
+/// Formats `mantissa · 2^exponent` with 17 significant digits, without trailing zeros.
+fn general(mantissa: u64, exponent: i32) -> String {
+    let mut number = Big::new(mantissa);
+    number.shl(exponent.max(0).unsigned_abs());
+    (exponent..0).for_each(|_| number.mul_add(5, 0));
+    let exact = number.into_decimal();
+    let (kept, rest) = exact.split_at(PLACES);
+    let kept: u64 = kept.parse().expect("a mantissa has at least 19 digits");
+    let rest = rest.trim_end_matches('0');
+    let rounded = (kept + u64::from(rest > "5" || rest == "5" && kept % 2 == 1)).to_string();
+    let power = (exact.len() + rounded.len() - PLACES) as i32 - 1 + exponent.min(0);
+    let with_point = |digits: &str, at: usize| {
+        let (whole, places) = digits.split_at(at);
+        format!("{whole}.{}", places.trim_end_matches('0')).trim_end_matches('.').to_owned()
+    };
+    match power {
+        -4..0 => with_point(&("0".repeat(power.unsigned_abs() as usize) + &rounded), 1),
+        0..17 => with_point(&rounded, power as usize + 1),
+        _ => format!("{}e{power:+03}", with_point(&rounded, 1)),
+    }
 }
 
 fn round_shift(value: u128, shift: u32) -> u128 {

@@ -156,7 +156,7 @@ impl Reader {
             AUXILIARY => return Ok(self.auxiliary(&input.string()?, &input.string()?)),
             HASH_TEMPLATE if is_redis => self.templates.define(input)?,
             NO_EVICTION if is_redis => {}
-            MODULE_DATA => drop(unsupported::skip_module(input)?),
+            MODULE_DATA => drop(crate::rdb_codec::module::skip(input)?),
             FREQUENCY => input.byte().map(drop)?,
             IDLE_TIME | ENTERPRISE_IDLE_TIME | ENTERPRISE_SLOT => skip_lengths(input, 1)?,
             DATABASE_SIZES => skip_lengths(input, 2)?,
@@ -293,13 +293,13 @@ mod tests {
 
     #[test]
     fn data_of_modules_and_of_keydb_is_named_and_skipped() {
-        let bloom = b"\x07\x01b\x81\x30\x16\xE5\xA2\x89\xBE\xF8\x04\x02\x09\x04\0\0\0\0\0\0\0\0\x05\x01x\0";
+        let module = b"\x07\x01b\x81\x34\x16\xE5\xA2\x89\xBE\xF8\x04\x02\x09\x04\0\0\0\0\0\0\0\0\x05\x01x\0";
         let cron = b"\x40\x01c\x01s\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01k\0";
         let member = b"\x02\x01s\x01\x01m\xFA\x13keydb-subexpire-key\x01m\xFA\x14keydb-subexpire-when\x015";
-        let items = items(b"REDIS0009", &[&bloom[..], cron, member].concat()).unwrap();
+        let items = items(b"REDIS0009", &[&module[..], cron, member].concat()).unwrap();
         let unsupported =
             |kind: &str, key: &'static str| Item::Unsupported { kind: kind.into(), key: key.into() };
-        assert_eq!(items[..2], [unsupported("MBbloom--", "b"), unsupported("cron", "c")]);
+        assert_eq!(items[..2], [unsupported("NBbloom--", "b"), unsupported("cron", "c")]);
         assert!(matches!(&items[2], Item::Key(key) if key.name == "s"));
         assert_eq!(items[3..], [unsupported("member-expiry", "s")]);
     }

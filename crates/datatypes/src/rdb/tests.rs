@@ -357,7 +357,13 @@ fn any_stream() -> impl Strategy<Value = StreamValue> {
                         .map(|((ms, seq), (at, times))| (id(ms, seq), at, times))
                         .collect();
                     let consumer = ConsumerValue { name: Bytes::from("c"), seen_ms, active_ms, pending };
-                    GroupValue { name, last: id(last.0, last.1), entries_read, consumers: vec![consumer] }
+                    GroupValue {
+                        name,
+                        last: id(last.0, last.1),
+                        entries_read,
+                        consumers: vec![consumer],
+                        released: Vec::new(),
+                    }
                 });
             let groups = groups.collect();
             StreamValue {
@@ -366,6 +372,8 @@ fn any_stream() -> impl Strategy<Value = StreamValue> {
                 max_deleted: id(more, seq),
                 added,
                 groups,
+                producers: Default::default(),
+                messages: Vec::new(),
             }
         },
     )

@@ -19,12 +19,15 @@
 //! The decoder is stricter than Redis: it rejects bytes between the value and the footer. The encoder
 //! deliberately never compresses, because every reader accepts uncompressed strings.
 
+pub(crate) mod array;
+pub(crate) mod bloom;
 pub(crate) mod hash;
 pub(crate) mod json;
 pub(crate) mod library;
 pub(crate) mod list;
 pub(crate) mod listpack;
 mod lzf;
+pub(crate) mod module;
 pub(crate) mod opcode;
 pub(crate) mod payload;
 pub(crate) mod read;

@@ -52,7 +52,12 @@ pub(crate) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
     let (summed, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RdbError::Footer)?;
     let (body, version) = summed.split_last_chunk().ok_or(RdbError::Footer)?;
     let dialect = Dialect::of(u16::from_le_bytes(*version)).ok_or(RdbError::Footer)?;
-    if u64::from_le_bytes(*crc) == crc64(0, summed) { Ok((body, dialect)) } else { Err(RdbError::Footer) }
+    // As in Redis, a checksum of 0 means that the payload has none.
+    if [0, crc64(0, summed)].contains(&u64::from_le_bytes(*crc)) {
+        Ok((body, dialect))
+    } else {
+        Err(RdbError::Footer)
+    }
 }
 
 /// Returns the RDB checksum of the bytes whose checksum is `earlier`, followed by `bytes`. No bytes have the

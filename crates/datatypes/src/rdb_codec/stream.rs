@@ -16,8 +16,8 @@
 //! producer  := name:string  count:length  (message:string id)*
 //! ```
 //!
-//! Miraft has neither `XADD … IDMP` nor XNACK. The decoder drops the ids by which producers deduplicate, and
-//! gives released entries to a consumer with an empty name, from which XAUTOCLAIM takes them.
+//! The forms before 1B are written without the producers, and with the released entries at a consumer with an empty
+//! name, from which XAUTOCLAIM takes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +26,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::payload::{VERSION, seal};
 use super::read::Input;
 use super::write::{put_length, put_string};
-use super::{RdbError, listpack};
+use super::{RdbError, Version, listpack};
 use crate::number::parse_i64;
-use crate::stream::{ConsumerValue, GroupValue, LeafValue, State, StreamEntry, StreamId, StreamValue};
+use crate::stream::{
+    ConsumerValue, GroupValue, LeafValue, Message, Producers, Retention, State, StreamEntry, StreamId,
+    StreamValue,
+};
 
 /// The RDB type byte of a stream written before Redis 7.0.
 const FIRST: u8 = 15;
@@ -58,13 +61,18 @@ pub fn dump_stream(stream: &StreamValue, version: u16) -> Bytes {
     stream.leaves.iter().for_each(|leaf| put_leaf(&mut out, leaf));
     put_state(&mut out, &stream.state(), stream.groups.len());
     stream.groups.iter().for_each(|group| put_group(&mut out, group, form));
+    put_producers(&mut out, &stream.producers, &stream.messages, form);
     seal(&mut out, version);
     out.freeze()
 }
 
 /// Returns the RDB type byte that a stream has in the RDB `version`.
 pub(crate) fn form_of(version: u16) -> u8 {
-    if version < VERSION { SECOND } else { THIRD }
+    match version {
+        ..VERSION => SECOND,
+        _ if version == Version::Redis88 as u16 => FIFTH,
+        _ => THIRD,
+    }
 }
 
 /// Writes everything between a stream's leaves and its consumer groups.
@@ -114,14 +122,19 @@ fn names(entry: Option<&StreamEntry>) -> Vec<Bytes> {
 }
 
 pub(crate) fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
+    if form < FIFTH && !group.released.is_empty() {
+        return put_group(out, &with_unnamed_consumer(group.clone()), form);
+    }
     put_string(out, &group.name);
     put_id(out, group.last);
     put_length(out, group.entries_read.unwrap_or(UNKNOWN));
-    let pending: BTreeMap<_, _> = group
+    let owned = group
         .consumers
         .iter()
-        .flat_map(|consumer| consumer.pending.iter().map(|&(id, ms, times)| (id, (ms, times))))
-        .collect();
+        .flat_map(|consumer| &consumer.pending)
+        .map(|&(id, ms, times)| (id, (ms, times)));
+    let pending: BTreeMap<_, _> =
+        owned.chain(group.released.iter().map(|&(id, times)| (id, (0, times)))).collect();
     put_length(out, pending.len() as u64);
     for (id, (ms, times)) in pending {
         out.put_slice(&id.to_bytes());
@@ -130,12 +143,51 @@ pub(crate) fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
     }
     put_length(out, group.consumers.len() as u64);
     group.consumers.iter().for_each(|consumer| put_consumer(out, consumer, form));
+    if form >= FIFTH {
+        put_length(out, group.released.len() as u64);
+        group.released.iter().for_each(|(id, _)| out.put_slice(&id.to_bytes()));
+    }
+}
+
+/// Gives the released entries of a group to the consumer with the empty name.
+fn with_unnamed_consumer(mut group: GroupValue) -> GroupValue {
+    if group.consumers.first().is_none_or(|first| !first.name.is_empty()) {
+        group.consumers.insert(
+            0,
+            ConsumerValue { name: Bytes::new(), seen_ms: 0, active_ms: None, pending: Vec::new() },
+        );
+    }
+    group.consumers[0].pending.extend(group.released.drain(..).map(|(id, times)| (id, 0, times)));
+    group.consumers[0].pending.sort_unstable();
+    group
+}
+
+/// Writes the end of a stream whose RDB type byte is `form`: its idempotent producers, if the form has them.
+pub(crate) fn put_producers(out: &mut BytesMut, producers: &Producers, messages: &[Message], form: u8) {
+    if form < FOURTH {
+        return;
+    }
+    let mut by_producer = BTreeMap::<_, Vec<_>>::new();
+    messages.iter().for_each(|message| by_producer.entry(&message.producer).or_default().push(message));
+    put_length(out, producers.retention.seconds);
+    put_length(out, producers.retention.messages);
+    put_length(out, by_producer.len() as u64);
+    for (producer, messages) in by_producer {
+        put_string(out, producer);
+        put_length(out, messages.len() as u64);
+        for message in messages {
+            put_string(out, &message.name);
+            put_id(out, message.id);
+        }
+    }
+    put_length(out, producers.added);
+    put_length(out, producers.duplicates);
 }
 
 fn put_consumer(out: &mut BytesMut, consumer: &ConsumerValue, form: u8) {
     put_string(out, &consumer.name);
     out.put_i64_le(consumer.seen_ms);
-    if form == THIRD {
+    if form >= THIRD {
         out.put_i64_le(consumer.active_ms.unwrap_or(NEVER));
     }
     put_length(out, consumer.pending.len() as u64);
@@ -165,23 +217,33 @@ pub(crate) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbEr
         stream.groups.push(read_group(input, form, &state)?);
     }
     if form >= FOURTH {
-        skip_producers(input)?;
+        read_producers(input, &mut stream)?;
     }
     let names: BTreeSet<&Bytes> = stream.groups.iter().map(|group| &group.name).collect();
     if names.len() == stream.groups.len() { Ok(stream) } else { Err(RdbError::Format) }
 }
 
-/// Skips the settings and the message ids of idempotent producers.
-fn skip_producers(input: &mut Input<'_>) -> Result<(), RdbError> {
-    let (_duration, _size) = (input.length()?, input.length()?);
+/// Decodes the settings and the message ids of idempotent producers.
+fn read_producers(input: &mut Input<'_>, stream: &mut StreamValue) -> Result<(), RdbError> {
+    let retention = Retention { seconds: input.length()?, messages: input.length()? };
+    let max = Retention::MAX;
+    if !(1..=max.seconds).contains(&retention.seconds) || !(1..=max.messages).contains(&retention.messages) {
+        return Err(RdbError::Format);
+    }
     for _ in 0..input.length()? {
-        input.string()?;
+        let producer = input.text()?;
         for _ in 0..input.length()? {
-            input.string()?;
-            read_id(input)?;
+            // Charge the producer's name again, because it is stored with each message.
+            input.hold(producer.len())?;
+            stream.messages.push(Message {
+                producer: producer.clone(),
+                name: input.text()?,
+                id: read_id(input)?,
+            });
         }
     }
-    let (_added, _duplicates) = (input.length()?, input.length()?);
+    stream.producers =
+        Producers { retention, added: input.length()?, duplicates: input.length()?, stored: 0 };
     Ok(())
 }
 
@@ -294,20 +356,12 @@ fn read_group(input: &mut Input<'_>, form: u8, stream: &State) -> Result<GroupVa
             return Err(RdbError::Format);
         }
     }
-    if form >= FIFTH {
-        let released = read_pending(input, b"", &mut pending)?;
-        if !released.is_empty() {
-            let unnamed =
-                ConsumerValue { name: Bytes::new(), seen_ms: 0, active_ms: None, pending: Vec::new() };
-            let consumer = consumers.entry(Bytes::new()).or_insert(unnamed);
-            consumer.pending.extend(released);
-            consumer.pending.sort_unstable();
-        }
-    }
+    let released = if form >= FIFTH { read_pending(input, b"", &mut pending)? } else { Vec::new() };
+    let released = released.into_iter().map(|(id, _, times)| (id, times)).collect();
     let consumers = consumers.into_values().collect();
-    // Every pending entry of the group must have been claimed by one of its consumers.
+    // Every pending entry of the group must be released or have a consumer.
     if pending.is_empty() {
-        Ok(GroupValue { name, last, entries_read, consumers })
+        Ok(GroupValue { name, last, entries_read, consumers, released })
     } else {
         Err(RdbError::Format)
     }
@@ -322,11 +376,12 @@ fn read_consumer(
     let name = input.text()?;
     let seen_ms = i64::from_le_bytes(input.array()?);
     let active_ms = if form >= THIRD { i64::from_le_bytes(input.array()?) } else { seen_ms };
-    let pending = read_pending(input, &name, of_group)?;
+    let mut pending = read_pending(input, &name, of_group)?;
+    pending.sort_unstable();
     Ok(ConsumerValue { name, seen_ms, active_ms: Some(active_ms).filter(|&ms| ms != NEVER), pending })
 }
 
-/// Decodes a list of ids, removes those entries from `of_group`, and returns them in the order of their ids.
+/// Decodes a list of ids, removes those entries from `of_group`, and returns them.
 fn read_pending(
     input: &mut Input<'_>,
     consumer: &[u8],
@@ -340,6 +395,5 @@ fn read_pending(
         input.hold(consumer.len())?;
         pending.push((id, ms, times));
     }
-    pending.sort_unstable();
     Ok(pending)
 }

@@ -20,6 +20,11 @@ pub(crate) fn check(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     let parts: BTreeMap<_, _> = parts.map(|(stored, value)| (parse(stored), &value[..])).collect();
     assert!(parts.contains_key(&PartName::Anchor), "a stream without an anchor");
     check_entries(&state, &parts);
+    let of_producers = parts.iter().filter_map(|(name, value)| match name {
+        PartName::OfProducers(key) => Some((&key[..], *value)),
+        _ => None,
+    });
+    super::producers::check(&state.producers, of_producers);
     let groups = parts.iter().filter_map(|(name, value)| match name {
         PartName::Group(_) => Some(Group::decode(value).expect("a readable group")),
         _ => None,
@@ -29,9 +34,10 @@ pub(crate) fn check(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     assert!(groups.keys().all(|&number| number < state.next_group));
     groups.values().for_each(|group| check_group(group, &parts));
     let in_known_group = |name: &PartName| match name {
-        PartName::Consumer(group, _) | PartName::Pending(group, _) | PartName::PendingOf(group, ..) => {
-            groups.contains_key(group)
-        }
+        PartName::Consumer(group, _)
+        | PartName::Pending(group, _)
+        | PartName::PendingOf(group, ..)
+        | PartName::ByDelivery(group, _) => groups.contains_key(group),
         _ => true,
     };
     assert!(parts.keys().all(in_known_group), "parts of a group that is gone");
@@ -65,6 +71,7 @@ fn check_entries(state: &State, parts: &BTreeMap<PartName, &[u8]>) {
 fn check_group(group: &Group, parts: &BTreeMap<PartName, &[u8]>) {
     let number = group.number;
     let (mut consumers, mut pending, mut indexed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let (mut all, mut ordered) = (Vec::new(), Vec::new());
     for (name, value) in parts {
         match name {
             PartName::Consumer(of, name) if *of == number => {
@@ -72,8 +79,10 @@ fn check_group(group: &Group, parts: &BTreeMap<PartName, &[u8]>) {
             }
             PartName::Pending(of, id) if *of == number => {
                 let delivery = Pending::decode(value).expect("a readable delivery");
-                pending.insert(*id, delivery.consumer.to_vec());
+                pending.extend(delivery.consumer.map(|consumer| (*id, consumer.to_vec())));
+                all.push(*id);
             }
+            PartName::ByDelivery(of, id) if *of == number => ordered.push(*id),
             PartName::PendingOf(of, name, id) if *of == number => {
                 indexed.insert(*id, name.clone());
             }
@@ -81,7 +90,9 @@ fn check_group(group: &Group, parts: &BTreeMap<PartName, &[u8]>) {
         }
     }
     assert_eq!(pending, indexed, "pending entries and their index");
-    assert_eq!(pending.len() as u64, group.pending, "pending entries of a group");
+    assert_eq!(all.len() as u64, group.pending, "pending entries of a group");
+    assert_eq!((all.len() - pending.len()) as u64, group.released, "released entries of a group");
+    assert_eq!(ordered, if group.keeps_order() { all } else { Vec::new() }, "the order of deliveries");
     assert_eq!(consumers.len() as u64, group.consumers, "consumers of a group");
     assert!(
         pending.values().all(|name| consumers.contains_key(name)),

@@ -15,9 +15,9 @@ use crate::kv::{KvMut, StoreError};
 /// written once, by [`Self::save`].
 #[must_use = "call `save` to store the changes"]
 pub struct GroupEdit {
-    stream: Stream,
+    pub(super) stream: Stream,
     name: Bytes,
-    group: Group,
+    pub(super) group: Group,
     stored: Group,
     consumers: BTreeMap<Bytes, Loaded>,
     /// True if a consumer was created or deleted, or a pending entry changed.
@@ -46,7 +46,8 @@ impl GroupEdit {
 
     /// Sets the group's last delivered id and its entries-read counter.
     pub fn set_last(&mut self, last: StreamId, entries_read: Option<u64>) {
-        (self.group.last, self.group.entries_read) = (last, entries_read);
+        self.group.last = last;
+        self.group.entries_read = entries_read.map(|read| read.min(self.stream.state.added));
     }
 
     /// Raises the group's last delivered id to `last` if it is lower. Leaves the entries-read counter
@@ -112,49 +113,60 @@ impl GroupEdit {
         Ok(())
     }
 
-    /// Makes the entry `id` pending for the consumer in `delivery`, taking it from any previous consumer.
+    /// Makes the entry `id` pending as `delivery` describes, taking it from any previous consumer. A released entry
+    /// needs [`Self::keep_order`] first.
     pub fn deliver(
         &mut self,
         kv: &mut dyn KvMut,
         id: StreamId,
-        delivery: &Pending,
+        mut delivery: Pending,
     ) -> Result<(), StoreError> {
         let former = self.stream.pending(kv, &self.group, id)?;
         if former.as_ref().is_none_or(|former| former.consumer != delivery.consumer) {
             match &former {
-                Some(former) => self.take_from(kv, &former.consumer, id)?,
+                Some(former) => self.set_owner(kv, former, id, false)?,
                 None => self.group.pending += 1,
             }
-            let index = self.stream.parts.pending_of(self.group.number, &delivery.consumer, id);
-            kv.put(owned(&index), Bytes::new());
-            if let Some(consumer) = self.consumer(kv, &delivery.consumer)? {
-                consumer.pending += 1;
-            }
+            self.set_owner(kv, &delivery, id, true)?;
         }
-        self.update(kv, id, delivery);
+        former.iter().for_each(|former| self.stream.leave_order(kv, &self.group, id, former));
+        self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
+        self.modified = true;
         Ok(())
     }
 
-    /// Overwrites the delivery time and count of a pending entry whose consumer does not change.
-    pub fn update(&mut self, kv: &mut dyn KvMut, id: StreamId, delivery: &Pending) {
-        self.modified = true;
-        kv.put(owned(&self.stream.parts.pending(self.group.number, id)), delivery.encode());
-    }
-
     /// Removes the entry `id` from the group's pending entries. Returns true if the entry was pending.
-    pub fn release(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
+    pub fn acknowledge(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
         let Some(former) = self.stream.pending(kv, &self.group, id)? else { return Ok(false) };
         kv.delete(owned(&self.stream.parts.pending(self.group.number, id)));
+        self.stream.leave_order(kv, &self.group, id, &former);
         self.group.pending = self.group.pending.saturating_sub(1);
         self.modified = true;
-        self.take_from(kv, &former.consumer, id)?;
+        self.set_owner(kv, &former, id, false)?;
         Ok(true)
     }
 
-    fn take_from(&mut self, kv: &mut dyn KvMut, consumer: &[u8], id: StreamId) -> Result<(), StoreError> {
-        kv.delete(owned(&self.stream.parts.pending_of(self.group.number, consumer, id)));
-        if let Some(consumer) = self.consumer(kv, consumer)? {
-            consumer.pending = consumer.pending.saturating_sub(1);
+    /// Adds the entry `id` to those of the consumer in `delivery`, or takes it from them.
+    fn set_owner(
+        &mut self,
+        kv: &mut dyn KvMut,
+        delivery: &Pending,
+        id: StreamId,
+        owns: bool,
+    ) -> Result<(), StoreError> {
+        let change = if owns { 1 } else { -1 };
+        let Some(name) = &delivery.consumer else {
+            self.group.released = self.group.released.saturating_add_signed(change);
+            return Ok(());
+        };
+        let index = owned(&self.stream.parts.pending_of(self.group.number, name, id));
+        if owns {
+            kv.put(index, Bytes::new())
+        } else {
+            kv.delete(index)
+        }
+        if let Some(consumer) = self.consumer(kv, name)? {
+            consumer.pending = consumer.pending.saturating_add_signed(change);
         }
         Ok(())
     }
@@ -164,7 +176,7 @@ impl GroupEdit {
         let Some(pending) = self.consumer(kv, name)?.map(|consumer| consumer.pending) else { return Ok(0) };
         let all = (StreamId::MIN, StreamId::MAX);
         for id in self.stream.pending_ids_of(kv, &self.group, name, all, usize::MAX)? {
-            self.release(kv, id)?;
+            self.acknowledge(kv, id)?;
         }
         self.consumers.remove(name);
         kv.delete(owned(&self.stream.parts.consumer(self.group.number, name)));

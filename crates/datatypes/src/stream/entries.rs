@@ -68,16 +68,22 @@ impl Stream {
         if !self.has(kv, id)? {
             return Ok(false);
         }
+        self.remove(kv, id)?;
+        self.state.max_deleted = self.state.max_deleted.max(id);
+        Ok(true)
+    }
+
+    /// Deletes an entry that exists, as trimming does.
+    pub(super) fn remove(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<(), StoreError> {
         let mut leaf = self.leaf_before(kv, id)?.ok_or_else(corrupt)?;
         kv.delete(owned(&self.parts.entry(id)));
         leaf.live = leaf.live.saturating_sub(1);
         self.update_leaf(kv, leaf)?;
         self.state.len = self.state.len.saturating_sub(1);
-        self.state.max_deleted = self.state.max_deleted.max(id);
         if self.state.first == id {
             self.find_first(kv, id)?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Updates the stream's first-entry id after a deletion. The new first entry must come after `id`.

@@ -22,6 +22,10 @@ pub struct Group {
     pub entries_read: Option<u64>,
     pub consumers: u64,
     pub pending: u64,
+    /// The number of pending entries that have no consumer.
+    pub released: u64,
+    /// The turn of the latest delivery, or `None` if the group keeps no [order](super::order).
+    pub(super) turns: Option<u64>,
 }
 
 /// The stored state of a consumer in a consumer group. Times are Unix milliseconds.
@@ -35,6 +39,10 @@ pub struct Consumer {
 }
 
 impl Group {
+    pub(super) fn new(number: u64, last: StreamId, entries_read: Option<u64>) -> Self {
+        Self { number, last, entries_read, consumers: 0, pending: 0, released: 0, turns: None }
+    }
+
     fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(32);
         put_u64(&mut out, self.number);
@@ -43,6 +51,10 @@ impl Group {
         put_u64(&mut out, self.entries_read.unwrap_or(0));
         put_u64(&mut out, self.consumers);
         put_u64(&mut out, self.pending);
+        if let Some(turns) = self.turns {
+            put_u64(&mut out, turns);
+            put_u64(&mut out, self.released);
+        }
         Bytes::from(out)
     }
 
@@ -51,15 +63,20 @@ impl Group {
         let (number, last) = (source.u64()?, source.id()?);
         let (known, read) = (source.u64()? != 0, source.u64()?);
         let (consumers, pending) = (source.u64()?, source.u64()?);
+        let (turns, released) =
+            if source.is_empty() { (None, 0) } else { (Some(source.u64()?), source.u64()?) };
         source.end()?;
-        Ok(Self { number, last, entries_read: known.then_some(read), consumers, pending })
+        Ok(Self { number, last, entries_read: known.then_some(read), consumers, pending, released, turns })
     }
 
     /// Returns the number of entries not yet delivered to the group, or `None` if the metadata cannot
     /// determine it.
     pub fn lag(&self, stream: &State) -> Option<i64> {
-        if stream.added == 0 {
+        if stream.added == 0 || stream.len == 0 {
             return Some(0);
+        }
+        if self.last < stream.first && stream.max_deleted < stream.first {
+            return Some(stream.len.cast_signed());
         }
         let counted = self.entries_read.filter(|_| !stream.has_gap_after(self.last));
         let read = counted.or_else(|| stream.added_until(self.last))?;
@@ -72,7 +89,9 @@ impl Group {
             return;
         }
         match self.entries_read {
-            Some(read) if !stream.has_gap_after(id) => self.entries_read = Some(read.wrapping_add(1)),
+            Some(read) if self.last >= stream.first && !stream.has_gap_after(self.last) => {
+                self.entries_read = Some(read.wrapping_add(1));
+            }
             _ if stream.added != 0 => self.entries_read = stream.added_until(id),
             _ => {}
         }
@@ -156,7 +175,11 @@ impl Stream {
         let number = self.state.next_group;
         self.state.next_group += 1;
         self.state.groups += 1;
-        self.put_group(kv, name, &Group { number, last, entries_read, consumers: 0, pending: 0 });
+        self.put_group(
+            kv,
+            name,
+            &Group::new(number, last, entries_read.map(|read| read.min(self.state.added))),
+        );
         Ok(true)
     }
 
@@ -164,7 +187,7 @@ impl Stream {
     pub fn destroy_group(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
         let Some(group) = self.group(kv, name)? else { return Ok(false) };
         kv.delete(owned(&self.parts.group(name)));
-        if group.consumers > 0 {
+        if group.consumers > 0 || group.pending > 0 {
             let (from, to) = self.parts.all_of_group(group.number);
             kv.delete_range(owned(&from), owned(&to));
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::number::parse_i64;
+use crate::number::parse_u64;
 
 /// The maximum length, in bytes, of a stream id that is parsed.
 const TEXT_BYTES_MAX: usize = 127;
@@ -131,24 +131,6 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
 fn terminated(text: &[u8]) -> &[u8] {
     let end = text.iter().position(|&b| b == 0).unwrap_or(text.len());
     &text[..end]
-}
-
-/// Parses an unsigned integer like `string2ull` in Redis's `util.c`, which falls back to C's `strtoull` and
-/// so accepts leading whitespace, signs and leading zeros.
-fn parse_u64(text: &[u8]) -> Option<u64> {
-    if let Some(number) = parse_i64(text) {
-        return u64::try_from(number).ok();
-    }
-    let blanks = text.iter().take_while(|b| matches!(b, b' ' | b'\t'..=b'\r')).count();
-    let (negative, digits) = match &text[blanks..] {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] | digits => (false, digits),
-    };
-    if !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let number = std::str::from_utf8(digits).ok()?.parse::<u64>().ok()?;
-    Some(if negative { number.wrapping_neg() } else { number })
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@
 //!   04 group:u64be 01 name                            → consumer
 //!   04 group:u64be 02 entry:16                        → pending   delivery of an entry
 //!   04 group:u64be 03 length:u32be consumer entry:16  →           pending, by consumer
+//!   04 group:u64be 04 time:u64be turn:u64be entry:16  →           pending, by delivery; see [`order`]
+//!   05 …                                              →           see [`producers`]
 //! ```
 //!
 //! Ids in keys are big-endian, `ms` then `seq`. `!` inverts the bits, so that a forward scan from an id finds
@@ -28,8 +30,11 @@ mod group;
 mod id;
 mod leaf;
 mod limits;
+mod order;
 mod parts;
 mod pending;
+mod producers;
+mod references;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -45,6 +50,8 @@ pub use id::{NewId, StreamId};
 pub use leaf::Leaf;
 pub use limits::StreamLimits;
 pub use pending::Pending;
+pub use producers::{Message, Producers, Retention};
+pub use references::{References, Referrers};
 pub use state::State;
 pub use trim::{Bound, Trim};
 pub use value::{ConsumerValue, GroupValue, LeafValue, StreamValue};

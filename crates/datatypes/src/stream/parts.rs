@@ -14,10 +14,12 @@ const ENTRY: u8 = 0x01;
 const LEAF: u8 = 0x02;
 const GROUP: u8 = 0x03;
 const IN_GROUP: u8 = 0x04;
+const OF_PRODUCERS: u8 = 0x05;
 
 const CONSUMER: u8 = 0x01;
 const PENDING: u8 = 0x02;
 const PENDING_OF: u8 = 0x03;
+const BY_DELIVERY: u8 = 0x04;
 
 /// The callback of a scan over stream parts, called with the key suffix and value of each part.
 pub(super) type VisitPart<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
@@ -41,6 +43,8 @@ pub(super) enum PartName {
     Consumer(u64, Vec<u8>),
     Pending(u64, StreamId),
     PendingOf(u64, Vec<u8>, StreamId),
+    ByDelivery(u64, StreamId),
+    OfProducers(Vec<u8>),
 }
 
 impl Parts {
@@ -88,7 +92,7 @@ impl Parts {
 
     /// Returns the key range that contains the consumers and pending entries of the consumer group `number`.
     pub fn all_of_group(&self, number: u64) -> (KeyBuf, KeyBuf) {
-        let (from, to) = ([CONSUMER], [PENDING_OF + 1]);
+        let (from, to) = ([CONSUMER], [BY_DELIVERY + 1]);
         (self.in_group(number, &[&from]), self.in_group(number, &[&to]))
     }
 
@@ -123,6 +127,22 @@ impl Parts {
         self.in_group(group, &[&[PENDING_OF], &len, consumer, &id.to_bytes()])
     }
 
+    /// Returns the key of a pending entry in the index by delivery.
+    pub fn by_delivery(&self, group: u64, (time, turn): (u64, u64), id: StreamId) -> KeyBuf {
+        self.in_group(group, &[&[BY_DELIVERY], &time.to_be_bytes(), &turn.to_be_bytes(), &id.to_bytes()])
+    }
+
+    pub fn by_delivery_end(&self, group: u64) -> KeyBuf {
+        self.in_group(group, &[&[BY_DELIVERY + 1]])
+    }
+
+    /// Returns the key of a record about idempotent producers, of the given `kind`.
+    pub fn of_producers(&self, kind: u8, pieces: &[&[u8]]) -> KeyBuf {
+        let mut key = self.key(&[&[OF_PRODUCERS, kind]]);
+        pieces.iter().for_each(|piece| key.extend_from_slice(piece));
+        key
+    }
+
     /// Returns the store key at which the pending entries of `consumer` with ids greater than `id` start.
     pub fn pending_of_after(&self, group: u64, consumer: &[u8], id: StreamId) -> KeyBuf {
         let mut key = self.pending_of(group, consumer, id);
@@ -142,6 +162,7 @@ impl PartName {
             LEAF => Some(Self::Leaf(StreamId::from_bytes(rest.try_into().ok()?).complement())),
             GROUP => Some(Self::Group(rest.to_vec())),
             IN_GROUP => Self::parse_in_group(rest),
+            OF_PRODUCERS => Some(Self::OfProducers(rest.to_vec())),
             _ => None,
         }
     }
@@ -153,6 +174,7 @@ impl PartName {
         match kind {
             CONSUMER => Some(Self::Consumer(number, rest.to_vec())),
             PENDING => Some(Self::Pending(number, StreamId::from_bytes(rest.try_into().ok()?))),
+            BY_DELIVERY => Some(Self::ByDelivery(number, StreamId::from_bytes(*rest.last_chunk()?))),
             PENDING_OF => {
                 let (len, rest) = rest.split_first_chunk()?;
                 let (name, id) = rest.split_last_chunk()?;

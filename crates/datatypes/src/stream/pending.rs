@@ -21,19 +21,46 @@ pub struct Pending {
     pub delivered_ms: i64,
     /// The number of times that the entry has been delivered.
     pub deliveries: u64,
-    /// The name of the consumer that owns the pending entry.
-    pub consumer: Bytes,
+    /// The name of the consumer that owns the pending entry, or `None` if XNACK has released it.
+    pub consumer: Option<Bytes>,
+    /// The entry's place among the deliveries of its group, or 0 if the group keeps no [order](super::order).
+    pub(super) turn: u64,
 }
 
 /// The callback of a scan over pending entries, called with each id and delivery state in id order.
 pub type VisitPending<'a> = dyn FnMut(StreamId, Pending) -> ControlFlow<()> + 'a;
 
 impl Pending {
+    /// Describes a delivery to `consumer`.
+    pub fn new(consumer: &Bytes, delivered_ms: i64, deliveries: u64) -> Self {
+        Self { delivered_ms, deliveries, consumer: Some(consumer.clone()), turn: 0 }
+    }
+
+    /// Describes an entry without a consumer, which any consumer may claim at once.
+    pub fn released(deliveries: u64) -> Self {
+        Self { delivered_ms: 0, deliveries, consumer: None, turn: 0 }
+    }
+
+    /// Returns the number of deliveries after one more.
+    pub fn next_deliveries(&self) -> u64 {
+        self.deliveries.saturating_add(1).min(i64::MAX as u64)
+    }
+
+    /// Returns true if the entry is released, or has been idle for `min_idle_ms`.
+    pub fn is_idle_for(&self, min_idle_ms: i64, now_ms: u64) -> bool {
+        self.consumer.is_none() || self.idle_ms(now_ms) >= min_idle_ms
+    }
+
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(16 + self.consumer.len());
+        let consumer = self.consumer.as_deref().unwrap_or_default();
+        let mut out = Vec::with_capacity(24 + consumer.len());
         put_i64(&mut out, self.delivered_ms);
         put_u64(&mut out, self.deliveries);
-        put_bytes(&mut out, &self.consumer);
+        put_bytes(&mut out, consumer);
+        if self.turn > 0 {
+            put_u64(&mut out, self.turn);
+            put_u64(&mut out, self.consumer.is_none().into());
+        }
         Bytes::from(out)
     }
 
@@ -41,8 +68,10 @@ impl Pending {
         let mut source = Source::new(value);
         let (delivered_ms, deliveries) = (source.i64()?, source.u64()?);
         let consumer = Bytes::copy_from_slice(source.bytes()?);
+        let (turn, is_released) =
+            if source.is_empty() { (0, false) } else { (source.u64()?, source.u64()? != 0) };
         source.end()?;
-        Ok(Self { delivered_ms, deliveries, consumer })
+        Ok(Self { delivered_ms, deliveries, consumer: (!is_released).then_some(consumer), turn })
     }
 
     /// Returns the milliseconds since the entry was last delivered.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::codec::{Source, put_id, put_u64};
 use super::id::StreamId;
 use super::leaf::Leaf;
+use super::producers::Producers;
 use crate::kv::StoreError;
 use crate::record::corrupt;
 
@@ -28,6 +29,7 @@ pub struct State {
     pub(super) closed: u64,
     /// The last leaf, which receives new entries. Present exactly if the stream has entries.
     pub(super) tail: Option<Leaf>,
+    pub producers: Producers,
 }
 
 impl State {
@@ -47,6 +49,7 @@ impl State {
             put_id(&mut out, tail.first);
             tail.encode(&mut out);
         }
+        self.producers.encode(&mut out);
         Bytes::from(out)
     }
 
@@ -57,12 +60,10 @@ impl State {
         let (last, first, max_deleted) = (source.id()?, source.id()?, source.id()?);
         let (added, groups) = (source.u64()?, source.u64()?);
         let (next_group, closed) = (source.u64()?, source.u64()?);
-        let tail = match source.is_empty() {
-            true => None,
-            false => Some(source.id().and_then(|first| Leaf::decode(first, &mut source))?),
-        };
+        let tail = (len > 0).then(|| Leaf::decode(source.id()?, &mut source)).transpose()?;
+        let producers = Producers::decode(&mut source)?;
         source.end()?;
-        Ok(Self { len, last, first, max_deleted, added, groups, next_group, closed, tail })
+        Ok(Self { len, last, first, max_deleted, added, groups, next_group, closed, tail, producers })
     }
 
     /// Returns the number of leaves, which XINFO STREAM reports as `radix-tree-keys`.
@@ -70,11 +71,9 @@ impl State {
         self.closed + u64::from(self.tail.is_some())
     }
 
-    /// Returns true if an entry with an id at or after `from` may have been deleted from the middle of the
-    /// stream.
+    /// Returns true if an entry with an id at or after `from` may have been deleted by XDEL.
     pub fn has_gap_after(&self, from: StreamId) -> bool {
-        let none = self.len == 0 || self.max_deleted == StreamId::MIN || self.first > self.max_deleted;
-        !none && from <= self.max_deleted
+        self.len > 0 && self.max_deleted != StreamId::MIN && from <= self.max_deleted
     }
 
     /// Returns the number of entries ever added up to and including `id`, or `None` if the metadata cannot
@@ -84,6 +83,7 @@ impl State {
         match () {
             () if self.added == 0 => Some(0),
             () if self.len == 0 && id <= self.last => Some(self.added),
+            () if id != StreamId::MIN && id < self.max_deleted => None,
             () if id == self.last => Some(self.added),
             () if id > self.last => None,
             () if has_no_gaps && id < self.first => Some(self.added.wrapping_sub(self.len)),
@@ -104,9 +104,9 @@ mod tests {
             let [a, b, c, d, e, f, len, added, groups, next_group, closed, g, h, live, total, bytes] = numbers;
             let id = |ms, seq| StreamId { ms, seq };
             let tail = Leaf { first: id(a, b), last: id(g, h), live, added: total, bytes };
-            let tail = has_tail.then_some(tail);
+            let (tail, len) = if has_tail { (Some(tail), len.max(1)) } else { (None, 0) };
             let (last, first, max_deleted) = (id(a, b), id(c, d), id(e, f));
-            let state = State { len, last, first, max_deleted, added, groups, next_group, closed, tail };
+            let state = State { len, last, first, max_deleted, added, groups, next_group, closed, tail, producers: Default::default() };
             prop_assert_eq!(State::decode(&state.payload(7)).unwrap(), state);
         }
 

@@ -11,7 +11,7 @@ use crate::keyspace::{Keyspace, Reader};
 use crate::kv::Kv;
 use crate::mem::MemKv;
 
-const LIMITS: StreamLimits = StreamLimits { node_entries: 3, node_bytes: 0 };
+const LIMITS: StreamLimits = StreamLimits { node_entries: 3, node_bytes: 0, ..StreamLimits::DEFAULT };
 const KEY: &[u8] = b"s";
 const CONSUMERS: [&[u8]; 3] = [b"a", b"ab", b""];
 
@@ -92,12 +92,12 @@ fn apply(kv: &mut MemKv, model: &mut Model, step: &Step) {
             group(kv, |group, kv| {
                 let consumer = Bytes::from_static(CONSUMERS[consumer]);
                 group.touch_consumer(kv, &consumer, 5).unwrap();
-                group.deliver(kv, id(ms), &Pending { delivered_ms: -3, deliveries: ms, consumer }).unwrap();
+                group.deliver(kv, id(ms), Pending::new(&consumer, -3, ms)).unwrap();
             });
             model.pending.insert(id(ms), consumer);
         }
         Step::Release(ms) => {
-            let released = group(kv, |group, kv| group.release(kv, id(ms)).unwrap());
+            let released = group(kv, |group, kv| group.acknowledge(kv, id(ms)).unwrap());
             assert_eq!(released, model.pending.remove(&id(ms)).is_some());
         }
         Step::DeleteConsumer(consumer) => {
@@ -176,16 +176,16 @@ proptest! {
             check_invariants(&kv);
         }
         if let Some(stream) = open(&mut kv) {
-            let value = stream.value(&mut kv).unwrap();
+            let value = stream.value(&mut kv, 1000).unwrap();
             let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 9);
             let entry = keyspace.entry(KEY).unwrap();
             let mut copy = keyspace.create_stream(entry, None).unwrap();
-            copy.fill(&value);
+            copy.fill(&value).unwrap();
             copy.save();
             compare(&mut kv, &model);
             check_invariants(&kv);
             let copy = open(&mut kv).unwrap();
-            prop_assert_eq!(copy.value(&mut kv).unwrap(), value);
+            prop_assert_eq!(copy.value(&mut kv, 1000).unwrap(), value);
         }
     }
 }
@@ -196,9 +196,9 @@ fn the_last_pending_entry_is_found_among_many() {
     edit(&mut kv, |stream, kv| stream.append(kv, id(5), &[b"f", b"v"], LIMITS));
     let last = group(&mut kv, |group, kv| {
         group.touch_consumer(kv, b"c", 5).unwrap();
-        let delivery = Pending { delivered_ms: 1, deliveries: 1, consumer: Bytes::from("c") };
+        let delivery = Pending::new(&Bytes::from("c"), 1, 1);
         for ms in 1..1000 {
-            group.deliver(kv, id(ms * ms * ms), &delivery).unwrap();
+            group.deliver(kv, id(ms * ms * ms), delivery.clone()).unwrap();
         }
         id(999 * 999 * 999)
     });

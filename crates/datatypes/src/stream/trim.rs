@@ -106,7 +106,7 @@ impl Stream {
     }
 
     /// Returns true if trimming to `bound` removes every entry of `leaf`, the oldest leaf.
-    fn is_fully_trimmed(&self, leaf: Leaf, bound: Bound) -> bool {
+    pub(super) fn is_fully_trimmed(&self, leaf: Leaf, bound: Bound) -> bool {
         match bound {
             Bound::Len(max_len) => self.state.len - leaf.live >= max_len,
             Bound::Id(min_id) => leaf.last < min_id,

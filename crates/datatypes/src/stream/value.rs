@@ -1,7 +1,6 @@
 //! An entire stream as a value in memory, which DUMP serializes and RESTORE stores.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -13,6 +12,7 @@ use super::id::StreamId;
 use super::leaf::Leaf;
 use super::parts::owned;
 use super::pending::Pending;
+use super::producers::{Message, Producers};
 use super::state::State;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
@@ -25,6 +25,9 @@ pub struct StreamValue {
     pub max_deleted: StreamId,
     pub added: u64,
     pub groups: Vec<GroupValue>,
+    pub producers: Producers,
+    /// The messages of idempotent producers, each producer's oldest first.
+    pub messages: Vec<Message>,
 }
 
 /// A run of consecutive stream entries, held in memory; see [`Leaf`].
@@ -42,6 +45,8 @@ pub struct GroupValue {
     pub last: StreamId,
     pub entries_read: Option<u64>,
     pub consumers: Vec<ConsumerValue>,
+    /// The pending entries without a consumer, in the order of their release, each with its delivery count.
+    pub released: Vec<(StreamId, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +60,13 @@ pub struct ConsumerValue {
 }
 
 impl StreamValue {
+    /// Returns true if the stream has something that came with Redis 8.6 or later.
+    pub fn is_recent(&self) -> bool {
+        self.producers != Producers::default()
+            || !self.messages.is_empty()
+            || self.groups.iter().any(|group| !group.released.is_empty())
+    }
+
     /// Computes the head record metadata of this stream, except for the fields that describe groups and
     /// leaves.
     pub fn state(&self) -> State {
@@ -65,22 +77,38 @@ impl StreamValue {
             first: first.map_or(StreamId::MIN, |entry| entry.id),
             max_deleted: self.max_deleted,
             added: self.added,
+            producers: Producers { stored: 0, ..self.producers },
             ..State::default()
         }
     }
 }
 
 impl Stream {
-    /// Reads the entire stream into memory, including its consumer groups.
-    pub fn value(&self, kv: &mut dyn Kv) -> Result<StreamValue, StoreError> {
+    /// Returns true if the stream has something that came with Redis 8.6 or later.
+    pub(crate) fn is_recent(&self, kv: &mut dyn Kv) -> Result<bool, StoreError> {
+        Ok(self.state.producers != Producers::default()
+            || self.groups(kv)?.iter().any(|(_, group)| group.released > 0))
+    }
+
+    /// Reads the entire stream into memory as of `now_ms`, including its consumer groups.
+    pub fn value(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<StreamValue, StoreError> {
         let state = &self.state;
         let mut groups = Vec::new();
         for (name, group) in self.groups(kv)? {
             groups.push(self.group_value(kv, name, &group)?);
         }
         let (last, max_deleted, added) = (state.last, state.max_deleted, state.added);
+        let (producers, messages) = (Producers { stored: 0, ..state.producers }, self.messages(kv, now_ms)?);
         let leaves = self.leaves(kv)?.into_iter().map(|leaf| self.leaf_value(kv, leaf));
-        Ok(StreamValue { leaves: leaves.collect::<Result<_, _>>()?, last, max_deleted, added, groups })
+        Ok(StreamValue {
+            leaves: leaves.collect::<Result<_, _>>()?,
+            last,
+            max_deleted,
+            added,
+            groups,
+            producers,
+            messages,
+        })
     }
 
     /// Returns the leaves that have entries, in order, without reading the entries.
@@ -106,12 +134,14 @@ impl Stream {
         name: Bytes,
         group: &Group,
     ) -> Result<GroupValue, StoreError> {
-        let mut pending = BTreeMap::<Bytes, Vec<_>>::new();
-        self.each_pending(kv, group, StreamId::MIN, StreamId::MAX, &mut |id, delivery| {
-            let Pending { delivered_ms, deliveries, consumer } = delivery;
-            pending.entry(consumer).or_default().push((id, delivered_ms, deliveries));
-            ControlFlow::Continue(())
-        })?;
+        let (mut pending, mut released) = (BTreeMap::<Bytes, Vec<_>>::new(), Vec::new());
+        for (id, Pending { delivered_ms, deliveries, consumer, .. }) in self.all_pending(kv, group)? {
+            match consumer {
+                Some(consumer) => pending.entry(consumer).or_default().push((id, delivered_ms, deliveries)),
+                None => released.push((id, deliveries)),
+            }
+        }
+        pending.values_mut().for_each(|entries| entries.sort_unstable());
         let consumers = self.consumers(kv, group)?.into_iter().map(|(name, consumer)| ConsumerValue {
             seen_ms: consumer.seen_ms,
             active_ms: consumer.active_ms,
@@ -119,15 +149,18 @@ impl Stream {
             name,
         });
         let consumers = consumers.collect();
-        Ok(GroupValue { name, last: group.last, entries_read: group.entries_read, consumers })
+        Ok(GroupValue { name, last: group.last, entries_read: group.entries_read, consumers, released })
     }
 
-    fn fill(&mut self, kv: &mut dyn KvMut, value: &StreamValue) {
+    fn fill(&mut self, kv: &mut dyn KvMut, value: &StreamValue) -> Result<(), StoreError> {
         self.state = value.state();
         for leaf in value.leaves.iter().filter(|leaf| !leaf.entries.is_empty()) {
             self.fill_leaf(kv, leaf);
         }
         value.groups.iter().for_each(|group| self.fill_group(kv, group));
+        value.messages.iter().try_for_each(|message| self.remember(kv, message))?;
+        self.state.producers.added = value.producers.added;
+        Ok(())
     }
 
     fn fill_leaf(&mut self, kv: &mut dyn KvMut, value: &LeafValue) {
@@ -140,35 +173,36 @@ impl Stream {
     }
 
     fn fill_group(&mut self, kv: &mut dyn KvMut, value: &GroupValue) {
-        let number = self.state.next_group;
+        let mut group = Group::new(self.state.next_group, value.last, value.entries_read);
         self.state.next_group += 1;
         self.state.groups += 1;
-        let mut pending = 0;
-        for consumer in &value.consumers {
-            self.fill_consumer(kv, number, consumer);
-            pending += consumer.pending.len() as u64;
+        group.turns = (!value.released.is_empty()).then_some(0);
+        group.consumers = value.consumers.len() as u64;
+        group.released = value.released.len() as u64;
+        group.pending = group.released;
+        for &(id, deliveries) in &value.released {
+            self.put_pending(kv, &mut group, id, &mut Pending::released(deliveries));
         }
-        let consumers = value.consumers.len() as u64;
-        let (last, entries_read) = (value.last, value.entries_read);
-        self.put_group(kv, &value.name, &Group { number, last, entries_read, consumers, pending });
+        value.consumers.iter().for_each(|consumer| self.fill_consumer(kv, &mut group, consumer));
+        self.put_group(kv, &value.name, &group);
     }
 
-    fn fill_consumer(&self, kv: &mut dyn KvMut, group: u64, value: &ConsumerValue) {
+    fn fill_consumer(&self, kv: &mut dyn KvMut, group: &mut Group, value: &ConsumerValue) {
         for &(id, delivered_ms, deliveries) in &value.pending {
-            let delivery = Pending { delivered_ms, deliveries, consumer: value.name.clone() };
-            kv.put(owned(&self.parts.pending(group, id)), delivery.encode());
-            kv.put(owned(&self.parts.pending_of(group, &value.name, id)), Bytes::new());
+            self.put_pending(kv, group, id, &mut Pending::new(&value.name, delivered_ms, deliveries));
+            kv.put(owned(&self.parts.pending_of(group.number, &value.name, id)), Bytes::new());
         }
+        group.pending += value.pending.len() as u64;
         let (seen_ms, active_ms) = (value.seen_ms, value.active_ms);
         let consumer = Consumer { seen_ms, active_ms, pending: value.pending.len() as u64 };
-        kv.put(owned(&self.parts.consumer(group, &value.name)), consumer.encode());
+        kv.put(owned(&self.parts.consumer(group.number, &value.name)), consumer.encode());
     }
 }
 
 impl StreamEdit<'_, '_> {
     /// Writes the entries and consumer groups of `value` into a newly created stream.
-    pub fn fill(&mut self, value: &StreamValue) {
+    pub fn fill(&mut self, value: &StreamValue) -> Result<(), StoreError> {
         let (stream, kv) = self.split();
-        stream.fill(kv, value);
+        stream.fill(kv, value)
     }
 }

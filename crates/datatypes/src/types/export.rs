@@ -94,6 +94,11 @@ pub(crate) struct Counted<'a, 'b> {
 }
 
 impl Counted<'_, '_> {
+    /// Returns the buffer, for bytes that are no element.
+    pub fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.out.bytes
+    }
+
     pub fn add(&mut self, put: impl FnOnce(&mut BytesMut)) -> ControlFlow<()> {
         put(&mut self.out.bytes);
         self.written += 1;
@@ -124,7 +129,7 @@ impl HashForm {
     pub fn of(version: Version) -> Self {
         match version {
             Version::Redis70 | Version::Redis72 => Self::Plain,
-            Version::Redis74 => Self::Redis,
+            Version::Redis74 | Version::Redis88 => Self::Redis,
             Version::Valkey9 => Self::Valkey,
         }
     }

@@ -8,8 +8,9 @@ use super::{
 };
 use crate::json::{Document, DocumentError, Json, check, text_of};
 use crate::rdb_codec::json;
+use crate::rdb_codec::module::{self, MODULE};
 use crate::rdb_codec::payload::{VERSION, seal};
-use crate::{Kv, Record, StoreError};
+use crate::{Kv, Record, StoreError, Type};
 
 pub(super) struct Documents;
 
@@ -30,12 +31,13 @@ impl DataType for Documents {
     }
 
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
-        json::put_document(key.start(out, json::MODULE), &text_of(kv, &key.record, key.db, key.name)?);
+        json::put_document(key.start(out, MODULE), &text_of(kv, &key.record, key.db, key.name)?);
         Ok(())
     }
 
     fn read<'a>(&self, form: u8, _: Dialect, input: &mut Input<'a>) -> Decoded<'a> {
-        (form == json::MODULE).then(|| json::read(input).map(Value::Json))
+        // This also refuses the types of all modules that Miraft lacks.
+        (form == MODULE && !module::is_next(*input, Type::Bloom)).then(|| json::read(input).map(Value::Json))
     }
 }
 

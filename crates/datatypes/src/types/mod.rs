@@ -4,6 +4,8 @@
 //! A new type is a module that implements [`DataType`], a variant of [`Type`], and one of [`Value`].
 //! The commands of a type do not go through the trait.
 
+mod array;
+mod bloom;
 pub(crate) mod export;
 mod hash;
 mod json;
@@ -18,6 +20,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use self::export::Chunks;
+use crate::array::ArrayValue;
+use crate::bloom::BloomValue;
 use crate::json::{Json, JsonError};
 use crate::layout::Large;
 use crate::mem::MemKv;
@@ -40,6 +44,8 @@ impl Type {
             Self::Hash => &hash::Hashes,
             Self::Stream => &stream::Streams,
             Self::Json => &json::Documents,
+            Self::Array => &array::Arrays,
+            Self::Bloom => &bloom::Filters,
         }
     }
 }
@@ -83,6 +89,8 @@ pub enum Value<'a> {
     /// A sorted set with at least one member. Members may repeat.
     SortedSet(Vec<Scored>),
     Stream(StreamValue),
+    Array(ArrayValue),
+    Bloom(BloomValue),
 }
 
 impl Value<'_> {
@@ -93,8 +101,33 @@ impl Value<'_> {
             Self::ExpiringHash(fields) => distinct(fields.iter().map(|field| &field.name)),
             Self::Set(set) => distinct(&set.members),
             Self::SortedSet(elements) => distinct(elements.iter().map(|element| &element.member)),
-            Self::String(_) | Self::Json(_) | Self::List(_) | Self::Stream(_) => Ok(()),
+            Self::String(_)
+            | Self::Json(_)
+            | Self::List(_)
+            | Self::Stream(_)
+            | Self::Array(_)
+            | Self::Bloom(_) => Ok(()),
         }
+    }
+
+    pub fn kind(&self) -> Type {
+        match self {
+            Self::String(_) => Type::String,
+            Self::Hash(_) | Self::ExpiringHash(_) => Type::Hash,
+            Self::Json(_) => Type::Json,
+            Self::Set(_) => Type::Set,
+            Self::List(_) => Type::List,
+            Self::SortedSet(_) => Type::SortedSet,
+            Self::Stream(_) => Type::Stream,
+            Self::Array(_) => Type::Array,
+            Self::Bloom(_) => Type::Bloom,
+        }
+    }
+
+    /// Returns true if storing the value needs [`topology::Feature::Redis8`].
+    pub fn is_recent(&self) -> bool {
+        matches!(self, Self::Array(_) | Self::Bloom(_))
+            || matches!(self, Self::Stream(stream) if stream.is_recent())
     }
 
     /// Stores the value in place of the target's key.
@@ -108,6 +141,8 @@ impl Value<'_> {
             Self::List(elements) => list::store(&elements, target),
             Self::SortedSet(elements) => sorted_set::store(&elements, target),
             Self::Stream(value) => stream::store(&value, target),
+            Self::Array(value) => array::store(value, target),
+            Self::Bloom(value) => bloom::store(value, target),
         }
     }
 }

@@ -25,7 +25,8 @@ impl DataType for Streams {
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
-        Ok(stream::dump_stream(&open(key)?.value(kv)?, VERSION))
+        let value = open(key)?.value(kv, key.now_ms)?;
+        Ok(stream::dump_stream(&value, if value.is_recent() { Version::Redis88 as u16 } else { VERSION }))
     }
 
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, version: Version, out: &mut Chunks<'_>) -> Exported {
@@ -43,6 +44,12 @@ impl DataType for Streams {
             stream::put_group(&mut out.bytes, &stored.group_value(kv, name, &group)?, form);
             out.spill();
         }
+        stream::put_producers(
+            &mut out.bytes,
+            &stored.state().producers,
+            &stored.messages(kv, key.now_ms)?,
+            form,
+        );
         Ok(())
     }
 
@@ -57,7 +64,7 @@ fn open(key: &Key<'_>) -> Result<Stream, StoreError> {
 
 pub(super) fn store(value: &StreamValue, target: Target<'_, '_>) -> Result<(), RestoreError> {
     let mut stream = target.keyspace.create_stream(target.entry, target.expiry_ms)?;
-    stream.fill(value);
+    stream.fill(value)?;
     stream.save();
     Ok(())
 }

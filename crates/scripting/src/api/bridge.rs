@@ -68,6 +68,9 @@ fn call(lua: &Lua, state: &RunState, host: &mut dyn Host, settings: Settings, ar
 }
 
 fn may_call(host: &mut dyn Host, args: &[Value]) -> Outcome {
+    if with_argv(args, |argv| commands::named(argv).is_some_and(|spec| !spec.accepts(argv.len())))? {
+        return refused("Wrong number of args for redis.acl_check_cmd()");
+    }
     match with_argv(args, |argv| host.may_call(argv))? {
         Some(yes) => one(Value::Boolean(yes)),
         None => refused("Invalid command passed to redis.acl_check_cmd()"),
@@ -117,7 +120,7 @@ fn log(host: &mut dyn Host, args: &[Value]) -> Outcome {
     let Some(level) = number_of(level) else {
         return refused("First argument must be a number (log level).");
     };
-    let Some(level) = LogLevel::of(level) else { return refused("Invalid debug level.") };
+    let Some(level) = LogLevel::of(level) else { return refused("Invalid log level.") };
     let mut line = Vec::new();
     for (at, part) in parts.iter().enumerate() {
         if let Some(text) = crate::to_reply::text(part) {

@@ -18,7 +18,7 @@ mod structs;
 pub use bridge::{Settings as CallSettings, dispatch};
 pub use json::Settings as JsonSettings;
 pub use params::Params;
-pub use redis::{API_CONSTANTS, LOG_CONSTANTS, VERSION};
+pub use redis::{API_CONSTANTS, LOG_CONSTANTS, server_library};
 pub use strings::find_plain;
 
 use std::rc::Rc;

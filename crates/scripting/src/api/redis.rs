@@ -10,9 +10,8 @@ use super::{Failure, Outcome, Params, native, nothing, one};
 use crate::api::run_state::RunState;
 use crate::error::flatten;
 
-/// The Redis version that scripts see as `redis.REDIS_VERSION`.
-pub const VERSION: &str = "7.2.6";
-const VERSION_NUMBER: f64 = 0x0007_0206 as f64;
+const VERSION_NUMBER: f64 = 0x0008_0800 as f64;
+const VALKEY_VERSION_NUMBER: f64 = 0x0009_0100 as f64;
 
 /// The log level and version constants of the `redis` library, which are also visible while a library loads.
 pub const LOG_CONSTANTS: [(&str, f64); 5] = [
@@ -41,7 +40,16 @@ pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     library.raw_set("debug", native(lua, "debug", |_, _| nothing())?)?;
     let always = |_: &Lua, _: &Params<'_>| one(Value::Boolean(true));
     library.raw_set("replicate_commands", native(lua, "replicate_commands", always)?)?;
-    library.raw_set("REDIS_VERSION", VERSION)?;
+    library.raw_set("REDIS_VERSION", commands::REDIS_VERSION)?;
+    Ok(library)
+}
+
+/// Returns Valkey's library `server`: all that `redis` has, and Valkey's constants.
+pub fn server_library(lua: &Lua, redis: &Table) -> Result<Table> {
+    let library = lua.create_table_from(redis.pairs::<Value, Value>().collect::<Result<Vec<_>>>()?)?;
+    library.raw_set("SERVER_NAME", "valkey")?;
+    library.raw_set("VALKEY_VERSION", commands::VALKEY_VERSION)?;
+    library.raw_set("VALKEY_VERSION_NUM", VALKEY_VERSION_NUMBER)?;
     Ok(library)
 }
 

@@ -15,7 +15,7 @@ const TLS_FIXED: &str = "TLS 1.2 and 1.3 are accepted, with a fixed choice of ci
 const REFUSED: [(&str, &str); 12] = [
     ("replicaof", REPLICATION),
     ("slaveof", REPLICATION),
-    ("loadmodule", "there are no modules, and JSON is built in: remove the line"),
+    ("loadmodule", "there are no modules, and JSON and Bloom filters are built in: remove the line"),
     ("rename-command", "commands cannot be renamed: forbid them with an ACL rule such as `-flushall`"),
     ("sentinel", "proxies answer as Sentinels by themselves: set `sentinel_listen` in the table [proxy]"),
     ("tls-ca-cert-dir", "put the authorities into one file, and name it with `tls-ca-cert-file`"),
@@ -28,18 +28,18 @@ const REFUSED: [(&str, &str); 12] = [
 ];
 
 /// The beginnings of the names of directives about mechanisms that Miraft does not have.
-const IGNORED_FAMILIES: &str = "active- aof- append array- auto-aof- cluster- commandlog- crash- dual-channel- enable- \
+const IGNORED_FAMILIES: &str = "active- aof- append array- auto-aof- cluster- crash- dual-channel- enable- \
     hotkeys- io-threads- lazyfree- lua- max-new- maxmemory-clients maxmemory-eviction- oom- rdb repl- replica- \
-    shutdown- slave- slowlog-entry- vset- stream-idmp- syslog- tls-client- tls-session- rdma- log-format log-timestamp-";
+    shutdown- slave- vset- syslog- tls-client- tls-session- rdma- log-format log-timestamp-";
 
 /// The other directives without an effect.
 const IGNORED: &str = "always-show-logo availability-zone bgsave-cpulist bgsave_cpulist bio-cpulist \
     bio_cpulist bind-source-addr daemonize dbfilename disable-thp dynamic-hz events-per-io-thread \
-    extended-redis-compatibility hide-user-data-from-log ignore-warnings jemalloc-bg-thread key-load-delay \
+    hide-user-data-from-log ignore-warnings jemalloc-bg-thread key-load-delay \
     key-memory-histograms lazyexpire-nested-arbitrary-keys list-max-ziplist-entries list-max-ziplist-value \
     loading-process-events-interval-bytes locale-collate logfile lookahead masterauth masteruser min-io-threads-avoid-copy-reply \
     mptcp pidfile prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior \
-    sanitize-dump-payload server-cpulist server_cpulist set-proc-title socket-mark-id supervised \
+    server-cpulist server_cpulist set-proc-title socket-mark-id supervised \
     tcp-backlog tls-dh-params-file tls-prefer-server-ciphers unixsocketgroup gopher-enabled aof_rewrite_cpulist \
     min-replicas-max-lag min-slaves-max-lag";
 

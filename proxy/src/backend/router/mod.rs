@@ -64,6 +64,11 @@ pub trait Recipient {
     /// Returns the id of the client connection. Commands with the same id keep their order.
     fn client(&self) -> ClientId;
 
+    /// Returns true if a reply of this size is logged, so that its command must be reported like a slow one.
+    fn is_large(&self, _reply_bytes: usize) -> bool {
+        false
+    }
+
     /// Reports that the command was slow, just before its reply is delivered. `command` is its wire encoding.
     fn report_slow(&self, _command: &[u8]) {}
 }

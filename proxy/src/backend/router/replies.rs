@@ -106,6 +106,7 @@ impl<S: Recipient> BatchRouter<S> {
         if self.is_slow(now_ms, commands.deadline_min_ms) {
             self.report_slow(now_ms, commands, from);
         }
+        report_large(commands, from, replies);
         let mut rest: &[u8] = replies;
         for (at, entry) in commands.entries.iter_mut().enumerate().skip(from) {
             if more && rest.is_empty() {
@@ -136,6 +137,27 @@ impl<S: Recipient> BatchRouter<S> {
                 sink.report_slow(commands.encoded(at));
             }
         }
+    }
+}
+
+/// Reports the commands of a batch, from index `from` on, whose replies are large for their recipients.
+fn report_large<S: Recipient>(commands: &ClosedCommands<S>, from: usize, mut replies: &[u8]) {
+    if !commands
+        .entries
+        .iter()
+        .skip(from)
+        .flat_map(|entry| &entry.sink)
+        .any(|sink| sink.is_large(replies.len()))
+    {
+        return;
+    }
+    for (at, entry) in commands.entries.iter().enumerate().skip(from) {
+        let Ok(reply) = wire::take_bytes(&mut replies) else { return };
+        entry
+            .sink
+            .iter()
+            .filter(|sink| sink.is_large(reply.len()))
+            .for_each(|sink| sink.report_slow(commands.encoded(at)));
     }
 }
 

@@ -323,7 +323,7 @@ fn the_user_of_a_late_script_is_not_remembered() {
         fixture.backend.report_late(&command);
         fixture.backend.release(false);
         client.expect("$-1\r\n").await;
-        let log = fixture.worker.shared.stats.slowlog.lock();
+        let log = fixture.worker.shared.stats.log(crate::stats::slowlog::Log::Slow).lock();
         assert_eq!(log.entries().next().unwrap().words(), ["get", "return 1", "0"]);
     });
 }

@@ -183,7 +183,7 @@ fn resp3_is_agreed_upon_by_hello() {
         client.send("hello 3\r\n").await;
         client.expect("%7\r\n").await;
         client
-            .expect("$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.6\r\n$5\r\nproto\r\n:3\r\n")
+            .expect("$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n8.8.0\r\n$5\r\nproto\r\n:3\r\n")
             .await;
         let id = client.id;
         let tail = "$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n";
@@ -273,7 +273,7 @@ fn info_shows_the_statistics_of_the_process() {
         for line in [
             "redis_mode:standalone\r\n",
             "connected_clients:1\r\n",
-            "db0:keys=4,expires=0,avg_ttl=0\r\n",
+            "db0:keys=4,expires=0,avg_ttl=0,subexpiry=0\r\n",
             "loading:0\r\n",
             "used_memory_peak:",
             "used_memory_startup:",

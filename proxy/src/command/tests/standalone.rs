@@ -39,7 +39,7 @@ fn lolwut_reads_the_numbers_of_old_drawings() {
         client.send("HELLO 3\r\n").await;
         client.until("*0\r\n").await;
         for command in right {
-            client.ask(command, "=21\r\ntxt:Redis ver. 7.2.6\n\r\n").await;
+            client.ask(command, "=21\r\ntxt:Redis ver. 8.8.0\n\r\n").await;
         }
     });
     let wrong = ["LOLWUT VERSION x", "LOLWUT VERSION 5 foo", "LOLWUT version 5 1 2 foo"];

@@ -19,6 +19,7 @@ use resp::{Protocol, Reply};
 use tokio::time::{Duration, timeout};
 use topology::GroupId;
 
+pub use self::process::process_cpu_seconds;
 use super::{is, sentinel};
 use crate::{
     clients::{ClientInfo, Keyspace, ListenerKind},
@@ -148,8 +149,11 @@ impl InfoContext {
     fn keyspace(&self, group_stats: Option<&GroupStats>) -> Fields {
         let used = group_stats.into_iter().flat_map(|stats| self.databases(stats));
         used.map(|(db, count)| {
-            let KeyCount { keys, expires, .. } = count;
-            (format!("db{db}"), format!("keys={keys},expires={expires},avg_ttl={}", count.mean_ttl_ms()))
+            let (KeyCount { keys, expires, subexpiry, .. }, ttl_ms) = (count, count.mean_ttl_ms());
+            (
+                format!("db{db}"),
+                format!("keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={subexpiry}"),
+            )
         })
         .collect()
     }
@@ -233,6 +237,7 @@ struct GroupStats {
     used_bytes: u64,
     expired_keys: u64,
     evicted_keys: u64,
+    expired_fields: u64,
     hits: u64,
     misses: u64,
     databases: Vec<KeyCount>,
@@ -243,6 +248,8 @@ struct GroupStats {
 struct KeyCount {
     keys: u64,
     expires: u64,
+    /// The estimated number of hashes with expiring fields.
+    subexpiry: u64,
     /// The sum of the remaining TTLs of all expiring keys, in milliseconds.
     ttl_ms: u128,
 }
@@ -264,10 +271,11 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
     for (group, answer) in answers {
         let number = |at| number(&answer, at);
         sum.scripts = sum.scripts.max(number(0)?);
-        let [expired_keys, hits, misses, evicted_keys] =
+        let [expired_keys, hits, misses, evicted_keys, expired_fields] =
             leader_baselines.since(group, leader_counters(&answer)?);
         sum.expired_keys += expired_keys;
         sum.evicted_keys += evicted_keys;
+        sum.expired_fields += expired_fields;
         sum.hits += hits;
         sum.misses += misses;
         // Storage nodes of earlier versions report neither the used bytes nor the mean TTL.
@@ -280,6 +288,7 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
             let count = &mut sum.databases[db];
             count.keys += keys;
             count.expires += expires;
+            count.subexpiry += about_fields(&answer, 1 + db);
             count.ttl_ms += u128::from(expires) * u128::from(number(ttl_at).unwrap_or(0));
         }
     }
@@ -307,12 +316,19 @@ fn number(answer: &Reply, at: usize) -> Option<u64> {
     }
 }
 
+/// Returns a number of the nested array that ends a group's statistics, or 0 for a group of an earlier version.
+fn about_fields(answer: &Reply, at: usize) -> u64 {
+    let Reply::Array(numbers) = answer else { return 0 };
+    numbers.last().and_then(|nested| number(nested, at)).unwrap_or(0)
+}
+
 fn leader_counters(answer: &Reply) -> Option<LeaderCounters> {
     Some([
         number(answer, 1)?,
         number(answer, 2)?,
         number(answer, 3)?,
         number(answer, USED_BYTES_AT + 1).unwrap_or(0),
+        about_fields(answer, 0),
     ])
 }
 

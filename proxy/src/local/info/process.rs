@@ -11,7 +11,6 @@ use std::{
 
 use super::{GroupStats, InfoContext, fields, setting, zeros};
 use crate::{
-    local::connection::REDIS_VERSION,
     stats::memory::{process_memory, read_proc_bytes},
     worker::Worker,
 };
@@ -42,12 +41,13 @@ pub fn server(info: &InfoContext) -> super::Fields {
     let now_ms = shared.env.clock.now_ms();
     let hz = setting(shared, "hz");
     fields([
-        ("redis_version", REDIS_VERSION.to_owned()),
+        ("redis_version", shared.settings.version.clone()),
         // The build fields have the values of a Redis that was built from a tarball, without gcc.
         ("redis_git_sha1", "00000000".to_owned()),
         ("redis_git_dirty", "0".to_owned()),
         ("redis_build_id", format!("miraft-{}", env!("CARGO_PKG_VERSION"))),
         ("miraft_version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("valkey_version", ::commands::VALKEY_VERSION.to_owned()),
         ("redis_mode", info.client.listener.mode().to_owned()),
         ("os", system()),
         ("arch_bits", usize::BITS.to_string()),
@@ -132,6 +132,11 @@ pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Field
         ]));
     }
     shown
+}
+
+/// Returns the user and system CPU seconds of this process.
+pub fn process_cpu_seconds() -> [f64; 2] {
+    cpu_seconds("/proc/self/stat").map_or([0.0; 2], |[user, system, ..]| [user, system])
 }
 
 pub fn cpu() -> super::Fields {

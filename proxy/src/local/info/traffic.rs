@@ -43,6 +43,9 @@ const IDLE: [&str; 26] = [
     "reply_buffer_expands",
 ];
 
+/// The time after its last read or write for which a client counts as active, as in Redis.
+const ACTIVE_MS: u64 = 512;
+
 pub fn clients(shared: &Shared) -> Fields {
     let blocked_keys = shared.clients.blocked_keys.counts();
     let tracking = shared.tracking.sizes();
@@ -50,6 +53,11 @@ pub fn clients(shared: &Shared) -> Fields {
     let longest = |buffer: fn(&ClientInfo) -> &AtomicUsize| {
         all.iter().map(|client| buffer(client).load(Relaxed)).max().unwrap_or(0).to_string()
     };
+    let (now_ms, pause) = (shared.now_ms(), &shared.clients.pause);
+    let count =
+        |of: &dyn Fn(&ClientInfo) -> usize| all.iter().map(|client| of(client)).sum::<usize>().to_string();
+    let paused_ms = pause.holds(|| true, || now_ms).map(|until_ms| until_ms - now_ms);
+    let paused = paused_ms.map_or("none", |_| if pause.holds_all() { "all" } else { "write" });
     fields([
         ("connected_clients", shared.clients.len().to_string()),
         // Proxies have no cluster bus.
@@ -64,6 +72,12 @@ pub fn clients(shared: &Shared) -> Fields {
         ("total_blocking_keys", blocked_keys.keys.to_string()),
         ("total_blocking_keys_on_nokey", blocked_keys.keys_on_nokey.to_string()),
         ("pubsub_clients", shared.pubsub.clients().to_string()),
+        ("watching_clients", count(&|client| client.buffers.watched.load(Relaxed).min(1))),
+        ("total_watched_keys", count(&|client| client.buffers.watched.load(Relaxed))),
+        ("active_clients", count(&|client| (now_ms < client.active_ms.load(Relaxed) + ACTIVE_MS).into())),
+        ("paused_reason", paused_ms.map_or("none", |_| "client_pause").to_owned()),
+        ("paused_actions", paused.to_owned()),
+        ("paused_timeout_milliseconds", paused_ms.unwrap_or(0).to_string()),
     ])
 }
 
@@ -71,6 +85,7 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
     let total = |counter: fn(&Counters) -> &AtomicU64| shared.stats.total(counter).to_string();
     let denied = |reason| shared.users.denied.get(reason).to_string();
     let rate = |of: fn(&Totals) -> u64| shared.stats.rates.lock().per_second(of);
+    let milliseconds = |micros: u64| format!("{:.2}", micros as f64 / 1000.0);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
     let tracking = shared.tracking.sizes();
     let mut shown = fields([
@@ -91,8 +106,13 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
         ("pubsubshard_channels", shared.pubsub.topics(Kind::Shard).to_string()),
         (
             "client_output_buffer_limit_disconnections",
-            shared.pubsub.counters.cut_off.load(Relaxed).to_string(),
+            (shared.pubsub.counters.cut_off.load(Relaxed) + shared.stats.total(|c| &c.closed_for_output))
+                .to_string(),
         ),
+        ("client_query_buffer_limit_disconnections", total(|c| &c.closed_for_input)),
+        ("slowlog_commands_count", total(|c| &c.slow_commands)),
+        ("slowlog_commands_time_ms_max", milliseconds(shared.stats.slowest_us.load(Relaxed))),
+        ("slowlog_commands_time_ms_sum", milliseconds(shared.stats.total(|c| &c.slow_us))),
         ("tracking_total_keys", tracking.keys.to_string()),
         ("tracking_total_items", tracking.items.to_string()),
         ("tracking_total_prefixes", tracking.prefixes.to_string()),
@@ -102,12 +122,18 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
         ("acl_access_denied_cmd", denied(Reason::Command)),
         ("acl_access_denied_key", denied(Reason::Key)),
         ("acl_access_denied_channel", denied(Reason::Channel)),
+        ("acl_access_denied_db", denied(Reason::Database)),
         ("acl_access_denied_tls_cert", denied(Reason::TlsCert)),
     ]);
     shown.extend(zeros(&IDLE));
     if let Some(stats) = group_stats {
         shown.extend(fields([
             ("expired_keys", stats.expired_keys.to_string()),
+            // Every expired key is deleted by the leader's search, never by an access.
+            ("expired_keys_active", stats.expired_keys.to_string()),
+            ("expired_subkeys", stats.expired_fields.to_string()),
+            ("expired_subkeys_active", stats.expired_fields.to_string()),
+            ("expired_fields", stats.expired_fields.to_string()),
             ("evicted_keys", stats.evicted_keys.to_string()),
             ("keyspace_hits", stats.hits.to_string()),
             ("keyspace_misses", stats.misses.to_string()),

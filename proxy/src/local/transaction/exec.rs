@@ -74,18 +74,17 @@ fn recheck(ctx: &ClientContext, transaction: &mut Transaction) {
             Queued::Keyed(_) => {
                 let Some(command) = keyed.next() else { continue };
                 let Some(spec) = commands::by_id(command.id) else { continue };
-                let denied = ctx.recheck_permissions(spec, &client_args(&command));
+                let denied = ctx.recheck_permissions(command.db, spec, &client_args(&command));
                 if denied.is_none() {
                     let (flags, args) = (command.flags & !wire::FLAG_USER, without_user(&command));
                     put_keyed(ctx, &mut transaction.commands, spec, command.db, flags, args);
                 }
                 denied
             }
-            Queued::Local { spec, args, .. } | Queued::Async { spec, args, .. } => {
-                ctx.recheck_permissions(spec, &borrow_args(args))
-            }
+            Queued::Local { spec, args } => ctx.recheck_permissions(ctx.session.db, spec, &borrow_args(args)),
+            Queued::Async { spec, db, args } => ctx.recheck_permissions(*db, spec, &borrow_args(args)),
             // A topology change has no keys, so only the subcommand is checked.
-            Queued::Topology(spec, _) => ctx.recheck_permissions(spec, &[spec.name().as_bytes()]),
+            Queued::Topology(spec, _) => ctx.recheck_permissions(0, spec, &[spec.name().as_bytes()]),
             Queued::Answered(..) | Queued::Denied(_) => None,
         };
         if let Some(reply) = denied {

@@ -15,7 +15,7 @@ use crate::{
         args::{borrow_args, client_args},
         internal::{Caller, Request, send_request},
     },
-    stats::{error_of, slowlog::SavedArgs},
+    stats::error_of,
     worker::Call,
 };
 
@@ -139,6 +139,7 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
     let worker = ctx.worker.clone();
     let duration_us = worker.shared.now_us().saturating_sub(exec.started_us);
     let is_slow = worker.recorder.is_slow(duration_us);
+    let tracks_keys = worker.shared.stats.hot_keys.may_be_active();
     let mut all = Vec::with_capacity(queued.len());
     let mut bytes = 0;
     for queued in queued {
@@ -154,7 +155,7 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
                 (*spec, args, Some(reply))
             }
             Queued::Keyed(spec) => {
-                let command = if is_slow { keyed.next() } else { None };
+                let command = if is_slow || tracks_keys { keyed.next() } else { None };
                 (
                     *spec,
                     command.and_then(Result::ok).map(|c| client_args(&c).to_vec()).unwrap_or_default(),
@@ -171,9 +172,14 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
         };
         let reply = reply.unwrap_or(Reply::Null);
         worker.recorder.executed(spec, duration_us, error_of(&reply));
+        if let Some(sample) = worker.shared.stats.hot_keys.sample(spec, &args) {
+            worker.recorder.record_keys(&sample, duration_us, reply.weight());
+        }
         if is_slow {
             let call = Call { spec, ..exec };
-            worker.recorder.log_slow(&ctx.conn.info, call, duration_us, || Some(SavedArgs::of(spec, &args)));
+            worker
+                .recorder
+                .log_slow(&ctx.conn.info, call, duration_us, || Some(worker.recorder.save(spec, &args)));
         }
         all.push(reply);
     }

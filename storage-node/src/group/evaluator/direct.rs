@@ -122,7 +122,8 @@ impl Evaluator {
         }
         let state = shared.state.try_lock()?;
         let lookups = self.pending.lookups();
-        let may_wait = thread == Thread::Node && !self.uses_disk();
+        // Without a fetcher, as in the simulation, no result may depend on what RocksDB happens to have in memory.
+        let may_wait = shared.node.fetcher.is_none() || thread == Thread::Node && !self.uses_disk();
         self.pending.settings().disk = if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden };
         let executed = self.execution(&state, incoming).run();
         let disk = std::mem::take(&mut self.pending.settings().disk);

@@ -62,6 +62,19 @@ impl Evaluator {
         }
     }
 
+    /// Retries the blocked commands with CLAIM for which a pending entry may have become idle.
+    pub(super) fn claim_idle_entries(&mut self) {
+        let due = self.observers.waiting.due(self.time.now_ms());
+        if due.is_empty() || !self.has_room() || self.hold.is_some() || !self.executor.slot_states.all_serve()
+        {
+            return;
+        }
+        let (shared, settings) = (self.shared.clone(), self.pending.settings());
+        (settings.event_classes, settings.observed) = (shared.meta.desired().notifications, true);
+        self.pending.effects().begin_batch();
+        self.without_batch(&shared.state.lock(), |mut execution| execution.serve(due.into_iter().collect()));
+    }
+
     /// Runs work that belongs to no batch, and holds the replies to the blocked commands that it serves.
     fn without_batch(&mut self, state: &GroupState, work: impl FnOnce(Execution<'_>)) {
         work(self.execution(state, &Incoming::new(Batch::default(), Arc::default())));
@@ -101,9 +114,10 @@ impl Evaluator {
             _ if view.is_overfull() => {
                 view.discard();
             }
-            Ok(Round { expired, is_full }) => {
+            Ok(Round { expired, fields, is_full }) => {
                 self.expiry.overdue = is_full.then_some(entry_seq);
-                self.shared.stats.expired_keys.fetch_add(expired as u64, Ordering::Relaxed);
+                self.shared.stats.expired_keys.fetch_add((expired - fields) as u64, Ordering::Relaxed);
+                self.shared.stats.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
                 if expired == 0
                     && self.proposals.is_empty()
                     && let Ok(next) = datatypes::next_expiry(&mut view)

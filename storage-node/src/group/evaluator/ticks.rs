@@ -32,6 +32,7 @@ impl Evaluator {
         self.adopt();
         self.observers.waiting.remove_closed();
         self.expire_keys();
+        self.claim_idle_entries();
         self.store_together();
         let state = self.shared.state.lock();
         self.pending.usage().reserve(state.applied.key_counts.sum());

@@ -7,7 +7,7 @@ use commands::{
 use proto::v1::{Aside, Refusal};
 use tokio::time::Instant;
 
-use super::{Execution, Interrupted, SLICE, Step, blocking::heads, protocol, reply_of, scripts};
+use super::{Execution, Interrupted, SLICE, Step, protocol, reply_of, scripts};
 use crate::group::{EntrySeq, queues::Reason, view::Extent};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
@@ -152,7 +152,7 @@ impl Execution<'_> {
             let (result, seen) = match step {
                 Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, &command) => {
                     self.tracking.end_command();
-                    return Executed::Waits(Reason::Key(heads(&command)));
+                    return Executed::Waits(self.reason_to_wait(&command));
                 }
                 // The proxy will resend the command as a blocking one.
                 Step::Done((Err(CommandError::WouldBlock(_)), seen))

@@ -19,7 +19,7 @@ use resp::Reply;
 use super::{Execution, protocol, reply_of};
 use crate::group::{
     EntrySeq,
-    queues::{Position, ReplyQueue},
+    queues::{Position, Reason, ReplyQueue},
 };
 
 /// A blocked command that has been served. Its reply is sent once the pending entry is settled.
@@ -91,7 +91,9 @@ impl Execution<'_> {
         }
         for (at, head) in changes.heads.into_iter().enumerate() {
             self.observers.watches.changed(&head);
-            let may_serve = at < changes.written && self.observers.waiting.is_blocked_on(&head);
+            let waiting = &self.observers.waiting;
+            let may_serve =
+                if at < changes.written { waiting.is_blocked_on(&head) } else { waiting.has_claimers(&head) };
             if may_serve && seen.insert(head.clone()) {
                 ready.push_back(head);
             }
@@ -103,11 +105,14 @@ impl Execution<'_> {
     /// changed.
     fn attempt(&mut self, position: Position, head: &[u8]) -> Attempt {
         let Some(blocked) = self.observers.waiting.get(position) else { return Attempt::StillBlocked };
-        let encoded = blocked.batch.commands.clone();
+        let (encoded, claims) = (blocked.batch.commands.clone(), blocked.claim_ms.is_some());
         let Some(Ok(command)) = wire::commands(&encoded).next() else { return Attempt::StillBlocked };
         let Some(spec) = commands::by_id(command.id) else { return Attempt::StillBlocked };
         self.tracking.writer = command.writer;
         let (result, _) = self.call(spec, &command);
+        if claims && let Some(at_ms) = self.next_claim_ms(&command) {
+            self.observers.waiting.retry_at(position, at_ms);
+        }
         match result {
             Err(CommandError::WouldBlock(_)) if !self.is_stored(head) => return Attempt::KeyMissing,
             Err(CommandError::WouldBlock(_)) => return Attempt::StillBlocked,
@@ -149,6 +154,25 @@ impl Execution<'_> {
         pinned.ok().flatten().into_iter().flatten().map(Bytes::from).collect()
     }
 
+    /// Returns the event for which a blocked command waits.
+    pub(super) fn reason_to_wait(&mut self, command: &WireCommand<'_>) -> Reason {
+        match self.next_claim_ms(command) {
+            Some(at_ms) => Reason::Claim(heads(command), at_ms),
+            None => Reason::Key(heads(command)),
+        }
+    }
+
+    fn next_claim_ms(&mut self, command: &WireCommand<'_>) -> Option<u64> {
+        if command.id != Id::Xreadgroup as u16 {
+            return None;
+        }
+        let cx = self.context(command);
+        let mut view = self.pending.view(self.state);
+        let next_ms = stream::next_claim_ms(&mut view, &Args::new(&command.args), &cx);
+        view.discard();
+        next_ms.ok().flatten()
+    }
+
     fn is_stored(&mut self, head: &[u8]) -> bool {
         self.stored(head).is_some()
     }
@@ -182,7 +206,7 @@ impl Execution<'_> {
 }
 
 /// Returns the storage keys of the head records of a command's keys.
-pub(super) fn heads(command: &WireCommand<'_>) -> Vec<Bytes> {
+fn heads(command: &WireCommand<'_>) -> Vec<Bytes> {
     let Some(spec) = commands::by_id(command.id) else { return Vec::new() };
     spec.key_positions(&command.args).map(|at| key::head(command.db, command.args[at])).collect()
 }

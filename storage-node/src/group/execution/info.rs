@@ -6,7 +6,7 @@ use commands::{CommandError, wire::WireCommand};
 use datatypes::{
     StoreError,
     database::{self, DATABASES_DEFAULT},
-    lifetime::mean_ttl_ms,
+    lifetime::{hashes_with_expiring_fields, mean_ttl_ms},
     slots,
 };
 use resp::Reply;
@@ -21,19 +21,22 @@ impl Execution<'_> {
     /// - the keys and the expiring keys of each of the first 16 databases;
     /// - the mean time to live in each of these, in milliseconds;
     /// - used bytes and evicted keys;
-    /// - the keys, the expiring keys and the mean time to live of each further database.
+    /// - the keys, the expiring keys and the mean time to live of each further database;
+    /// - a nested array with the expired fields, and the hashes with expiring fields in each database.
     pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Evaluated {
         let slots = self.routing.scope(command).slots();
         let slots = self.pending.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots);
         let (stats, used, Lookups { hits, misses }) =
             (&self.shared.stats, self.used_bytes(), self.pending.lookups());
-        let [expired, evicted] =
-            [&stats.expired_keys, &stats.evicted_keys].map(|keys| keys.load(Ordering::Relaxed));
+        let [expired, evicted, fields] = [&stats.expired_keys, &stats.evicted_keys, &stats.expired_fields]
+            .map(|keys| keys.load(Ordering::Relaxed));
         let mut view = self.pending.view(self.state);
         let scripts = scripts::stored_count(&mut view);
+        let mut of_fields = vec![fields];
         let of_database = |db| {
             let keys = slots::key_count(&mut view, &slots, db)?;
             let expiring = slots::key_count(&mut view, &slots, database::expiring_of(db))?;
+            of_fields.push(hashes_with_expiring_fields(&mut view, &slots, db)?);
             Ok([keys, expiring, mean_ttl_ms(&mut view, &slots, db, self.time_ms)?])
         };
         let databases: Result<Vec<[u64; 3]>, StoreError> =
@@ -44,7 +47,10 @@ impl Execution<'_> {
             numbers.extend(first.iter().flat_map(|&[keys, expiring, _]| [keys, expiring]));
             numbers.extend(first.iter().map(|&[.., ttl_ms]| ttl_ms));
             numbers.extend([used, evicted].iter().chain(further.as_flattened()));
-            Reply::Array(numbers.into_iter().map(|number| Reply::Int(number as i64)).collect())
+            let int = |number: &u64| Reply::Int(number.cast_signed());
+            Reply::Array(
+                numbers.iter().map(int).chain([Reply::Array(of_fields.iter().map(int).collect())]).collect(),
+            )
         };
         let counters = scripts.and_then(|scripts| Ok((scripts, databases?)));
         (counters.map(shown).map_err(CommandError::Store), view.discard())

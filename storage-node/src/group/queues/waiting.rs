@@ -28,6 +28,8 @@ pub type Position = u64;
 pub enum Reason {
     /// A blocking command waits until one of the keys with these head records changes.
     Key(Vec<Bytes>),
+    /// XREADGROUP with CLAIM waits for its keys, or until an entry has been idle for long enough at this group time.
+    Claim(Vec<Bytes>, u64),
 }
 
 /// A batch that waits.
@@ -36,6 +38,8 @@ pub struct WaitingBatch {
     pub sink: Arc<ReplyQueue>,
     /// The storage keys of the head records that the command is blocked on.
     heads: Vec<Bytes>,
+    /// The group time at which XREADGROUP with CLAIM is tried again.
+    pub claim_ms: Option<u64>,
 }
 
 impl WaitingBatch {
@@ -52,6 +56,8 @@ struct Queue {
     positions: BTreeSet<Position>,
     /// The XREADGROUP commands among `positions`.
     readers: BTreeSet<Position>,
+    /// The number of readers with the option CLAIM.
+    claimers: usize,
 }
 
 /// All waiting batches of a group, indexed by key and by session.
@@ -61,6 +67,7 @@ pub struct Waiting {
     waiting: BTreeMap<Position, WaitingBatch>,
     by_head: HashMap<Bytes, Queue>,
     by_session: HashMap<u64, Position>,
+    by_claim_ms: BTreeSet<(u64, Position)>,
     /// The position at which the next check for closed streams continues.
     next_check: Position,
 }
@@ -76,7 +83,11 @@ impl Waiting {
     }
 
     /// Lets a batch wait. A batch that is resent keeps its position.
-    pub fn add(&mut self, incoming: Incoming, Reason::Key(heads): Reason) {
+    pub fn add(&mut self, incoming: Incoming, reason: Reason) {
+        let (heads, claim_ms) = match reason {
+            Reason::Key(heads) => (heads, None),
+            Reason::Claim(heads, at_ms) => (heads, Some(at_ms)),
+        };
         let Incoming { batch, sink, .. } = incoming;
         if let Some(command) = self.by_session.get(&batch.session).and_then(|at| self.waiting.get_mut(at)) {
             command.batch.id = batch.id;
@@ -89,10 +100,12 @@ impl Waiting {
         let position = self.next_position;
         self.next_position += 1;
         self.by_session.insert(batch.session, position);
-        let command = WaitingBatch { batch, sink, heads };
+        self.by_claim_ms.extend(claim_ms.map(|at_ms| (at_ms, position)));
+        let command = WaitingBatch { batch, sink, heads, claim_ms };
         for head in &command.heads {
             let queue = self.by_head.entry(head.clone()).or_default();
             queue.positions.insert(position);
+            queue.claimers += usize::from(claim_ms.is_some());
             queue.readers.extend(command.is_xreadgroup().then_some(position));
         }
         self.waiting.insert(position, command);
@@ -100,6 +113,26 @@ impl Waiting {
 
     pub fn is_blocked_on(&self, head: &[u8]) -> bool {
         self.by_head.contains_key(head)
+    }
+
+    /// Returns true if a command with CLAIM is blocked on the key, so that a change of its pending entries matters.
+    pub fn has_claimers(&self, head: &[u8]) -> bool {
+        self.by_head.get(head).is_some_and(|queue| queue.claimers > 0)
+    }
+
+    /// Returns the keys of the commands with CLAIM whose time has come, without duplicates.
+    pub fn due(&self, now_ms: u64) -> BTreeSet<Bytes> {
+        let due = self.by_claim_ms.range(..=(now_ms, Position::MAX)).take(CHECKS_PER_TICK);
+        due.flat_map(|(_, position)| self.waiting[position].heads.iter().cloned()).collect()
+    }
+
+    /// Sets the time at which the command with CLAIM at `position` is tried again.
+    pub fn retry_at(&mut self, position: Position, at_ms: u64) {
+        if let Some(claim_ms) = self.waiting.get_mut(&position).and_then(|command| command.claim_ms.as_mut())
+        {
+            self.by_claim_ms.remove(&(std::mem::replace(claim_ms, at_ms), position));
+            self.by_claim_ms.insert((at_ms, position));
+        }
     }
 
     /// Returns the head keys of all keys that commands are blocked on.
@@ -127,10 +160,14 @@ impl Waiting {
     pub fn remove(&mut self, position: Position) -> Option<WaitingBatch> {
         let command = self.waiting.remove(&position)?;
         self.by_session.remove(&command.batch.session);
+        if let Some(at_ms) = command.claim_ms {
+            self.by_claim_ms.remove(&(at_ms, position));
+        }
         for head in &command.heads {
             if let Some(queue) = self.by_head.get_mut(head) {
                 queue.readers.remove(&position);
                 queue.positions.remove(&position);
+                queue.claimers -= usize::from(command.claim_ms.is_some());
                 if queue.positions.is_empty() {
                     self.by_head.remove(head);
                 }

@@ -38,6 +38,7 @@ use crate::{engine::Fetcher, events::Hub};
 #[derive(Debug, Default)]
 pub struct GroupStats {
     pub expired_keys: AtomicU64,
+    pub expired_fields: AtomicU64,
     pub evicted_keys: AtomicU64,
     /// The records and ranges that were read ahead of commands.
     pub fetches: AtomicU64,

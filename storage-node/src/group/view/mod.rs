@@ -564,11 +564,19 @@ impl Savepoints for View<'_> {
 
 impl Observer for View<'_> {
     fn notify(&mut self, db: u8, key: &[u8], event: Event) {
+        self.notify_fields(db, key, event, &mut std::iter::empty());
+    }
+
+    fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
         let classes = self.overlay.settings.event_classes;
         if classes.announces() {
-            let event = KeyspaceEvent::new(classes, db, key, event);
+            let event = KeyspaceEvent::new(classes, db, key, event).map(|event| event.with_fields(fields));
             self.written.notifications.events.extend(event.map(Announcement::Event));
         }
+    }
+
+    fn wants_fields(&self) -> bool {
+        self.overlay.settings.event_classes.announces_fields()
     }
 
     fn wants_events(&self) -> bool {

@@ -36,8 +36,8 @@ pub enum Error {
     Scratch { dir: PathBuf, cause: io::Error },
     #[error("no copy leads to the moment {0}")]
     NoRoute(MomentId),
-    #[error("RDB version {0} cannot store hash fields that expire; use --rdb-version 12, or 80 for Valkey")]
-    FieldExpiry(u8),
+    #[error("{0}; use --rdb-version {versions}", versions = .0.versions())]
+    Unfit(datatypes::rdb::export::Unfit),
     #[error("a key of the backup cannot be read ({0}); check it with `miraft backup verify --read`")]
     Encoding(datatypes::StoreError),
     #[error("interrupted")]

@@ -24,8 +24,7 @@ pub fn write_rdb(
     let mut each = groups.chunks(1).map(|groups| Closed { groups, ..all });
     let surveys = each.clone().map(|group| group.survey(time_ms, Survey::searches(version)));
     let surveys = surveys.collect::<Result<Vec<_>, _>>().map_err(failure)?;
-    let (version, libraries) =
-        Survey::join(surveys, version).map_err(|unfit| Error::FieldExpiry(unfit as u8))?;
+    let (version, libraries) = Survey::join(surveys, version).map_err(Error::Unfit)?;
 
     let (mut frame, start) = Frame::begin(version, time_ms, &libraries);
     let mut put = |bytes: Bytes| stopped.set(stopped.get() || write(&bytes).is_break());

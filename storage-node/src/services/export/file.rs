@@ -1,10 +1,11 @@
 //! Sends the frozen state of one group as pieces of an RDB file. Everything here blocks its thread.
 
-use datatypes::rdb::export::{Piece, Survey, Version};
+use datatypes::rdb::export::{Exporter, Piece, Survey, Version};
 use proto::v1::{
     ExportNamespace, ExportReply, ExportSignal, ExportSurvey, export_reply::Answer, export_request::Step,
 };
 use tonic::Status;
+use topology::SlotSet;
 
 use super::out_of_order;
 use crate::{
@@ -23,12 +24,23 @@ pub fn answer(
     let version = |number| Version::of(number).ok_or_else(|| Status::unimplemented("unknown RDB version"));
     let send = &mut |piece| send(replies, piece);
     let copied = |()| Answer::Copied(ExportSignal {});
-    let surveyed = |Survey { libraries_version, libraries, has_field_expiry }| {
-        Answer::Survey(ExportSurvey { libraries_version, libraries, has_field_expiry })
+    let surveyed = |Survey { libraries_version, libraries, needs }| {
+        Answer::Survey(ExportSurvey {
+            libraries_version,
+            libraries,
+            has_field_expiry: needs.field_expiry,
+            has_arrays: needs.arrays,
+            has_recent_streams: needs.recent_streams,
+        })
     };
     let answer = match *step {
         Step::Survey(searches) => store.survey(time_ms, searches).map(surveyed),
         Step::CopyKeys(number) => store.exporter(time_ms).keys(version(number)?, send).map(copied),
+        Step::CopySlots(ref wanted) => {
+            let all = store.exporter(time_ms);
+            let slots = all.slots.intersection(&SlotSet::from_bytes(&wanted.slots));
+            Exporter { slots: &slots, ..all }.keys(version(wanted.version)?, send).map(copied)
+        }
         Step::CopyNamespaces(number) => {
             store.exporter(time_ms).namespaces(version(number)?, send).map(copied)
         }

@@ -4,6 +4,7 @@
 //! append-only files are written during the test by the installed redis-server.
 
 mod forms;
+mod recent;
 
 use std::{
     fs,
@@ -80,15 +81,15 @@ async fn rdb_files_of_old_and_new_servers_are_imported() {
     play(client, &[COMMON, NEWER].concat()).await;
 
     play(client, "FLUSHALL => OK\nFUNCTION FLUSH => OK").await;
-    let unsupported = ["array, 1 times, first at \"sparse\"", "--skip=array,vectorset"];
+    let unsupported = ["vectorset, 1 times, first at \"vectors\"", "--skip=vectorset"];
     assert_refused(import(&cluster, &sample("redis-8.8.rdb"), &["--skip", "array"]), &unsupported);
-    import(&cluster, &sample("redis-8.8.rdb"), &["--skip=array,vectorset", "--check"]).unwrap();
+    import(&cluster, &sample("redis-8.8.rdb"), &["--skip=vectorset", "--check"]).unwrap();
     play(client, "DBSIZE => 0").await;
-    import(&cluster, &sample("redis-8.8.rdb"), &["--skip=array,vectorset"]).unwrap();
+    import(&cluster, &sample("redis-8.8.rdb"), &["--skip=vectorset"]).unwrap();
     play(client, &[COMMON, NEWER].concat()).await;
     // The entry that XNACK released is claimed at once; the one that alice holds has not been idle as long.
     let released = "XAUTOCLAIM jobs group bob 1000000000000 0 JUSTID => [0-0 [4102444800000-1] []]";
-    play(client, &format!("XLEN jobs => 2\nEXISTS sparse vectors => 0\n{released}")).await;
+    play(client, &format!("XLEN jobs => 2\nTYPE sparse => array\nEXISTS vectors => 0\n{released}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,7 +110,8 @@ async fn bad_input_and_existing_keys_stop_an_import_before_it_writes() {
         (b"REDIS0099".to_vec(), "RDB version 99"),
         ([&set[..], b"garbage\r\n", &set].concat(), "damaged after byte 27"),
         ([encode(["SELECT", "16"]), set.clone()].concat(), "database 16"),
-        ([set.clone(), encode(["BF.ADD", "filter", "x"])].concat(), "--skip=BF.ADD"),
+        ([set.clone(), encode(["CF.ADD", "filter", "x"])].concat(), "--skip=CF.ADD"),
+        ([set.clone(), encode(["DELSOME", "k"])].concat(), "the keys would be wrong"),
         ([set.clone(), encode(["LPUSH", "k", "x"])].concat(), "cannot replay `LPUSH k"),
     ] {
         fs::write(dir.path().join("bad"), bytes).unwrap();

@@ -68,7 +68,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
         ("CONFIG SET databases 16", "ERR The number of databases can only be raised"),
         ("CONFIG SET databases 64", "OK"),
         ("COPY h h DB 63", "1"),
-        ("INFO keyspace", "# Keyspace\r\ndb39:keys=1,expires=0,avg_ttl=0\r\ndb63:keys=1,"),
+        ("INFO keyspace", "# Keyspace\r\ndb39:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\ndb63:keys=1,"),
     ];
     expect(&mut client, &script).await;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use datatypes::bits::{self, Operation};
-use datatypes::{Event, StringForm, WriteView};
+use datatypes::{Event, StringForm, Type, WriteView};
 
 use super::super::{Outcome, count, keyspace, remove, string_bytes};
 use crate::args::is;
@@ -13,12 +13,21 @@ use crate::{Args, CommandError, Cx};
 /// takes seconds.
 const SOURCES_BYTES_MAX: usize = 8 << 30;
 
-/// Executes `BITOP AND | OR | XOR | NOT destination key [key …]`. A missing key counts as an empty string,
+/// Executes `BITOP operation destination key [key …]`. A missing key counts as an empty string,
 /// shorter strings are padded with zeros, and an empty result deletes the destination.
 pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operation = operation(args.at(0)?)?;
     if operation == Operation::Not && args.len() != 3 {
         return Err(CommandError::Bit(BitError::NotTakesOne));
+    }
+    let too_few = match operation {
+        Operation::Diff => Some("ERR BITOP DIFF must be called with at least two source keys."),
+        Operation::Diff1 => Some("ERR BITOP DIFF1 must be called with at least two source keys."),
+        Operation::AndOr => Some("ERR BITOP ANDOR must be called with at least two source keys."),
+        _ => None,
+    };
+    if let Some(text) = too_few.filter(|_| args.len() < 4) {
+        return Err(CommandError::Specific(text));
     }
     let mut sources: Vec<Bytes> = Vec::with_capacity(args.from(2).len());
     let mut room = SOURCES_BYTES_MAX;
@@ -36,6 +45,7 @@ pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         let mut result = vec![0; len];
         bits::combine(operation, &sources.iter().map(|source| &source[..]).collect::<Vec<_>>(), &mut result);
         drop(sources);
+        keyspace.notify_overwritten(cx.db, args.at(1)?, destination.kind(), Type::String);
         keyspace.put_string_as(destination, &result, StringForm::Raw, None);
         keyspace.notify(args.at(1)?, Event::string("set"));
     }
@@ -48,6 +58,10 @@ fn operation(word: &[u8]) -> Result<Operation, CommandError> {
         word if is(word, "OR") => Ok(Operation::Or),
         word if is(word, "XOR") => Ok(Operation::Xor),
         word if is(word, "NOT") => Ok(Operation::Not),
+        word if is(word, "DIFF") => Ok(Operation::Diff),
+        word if is(word, "DIFF1") => Ok(Operation::Diff1),
+        word if is(word, "ANDOR") => Ok(Operation::AndOr),
+        word if is(word, "ONE") => Ok(Operation::One),
         _ => Err(CommandError::Syntax),
     }
 }

@@ -1,6 +1,4 @@
 //! The handlers of BITCOUNT and BITPOS.
-//!
-//! As in Redis up to 7.2, a missing key gets its reply before the range arguments are validated.
 
 use std::ops::ControlFlow;
 
@@ -15,18 +13,16 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `BITCOUNT key [start end [BYTE | BIT]]`.
 pub fn bitcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let Some(value) = string_at(kv, args.at(0)?, cx)? else { return Ok(Reply::Int(0)) };
-    let range = match args.len() {
-        1 => BitRange::whole(value.len()),
-        3 | 4 => {
-            let (start, end) = (args.int(1)?, args.int(2)?);
-            // Redis returns 0 for this empty range before it validates the BYTE or BIT argument.
-            if start < 0 && end < 0 && start > end {
-                return Ok(Reply::Int(0));
-            }
-            BitRange::of(start, end, unit(args, 3)?, value.len())
-        }
+    let wanted = match args.len() {
+        1 => None,
+        3 | 4 => Some((args.int(1)?, args.int(2)?, unit(args, 3)?)),
         _ => return Err(CommandError::Syntax),
+    };
+    let Some(value) = string_at(kv, args.at(0)?, cx)? else { return Ok(Reply::Int(0)) };
+    let range = match wanted {
+        None => BitRange::whole(value.len()),
+        Some((start, end, _)) if start < 0 && end < 0 && start > end => None,
+        Some((start, end, unit)) => BitRange::of(start, end, unit, value.len()),
     };
     let Some(range) = range else { return Ok(Reply::Int(0)) };
     let mut count = 0;
@@ -44,20 +40,17 @@ pub fn bitpos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         1 => true,
         _ => return Err(CommandError::Bit(BitError::Argument)),
     };
+    let end_given = args.len() >= 4;
+    let (start, unit) = match args.len() {
+        2 => (0, Unit::Byte),
+        3..=5 => (args.int(2)?, unit(args, 4)?),
+        _ => return Err(CommandError::Syntax),
+    };
+    let end = if end_given { args.int(3)? } else { -1 };
     let Some(value) = string_at(kv, args.at(0)?, cx)? else {
         return Ok(Reply::Int(if bit { -1 } else { 0 }));
     };
-    let end_given = args.len() >= 4;
-    let range = match args.len() {
-        2 => BitRange::whole(value.len()),
-        3..=5 => {
-            let start = args.int(2)?;
-            let unit = unit(args, 4)?;
-            let end = if end_given { args.int(3)? } else { -1 };
-            BitRange::of(start, end, unit, value.len())
-        }
-        _ => return Err(CommandError::Syntax),
-    };
+    let range = BitRange::of(start, end, unit, value.len());
     let Some(range) = range else { return Ok(Reply::Int(-1)) };
     let mut found = None;
     value.each(kv, range.bytes(), &mut |at, piece| {

@@ -1,12 +1,12 @@
 //! Parses the arguments of the GEOSEARCH and GEORADIUS command families.
 
-use datatypes::geo::{Point, Shape};
+use datatypes::geo::{Point, Shape, middle_of};
 use datatypes::number::parse_f64;
 use datatypes::{ReadView, SortedSet};
 
 use super::{GeoError, point, unit_m};
 use crate::CommandError;
-use crate::args::{int, is};
+use crate::args::{int, int32, is};
 use crate::options::GEORADIUS;
 
 /// The variant of a geospatial search command, which determines its syntax.
@@ -41,11 +41,12 @@ pub enum Sort {
     Descending,
 }
 
-/// The option that gives the centre of a GEOSEARCH: FROMMEMBER or FROMLONLAT.
+/// The option that gives the centre of a GEOSEARCH: FROMMEMBER, FROMLONLAT or BYPOLYGON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Member,
     LonLat,
+    Polygon,
 }
 
 /// The parsed arguments of a geospatial search.
@@ -150,7 +151,9 @@ impl<'a> Query<'a> {
             }
             [_, rest @ ..] if form.may_store() && (is(word, "STORE") || is(word, "STOREDIST")) => Ok(rest),
             [member, rest @ ..]
-                if is(word, "FROMMEMBER") && form.is_search() && self.origin != Some(Origin::LonLat) =>
+                if is(word, "FROMMEMBER")
+                    && form.is_search()
+                    && matches!(self.origin, None | Some(Origin::Member)) =>
             {
                 if !set.is_missing() {
                     self.center = Some(position_of(kv, set, member)?);
@@ -159,7 +162,9 @@ impl<'a> Query<'a> {
                 Ok(rest)
             }
             [longitude, latitude, rest @ ..]
-                if is(word, "FROMLONLAT") && form.is_search() && self.origin != Some(Origin::Member) =>
+                if is(word, "FROMLONLAT")
+                    && form.is_search()
+                    && matches!(self.origin, None | Some(Origin::LonLat)) =>
             {
                 self.center = Some(point(longitude, latitude)?);
                 self.origin = Some(Origin::LonLat);
@@ -168,7 +173,7 @@ impl<'a> Query<'a> {
             [radius, unit, rest @ ..]
                 if is(word, "BYRADIUS")
                     && form.is_search()
-                    && !matches!(self.shape, Some(Shape::Box { .. })) =>
+                    && matches!(self.shape, None | Some(Shape::Circle { .. })) =>
             {
                 self.shape = Some(circle(radius, unit)?);
                 Ok(rest)
@@ -176,9 +181,21 @@ impl<'a> Query<'a> {
             [width, height, unit, rest @ ..]
                 if is(word, "BYBOX")
                     && form.is_search()
-                    && !matches!(self.shape, Some(Shape::Circle { .. })) =>
+                    && matches!(self.shape, None | Some(Shape::Box { .. })) =>
             {
                 self.shape = Some(rectangle(width, height, unit)?);
+                Ok(rest)
+            }
+            [count, rest @ ..]
+                if is(word, "BYPOLYGON")
+                    && form.is_search()
+                    && !rest.is_empty()
+                    && matches!((self.origin, &self.shape), (None, None) | (Some(Origin::Polygon), _)) =>
+            {
+                let corners = polygon(count, rest)?;
+                let rest = &rest[2 * corners.len()..];
+                (self.origin, self.center) = (Some(Origin::Polygon), Some(middle_of(&corners)));
+                self.shape = Some(Shape::Polygon(corners));
                 Ok(rest)
             }
             _ => Err(CommandError::Syntax),
@@ -228,4 +245,16 @@ fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Result<Shape, GeoError
         return Err(GeoError::NegativeBox);
     }
     Ok(Shape::Box { width, height, unit_m: unit_m(unit)? })
+}
+
+/// Parses the first `count` pairs of coordinates in `words`.
+fn polygon(count: &[u8], words: &[&[u8]]) -> Result<Vec<Point>, CommandError> {
+    let count = int32(count).map_err(|_| CommandError::Specific("ERR invalid number of vertices"))?;
+    let pairs = usize::try_from(count)
+        .ok()
+        .filter(|&count| count >= 3)
+        .and_then(|count| words.as_chunks().0.get(..count));
+    let pairs =
+        pairs.ok_or(CommandError::Specific("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+    pairs.iter().map(|[longitude, latitude]| point(longitude, latitude)).collect()
 }

@@ -43,9 +43,9 @@ enum Condition {
 }
 
 impl Condition {
-    fn parse(word: &[u8]) -> Self {
+    fn parse(word: &[u8]) -> Option<Self> {
         let known = [("NX", Self::Nx), ("XX", Self::Xx), ("GT", Self::Gt), ("LT", Self::Lt)];
-        known.into_iter().find(|(name, _)| is(word, name)).map_or(Self::None, |(_, condition)| condition)
+        known.into_iter().find(|(name, _)| is(word, name)).map(|(_, condition)| condition)
     }
 
     /// Returns true if the condition allows replacing the expiry `current` with `when`. No expiry counts as
@@ -67,17 +67,31 @@ fn set_expiry(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, name
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let when = field_args::deadline_ms(unit, args.at(1)?, name, cx.now_ms)?;
-    let condition = Condition::parse(args.at(2)?);
-    let at = if condition == Condition::None { 2 } else { 3 };
+    let (mut condition, mut conflicts) = (Condition::None, false);
+    let count = |rest: &[&[u8]]| match rest {
+        [count, _, ..] => field_args::positive(count, FieldError::NoNumFields),
+        _ => Err(FieldError::ShortFields.into()),
+    };
+    let fields = field_args::among_options(args.from(2), 1, count, |word, _| {
+        let Some(given) = Condition::parse(word) else { return Ok(false) };
+        conflicts |= ![Condition::None, given].contains(&condition);
+        condition = given;
+        Ok(true)
+    })?;
+    if conflicts {
+        return Err(FieldError::TwoExpireConditions.into());
+    }
     let mut results = Vec::new();
-    for field in field_args::fields(args, at, FieldError::NoNumFields)? {
+    for field in fields {
         results.push(set_one(&mut hash, field, condition, when, cx)?);
     }
     hash.save();
+    for (result, event) in [(DELETED, super::DELETED), (SET, EXPIRE)] {
+        let concerned = fields.iter().zip(&results).filter(|(_, got)| **got == result);
+        keyspace.notify_fields(args.at(0)?, event, concerned.map(|(field, _)| *field));
+    }
     if results.contains(&DELETED) {
-        keyspace.notify_removed(args.at(0)?, super::DELETED)?;
-    } else if results.contains(&SET) {
-        keyspace.notify(args.at(0)?, EXPIRE);
+        keyspace.notify_if_emptied(args.at(0)?)?;
     }
     Ok(Reply::Array(results.into_iter().map(Reply::Int).collect()))
 }

@@ -3,11 +3,10 @@
 use datatypes::WriteView;
 use resp::Reply;
 
-use super::super::expiry::ExpiryOption;
+use super::super::expiry::{ExpiryOption, MissingAmount};
 use super::super::{Outcome, bulk_or_null, keyspace};
 use super::field_args;
-use super::{DELETED, EXPIRE, PERSIST, edit};
-use crate::args::is;
+use super::{EXPIRE, PERSIST, edit, notify_deleted};
 use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
 
@@ -15,15 +14,13 @@ use crate::{Args, CommandError, Cx};
 pub fn hgetdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    let (mut values, mut deleted) = (Vec::new(), false);
-    for field in field_args::fields(args, 1, FieldError::NoCount)? {
+    let (mut values, mut deleted) = (Vec::new(), Vec::new());
+    for &field in field_args::fields(args, 1)? {
         values.push(bulk_or_null(hash.get(field)?));
-        deleted |= hash.remove(field)?;
+        deleted.extend(hash.remove(field)?.then_some(field));
     }
     hash.save();
-    if deleted {
-        keyspace.notify_removed(args.at(0)?, DELETED)?;
-    }
+    notify_deleted(&mut keyspace, args.at(0)?, &deleted)?;
     Ok(Reply::Array(values))
 }
 
@@ -41,49 +38,42 @@ pub fn hgetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (names, change) = parse(args, cx)?;
     let mut values = Vec::new();
-    let mut event = None;
-    for field in names {
+    let (mut deleted, mut updated) = (Vec::new(), Vec::new());
+    for &field in names {
         let found = hash.field(field)?;
         match (&found, change) {
             (Some(_), Change::Set(Some(when))) if when <= cx.now_ms => {
                 hash.remove(field)?;
-                event = Some(DELETED);
+                deleted.push(field);
             }
-            (Some((value, expiry_ms)), Change::Set(when)) if *expiry_ms != when => {
+            (Some((value, expiry_ms)), Change::Set(when)) if expiry_ms.or(when).is_some() => {
                 hash.put_expiring(field, value, when)?;
-                event = Some(if when.is_some() { EXPIRE } else { PERSIST });
+                updated.push(field);
             }
             _ => {}
         }
         values.push(bulk_or_null(found.map(|(value, _)| value)));
     }
     hash.save();
-    if let Some(event) = event {
-        keyspace.notify_removed(args.at(0)?, event)?;
-    }
+    let event = if matches!(change, Change::Set(None)) { PERSIST } else { EXPIRE };
+    keyspace.notify_fields(args.at(0)?, event, updated);
+    notify_deleted(&mut keyspace, args.at(0)?, &deleted)?;
     Ok(Reply::Array(values))
 }
 
 fn parse<'a>(args: &Args<'a>, cx: &Cx) -> Result<(&'a [&'a [u8]], Change), CommandError> {
-    let mut rest = args.from(2).iter();
-    let option = ExpiryOption::parse(args.at(1)?, &mut rest).map_err(|_| FieldError::NoFields)?;
-    let at = if option.is_some() { args.len() - rest.len() } else { 1 };
-    if option == Some(ExpiryOption::KeepTtl) {
-        return Err(FieldError::NoFields.into());
-    }
-    let names = match args.at(at) {
-        Ok(word) if is(word, "FIELDS") && args.len() < at + 3 => {
-            return Err(CommandError::WrongArity("hgetex"));
-        }
-        Ok(_) => field_args::fields(args, at, FieldError::NoCount)?,
-        Err(_) => return Err(FieldError::NoFields.into()),
-    };
-    let change = match option {
-        None | Some(ExpiryOption::KeepTtl) => Change::Nothing,
-        Some(ExpiryOption::Persist) => Change::Set(None),
-        Some(ExpiryOption::Time(unit, amount)) => {
-            Change::Set(Some(field_args::deadline_ms(unit, amount, "hgetex", cx.now_ms)?))
-        }
-    };
+    let mut change = Change::Nothing;
+    let names = field_args::among_options(args.from(1), 1, field_args::count_of("hgetex"), |word, rest| {
+        change = Change::Set(match ExpiryOption::parse(word, rest) {
+            Ok(None | Some(ExpiryOption::KeepTtl)) => return Ok(false),
+            _ if matches!(change, Change::Set(_)) => return Err(FieldError::TwoExpiriesOfHgetex.into()),
+            Err(MissingAmount) => return Err(FieldError::NoExpiry.into()),
+            Ok(Some(ExpiryOption::Persist)) => None,
+            Ok(Some(ExpiryOption::Time(unit, amount))) => {
+                Some(field_args::deadline_ms(unit, amount, "hgetex", cx.now_ms)?)
+            }
+        });
+        Ok(true)
+    })?;
     Ok((names, change))
 }

@@ -23,7 +23,7 @@ pub fn hincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let sum = value.checked_add(amount).ok_or(CommandError::IncrementOverflow)?;
     hash.put_expiring(field, itoa::Buffer::new().format(sum).as_bytes(), expiry_ms)?;
     hash.save();
-    keyspace.notify(args.at(0)?, Event::hash("hincrby"));
+    keyspace.notify_fields(args.at(0)?, Event::hash("hincrby"), [field]);
     Ok(Reply::Int(sum))
 }
 
@@ -41,6 +41,6 @@ pub fn hincrbyfloat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome
     let text = Bytes::from(sum.to_text());
     hash.put_expiring(field, &text, expiry_ms)?;
     hash.save();
-    keyspace.notify(args.at(0)?, Event::hash("hincrbyfloat"));
+    keyspace.notify_fields(args.at(0)?, Event::hash("hincrbyfloat"), [field]);
     Ok(Reply::Bulk(text))
 }

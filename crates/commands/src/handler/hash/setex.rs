@@ -1,11 +1,11 @@
 //! The handler of HSETEX, which sets hash fields together with their expiry.
 
-use datatypes::{Edit, WriteView};
+use datatypes::{Edit, Type, WriteView};
 
 use super::super::expiry::{ExpiryOption, MissingAmount};
-use super::super::{Outcome, flag, keyspace};
-use super::field_args::deadline_ms;
-use super::{DELETED, EXPIRE, SET, edit};
+use super::super::{Outcome, flag, keyspace, typed_entry};
+use super::field_args::{Rest, among_options, count_of, deadline_ms};
+use super::{DELETED, EXPIRE, SET};
 use crate::args::is;
 use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
@@ -26,6 +26,8 @@ enum Expiry {
 
 #[derive(Debug, Default)]
 struct Options<'a> {
+    /// True if the key must exist (XX), and false if it must not (NX). Only Valkey has these options.
+    key_exists: Option<bool>,
     condition: Option<Condition>,
     expiry: Option<Expiry>,
     pairs: &'a [[&'a [u8]; 2]],
@@ -36,7 +38,12 @@ struct Options<'a> {
 pub fn hsetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, cx)?;
     let mut keyspace = keyspace(kv, cx);
-    let mut hash = edit(&mut keyspace, args, cx)?;
+    let key = args.at(0)?;
+    let entry = typed_entry(&mut keyspace, key, Type::Hash)?;
+    if options.key_exists == Some(entry.live().is_none()) {
+        return Ok(flag(false));
+    }
+    let mut hash = keyspace.edit(entry, Type::Hash, cx.limits.hash)?;
     if !options.is_met(&mut hash)? {
         return Ok(flag(false));
     }
@@ -61,11 +68,14 @@ pub fn hsetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
     }
     hash.save();
-    let key = args.at(0)?;
-    keyspace.notify(key, SET);
+    let fields = || options.pairs.iter().map(|[field, _]| *field);
+    keyspace.notify_fields(key, SET, fields());
     match options.expiry {
-        Some(Expiry::At(when)) if when <= cx.now_ms => keyspace.notify_removed(key, DELETED)?,
-        Some(Expiry::At(_)) => keyspace.notify(key, EXPIRE),
+        Some(Expiry::At(when)) if when <= cx.now_ms => {
+            keyspace.notify_fields(key, DELETED, fields());
+            keyspace.notify_if_emptied(key)?;
+        }
+        Some(Expiry::At(_)) => keyspace.notify_fields(key, EXPIRE, fields()),
         _ => {}
     }
     Ok(flag(true))
@@ -74,32 +84,38 @@ pub fn hsetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>, cx: &Cx) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let mut rest = args.from(1).iter();
-        while let Some(word) = rest.next() {
-            if is(word, "FIELDS") {
-                options.pairs = pairs(args, args.len() - rest.len())?;
-                return Ok(options);
-            }
-            let condition = [("FNX", Condition::AllMissing), ("FXX", Condition::AllExist)];
-            if let Some((_, condition)) = condition.into_iter().find(|(name, _)| is(word, name)) {
-                if options.condition.replace(condition).is_some() {
-                    return Err(FieldError::TwoConditions.into());
-                }
-                continue;
-            }
-            options.expiry = Some(match ExpiryOption::parse(word, &mut rest) {
-                Ok(None | Some(ExpiryOption::Persist)) => {
-                    return Err(FieldError::UnknownArgument(word.to_vec()).into());
-                }
-                _ if options.expiry.is_some() => return Err(FieldError::TwoExpiries.into()),
-                Err(MissingAmount) => return Err(FieldError::NoExpiry.into()),
-                Ok(Some(ExpiryOption::KeepTtl)) => Expiry::Kept,
-                Ok(Some(ExpiryOption::Time(unit, amount))) => {
-                    Expiry::At(deadline_ms(unit, amount, "hsetex", cx.now_ms)?)
-                }
-            });
+        let words =
+            among_options(args.from(1), 2, count_of("hsetex"), |word, rest| options.take(word, rest, cx))?;
+        Ok(Self { pairs: words.as_chunks().0, ..options })
+    }
+
+    /// Applies the option `word`. Returns false if it is unknown.
+    fn take(&mut self, word: &[u8], rest: Rest<'_, 'a>, cx: &Cx) -> Result<bool, CommandError> {
+        if is(word, "NX") || is(word, "XX") {
+            let exists = is(word, "XX");
+            return if self.key_exists.replace(exists) == Some(!exists) {
+                Err(CommandError::Syntax)
+            } else {
+                Ok(true)
+            };
         }
-        Err(FieldError::NoFields.into())
+        let condition = [("FNX", Condition::AllMissing), ("FXX", Condition::AllExist)];
+        if let Some((_, condition)) = condition.into_iter().find(|(name, _)| is(word, name)) {
+            return self
+                .condition
+                .replace(condition)
+                .map_or(Ok(true), |_| Err(FieldError::TwoConditions.into()));
+        }
+        self.expiry = Some(match ExpiryOption::parse(word, rest) {
+            Ok(None | Some(ExpiryOption::Persist)) => return Ok(false),
+            _ if self.expiry.is_some() => return Err(FieldError::TwoExpiries.into()),
+            Err(MissingAmount) => return Err(FieldError::NoExpiry.into()),
+            Ok(Some(ExpiryOption::KeepTtl)) => Expiry::Kept,
+            Ok(Some(ExpiryOption::Time(unit, amount))) => {
+                Expiry::At(deadline_ms(unit, amount, "hsetex", cx.now_ms)?)
+            }
+        });
+        Ok(true)
     }
 
     fn is_met(&self, hash: &mut Edit<'_, '_>) -> Result<bool, CommandError> {
@@ -110,19 +126,5 @@ impl<'a> Options<'a> {
             }
         }
         Ok(true)
-    }
-}
-
-/// Parses `numfields field value [field value …]`, which starts at index `at`, into field-value pairs.
-fn pairs<'a>(args: &Args<'a>, at: usize) -> Result<&'a [[&'a [u8]; 2]], CommandError> {
-    let wrong_arity = || CommandError::WrongArity("hsetex");
-    if args.len() < at + 3 {
-        return Err(wrong_arity());
-    }
-    let count = args.int(at).ok().and_then(|count| i32::try_from(count).ok()).filter(|&count| count > 0);
-    let count = count.ok_or(FieldError::InvalidCount)?;
-    match args.from(at + 1).as_chunks() {
-        (pairs, []) if usize::try_from(count) == Ok(pairs.len()) => Ok(pairs),
-        _ => Err(wrong_arity()),
     }
 }

@@ -7,7 +7,6 @@ use super::super::expiry::Unit;
 use super::super::{Outcome, keyspace};
 use super::field_args;
 use super::{PERSIST, edit, fields};
-use crate::error::FieldError;
 use crate::{Args, Cx};
 
 const NO_FIELD: i64 = -2;
@@ -35,7 +34,7 @@ pub fn hpexpiretime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome 
 fn read_expiry(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
     let hash = fields(kv, args, cx)?;
     let mut results = Vec::new();
-    for field in field_args::fields(args, 1, FieldError::NoCount)? {
+    for field in field_args::fields(args, 1)? {
         results.push(Reply::Int(match hash.field(kv, field)? {
             None => NO_FIELD,
             Some((_, None)) => NO_EXPIRY,
@@ -49,20 +48,19 @@ fn read_expiry(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, unit: Unit) -> O
 pub fn hpersist(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    let mut results = Vec::new();
-    for field in field_args::fields(args, 1, FieldError::NoCount)? {
+    let (mut results, mut persisted) = (Vec::new(), Vec::new());
+    for &field in field_args::fields(args, 1)? {
         results.push(match hash.field(field)? {
             None => NO_FIELD,
             Some((_, None)) => NO_EXPIRY,
             Some((value, Some(_))) => {
                 hash.put(field, &value)?;
+                persisted.push(field);
                 REMOVED
             }
         });
     }
     hash.save();
-    if results.contains(&REMOVED) {
-        keyspace.notify(args.at(0)?, PERSIST);
-    }
+    keyspace.notify_fields(args.at(0)?, PERSIST, persisted);
     Ok(Reply::Array(results.into_iter().map(Reply::Int).collect()))
 }

@@ -3,8 +3,8 @@
 use datatypes::WriteView;
 use resp::Reply;
 
-use super::super::{Outcome, count, elements, flag, keyspace};
-use super::{DELETED, SET, edit};
+use super::super::{Outcome, count, flag, keyspace};
+use super::{SET, edit, notify_deleted};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `HSET key field value [field value …]` and returns the number of new fields.
@@ -35,7 +35,7 @@ fn set_fields(
         created += usize::from(hash.put(field, value)?);
     }
     hash.save();
-    keyspace.notify(args.at(0)?, SET);
+    keyspace.notify_fields(args.at(0)?, SET, pairs.iter().map(|[field, _]| *field));
     Ok(created)
 }
 
@@ -49,13 +49,18 @@ pub fn hsetnx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     hash.put(field, value)?;
     hash.save();
-    keyspace.notify(args.at(0)?, SET);
+    keyspace.notify_fields(args.at(0)?, SET, [field]);
     Ok(flag(true))
 }
 
 /// Executes `HDEL key field [field …]`; deleting the last field deletes the key.
 pub fn hdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let removed = elements::remove_all(edit(&mut keyspace, args, cx)?, args.from(1))?;
-    elements::removal_reply(&mut keyspace, args.at(0)?, removed, DELETED)
+    let (mut hash, mut deleted) = (edit(&mut keyspace, args, cx)?, Vec::new());
+    for &field in args.from(1) {
+        deleted.extend(hash.remove(field)?.then_some(field));
+    }
+    hash.save();
+    notify_deleted(&mut keyspace, args.at(0)?, &deleted)?;
+    Ok(count(deleted.len()))
 }

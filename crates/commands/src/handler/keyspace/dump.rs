@@ -4,7 +4,7 @@ use datatypes::types::{Key, Target};
 use datatypes::{Event, ReadView, Usage, WriteView, key, rdb};
 use resp::Reply;
 
-use super::super::{Outcome, keyspace, print_score, reader, remove};
+use super::super::{Outcome, expect_recent, keyspace, print_score, reader, remove};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -26,11 +26,15 @@ pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let ttl = u64::try_from(args.int(1)?).map_err(|_| CommandError::InvalidTtl)?;
     let value = rdb::restore(args.at(2)?)?;
+    if value.is_recent() {
+        expect_recent(keyspace.format())?;
+    }
     let expiry_ms = options.expiry(ttl, cx.now_ms);
     if expiry_ms.is_some_and(|when| when <= cx.now_ms) {
         remove(&mut keyspace, args.at(0)?, entry);
         return Ok(Reply::OK);
     }
+    let (old, kind) = (entry.kind(), value.kind());
     keyspace.notify_replaced(&entry);
     value.store(Target {
         keyspace: &mut keyspace,
@@ -40,6 +44,7 @@ pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         now_ms: cx.now_ms,
     })?;
     keyspace.notify(args.at(0)?, Event::generic("restore"));
+    keyspace.notify_overwritten(cx.db, args.at(0)?, old, kind);
     kv.set_usage(&key::head_buf(cx.db, args.at(0)?), cx.now_ms, options.usage.unwrap_or(Usage::New));
     Ok(Reply::OK)
 }

@@ -1,27 +1,26 @@
 //! The handlers of the OBJECT subcommands, which report how Redis would store a value.
 
-use datatypes::number::parse_i64;
-use datatypes::{ReadView, Record, StringForm, Type, key};
+use datatypes::{ReadView, Record, key};
 use resp::Reply;
 
 use super::super::{Outcome, reader};
 use crate::{Args, CommandError, Cx};
 
-const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
-const SHARED_COUNT: i64 = i32::MAX as i64;
+/// The bytes of a key and a string together up to which Redis embeds the string.
+const EMBEDDED_BYTES_MAX: usize = 41;
 
 pub fn encoding(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    with_record(kv, args, cx, |record| Ok(Reply::bulk(record.encoding())))
+    let key_bytes = args.at(1)?.len();
+    with_record(kv, args, cx, |record| {
+        Ok(Reply::bulk(match record.encoding() {
+            "embstr" if key_bytes + record.payload.len() > EMBEDDED_BYTES_MAX => "raw",
+            encoding => encoding,
+        }))
+    })
 }
 
-/// Executes OBJECT REFCOUNT. It returns `i32::MAX` for small integers, which Redis shares between keys, and 1
-/// otherwise.
 pub fn refcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    with_record(kv, args, cx, |record| {
-        let shared = record.kind == Type::String && record.form == StringForm::Natural;
-        let small = parse_i64(record.digits()).is_some_and(|number| SHARED_INTEGERS.contains(&number));
-        Ok(Reply::Int(if shared && small { SHARED_COUNT } else { 1 }))
-    })
+    with_record(kv, args, cx, |_| Ok(Reply::Int(1)))
 }
 
 pub fn idletime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {

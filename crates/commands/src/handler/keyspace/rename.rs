@@ -22,9 +22,7 @@ fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> 
     let (from, to) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
     let source = keyspace.entry(from)?;
-    if source.live().is_none() {
-        return Err(CommandError::NoSuchKey);
-    }
+    let kind = source.kind().ok_or(CommandError::NoSuchKey)?;
     if from == to {
         return Ok(false);
     }
@@ -32,9 +30,11 @@ fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> 
     if !replace && target.live().is_some() {
         return Ok(false);
     }
+    let old = target.kind();
     keyspace.rename(source, target)?;
     keyspace.notify(from, Event::generic("rename_from"));
     keyspace.notify(to, Event::generic("rename_to"));
+    keyspace.notify_overwritten(cx.db, to, old, kind);
     Ok(true)
 }
 
@@ -48,15 +48,15 @@ pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let mut keyspace = keyspace(kv, cx);
     let source = keyspace.read_entry(from)?;
-    if source.live().is_none() {
-        return Ok(flag(false));
-    }
+    let Some(kind) = source.kind() else { return Ok(flag(false)) };
     let target = keyspace.entry_in(db, to)?;
     if !replace && target.live().is_some() {
         return Ok(flag(false));
     }
+    let old = target.kind();
     keyspace.copy(&source, target)?;
     keyspace.notify_in(db, to, Event::generic("copy_to"));
+    keyspace.notify_overwritten(db, to, old, kind);
     Ok(flag(true))
 }
 

@@ -20,6 +20,11 @@ use crate::{Args, CommandError, Cx};
 const SMALL_SLOT_KEYS: usize = 64;
 const POSITION_BITS: u32 = 39;
 const COUNT_DEFAULT: usize = 10;
+/// The options that leave out the values, each with the type that has it and the error for other types.
+const NAMES_ONLY: [(&str, Type, &str); 2] = [
+    ("NOVALUES", Type::Hash, "ERR NOVALUES option can only be used in HSCAN"),
+    ("NOSCORES", Type::SortedSet, "ERR NOSCORES option can only be used in ZSCAN"),
+];
 
 /// A decoded SCAN cursor. The default (0) starts an iteration and, in a reply, ends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,7 +53,7 @@ pub struct Options<'a> {
     pattern: Option<&'a [u8]>,
     pub(crate) count: usize,
     kind: Option<&'a [u8]>,
-    /// True if NOVALUES was given, so fields are returned without their values.
+    /// True if NOVALUES or NOSCORES was given, so only the names of elements are returned.
     pub(crate) names_only: bool,
 }
 
@@ -69,7 +74,10 @@ impl<'a> Options<'a> {
         let mut words = words.iter().copied();
         // Validate the options in order, so that the first invalid one is reported.
         while let Some(word) = words.next() {
-            if is(word, "NOVALUES") && collection == Some(Type::Hash) {
+            if let Some((_, kind, error)) = NAMES_ONLY.into_iter().find(|(name, ..)| is(word, name)) {
+                if collection != Some(kind) {
+                    return Err(CommandError::Specific(error));
+                }
                 options.names_only = true;
                 continue;
             }

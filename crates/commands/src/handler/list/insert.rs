@@ -53,7 +53,9 @@ pub fn lset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `LREM key count element` and returns the number of removed elements. A positive count removes
 /// from the head, a negative count from the tail, and 0 removes all matches.
 pub fn lrem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let number = args.int(1)?;
+    let number = Some(args.int(1)?)
+        .filter(|number| *number != i64::MIN)
+        .ok_or(crate::CommandError::NotBetween(-i64::MAX, i64::MAX))?;
     let direction = if number < 0 { End::Back } else { End::Front };
     let limit = if number == 0 { u64::MAX } else { number.unsigned_abs() };
     let mut keyspace = keyspace(kv, cx);

@@ -56,6 +56,7 @@ fn store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, combine: Combine, sto
         remove(&mut keyspace, args.at(0)?, entry);
         return Ok(count(0));
     }
+    keyspace.notify_overwritten(cx.db, args.at(0)?, entry.kind(), Type::Set);
     let mut set = keyspace.create(entry, Type::Set, cx.limits.set, None);
     for member in &members {
         set.add(member, cx.limits.intset_entries)?;

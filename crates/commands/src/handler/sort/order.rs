@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use datatypes::ReadView;
-use datatypes::number::parse_f64_in_range;
+use datatypes::number::parse_f64;
 
 use super::options::Options;
 use super::pattern::Pattern;
@@ -58,7 +58,6 @@ fn arrange<W>(
     weighed.into_iter().map(|(_, element)| element).collect()
 }
 
-/// Parses a sort weight like C's `strtod`. Trailing characters and out-of-range values are errors.
 fn number(text: &[u8]) -> Result<f64, CommandError> {
-    parse_f64_in_range(text).ok_or(CommandError::Sort(SortError::NotNumbers))
+    parse_f64(text).ok_or(CommandError::Sort(SortError::NotNumbers))
 }

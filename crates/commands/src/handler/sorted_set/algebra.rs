@@ -18,13 +18,13 @@ const PAGE_MEMBERS: usize = 256;
 /// A function that computes the union, intersection or difference of sorted sets.
 type Combine = fn(&mut dyn ReadView, Operands) -> Result<Vec<Scored>, CommandError>;
 
-/// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]
 /// [WITHSCORES]`.
 pub fn zunion(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zunion", union)
 }
 
-/// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]
 /// [WITHSCORES]`.
 pub fn zinter(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zinter", intersection)
@@ -35,14 +35,12 @@ pub fn zdiff(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zdiff", difference)
 }
 
-/// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
-/// MAX>]`.
+/// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]`.
 pub fn zunionstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zunionstore", union)
 }
 
-/// Executes `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
-/// MAX>]`.
+/// Executes `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]`.
 pub fn zinterstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zinterstore", intersection)
 }
@@ -106,7 +104,7 @@ fn union(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, C
     let mut scores = BTreeMap::<Bytes, f64>::new();
     for set in &operands.sets {
         set.each(kv, &mut |member, score| {
-            let score = zero_for_nan(set.weight * score);
+            let score = zero_for_nan(operands.aggregate.weighted(score, set.weight));
             match scores.get_mut(member) {
                 Some(sum) => *sum = operands.aggregate.of(*sum, score),
                 None => drop(scores.insert(Bytes::copy_from_slice(member), score)),
@@ -126,10 +124,10 @@ fn intersection(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Sco
     while let Some(from) = next {
         let (members, rest) = smallest.page(kv, from, PAGE_MEMBERS)?;
         'members: for (member, score) in members {
-            let mut sum = zero_for_nan(smallest.weight * score);
+            let mut sum = zero_for_nan(operands.aggregate.weighted(score, smallest.weight));
             for set in others {
                 let Some(score) = set.score(kv, &member)? else { continue 'members };
-                sum = operands.aggregate.of(sum, score * set.weight);
+                sum = operands.aggregate.of(sum, operands.aggregate.weighted(score, set.weight));
             }
             common.push(Scored { member, score: sum });
             if common.len() as u64 == operands.limit {

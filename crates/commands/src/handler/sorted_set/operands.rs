@@ -18,12 +18,19 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The result is the sum of the weights of the sets that have the member.
+    Count,
 }
 
 impl Aggregate {
+    /// Returns what a member with this score in a set of this weight contributes.
+    pub fn weighted(self, score: f64, weight: f64) -> f64 {
+        if self == Self::Count { weight } else { score * weight }
+    }
+
     pub fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Self::Sum => zero_for_nan(one + other),
+            Self::Sum | Self::Count => zero_for_nan(one + other),
             Self::Min if other < one => other,
             Self::Max if other > one => other,
             Self::Min | Self::Max => one,
@@ -99,7 +106,12 @@ impl Operands {
                     rest = others;
                 }
                 [way, others @ ..] if is(word, "AGGREGATE") && accepted.weights => {
-                    let ways = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+                    let ways = [
+                        ("SUM", Aggregate::Sum),
+                        ("MIN", Aggregate::Min),
+                        ("MAX", Aggregate::Max),
+                        ("COUNT", Aggregate::Count),
+                    ];
                     let found = ways.into_iter().find(|(name, _)| is(way, name));
                     (_, self.aggregate) = found.ok_or(CommandError::Syntax)?;
                     rest = others;

@@ -11,7 +11,7 @@ pub fn xack(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let released = in_group(kv, args.at(0)?, args.at(1)?, cx, |_, group, kv| {
         let mut released = 0;
         for id in parse_ids(args.from(2))? {
-            released += usize::from(group.release(kv, id)?);
+            released += usize::from(group.acknowledge(kv, id)?);
         }
         Ok(released)
     })?;

@@ -1,22 +1,38 @@
 //! The handler of XADD.
 
-use datatypes::stream::{NewId, StreamId};
+use bytes::Bytes;
+use datatypes::stream::{Message, NewId, StreamId};
 use datatypes::{Event, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, keyspace};
+use super::super::{Outcome, expect_recent, keyspace};
 use super::trim::{Options, TRIMMED};
-use super::{StreamError, entry, show_id};
+use super::{StreamError, create_stream, entry, show_id};
 use crate::{Args, CommandError, Cx};
 
 /// The maximum total size of a stream entry's fields and values, which is the capacity of a Redis listpack.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
 
-/// Executes `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value
-/// …`.
+/// Executes `XADD key [options] <* | id> field value …`. A repeated message of an idempotent producer adds nothing,
+/// and returns the id of its first entry.
 pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let refused = |error| Err(CommandError::Stream(error));
     let (options, fields_at) = Options::parse(args, true)?;
+    if options.producer.is_some() && options.id.is_some_and(|id| id != NewId::Auto) {
+        return Err(CommandError::Specific(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
+    add(kv, args, cx, &options, fields_at)
+}
+
+/// Executes XADD as an append-only file has it, where the message of a producer comes with the id that it got.
+pub fn xadd_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let (options, fields_at) = Options::parse(args, true)?;
+    add(kv, args, cx, &options.of_file(), fields_at)
+}
+
+fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>, fields_at: usize) -> Outcome {
+    let refused = |error| Err(CommandError::Stream(error));
     let trim = options.trim(cx.limits.stream)?;
     let fields = args.from(fields_at);
     let Some(id) = options.id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)) else {
@@ -30,9 +46,21 @@ pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut edit = match entry.live() {
         Some(_) => keyspace.stream(entry)?.ok_or(CommandError::WrongType)?,
         None if options.no_mkstream => return Ok(Reply::Null),
-        None => keyspace.create_stream(entry, None)?,
+        None => create_stream(&mut keyspace, entry, cx)?,
     };
     let (stream, kv) = edit.split();
+    let message = options.producer.map(|producer| (producer.name, producer.message(fields)));
+    if let Some((producer, name)) = &message {
+        expect_recent(kv.format())?;
+        if id == NewId::Auto
+            && let Some(id) = stream.entry_of(kv, producer, name, cx.now_ms)?
+        {
+            stream.count_duplicate();
+            edit.save();
+            return Ok(show_id(id));
+        }
+    }
+    stream.sweep_messages(kv, cx.now_ms)?;
     let last = stream.state().last;
     if last == StreamId::MAX {
         return refused(StreamError::Exhausted);
@@ -42,8 +70,11 @@ pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return refused(StreamError::TooLarge);
     }
     stream.append(kv, id, fields, cx.limits.stream);
+    if let Some((producer, name)) = message {
+        stream.remember(kv, &Message { producer: Bytes::copy_from_slice(producer), name, id })?;
+    }
     let trimmed = match trim {
-        Some(trim) => stream.trim(kv, trim)?,
+        Some(trim) => stream.trim_with(kv, trim, options.references.unwrap_or_default())?,
         None => 0,
     };
     edit.save();

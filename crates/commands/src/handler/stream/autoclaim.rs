@@ -46,17 +46,16 @@ fn claim(
         }
         seen += 1;
         let Some(entry) = stream.get(kv, id)? else {
-            group.release(kv, id)?;
+            group.acknowledge(kv, id)?;
             deleted.push(show_id(id));
             continue;
         };
         let Some(former) = stream.pending(kv, group.group(), id)? else { continue };
-        if former.idle_ms(cx.now_ms) < options.min_idle_ms {
+        if !former.is_idle_for(options.min_idle_ms, cx.now_ms) {
             continue;
         }
-        let deliveries = former.deliveries.wrapping_add(u64::from(!options.just_id));
-        let (delivered_ms, consumer) = (cx.now_ms.cast_signed(), options.consumer.clone());
-        group.deliver(kv, id, &Pending { delivered_ms, deliveries, consumer })?;
+        let deliveries = if options.just_id { former.deliveries } else { former.next_deliveries() };
+        group.deliver(kv, id, Pending::new(&options.consumer, cx.now_ms.cast_signed(), deliveries))?;
         group.mark_active(kv, &options.consumer, cx.now_ms)?;
         claimed.push(if options.just_id { show_id(id) } else { show_entry(entry) });
     }

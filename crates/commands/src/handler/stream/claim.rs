@@ -43,21 +43,20 @@ fn claim(
 ) -> Result<Option<Reply>, CommandError> {
     let former = stream.pending(kv, group.group(), id)?;
     let Some(entry) = stream.get(kv, id)? else {
-        group.release(kv, id)?;
+        group.acknowledge(kv, id)?;
         return Ok(None);
     };
-    let deliveries = match former {
-        Some(former) if former.idle_ms(cx.now_ms) < options.min_idle_ms => return Ok(None),
-        Some(former) => former.deliveries,
-        None if options.force => 1,
-        None => return Ok(None),
+    let former = match former {
+        Some(former) if former.is_idle_for(options.min_idle_ms, cx.now_ms) => former,
+        None if options.force => Pending::released(1),
+        _ => return Ok(None),
     };
-    let deliveries = match options.deliveries {
-        Some(given) => given,
-        None => deliveries.wrapping_add(u64::from(!options.just_id)),
-    };
-    let delivery = Pending { delivered_ms: options.delivered_ms, deliveries, consumer: consumer.clone() };
-    group.deliver(kv, id, &delivery)?;
+    let deliveries = options.deliveries.unwrap_or(if options.just_id {
+        former.deliveries
+    } else {
+        former.next_deliveries()
+    });
+    group.deliver(kv, id, Pending::new(consumer, options.delivered_ms, deliveries))?;
     group.mark_active(kv, consumer, cx.now_ms)?;
     Ok(Some(if options.just_id { show_id(id) } else { show_entry(entry) }))
 }
@@ -105,7 +104,7 @@ impl Options {
             } else if is(word, "LASTID") && more {
                 last = parse_id(words.next().copied().unwrap_or_default())?;
             } else {
-                return Err(CommandError::Stream(StreamError::UnknownClaimOption(word.to_vec())));
+                return Err(CommandError::Stream(StreamError::UnknownOption("XCLAIM", word.to_vec())));
             }
         }
         // Replace a negative or future delivery time with the current time, because the client's clock may

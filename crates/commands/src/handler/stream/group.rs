@@ -6,7 +6,7 @@ use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace};
-use super::{CONSUMER_CREATED, StreamError, edit, entry, in_group, open, parse_id};
+use super::{CONSUMER_CREATED, StreamError, create_stream, edit, entry, in_group, open, parse_id};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -23,7 +23,7 @@ pub fn create(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(invalid_arguments(args));
     }
     let mut edit: StreamEdit<'_, '_> = match is_new {
-        true => keyspace.create_stream(entry, None)?,
+        true => create_stream(&mut keyspace, entry, cx)?,
         false => keyspace.stream(entry)?.ok_or(CommandError::WrongType)?,
     };
     let (stream, kv) = edit.split();

@@ -1,5 +1,7 @@
 //! The handlers of the XINFO subcommands, whose arguments begin with the subcommand and the key.
 
+use std::collections::BTreeSet;
+
 use datatypes::ReadView;
 use datatypes::stream::{Group, State, Stream, StreamId};
 use resp::Reply;
@@ -15,13 +17,13 @@ const FULL_COUNT_DEFAULT: i64 = 10;
 pub fn stream(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stream = open(kv, args.at(1)?, cx)?.ok_or(CommandError::NoSuchKey)?;
     let count = match args.from(2) {
-        [] => return Ok(Reply::Map(summary(kv, &stream)?)),
+        [] => return Ok(Reply::Map(summary(kv, &stream, cx)?)),
         [full] if is(full, "FULL") => FULL_COUNT_DEFAULT,
         [full, word, _] if is(full, "FULL") && is(word, "COUNT") => args.int(4)?,
         _ => return Err(invalid_arguments(args)),
     };
     let count = if count < 0 { FULL_COUNT_DEFAULT } else { count };
-    let mut fields = state_fields(stream.state());
+    let mut fields = state_fields(kv, &stream, cx)?;
     fields.extend(info_full::fields(kv, &stream, super::unlimited(count))?);
     Ok(Reply::Map(fields))
 }
@@ -41,8 +43,10 @@ pub(super) fn number(number: u64) -> Reply {
     Reply::Int(number.cast_signed())
 }
 
-fn state_fields(state: &State) -> Vec<Field> {
-    vec![
+fn state_fields(kv: &mut dyn ReadView, stream: &Stream, cx: &Cx) -> Result<Vec<Field>, CommandError> {
+    let (state, messages) = (stream.state(), stream.messages(kv, cx.now_ms)?);
+    let producers: BTreeSet<_> = messages.iter().map(|message| &message.producer).collect();
+    Ok(vec![
         field("length", number(state.len)),
         field("radix-tree-keys", number(state.leaves())),
         // Streams are not stored in a radix tree here; report the node count of a tree with one level.
@@ -51,14 +55,20 @@ fn state_fields(state: &State) -> Vec<Field> {
         field("max-deleted-entry-id", show_id(state.max_deleted)),
         field("entries-added", number(state.added)),
         field("recorded-first-entry-id", show_id(state.first)),
-    ]
+        field("idmp-duration", number(state.producers.retention.seconds)),
+        field("idmp-maxsize", number(state.producers.retention.messages)),
+        field("pids-tracked", number(producers.len() as u64)),
+        field("iids-tracked", number(messages.len() as u64)),
+        field("iids-added", number(state.producers.added)),
+        field("iids-duplicates", number(state.producers.duplicates)),
+    ])
 }
 
-fn summary(kv: &mut dyn ReadView, stream: &Stream) -> Result<Vec<Field>, CommandError> {
+fn summary(kv: &mut dyn ReadView, stream: &Stream, cx: &Cx) -> Result<Vec<Field>, CommandError> {
     let (from, to) = (StreamId::MIN, StreamId::MAX);
     let mut ends = [stream.range(kv, from, to, 1)?, stream.range_back(kv, from, to, 1)?]
         .map(|found| found.into_iter().next().map_or(Reply::Null, show_entry));
-    let mut fields = state_fields(stream.state());
+    let mut fields = state_fields(kv, stream, cx)?;
     fields.push(field("groups", number(stream.state().groups)));
     for (name, entry) in ["first-entry", "last-entry"].into_iter().zip(&mut ends) {
         fields.push(field(name, std::mem::replace(entry, Reply::Null)));

@@ -37,7 +37,12 @@ fn show_group(
     let mut pending = Vec::new();
     stream.each_pending(kv, group, StreamId::MIN, StreamId::MAX, &mut |id, delivery| {
         let [id, delivered, deliveries] = show_delivery(id, &delivery);
-        pending.push(Reply::Array(vec![id, Reply::Bulk(delivery.consumer), delivered, deliveries]));
+        pending.push(Reply::Array(vec![
+            id,
+            Reply::Bulk(delivery.consumer.unwrap_or_default()),
+            delivered,
+            deliveries,
+        ]));
         if pending.len() < max_count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let mut consumers = Vec::new();
@@ -48,6 +53,7 @@ fn show_group(
     fields.extend(progress(stream.state(), group));
     fields.extend([
         field("pel-count", number(group.pending)),
+        field("nacked-count", number(group.released)),
         field("pending", Reply::Array(pending)),
         field("consumers", Reply::Array(consumers)),
     ]);

@@ -81,7 +81,7 @@ impl<'a> Filter<'a> {
             return Ok(Reply::Array(found));
         }
         let mut visit = |id, delivery: Pending| {
-            if self.min_idle_ms == 0 || delivery.idle_ms(cx.now_ms) >= self.min_idle_ms {
+            if self.min_idle_ms == 0 || delivery.is_idle_for(self.min_idle_ms, cx.now_ms) {
                 found.push(show(id, delivery, cx));
             }
             if found.len() < self.count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -98,7 +98,12 @@ impl<'a> Filter<'a> {
 }
 
 fn show(id: StreamId, delivery: Pending, cx: &Cx) -> Reply {
-    let idle_ms = delivery.idle_ms(cx.now_ms).max(0);
+    let idle_ms = delivery.consumer.as_ref().map_or(-1, |_| delivery.idle_ms(cx.now_ms).max(0));
     let deliveries = Reply::Int(delivery.deliveries.cast_signed());
-    Reply::Array(vec![show_id(id), Reply::Bulk(delivery.consumer), Reply::Int(idle_ms), deliveries])
+    Reply::Array(vec![
+        show_id(id),
+        Reply::Bulk(delivery.consumer.unwrap_or_default()),
+        Reply::Int(idle_ms),
+        deliveries,
+    ])
 }

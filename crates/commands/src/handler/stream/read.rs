@@ -19,6 +19,10 @@ pub fn xread(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         let stream = open(kv, key, cx)?;
         let after = match id {
             b"$" => stream.map_or(StreamId::MIN, |stream| stream.state().last),
+            b"+" => {
+                let last = stream.map_or(Ok(None), |stream| stream.last_entry_id(kv))?;
+                last.and_then(StreamId::previous).unwrap_or(StreamId::MIN)
+            }
             b">" => return Err(CommandError::Stream(StreamError::NewOfXread)),
             id => parse_id(id)?,
         };
@@ -63,6 +67,8 @@ pub(super) struct Options<'a> {
     pub max_count: usize,
     waits: bool,
     pub noack: bool,
+    /// The idle time from which XREADGROUP claims pending entries first, in milliseconds.
+    pub claim_ms: Option<i64>,
     /// The consumer group and the consumer given to XREADGROUP.
     pub group: Option<(&'a [u8], &'a [u8])>,
     keys: &'a [&'a [u8]],
@@ -73,8 +79,15 @@ impl<'a> Options<'a> {
     pub fn parse(args: &Args<'a>, command: &'static str, now_ms: u64) -> Result<Self, CommandError> {
         let refused = |error| Err(CommandError::Stream(error));
         let of_group = command == "xreadgroup";
-        let mut options =
-            Self { max_count: usize::MAX, waits: false, noack: false, group: None, keys: &[], ids: &[] };
+        let mut options = Self {
+            max_count: usize::MAX,
+            waits: false,
+            noack: false,
+            claim_ms: None,
+            group: None,
+            keys: &[],
+            ids: &[],
+        };
         let mut at = 0;
         while at < args.len() {
             let (word, more) = (args.at(at)?, args.len() - at - 1);
@@ -82,14 +95,22 @@ impl<'a> Options<'a> {
                 at += 1;
                 block_ms(args.at(at)?, now_ms)?;
                 options.waits = true;
+            } else if is(word, "CLAIM") && more > 0 {
+                at += 1;
+                options.claim_ms = match args.int(at) {
+                    _ if !of_group => return refused(StreamError::ClaimOfXread),
+                    Err(_) => return refused(StreamError::ClaimNotInteger),
+                    Ok(..0) => return refused(StreamError::NegativeClaim),
+                    Ok(ms) => Some(ms),
+                };
             } else if is(word, "COUNT") && more > 0 {
                 at += 1;
                 options.max_count = unlimited(args.int(at)?);
             } else if is(word, "STREAMS") && more > 0 {
                 let streams = args.from(at + 1);
                 if !streams.len().is_multiple_of(2) {
-                    let symbol = if of_group { '>' } else { '$' };
-                    return refused(StreamError::Unbalanced { command, symbol });
+                    let ids = if of_group { "ID or '>'" } else { "ID, '+', or '$'" };
+                    return refused(StreamError::Unbalanced { command, ids });
                 }
                 (options.keys, options.ids) = streams.split_at(streams.len() / 2);
                 break;

@@ -1,20 +1,22 @@
 //! The handler of XREADGROUP.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
-use datatypes::WriteView;
-use datatypes::stream::{GroupEdit, Pending, Stream, StreamId};
+use datatypes::stream::{GroupEdit, Pending, Stream, StreamEntry, StreamId};
+use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
-use super::super::Outcome;
+use super::super::{Outcome, expect_recent};
 use super::read::Options;
-use super::{StreamError, open, parse_id, read_in_group, show_entries, show_entry, show_id, touch_consumer};
+use super::{StreamError, open, parse_id, read_in_group, show_entry, show_id, touch_consumer};
 use crate::{Args, CommandError, Cx};
 
-/// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
+/// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM ms] [NOACK] STREAMS key … id …`.
 ///
 /// The id `>` delivers new entries; any other id redelivers the consumer's pending entries after that id.
 pub fn xreadgroup(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let options = Options::parse(args, "xreadgroup", cx.now_ms)?;
+    let mut options = Options::parse(args, "xreadgroup", cx.now_ms)?;
     let (name, consumer) = options.group.ok_or(CommandError::Stream(StreamError::MissingGroup))?;
     let mut wanted = Vec::new();
     for (key, id) in options.streams() {
@@ -31,6 +33,8 @@ pub fn xreadgroup(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let consumer = Bytes::copy_from_slice(consumer);
     let mut found = Vec::new();
     for (key, after) in wanted {
+        // Like Redis, claim nothing after a stream whose history was read.
+        options.claim_ms = options.claim_ms.filter(|_| after.is_none());
         let entries = read_in_group(kv, key, name, cx, |stream, group, kv| {
             touch_consumer(kv, key, group, &consumer, cx)?;
             match after {
@@ -50,11 +54,13 @@ fn parse_after(id: &[u8]) -> Result<Option<StreamId>, CommandError> {
     match id {
         b"$" => Err(CommandError::Stream(StreamError::LastOfXreadgroup)),
         b">" => Ok(None),
+        b"+" => Err(CommandError::Stream(StreamError::LastEntryOfXreadgroup)),
         id => Ok(Some(parse_id(id)?).filter(|&id| id != StreamId::MAX)),
     }
 }
 
-/// Delivers entries that the consumer group has not read yet; returns `None` if there are none.
+/// Delivers the entries that may be claimed, and then those that the consumer group has not read yet. Returns `None`
+/// if there are none.
 fn deliver_new(
     stream: &Stream,
     group: &mut GroupEdit,
@@ -63,23 +69,58 @@ fn deliver_new(
     options: &Options<'_>,
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
-    let Some(start) = group.group().last.next() else { return Ok(None) };
-    let entries = stream.range(kv, start, StreamId::MAX, options.max_count)?;
-    if entries.is_empty() {
-        return Ok(None);
-    }
-    let delivered_ms = cx.now_ms.cast_signed();
-    for entry in &entries {
-        group.advance(entry.id);
-        if !options.noack {
-            let delivery = Pending { delivered_ms, deliveries: 1, consumer: consumer.clone() };
-            group.deliver(kv, entry.id, &delivery)?;
+    let (now, mut shown) = (cx.now_ms.cast_signed(), Vec::new());
+    if let Some(min_idle_ms) = options.claim_ms {
+        expect_recent(kv.format())?;
+        group.keep_order(kv)?;
+        let mut idle = Vec::new();
+        stream.each_delivered(kv, group.group(), &mut |entry, former| {
+            if former.idle_ms(cx.now_ms).max(0) < min_idle_ms {
+                return ControlFlow::Break(());
+            }
+            idle.push((entry, former));
+            if idle.len() < options.max_count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        for (entry, former) in idle {
+            group.deliver(kv, entry.id, Pending::new(consumer, now, former.next_deliveries()))?;
+            shown.push(show_claimed(entry, former.idle_ms(cx.now_ms).max(0), former.deliveries));
         }
     }
-    if !options.noack {
+    let claimed = shown.len();
+    let start = group.group().last.next();
+    for entry in start
+        .map_or(Ok(Vec::new()), |start| stream.range(kv, start, StreamId::MAX, options.max_count - claimed))?
+    {
+        group.advance(entry.id);
+        if !options.noack {
+            group.deliver(kv, entry.id, Pending::new(consumer, now, 1))?;
+        }
+        shown.push(if options.claim_ms.is_some() { show_claimed(entry, 0, 0) } else { show_entry(entry) });
+    }
+    if claimed > 0 || !options.noack && !shown.is_empty() {
         group.mark_active(kv, consumer, cx.now_ms)?;
     }
-    Ok(Some(show_entries(entries)))
+    Ok((!shown.is_empty()).then_some(Reply::Array(shown)))
+}
+
+/// Returns an entry as CLAIM shows it: with its idle time and the number of its earlier deliveries.
+fn show_claimed(entry: StreamEntry, idle_ms: i64, deliveries: u64) -> Reply {
+    let fields = Reply::Array(entry.fields.into_iter().map(Reply::Bulk).collect());
+    Reply::Array(vec![show_id(entry.id), fields, Reply::Int(idle_ms), Reply::Int(deliveries.cast_signed())])
+}
+
+/// Returns the time, in Unix milliseconds, at which an XREADGROUP that has found nothing may be able to claim an
+/// entry without another command's help. Returns `None` unless it has the option CLAIM.
+pub fn next_claim_ms(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Result<Option<u64>, CommandError> {
+    let options = Options::parse(args, "xreadgroup", cx.now_ms)?;
+    let (Some(min_idle_ms), Some((name, _))) = (options.claim_ms, options.group) else { return Ok(None) };
+    let mut earliest = cx.now_ms.cast_signed();
+    for (key, _) in options.streams() {
+        let Some(stream) = open(kv, key, cx)? else { continue };
+        let Some(group) = stream.group(kv, name)? else { continue };
+        earliest = stream.earliest_delivery_ms(kv, &group)?.map_or(earliest, |ms| ms.min(earliest));
+    }
+    Ok(Some(earliest.saturating_add(min_idle_ms).max(0).cast_unsigned()))
 }
 
 /// Redelivers the consumer's pending entries after the id `after`. An entry that was deleted from the stream
@@ -102,8 +143,11 @@ fn deliver_again(
             continue;
         };
         if let Some(delivery) = stream.pending(kv, group.group(), id)? {
-            let deliveries = delivery.deliveries.wrapping_add(1);
-            group.update(kv, id, &Pending { delivered_ms: cx.now_ms.cast_signed(), deliveries, ..delivery });
+            group.deliver(
+                kv,
+                id,
+                Pending::new(consumer, cx.now_ms.cast_signed(), delivery.next_deliveries()),
+            )?;
         }
         shown.push(show_entry(entry));
     }

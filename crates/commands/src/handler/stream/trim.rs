@@ -1,11 +1,12 @@
 //! The handler of XTRIM, and the trimming options that it shares with XADD.
 
-use datatypes::stream::{Bound, NewId, StreamLimits, Trim};
+use datatypes::stream::{Bound, NewId, References, StreamLimits, Trim};
 use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
-use super::{StreamError, edit, parse_id};
+use super::producers::Producer;
+use super::{StreamError, edit, parse_id, parse_references};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -17,9 +18,17 @@ const LIMIT_MAX: u64 = 1_000_000;
 
 pub(super) const TRIMMED: Event = Event::stream("xtrim");
 
-/// Executes `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]`.
+/// Executes `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`.
 pub fn xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (options, _) = Options::parse(args, false)?;
+    trim(kv, args, cx, &Options::parse(args, false)?.0)
+}
+
+/// Executes XTRIM as an append-only file has it.
+pub fn xtrim_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    trim(kv, args, cx, &Options::parse(args, false)?.0.of_file())
+}
+
+fn trim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>) -> Outcome {
     let no_strategy = || CommandError::Stream(StreamError::NoStrategy);
     if options.asks_for_nothing() {
         return Err(no_strategy());
@@ -28,7 +37,7 @@ pub fn xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let Some(mut edit) = edit(&mut keyspace, args.at(0)?)? else { return Ok(Reply::Int(0)) };
     let (stream, kv) = edit.split();
-    let deleted = stream.trim(kv, trim)?;
+    let deleted = stream.trim_with(kv, trim, options.references.unwrap_or_default())?;
     edit.save();
     if deleted > 0 {
         keyspace.notify(args.at(0)?, TRIMMED);
@@ -38,18 +47,20 @@ pub fn xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// The options of XTRIM or XADD that follow the key; for XADD they end with the entry's id.
 #[derive(Default)]
-pub(super) struct Options {
+pub(super) struct Options<'a> {
     bound: Option<Bound>,
     approximate: bool,
     limit: Option<u64>,
     pub no_mkstream: bool,
+    pub references: Option<References>,
+    pub producer: Option<Producer<'a>>,
     /// The id of the new entry for XADD, which is the first argument that is not an option.
     pub id: Option<NewId>,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Parses the options of XTRIM or XADD; returns them with the index of the next argument.
-    pub fn parse(args: &Args<'_>, of_xadd: bool) -> Result<(Self, usize), CommandError> {
+    pub fn parse(args: &Args<'a>, of_xadd: bool) -> Result<(Self, usize), CommandError> {
         let mut options = Self::default();
         let mut at = 1;
         while at < args.len() {
@@ -63,6 +74,15 @@ impl Options {
                 at += 1;
                 let limit = u64::try_from(args.int(at)?).map_err(|_| StreamError::NegativeLimit);
                 options.limit = Some(limit.map_err(CommandError::Stream)?);
+            } else if let Some(references) = parse_references(word).filter(|_| options.references.is_none()) {
+                options.references = Some(references);
+            } else if let Some(producer) = of_xadd.then(|| Producer::parse(args.from(at))).flatten() {
+                if options.producer.replace(producer).is_some() {
+                    return Err(CommandError::Specific(
+                        "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                    ));
+                }
+                at += producer.check()?;
             } else if of_xadd && is(word, "NOMKSTREAM") {
                 options.no_mkstream = true;
             } else if of_xadd {
@@ -94,6 +114,11 @@ impl Options {
             Bound::Id(parse_id(text)?)
         });
         Ok(threshold)
+    }
+
+    /// Drops LIMIT, which Redis leaves in an append-only file when it replaces `~` with the exact outcome.
+    pub fn of_file(self) -> Self {
+        Self { limit: None, ..self }
     }
 
     fn asks_for_nothing(&self) -> bool {

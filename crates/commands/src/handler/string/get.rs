@@ -27,8 +27,8 @@ pub fn getdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 pub fn getex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let Options { condition, get, expiry } = Options::parse(args.from(1))?;
-    if condition.is_some() || get || expiry == Some(ExpiryOption::KeepTtl) {
+    let Options { condition, comparison, get, expiry } = Options::parse(args.from(1))?;
+    if condition.is_some() || comparison.is_some() || get || expiry == Some(ExpiryOption::KeepTtl) {
         return Err(CommandError::Syntax);
     }
     let mut keyspace = keyspace(kv, cx);

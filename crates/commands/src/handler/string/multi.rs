@@ -50,7 +50,7 @@ pub fn msetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let numkeys = numkeys.filter(|&numkeys| numkeys > 0).ok_or(INVALID_NUMKEYS)?;
     let pairs = args.from(1).as_chunks::<2>().0.get(..numkeys).ok_or(TOO_FEW_PAIRS)?;
     let options = Options::parse(args.from(1 + 2 * numkeys))?;
-    if options.get {
+    if options.get || options.comparison.is_some() {
         return Err(CommandError::Syntax);
     }
     let expiry = options.new_expiry("msetex", cx.now_ms)?;
@@ -63,7 +63,7 @@ pub fn msetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
     }
     for [key, value] in pairs {
-        let entry = keyspace.entry(key)?;
+        let entry = keyspace.entry_to_overwrite(key, Type::String)?;
         let expiry_ms = expiry.resolve(entry.live());
         let has_expired = expiry_ms.is_some_and(|expiry_ms| expiry_ms <= cx.now_ms);
         let is_new = entry.live().is_none();
@@ -87,7 +87,7 @@ pub fn msetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 fn set_pairs(kv: &mut dyn WriteView, pairs: &[[&[u8]; 2]], cx: &Cx) -> Result<(), CommandError> {
     let mut keyspace = keyspace(kv, cx);
     for [key, value] in pairs {
-        let entry = keyspace.entry(key)?;
+        let entry = keyspace.entry_to_overwrite(key, Type::String)?;
         keyspace.put_string(entry, value, None);
         keyspace.notify(key, SET);
     }

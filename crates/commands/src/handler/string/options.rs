@@ -3,6 +3,7 @@
 use datatypes::Record;
 
 use super::super::expiry::{ExpiryOption, Unit};
+use super::compare::Comparison;
 use crate::CommandError;
 use crate::args::{int, is};
 
@@ -24,13 +25,15 @@ impl Condition {
 #[derive(Debug, Default)]
 pub struct Options<'a> {
     pub condition: Option<Condition>,
+    /// The condition on the key's value, with its operand.
+    pub comparison: Option<(Comparison, &'a [u8])>,
     /// True if GET was given, so the reply is the old value.
     pub get: bool,
     pub expiry: Option<ExpiryOption<'a>>,
 }
 
 impl<'a> Options<'a> {
-    /// Parses NX, XX, GET and the expiry options in any order. An option may be repeated, but conflicting
+    /// Parses the conditions, GET and the expiry options in any order. An option may be repeated, but conflicting
     /// options are a syntax error.
     pub fn parse(words: &[&'a [u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
@@ -40,6 +43,11 @@ impl<'a> Options<'a> {
                 options.condition = Some(Condition::Missing);
             } else if is(word, "XX") && options.condition != Some(Condition::Missing) {
                 options.condition = Some(Condition::Exists);
+            } else if let Some(comparison) = Comparison::parse(word)
+                && options.condition.is_none()
+                && options.comparison.is_none_or(|(earlier, _)| earlier == comparison)
+            {
+                options.comparison = Some((comparison, rest.next().ok_or(CommandError::Syntax)?));
             } else if is(word, "GET") {
                 options.get = true;
             } else if let Some(expiry) = ExpiryOption::parse(word, &mut rest)?

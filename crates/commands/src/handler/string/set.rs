@@ -1,17 +1,17 @@
 //! The handlers of SET, SETNX, SETEX, PSETEX and GETSET.
 
 use datatypes::event::{self, Event};
-use datatypes::{Keyspace, WriteView};
+use datatypes::{Entry, Keyspace, Type, WriteView};
 use resp::Reply;
 
 use super::super::expiry::Unit;
-use super::super::{Outcome, bulk_or_null, flag, keyspace, old_string};
+use super::super::{Outcome, bulk_or_null, flag, keyspace, old_string, remove};
 use super::options::{NewExpiry, Options, deadline_ms};
 use crate::{Args, Cx};
 
 pub(super) const SET: Event = Event::string("set");
 
-/// Executes `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
+/// Executes `SET key value [NX | XX | IFEQ value | …] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, value) = (args.at(0)?, args.at(1)?);
     let options = Options::parse(args.from(2))?;
@@ -26,21 +26,34 @@ pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if options.condition.is_some_and(|condition| !condition.is_met(old)) {
         return Ok(old_reply.unwrap_or(Reply::Null));
     }
-    let expiry_ms = expiry.resolve(old);
-    keyspace.put_string(entry, value, expiry_ms);
-    notify_set(&mut keyspace, key, expiry, cx);
+    if let Some((comparison, operand)) = options.comparison
+        && !comparison.is_met(&mut keyspace, &entry, operand)?
+    {
+        return Ok(old_reply.unwrap_or(Reply::Null));
+    }
+    overwrite(&mut keyspace, key, entry, value, expiry, cx);
     Ok(old_reply.unwrap_or(Reply::OK))
 }
 
-/// Emits the keyspace events of SET: `set`, then `expire` if there is a new deadline, then `expired` if that
-/// deadline has passed.
-fn notify_set(keyspace: &mut Keyspace<'_>, key: &[u8], expiry: NewExpiry, cx: &Cx) {
+/// Replaces the value of `key` by a string, and emits the events. An expiry that has passed deletes the key.
+#[inline]
+fn overwrite(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    entry: Entry,
+    value: &[u8],
+    expiry: NewExpiry,
+    cx: &Cx,
+) {
+    let expiry_ms = expiry.resolve(entry.live());
+    if expiry_ms.is_some_and(|when| when <= cx.now_ms) {
+        return remove(keyspace, key, entry);
+    }
+    keyspace.notify_overwritten(cx.db, key, entry.kind(), Type::String);
+    keyspace.put_string(entry, value, expiry_ms);
     keyspace.notify(key, SET);
-    if let NewExpiry::At(deadline_ms) = expiry {
+    if let NewExpiry::At(_) = expiry {
         keyspace.notify(key, event::EXPIRE);
-        if deadline_ms <= cx.now_ms {
-            keyspace.notify(key, event::EXPIRED);
-        }
     }
 }
 
@@ -67,8 +80,7 @@ fn set_expiring(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, na
     let deadline = deadline_ms(unit, args.at(1)?, name, cx.now_ms)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
-    keyspace.put_string(entry, args.at(2)?, Some(deadline));
-    notify_set(&mut keyspace, args.at(0)?, NewExpiry::At(deadline), cx);
+    overwrite(&mut keyspace, args.at(0)?, entry, args.at(2)?, NewExpiry::At(deadline), cx);
     Ok(Reply::OK)
 }
 
@@ -76,7 +88,6 @@ pub fn getset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
     let old = old_string(&mut keyspace, &entry)?;
-    keyspace.put_string(entry, args.at(1)?, None);
-    keyspace.notify(args.at(0)?, SET);
+    overwrite(&mut keyspace, args.at(0)?, entry, args.at(1)?, NewExpiry::Never, cx);
     Ok(bulk_or_null(old))
 }

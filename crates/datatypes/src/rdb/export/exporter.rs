@@ -7,15 +7,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use topology::namespace::{name_of, shard_key, shards};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
-use super::Version;
+use super::{Needs, Version};
 use crate::database::{self, DATABASES_MAX, shards_of};
 use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::layout::next_field_expiry;
 use crate::rdb_codec::opcode::SELECT;
 use crate::rdb_codec::write::put_length;
-use crate::record::{Record, corrupt};
+use crate::record::{Record, Type, corrupt};
 use crate::slots::{first_key_from, next_used_slot_of};
+use crate::stream::Stream;
 use crate::types::Key;
 use crate::types::export::{Chunks, Hash, HashForm, Piece};
 
@@ -29,24 +30,24 @@ pub struct Exporter<'a, K> {
 }
 
 impl<K: Kv + Clone> Exporter<'_, K> {
-    /// Returns true if a hash or namespace has a field with an expiry time. Unless nothing expires at all, this
-    /// reads every head record.
-    pub fn has_field_expiry(&self) -> Result<bool, StoreError> {
-        let (mut kv, index, mut expires) = (self.kv.clone(), key::expiry_all(), false);
-        kv.scan(&index.from, &index.to, &mut |_, _| {
-            expires = true;
-            ControlFlow::Break(())
-        })?;
-        let mut found = false;
-        for db in database::all().filter(|_| expires) {
+    /// Reads every head record, to find the data that not every RDB version can store.
+    pub fn needs(&self) -> Result<Needs, StoreError> {
+        let (mut kv, mut needs) = (self.kv.clone(), Needs::default());
+        for db in database::all() {
             self.each_key(db, |key| {
-                if !found && next_field_expiry(&key.record).is_some() {
-                    found = Hash::open(&mut kv, key)?.has_expiry;
+                needs.arrays |= key.record.kind == Type::Array;
+                if !needs.field_expiry && next_field_expiry(&key.record).is_some() {
+                    needs.field_expiry = Hash::open(&mut kv, key)?.has_expiry;
                 }
-                Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                if !needs.recent_streams && key.record.kind == Type::Stream {
+                    let stream = Stream::of(&key.record, db, key.name)?.ok_or_else(corrupt)?;
+                    needs.recent_streams = stream.is_recent(&mut kv)?;
+                }
+                // Only the newest version stores arrays, and it stores everything.
+                Ok(if needs.arrays { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
         }
-        Ok(found)
+        Ok(needs)
     }
 
     /// Emits all keys except namespaces, each database after the opcode that selects it.

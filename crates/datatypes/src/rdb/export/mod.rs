@@ -22,23 +22,59 @@ pub struct Survey {
     pub libraries_version: u64,
     /// The source code of the function libraries.
     pub libraries: Vec<Bytes>,
-    pub has_field_expiry: bool,
+    pub needs: Needs,
+}
+
+/// The data of a group that not every RDB version can store.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Needs {
+    pub field_expiry: bool,
+    pub arrays: bool,
+    /// True if a stream has idempotent producers or released entries. Versions before 14 store it without them.
+    pub recent_streams: bool,
+}
+
+/// The reason why a file of the wanted RDB version, whose number it holds, cannot store the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    #[error("some hash fields expire, which RDB version {0} cannot store")]
+    FieldExpiry(u8),
+    #[error("some keys are arrays, which RDB version {0} cannot store")]
+    Arrays(u8),
+}
+
+impl Unfit {
+    /// Returns the versions that can store the data, as words for a message.
+    pub fn versions(self) -> &'static str {
+        match self {
+            Self::FieldExpiry(_) => "12 for Redis 7.4 and later, or 80 for Valkey 9",
+            Self::Arrays(_) => "14 for Redis 8.8 and later",
+        }
+    }
 }
 
 impl Survey {
-    /// Returns true if a file of the `wanted` version needs to know whether any hash field expires.
+    /// Returns true if a file of the `wanted` version depends on the [`Needs`] of the data.
     pub fn searches(wanted: Option<Version>) -> bool {
-        !wanted.is_some_and(Version::has_field_expiry)
+        wanted != Some(Version::Redis88)
     }
 
     /// Returns the version and the libraries of the file of all groups. Without a `wanted` version, chooses the
-    /// oldest that can store the data. Fails with the wanted version if that cannot.
-    pub fn join(groups: Vec<Self>, wanted: Option<Version>) -> Result<(Version, Vec<Bytes>), Version> {
-        let version = match (wanted, groups.iter().any(|group| group.has_field_expiry)) {
-            (Some(version), true) => return Err(version),
-            (Some(version), false) => version,
-            (None, true) => Version::Redis74,
-            (None, false) => Version::Redis70,
+    /// oldest that can store the data.
+    pub fn join(groups: Vec<Self>, wanted: Option<Version>) -> Result<(Version, Vec<Bytes>), Unfit> {
+        let any = |has: fn(&Needs) -> bool| groups.iter().any(|group| has(&group.needs));
+        let (field_expiry, arrays) = (any(|needs| needs.field_expiry), any(|needs| needs.arrays));
+        let version = match wanted {
+            Some(version) if arrays && version != Version::Redis88 => {
+                return Err(Unfit::Arrays(version as u8));
+            }
+            Some(version) if field_expiry && !version.has_field_expiry() => {
+                return Err(Unfit::FieldExpiry(version as u8));
+            }
+            Some(version) => version,
+            None if arrays || any(|needs| needs.recent_streams) => Version::Redis88,
+            None if field_expiry => Version::Redis74,
+            None => Version::Redis70,
         };
         // A change of the libraries reaches the groups one by one, and the first may have used it already.
         let newest = groups.into_iter().max_by_key(|group| group.libraries_version);

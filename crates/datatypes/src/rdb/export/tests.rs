@@ -68,7 +68,7 @@ fn expired_keys_and_fields_are_left_out() {
 fn field_expiry_is_found_and_never_dropped() {
     let slots = SlotSet::all();
     let at = |now_ms| Exporter { kv: store(), slots: &slots, now_ms };
-    assert!(at(2999).has_field_expiry().unwrap());
-    assert!(!at(3000).has_field_expiry().unwrap());
+    assert!(at(2999).needs().unwrap().field_expiry);
+    assert!(!at(3000).needs().unwrap().field_expiry);
     assert!(at(2999).keys(Version::Redis72, &mut drop).is_err());
 }

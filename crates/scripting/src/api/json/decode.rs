@@ -150,6 +150,11 @@ impl Parser<'_> {
 
     fn array(&mut self) -> Read<Result<Value, Token>> {
         let table = self.new_table()?;
+        if self.settings.marks_arrays.get() != 0 {
+            let metatable = self.lua.create_table_from([(super::settings::ARRAY_MARK, true)])?;
+            metatable.set_readonly(true);
+            table.set_metatable(Some(metatable))?;
+        }
         let token = self.next()?;
         if matches!(token.kind, Kind::ArrayEnd) {
             return Ok(Ok(Value::Table(table)));

@@ -111,8 +111,10 @@ impl Encoder<'_> {
             return fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         let table = table.clone();
-        match self.array_length(&table)? {
-            Some(len) if len > 0 => {
+        let mark = table.metatable().map(|metatable| metatable.raw_get::<bool>(super::settings::ARRAY_MARK));
+        let is_marked = mark.transpose()? == Some(true);
+        match if is_marked { Some(table.raw_len()) } else { self.array_length(&table)? } {
+            Some(len) if len > 0 || is_marked => {
                 self.out.push(b'[');
                 self.open.push(Open::Array { table, at: 0, len });
             }

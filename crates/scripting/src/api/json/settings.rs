@@ -16,6 +16,8 @@ pub const DEPTH_MAX: usize = 1000;
 /// The default maximum size in bytes of the output of `cjson.encode`.
 const BYTES_MAX: usize = 64 << 20;
 
+/// The field of a metatable that makes its table a JSON array, even if it is empty.
+pub const ARRAY_MARK: &str = "__is_cjson_array";
 const SWITCH: &[&str] = &["off", "on"];
 const INVALID_NUMBERS: &[&str] = &["off", "on", "null"];
 
@@ -28,6 +30,8 @@ pub struct Settings {
     /// The mode for encoding NaN and infinity: 0 is an error, 1 writes them as they are, 2 writes `null`.
     pub encode_invalid_numbers: Cell<i32>,
     pub decode_invalid_numbers: Cell<i32>,
+    /// 1 if decoded arrays get a metatable with [`ARRAY_MARK`].
+    pub marks_arrays: Cell<i32>,
     /// The value of `encode_keep_buffer`, which is accepted but has no effect.
     keep_buffer: Cell<i32>,
     pub precision: Cell<i32>,
@@ -44,6 +48,7 @@ impl Default for Settings {
             decode_depth: Cell::new(DEPTH_MAX as i32),
             encode_invalid_numbers: Cell::new(0),
             decode_invalid_numbers: Cell::new(1),
+            marks_arrays: Cell::new(0),
             keep_buffer: Cell::new(1),
             precision: Cell::new(14),
             bytes_max: Cell::new(BYTES_MAX),
@@ -55,7 +60,8 @@ impl Settings {
     /// Restores the default `cjson` settings, except for the limit on the output size.
     pub fn reset(&self) {
         let first = Self::default();
-        let fields: [Field; 9] = [
+        let fields: [Field; 10] = [
+            |settings| &settings.marks_arrays,
             |settings| &settings.sparse_convert,
             |settings| &settings.sparse_ratio,
             |settings| &settings.sparse_safe,
@@ -86,7 +92,8 @@ pub fn add_functions(lua: &Lua, library: &Table, settings: &Rc<Settings>) -> Res
         };
         library.raw_set(name, native(lua, name, run)?)?;
     }
-    let switches: [(&str, Field, &'static [&'static str]); 3] = [
+    let switches: [(&str, Field, &'static [&'static str]); 4] = [
+        ("decode_array_with_array_mt", |settings| &settings.marks_arrays, SWITCH),
         ("encode_keep_buffer", |settings| &settings.keep_buffer, SWITCH),
         ("encode_invalid_numbers", |settings| &settings.encode_invalid_numbers, INVALID_NUMBERS),
         ("decode_invalid_numbers", |settings| &settings.decode_invalid_numbers, SWITCH),

@@ -75,19 +75,20 @@ impl ScriptUser {
 }
 
 impl Rights for ScriptUser {
-    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.user.check(spec, args).map_err(|denial| match denial {
+    fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+        self.user.check(db, spec, args).map_err(|denial| match denial {
             Denial::SortOption(_) => denial.text(&self.name, spec),
             _ => [b"ERR ACL failure in script: ", &denial.reason(&self.name, spec)[..]].concat(),
         })
     }
 
-    fn refused(&self, spec: &Spec, args: &[&[u8]]) {
-        let Err(denial) = self.user.check(spec, args) else { return };
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
+        let Err(denial) = self.user.check(db, spec, args) else { return };
         let reason = match denial {
             Denial::Command => Reason::Command,
             Denial::Key(_) => Reason::Key,
             Denial::Channel(_) => Reason::Channel,
+            Denial::Database(_) => Reason::Database,
             Denial::SortOption(_) => return,
         };
         let mut denied = self.denied.borrow_mut();
@@ -109,8 +110,8 @@ pub struct Restrictions<'a> {
 }
 
 impl Rights for Restrictions<'_> {
-    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.user.map_or(Ok(()), |user| user.check(spec, args))?;
+    fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+        self.user.map_or(Ok(()), |user| user.check(db, spec, args))?;
         // Refuse the command, because the script would mistake this group's part of the database for all of
         // it.
         if spec.is_database_wide() && !self.scope.is_here() {
@@ -123,8 +124,8 @@ impl Rights for Restrictions<'_> {
         if evades_search(self.namespaces, spec) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
     }
 
-    fn refused(&self, spec: &Spec, args: &[&[u8]]) {
-        self.user.iter().for_each(|user| user.refused(spec, args));
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
+        self.user.iter().for_each(|user| user.refused(db, spec, args));
     }
 }
 
@@ -149,7 +150,7 @@ mod tests {
         let (stripped, user) = take(&command).unwrap();
         assert_eq!((&stripped.args[..], stripped.db), (&args[..2], 2));
         let check = |name: &[u8], args: &[&[u8]]| {
-            let refused = user.check(commands::lookup(name).unwrap(), args);
+            let refused = user.check(0, commands::lookup(name).unwrap(), args);
             refused.map_err(|text| String::from_utf8(text).unwrap())
         };
         assert_eq!(check(b"get", &[b"own"]), Ok(()));
@@ -159,7 +160,7 @@ mod tests {
 
         command.args.pop();
         let (_, nobody) = take(&command).unwrap();
-        assert!(nobody.check(commands::lookup(b"get").unwrap(), &[b"own"]).is_err(), "not a user");
+        assert!(nobody.check(0, commands::lookup(b"get").unwrap(), &[b"own"]).is_err(), "not a user");
         command.flags = 0;
         assert!(take(&command).is_none());
     }

@@ -1,0 +1,48 @@
+//! Tells clients that asked for it with CLIENT MAINT_NOTIFICATIONS where to go before this proxy stops.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use resp::{Protocol, Reply};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    clients::{MovingNotice, Subscriber},
+    cluster::Cluster,
+    worker::Shared,
+};
+
+/// The longest time for which the proxy goes on serving while told clients leave.
+const GRACE: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The seconds for which a client should stay away from this proxy's address.
+const AWAY_S: i64 = 60;
+
+/// Sends the push message MOVING, and waits until those clients have left. Returns at once if none can be told.
+pub async fn send_clients_away(shared: &Shared, cluster: &Cluster) {
+    let (deadline, mut told) = (Instant::now() + GRACE, BTreeSet::new());
+    // Clients ignore a message whose number they have seen.
+    let number = (shared.env.clock.now_ms() / 1000).cast_signed();
+    loop {
+        for client in shared.clients.all() {
+            let Some(notice) = client.moving_notice.lock().take() else { continue };
+            let Some(address) = cluster.successor(&client) else { continue };
+            let subscriber = Subscriber::new(client);
+            if subscriber.is_resp3() {
+                let address =
+                    if notice == MovingNotice::WithAddress { Reply::bulk(address) } else { Reply::Null };
+                let (push, mut bytes) = (
+                    vec![Reply::bulk("MOVING"), Reply::Int(number), Reply::Int(AWAY_S), address],
+                    Vec::new(),
+                );
+                resp::encode(&Reply::Push(push), Protocol::Resp3, &mut bytes);
+                subscriber.push(&bytes.into(), shared.settings.pubsub_limits(), shared.now_ms());
+                told.insert(subscriber.info.id);
+            }
+        }
+        told.retain(|id| shared.clients.get(*id).is_some());
+        if told.is_empty() || Instant::now() >= deadline {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
