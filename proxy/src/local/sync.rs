@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{integer, is, syntax_error};
 use crate::{
-    clients::Keyspace,
+    clients::{Keyspace, ListenerKind},
     connection::{ClientContext, Connection, SyncOptions},
     export::{Destination, Export, ExportError, Request},
     settings::{Number, RDB_VERSIONS},
@@ -82,11 +82,16 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
     let session = &ctx.session;
     let gets_messages =
         ctx.conn.info.is_subscribed() || session.monitor.is_some() || session.tracking.is_some();
+    // `redis-cli --cluster backup` sends SYNC without any REPLCONF, and reads an end mark. Replicas announce theirs.
+    let is_cluster_backup = call.spec.id == Id::Sync
+        && ctx.conn.info.listener == ListenerKind::Cluster
+        && !session.sync.reads_end_mark
+        && !session.sync.rdb_only;
     Some(if !session.access.account().user.may_read_all_keys_with(session.db, call.spec, args) {
         "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
-    } else if !session.sync.rdb_only {
+    } else if !session.sync.rdb_only && !is_cluster_backup {
         "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"
-    } else if !session.sync.reads_end_mark {
+    } else if !session.sync.reads_end_mark && !is_cluster_backup {
         "ERR the length of an export is not known in advance; send REPLCONF capa eof first, as redis-cli does"
     } else if gets_messages || ctx.conn.has_pending_replies() {
         "ERR SYNC and PSYNC are invalid with pending output"

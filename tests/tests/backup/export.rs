@@ -169,6 +169,9 @@ async fn a_cluster_backup_has_every_key_in_one_file() {
     })
     .unwrap();
     assert!(output.status.success(), "{output:?}");
+    let replica = &mut Connection::open(&seed).await.unwrap();
+    play(replica, "REPLCONF capa eof => OK").await;
+    assert!(run(replica, "SYNC").await.contains("cannot have a Redis replica"));
     let expected = contents(client).await;
     play(client, "FLUSHALL => OK").await;
     let files: Vec<_> = fs::read_dir(&dir)

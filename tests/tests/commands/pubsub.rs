@@ -271,10 +271,11 @@ async fn a_subscriber_that_does_not_read_is_closed_and_others_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_cli_listens() {
     let cluster = cluster::shared().await;
-    for address in [cluster.plain(), cluster.cluster_addresses().remove(1)] {
+    // The first subscriber may still be counted when the second has started, so each has its own channel.
+    for (address, channel) in [(cluster.plain(), "cli:1"), (cluster.cluster_addresses().remove(1), "cli:2")] {
         let (host, port) = address.rsplit_once(':').unwrap();
         let mut command = tokio::process::Command::new("redis-cli");
-        command.args(["-h", host, "-p", port, "SUBSCRIBE", "cli"]).stdin(Stdio::null());
+        command.args(["-h", host, "-p", port, "SUBSCRIBE", channel]).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut expect = async |words: [&str; 3]| {
@@ -283,9 +284,9 @@ async fn redis_cli_listens() {
                 assert!(line.contains(word), "{line} instead of {word}");
             }
         };
-        expect(["subscribe", "cli", "1"]).await;
+        expect(["subscribe", channel, "1"]).await;
         let mut publisher = open(&cluster.plain_addresses()[2]).await;
-        assert_eq!(publisher.run("PUBLISH cli hello").await.unwrap(), Value::Int(1));
-        expect(["message", "cli", "hello"]).await;
+        assert_eq!(publisher.call(["PUBLISH", channel, "hello"]).await.unwrap(), Value::Int(1));
+        expect(["message", channel, "hello"]).await;
     }
 }
