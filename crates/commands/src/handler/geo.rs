@@ -14,12 +14,12 @@ pub use search::*;
 use bytes::Bytes;
 use datatypes::geo::Point;
 use datatypes::number::parse_f64;
-use resp::Reply;
+use resp::{Protocol, Reply};
 
 use super::Outcome;
 use super::sorted_set::{AddOptions, ScoreRange, add, sorted_set, store};
-use crate::CommandError;
 use crate::args::is;
+use crate::{CommandError, Cx};
 
 /// Parses a longitude and a latitude and checks that they are in range.
 fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
@@ -42,6 +42,19 @@ fn distance(length: f64) -> Reply {
     Reply::Bulk(Bytes::from(format!("{sign}{}.{:04}", size / 10_000, size % 10_000)))
 }
 
-fn coordinates(point: Point) -> Reply {
-    Reply::Array(vec![Reply::Double(point.longitude), Reply::Double(point.latitude)])
+fn coordinates(point: Point, cx: &Cx) -> Reply {
+    Reply::Array(vec![degrees(point.longitude, cx), degrees(point.latitude, cx)])
+}
+
+/// Formats a coordinate with up to 17 decimal places: as a bulk string in RESP2, and as a double in RESP3.
+fn degrees(degrees: f64, cx: &Cx) -> Reply {
+    let text = format!("{degrees:.17}");
+    let text = match text.trim_end_matches('0').trim_end_matches('.') {
+        "-0" => "0",
+        text => text,
+    };
+    match cx.protocol {
+        Protocol::Resp2 => Reply::bulk(text),
+        Protocol::Resp3 => Reply::Raw(Bytes::from(format!(",{text}\r\n"))),
+    }
 }

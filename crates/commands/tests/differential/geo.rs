@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use crate::support::differential::{argv, at_least};
 use crate::support::server::Server;
 use crate::support::shard::Shard;
-use crate::support::text::{show, with_shortest_numbers};
+use crate::support::text::{show, with_uniform_numbers};
 use resp::Reply;
 
 type Words = Vec<String>;
@@ -105,7 +105,7 @@ fn random_searches_are_answered_as_by_redis() {
         for command in adds.iter().chain(&questions) {
             let argv = argv(command);
             let (ours, theirs) = (shard.run(&argv), server.run(&argv));
-            let [ours, theirs] = [ours, theirs].map(|reply| with_shortest_numbers(&unordered(command, &reply)));
+            let [ours, theirs] = [ours, theirs].map(|reply| with_uniform_numbers(&unordered(command, &reply)));
             prop_assert_eq!(ours, theirs, "{:?} after {:?}", command, adds);
         }
         shard.check_invariants();

@@ -13,7 +13,7 @@ use resp::{Protocol, Reply};
 
 use super::server::{Client, Server};
 use super::shard::Shard;
-use super::text::{show, show_typed, with_shortest_numbers};
+use super::text::{show, show_typed, with_uniform_numbers};
 
 /// The number of commands after which all keys are deleted.
 const ROUND: u64 = 400;
@@ -328,9 +328,7 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
 /// Returns true if the replies agree as far as they can with a server other than Redis 8.8, which refuses other input
 /// and prints other digits of scores.
 pub fn is_alike_in_another_version(ours: &str, real: &str) -> bool {
-    ours.starts_with('-')
-        || real.starts_with('-')
-        || with_shortest_numbers(ours) == with_shortest_numbers(real)
+    ours.starts_with('-') || real.starts_with('-') || with_uniform_numbers(ours) == with_uniform_numbers(real)
 }
 
 pub fn compare_with(

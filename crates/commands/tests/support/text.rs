@@ -43,11 +43,11 @@ pub fn show_typed(reply: &Reply) -> String {
     }
 }
 
-/// Rewrites each number in quotes with the fewest digits that give the same double. Redis sometimes prints more.
-pub fn with_shortest_numbers(shown: &str) -> String {
-    let shortest =
-        |word: &str| word.parse::<f64>().map_or_else(|_| word.to_owned(), |number| number.to_string());
-    shown.split('"').map(shortest).collect::<Vec<_>>().join("\"")
+/// Rewrites each number in quotes with 17 decimal places, because servers print the same double with other digits.
+pub fn with_uniform_numbers(shown: &str) -> String {
+    let uniform =
+        |word: &str| word.parse::<f64>().map_or_else(|_| word.to_owned(), |number| format!("{number:.17}"));
+    shown.split('"').map(uniform).collect::<Vec<_>>().join("\"")
 }
 
 fn joined(items: impl Iterator<Item = String>) -> String {

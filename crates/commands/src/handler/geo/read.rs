@@ -9,7 +9,7 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `GEOPOS key [member …]`.
 pub fn geopos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    each_member(kv, args, cx, Reply::NullArray, coordinates)
+    each_member(kv, args, cx, Reply::NullArray, |point| coordinates(point, cx))
 }
 
 /// Executes `GEOHASH key [member …]`.

@@ -59,7 +59,7 @@ pub fn geosearchstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outco
 fn search(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
     let set = sorted_set(kv, args.at(0)?, cx)?;
     let query = Query::parse(kv, &set, args.from(1), form)?;
-    Ok(show(find(kv, &set, &query)?, &query))
+    Ok(show(find(kv, &set, &query)?, &query, cx))
 }
 
 fn search_or_store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
@@ -68,7 +68,7 @@ fn search_or_store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, form: Form)
     let found = find(kv, &set, &query)?;
     match query.store {
         Some(key) => store_found(kv, key, found, &query, "georadiusstore", cx),
-        None => Ok(show(found, &query)),
+        None => Ok(show(found, &query, cx)),
     }
 }
 
@@ -104,13 +104,13 @@ fn find(kv: &mut dyn ReadView, set: &SortedSet, query: &Query<'_>) -> Result<Vec
     Ok(found)
 }
 
-fn show(found: Vec<Found>, query: &Query<'_>) -> Reply {
+fn show(found: Vec<Found>, query: &Query<'_>, cx: &Cx) -> Reply {
     let unit_m = unit_m(query);
     let show = |Found { member, score, point, distance_m }: Found| {
         let mut fields = vec![Reply::Bulk(member)];
         fields.extend(query.with_distance.then(|| distance(distance_m / unit_m)));
         fields.extend(query.with_hash.then_some(Reply::Int(score as i64)));
-        fields.extend(query.with_coordinates.then(|| coordinates(point)));
+        fields.extend(query.with_coordinates.then(|| coordinates(point, cx)));
         if fields.len() == 1 { fields.swap_remove(0) } else { Reply::Array(fields) }
     };
     Reply::Array(found.into_iter().map(show).collect())
