@@ -105,6 +105,17 @@ async fn contents(disk: &SimDisk) -> io::Result<Vec<String>> {
 }
 
 #[test]
+fn a_purge_of_an_earlier_term_frees_no_live_entry() {
+    let (header, mut stale) = (Header { index: 9, ..Header::new(Kind::Purge, GroupId(1)) }, Vec::new());
+    record::encode(&mut stale, SALT, &header, b"");
+    let disk = disk_of(&[&samples()[0][..], &[part('h', stale)]].concat());
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let first = runtime.block_on(contents(&disk)).unwrap();
+    assert!(first[0].ends_with("])") && !first[0].ends_with("([])"), "{first:?}");
+    assert_eq!(runtime.block_on(contents(&disk)).unwrap(), first);
+}
+
+#[test]
 fn fuzz_log_segments() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let dictionary: &[&[u8]] = &[b"\0", b"\0\0\0\0\0\0\0\0", b"[]", b"null"];

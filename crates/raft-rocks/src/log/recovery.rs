@@ -51,7 +51,11 @@ impl LoggedState {
     }
 
     pub fn purge(&mut self, upto: LogId) {
-        self.purged = self.purged.max(Some(upto));
+        // The index ignores such a purge, so the segments of its entries must stay.
+        if self.purged > Some(upto) {
+            return;
+        }
+        self.purged = Some(upto);
         while self.runs.front().is_some_and(|(_, last)| *last <= upto.index) {
             self.runs.pop_front();
         }

@@ -61,6 +61,8 @@ fn samples() -> Vec<Vec<Part>> {
     let by_slot: [&[u8]; 2] = [b"\x80\x3E\x03\x0D", b"\x01\x80\x02\x05\0\x09"];
     let mut samples = vec![sample(1, &[b"\x03\x02\0\0\0\0\0\0\0"]), sample(2, &by_slot), sample(3, &by_slot)];
     samples.push(vec![part('r', assemble(&samples[1]))]);
+    // Many wide slot ranges must not be expanded slot by slot.
+    samples.push([samples[1].clone(), vec![part('l', b"\0\0\xFF\xFF".repeat(200))]].concat());
     samples
 }
 

@@ -311,8 +311,8 @@ impl GroupState {
             self.sessions.apply(record, self.applied.time_ms);
         }
         if let Some((version, ranges)) = slots {
-            self.applied.slots =
-                SlotSet::from_slots(ranges.iter().flat_map(|&(a, b)| a..=b).filter_map(topology::Slot::new));
+            let ranges = ranges.iter().map(|&(first, last)| (first, last.min(topology::SLOT_COUNT - 1)));
+            self.applied.slots = SlotSet::from_ranges(ranges.filter(|(first, last)| first <= last));
             self.applied.slots_version = version;
         }
         if let Some((version, namespaces)) = namespaces {
