@@ -162,7 +162,9 @@ async fn a_cluster_backup_has_every_key_in_one_file() {
     let cluster = TestCluster::start_with(|config| config.option(Role::Meta, "groups", 2)).await;
     let (client, dir) = (&mut cluster.connect().await, tempfile::tempdir().unwrap());
     cluster.miraft("cluster namespaces add ns:*").unwrap();
-    fill(client, 0).await;
+    for db in DATABASES {
+        fill(client, db).await;
+    }
     let seed = cluster.proxy_address(1, Listener::Cluster);
     let output = block_in_place(|| {
         Command::new("redis-cli").args(["--cluster", "backup", &seed]).arg(dir.path()).output()
@@ -186,7 +188,7 @@ async fn a_cluster_backup_has_every_key_in_one_file() {
         keys +=
             report.split_once("imported ").unwrap().1.split(' ').next().unwrap().parse::<usize>().unwrap();
     }
-    assert_eq!((files.len(), keys), (3, 22));
+    assert_eq!((files.len(), keys), (3, 3 * 22));
     assert_same(&contents(client).await, &expected);
 }
 
