@@ -137,6 +137,10 @@ proptest! {
                     if matches!(cmd, Command::Cluster { .. }) {
                         continue;
                     }
+                    // Only logs of earlier builds have SetFronts. A master that it leaves without slots may get a share.
+                    if matches!(cmd, Command::SetFronts { .. }) && state.format > 0 && !state.slots_by_hand {
+                        continue;
+                    }
                     let after = state.clone();
                     if matches!(cmd, Command::ChangeUsers(_)) {
                         prop_assert_eq!(state.apply(cmd), Err(Refused::UsersChanged));
