@@ -87,11 +87,13 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
         && ctx.conn.info.listener == ListenerKind::Cluster
         && !session.sync.reads_end_mark
         && !session.sync.rdb_only;
+    let [is_for_file, reads_end_mark] =
+        [session.sync.rdb_only, session.sync.reads_end_mark].map(|said| said || is_cluster_backup);
     Some(if !session.access.account().user.may_read_all_keys_with(session.db, call.spec, args) {
         "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
-    } else if !session.sync.rdb_only && !is_cluster_backup {
+    } else if !is_for_file {
         "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"
-    } else if !session.sync.reads_end_mark && !is_cluster_backup {
+    } else if !reads_end_mark {
         "ERR the length of an export is not known in advance; send REPLCONF capa eof first, as redis-cli does"
     } else if gets_messages || ctx.conn.has_pending_replies() {
         "ERR SYNC and PSYNC are invalid with pending output"

@@ -1,7 +1,7 @@
 //! The table rows of the string commands.
 
 use crate::args::is;
-use crate::doc::{Group, block, double, integer, key_arg, one_of, string, unix_time, word};
+use crate::doc::{Arg, Group, block, double, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::string;
@@ -9,6 +9,19 @@ use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RM, RO, RW, UPDATE, V
 use crate::keyspec::{counted_keys, key, keys};
 use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
+
+/// The options that set or remove the expiry of an existing key.
+const NEW_EXPIRY: Arg = one_of(
+    "expiration",
+    &[
+        integer("seconds").token("EX"),
+        integer("milliseconds").token("PX"),
+        unix_time("unix-time-seconds").token("EXAT"),
+        unix_time("unix-time-milliseconds").token("PXAT"),
+        word("persist", "PERSIST"),
+    ],
+)
+.optional();
 
 /// Returns the key flags of SET, which reads the old value only with the GET option.
 fn set_key_flags(args: &[&[u8]]) -> u16 {
@@ -67,20 +80,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     )
     .flags(FAST)
     .doc("6.2.0", "O(1)", "Returns the string value of a key and sets or removes its expiry.")
-    .args(&[
-        key_arg("key", 0),
-        one_of(
-            "expiration",
-            &[
-                integer("seconds").token("EX"),
-                integer("milliseconds").token("PX"),
-                unix_time("unix-time-seconds").token("EXAT"),
-                unix_time("unix-time-milliseconds").token("PXAT"),
-                word("persist", "PERSIST"),
-            ],
-        )
-        .optional(),
-    ]),
+    .args(&[key_arg("key", 0), NEW_EXPIRY]),
     read(Id::Getrange, "getrange", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
         .doc(
             "2.4.0",
@@ -289,17 +289,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             word("saturate", "SATURATE").optional(),
             string("lowerbound").token("LBOUND").optional(),
             string("upperbound").token("UBOUND").optional(),
-            one_of(
-                "expiration",
-                &[
-                    integer("seconds").token("EX"),
-                    integer("milliseconds").token("PX"),
-                    unix_time("unix-time-seconds").token("EXAT"),
-                    unix_time("unix-time-milliseconds").token("PXAT"),
-                    word("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
+            NEW_EXPIRY,
             word("enx", "ENX").optional(),
         ]),
 ]);
