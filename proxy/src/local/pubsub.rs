@@ -6,7 +6,7 @@
 use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
-use commands::{Id, Spec};
+use commands::{CommandError, Id, Spec};
 use resp::{Protocol, Reply, encode};
 
 use crate::{
@@ -229,6 +229,13 @@ impl PubsubContext {
     fn subscribe(&self, kind: Kind, names: &[&[u8]]) -> Result<Pending, Reply> {
         let Some(subscriber) = &self.subscriber else { return Err(super::syntax_error()) };
         let topics = topics(kind, names);
+        let maxmemory = self.conn.worker.cluster.settings().maxmemory;
+        if maxmemory > 0
+            && self.conn.info.listener != ListenerKind::Sentinel
+            && self.hub().bytes_with(&topics) > maxmemory
+        {
+            return Err(CommandError::OutOfMemory.into());
+        }
         let (counts, acknowledgement) = self.hub().subscribe(self.now_ms(), subscriber, &topics)?;
         let confirmation = confirmations(words(kind).0, &topics, &counts, self.protocol);
         Ok(Pending { confirmation, acknowledgement: Some(acknowledgement), always_confirms: false })

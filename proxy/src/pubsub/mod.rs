@@ -151,6 +151,11 @@ impl Hub {
         Ok((shown, acknowledgement))
     }
 
+    /// Returns the memory that the subscriptions of this process would take with further ones to `topics`.
+    pub fn bytes_with(&self, topics: &[Topic]) -> u64 {
+        self.state.lock().registry.bytes_with(topics)
+    }
+
     /// Unsubscribes a client from `topics`, which stops their messages at once. Returns its subscription
     /// count after each topic, and a receiver that resolves when the leaders have acknowledged.
     pub fn unsubscribe(

@@ -100,6 +100,13 @@ pub struct Registry {
     patterns: BTreeMap<Bytes, Subscribers>,
     shards: BTreeMap<Bytes, Subscribers>,
     clients: BTreeMap<ClientId, ClientTopics>,
+    /// The memory of all subscriptions, by [`subscription_bytes`].
+    bytes: u64,
+}
+
+/// Estimates the memory of one subscription: its name, and its entries in the indexes.
+fn subscription_bytes(topic: &Topic) -> u64 {
+    topic.name.len() as u64 + 128
 }
 
 impl Registry {
@@ -125,6 +132,11 @@ impl Registry {
             Kind::Shard => &mut self.shards,
             Kind::Prefix => &mut self.patterns,
         }
+    }
+
+    /// Returns the memory that all subscriptions would take with further ones to `topics`.
+    pub fn bytes_with(&self, topics: &[Topic]) -> u64 {
+        self.bytes + topics.iter().map(subscription_bytes).sum::<u64>()
     }
 
     /// Returns the number of clients that have any subscription.
@@ -155,6 +167,7 @@ impl Registry {
             return None;
         }
         subscriber.info.set_subscriptions(client_topics.counts);
+        self.bytes += subscription_bytes(topic);
         let subscribers = self.by_topic_mut(topic.kind).entry(topic.name.clone()).or_default();
         subscribers.insert(client, Subscription { subscriber: subscriber.clone(), active: false });
         Some(subscribers.len() as u64)
@@ -175,6 +188,7 @@ impl Registry {
         if !client_topics.remove(topic) {
             return None;
         }
+        self.bytes -= subscription_bytes(topic);
         let counts = client_topics.counts;
         if client_topics.topics.is_empty() {
             self.clients.remove(&client);

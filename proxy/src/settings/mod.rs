@@ -318,7 +318,11 @@ impl Settings {
                 self.store_ignored(parameter.name, words[index_of(value, words)?].to_owned());
             }
             Kind::IgnoredNumber(_, min, max, with_units) => {
-                self.store_ignored(parameter.name, parse_number(value, min, max, with_units)?.to_string());
+                let number = parse_number(value, min, max, with_units)?;
+                if parameter.name == "array-slice-size" && number.count_ones() != 1 {
+                    return Err(refused("array-slice-size must be a power of two"));
+                }
+                self.store_ignored(parameter.name, number.to_string());
             }
             Kind::SavePoints if are_save_points(value) => {
                 self.store_ignored(parameter.name, String::from_utf8_lossy(value).into_owned());

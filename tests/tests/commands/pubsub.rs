@@ -290,3 +290,17 @@ async fn redis_cli_listens() {
         expect(["message", channel, "hello"]).await;
     }
 }
+
+#[tokio::test]
+async fn subscriptions_are_bounded_by_maxmemory() {
+    let cluster = TestCluster::start_small(|config| config).await;
+    let (mut client, name) = (cluster.connect().await, "c".repeat(600_000));
+    assert_eq!(client.run("CONFIG SET maxmemory 1mb").await.unwrap().to_string(), "OK");
+    let mut first = subscribed(&cluster.plain(), &format!("SUBSCRIBE {name}")).await;
+    for command in ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"] {
+        let refusal = client.call([command, &name]).await.unwrap();
+        assert!(refusal.error().is_some_and(|text| text.starts_with("OOM ")), "{command}");
+    }
+    first.run("UNSUBSCRIBE").await.unwrap();
+    subscribed(&cluster.plain(), &format!("PSUBSCRIBE {name}")).await;
+}
