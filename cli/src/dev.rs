@@ -16,7 +16,7 @@ use daemon::{
     tls::Authority,
 };
 use indicatif::{ProgressBar, ProgressStyle};
-use local_cluster::{Bootstrap, Config, LocalCluster, Mode, Progress, Role};
+use local_cluster::{Bootstrap, Config, Listener, LocalCluster, Mode, Progress, Role};
 
 /// The interval for checking whether a node of the local cluster has died.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -238,10 +238,11 @@ fn announce(cluster: &LocalCluster, args: &Args) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
-        "{state}: {} (cluster) or {} (plain); data in {}; Ctrl-C stops it",
+        "{state}: {} (cluster) or {} (plain); data in {}; Ctrl-C stops it; console at http://{}/",
         redis_cli(&first(cluster.cluster_addresses()), " -c"),
         redis_cli(&first(cluster.plain_addresses()), ""),
-        cluster.dir().display()
+        cluster.dir().display(),
+        first(cluster.addresses(Role::Proxy, Listener::Http))
     )?;
     Ok(out.flush()?)
 }

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use daemon::{env::Env, tls::Connector};
+use daemon::env::Env;
 use import::{Destination, Import, Imported, Records as _, ShowPass, Source, Survey};
 use local_cluster::{Listener, Manifest};
 
 use crate::{
     Outcome,
+    login::Login,
     progress::Transfer,
     target::{DEFAULT_DIR, parse_address},
 };
@@ -28,24 +29,8 @@ pub(crate) struct Args {
     /// The directory of a running `miraft dev` [default: miraft-data].
     #[arg(long, conflicts_with = "to")]
     dir: Option<PathBuf>,
-    /// The user to log in as [default: default].
-    #[arg(long, requires = "password")]
-    user: Option<String>,
-    /// The password to log in with.
-    #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
-    password: Option<String>,
-    /// Connect with TLS.
-    #[arg(long, requires = "cacert")]
-    tls: bool,
-    /// The PEM file with the authority of the proxy's certificate.
-    #[arg(long, requires = "tls", value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// The client certificate to present, in PEM format.
-    #[arg(long, requires_all = ["tls", "key"], value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// The private key of the client certificate.
-    #[arg(long, requires = "cert", value_name = "FILE")]
-    key: Option<PathBuf>,
+    #[command(flatten)]
+    login: Login,
     /// Read and check the files, and write nothing.
     #[arg(long)]
     check: bool,
@@ -77,11 +62,7 @@ impl Args {
     }
 
     fn connect(&self) -> anyhow::Result<Destination> {
-        let identity = self.cert.as_deref().zip(self.key.as_deref());
-        let tls = self.cacert.as_deref().map(|ca| Connector::new(ca, identity)).transpose()?;
-        let mut destination = Destination::connect(&self.address()?, tls, self.replace)?;
-        destination.log_in(self.user.as_deref(), self.password.as_deref())?;
-        Ok(destination)
+        self.login.connect(&self.address()?, self.replace, None, None)
     }
 }
 
@@ -126,7 +107,7 @@ fn check(args: &Args) -> anyhow::Result<Import> {
 }
 
 /// Starts a progress bar for one pass over a source.
-fn show_pass(activity: &'static str, total: u64) -> ShowPass {
+pub(crate) fn show_pass(activity: &'static str, total: u64) -> ShowPass {
     let transfer = Transfer::new(activity, total);
     Box::new(move |done, total| transfer.set(done, total))
 }

@@ -11,6 +11,7 @@ mod confirm;
 mod credentials;
 mod dev;
 mod import;
+mod login;
 mod manual;
 mod progress;
 mod recover;
@@ -19,6 +20,8 @@ mod server_file;
 mod styles;
 mod table;
 mod target;
+mod token;
+mod top;
 
 use std::{
     path::{Path, PathBuf},
@@ -51,6 +54,8 @@ enum Command {
     Status(cluster::status::Args),
     /// Short for `cluster doctor`.
     Doctor(cluster::doctor::Args),
+    /// Show the load, the hot and large keys and the slow commands of a cluster, every two seconds.
+    Top(top::Args),
     /// Make, list, check and restore backups, and set their schedule.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -61,6 +66,8 @@ enum Command {
     Import(import::Args),
     /// Make a certificate authority and the certificates for a cluster with TLS.
     Certs(certs::Args),
+    /// Print a token with which a gRPC tool such as grpcurl calls a cluster that has a secret.
+    Token(token::Args),
     /// Write manual pages and shell completions into a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
@@ -134,6 +141,8 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Cluster(command) => process::block_on(cluster::run(command))?,
         Command::Status(args) => process::block_on(cluster::run(cluster::Command::Status(args)))?,
         Command::Doctor(args) => process::block_on(cluster::run(cluster::Command::Doctor(args)))?,
+        Command::Top(args) => process::block_on(top::run(&args))?,
+        Command::Token(args) => process::block_on(token::run(&args))?,
         Command::Backup(command) => backup::run(command),
         Command::Recover(args) => recover::run(&args),
         Command::Import(args) => import::run(&args),

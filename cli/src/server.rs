@@ -59,7 +59,11 @@ fn serve(config: Config) -> ExitCode {
 fn announce(ready: Ready) {
     let cluster = redis_cli(&ready.cluster, " -c");
     let plain = ready.plain.map(|plain| format!(" or {} (plain)", redis_cli(&plain, ""))).unwrap_or_default();
-    println!("ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it", ready.data_dir.display());
+    let console = ready.console.map(|address| format!("; console at {address}")).unwrap_or_default();
+    println!(
+        "ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it{console}",
+        ready.data_dir.display()
+    );
     if ready.is_open {
         eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
     }

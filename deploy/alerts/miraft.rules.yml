@@ -97,7 +97,7 @@ groups:
           action: "Replace the file, for example with `miraft certs --renew`: see docs/operating/security.md"
 
       - alert: MiraftNotReady
-        expr: miraft_ready == 0
+        expr: miraft_ready == 0 or on (job, instance) miraft_role_ready == 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -12,6 +12,7 @@ use tokio::{
 use topology::{ClusterState, StoreId, Version};
 
 use crate::{
+    activity::Activity,
     consensus::{Consensus, ProposeError},
     machine::{LibraryWatch, States, Watches},
     proposal::{Proposal, ProposalResult},
@@ -44,6 +45,10 @@ pub(crate) struct Core {
     pub libraries: LibraryWatch,
     /// The leader's record of heartbeats and leases. The lock is held briefly and never across an await.
     pub tracker: Mutex<Tracker>,
+    /// The reports of all processes. The lock is held briefly and never across an await.
+    pub activity: Mutex<Activity>,
+    /// Notified of each report.
+    pub reported: Notify,
     pub leadership: watch::Sender<Option<Leadership>>,
     pub hints: watch::Sender<Arc<Vec<LeaderHint>>>,
     /// A counter that increases whenever a node acknowledges a newer version, to wake the requests that wait
@@ -81,6 +86,8 @@ impl Core {
             store_states: watches.store_states,
             libraries: watches.libraries,
             tracker: Mutex::new(tracker),
+            activity: Mutex::default(),
+            reported: Notify::new(),
             leadership: watch::Sender::new(None),
             hints: watch::Sender::default(),
             acks: watch::Sender::default(),

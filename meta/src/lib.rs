@@ -16,6 +16,7 @@
 //!
 //! [`ClusterState`]: topology::ClusterState
 
+mod activity;
 mod auto_split;
 pub mod combined;
 mod consensus;

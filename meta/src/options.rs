@@ -55,7 +55,7 @@ daemon::server_options! {
         pub peers: Vec<String> = Vec::new(),
         /// Wait to be added to a running meta group instead of forming one, regardless of `peers`.
         pub join: bool = false,
-        /// host:port of the HTTP listener for health checks, metrics and the log level; disabled if not set.
+        /// host:port of the HTTP listener for the console, health checks and metrics; disabled if not set.
         pub http_listen: Option<String> = None,
         /// Assignment of slots to proxies. `auto`: proxies know each other, and the live ones share the
         /// slots. `manual`: each proxy starts alone and without slots, for `redis-cli --cluster create`.

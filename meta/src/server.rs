@@ -2,17 +2,22 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use admin::{Admin, doctor::Checkup};
 use anyhow::Context;
 use daemon::{
     env::Env,
     grpc,
-    http::{self, Readiness},
+    http::{Readiness, Site},
+    meta_client::MetaClient,
     service::{Serving, Started},
     tls::Role,
 };
 use proto::{
     OwnCluster,
-    v1::{meta_admin_server::MetaAdminServer, meta_server::MetaServer, seats_server::SeatsServer},
+    v1::{
+        activity_server::ActivityServer, meta_admin_server::MetaAdminServer, meta_server::MetaServer,
+        seats_server::SeatsServer,
+    },
 };
 use raft_rocks::{
     AdaptiveExecutor, Durability, InlineExecutor, LogOptions, LogStore, PeerService, Peers, Raft,
@@ -39,13 +44,15 @@ use crate::{
     reachability,
     seat::{Contacts, Seat},
     seats::Seats,
-    service::{SeatsService, Service},
+    service::{ClusterMetrics, SeatsService, Service, reflection},
     tracker::Tracker,
 };
 
 /// The number of applied log entries between two checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 1_000;
 const LOG_SEGMENT_BYTES: u64 = 4 << 20;
+/// The time limit of each call that the doctor makes for the metrics.
+const CHECKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses on which a started meta node listens.
 #[derive(Debug, Clone)]
@@ -122,6 +129,7 @@ async fn run_node(
     let manual = options.bootstrap == Bootstrap::Manual;
     let core = Arc::new(Core::new(env.clone(), consensus, watches, tracker, apply_timeout, manual));
     core.consensus.register_with(&registry);
+    let client = MetaClient::new(env.clone(), vec![own_address.clone().unwrap_or_else(|| rpc.to_string())]);
     let discovery = Discovery::new(env.clone(), peers, own_address, options.peer_addresses());
     let directory = (options.data_dir.clone(), identity.is_outdated);
     let monitor = StatusMonitor::new(core.clone(), registry.clone(), discovery, directory, seat.is_some());
@@ -131,10 +139,18 @@ async fn run_node(
     let tasks = CancellationToken::new();
     let _end = tasks.clone().drop_guard();
     let readiness = Readiness::default();
-    let http = start_http(&options, &env, &core, &readiness, &tasks).await?;
     let shutdown = tasks.clone().cancelled_owned();
     let membership = MembershipChanger::new(core.clone());
-    let service = Service::new(core.clone(), membership.clone());
+    let service = Service::new(core.clone(), membership.clone(), readiness.clone());
+    let shown = env.show(Role::Meta, metrics_of(&core, &service, &client), &readiness);
+    let http = match &options.http_listen {
+        Some(addr) => {
+            let site = Site::of(&shown).with_pages(web_console::pages(&env, &client));
+            Some(env.serve(site, addr, tasks.clone()).await.with_context(|| format!("http_listen: {addr}"))?)
+        }
+        None => None,
+    };
+    tokio::spawn(tasks.clone().run_until_cancelled_owned(service.clone().follow_activity()));
     let seats = seat.as_ref().map(|seat| (Seats::new(core.clone()), seat.server.contacts.clone()));
     let router = router(service, core.consensus.cluster.clone(), registry.clone(), seats.clone())?;
     let mut serving = tokio::spawn(grpc::serve_in(env.clone(), listener, router, shutdown));
@@ -295,9 +311,6 @@ fn router(
     registry: Registry,
     seats: Option<(Seats, Arc<Contacts>)>,
 ) -> anyhow::Result<grpc::Router> {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-        .build_v1()?;
     let (seats, contacts) = seats.unzip();
     let admit = move |request: Request<()>| {
         contacts.iter().for_each(|contacts| contacts.hear(&request));
@@ -305,27 +318,31 @@ fn router(
     };
     let seats = seats.map(|seats| SeatsServer::new(SeatsService { service: service.clone(), seats }));
     let meta = MetaServer::new(service.clone()).max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
+    let activity = ActivityServer::new(service.clone()).max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     let admin = MetaAdminServer::new(service)
         .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     Ok(grpc::server()
         .add_service(InterceptedService::new(meta, admit.clone()))
         .add_optional_service(seats.map(|seats| InterceptedService::new(seats, admit.clone())))
+        .add_service(InterceptedService::new(activity, admit.clone()))
         .add_service(InterceptedService::new(admin, admit))
         .add_service(PeerService::server(registry))
-        .add_service(reflection))
+        .add_service(reflection()?))
 }
 
-async fn start_http(
-    options: &Options,
-    env: &Env,
+/// Returns the node's metrics, among them those of the cluster.
+fn metrics_of(
     core: &Arc<Core>,
-    readiness: &Readiness,
-    stop: &CancellationToken,
-) -> anyhow::Result<Option<SocketAddr>> {
-    let Some(addr) = &options.http_listen else { return Ok(None) };
+    service: &Service,
+    client: &MetaClient,
+) -> prometheus_client::registry::Registry {
     let mut registry = prometheus_client::registry::Registry::default();
     metrics::register(&mut registry, core.clone());
-    let bound = http::start(env, addr, registry, readiness.clone(), stop.clone()).await;
-    bound.map(Some).with_context(|| format!("http_listen: {addr}"))
+    let admin = Admin::with_client(core.env.clone(), client.clone(), CHECKUP_TIMEOUT);
+    registry.register_collector(Box::new(ClusterMetrics {
+        service: service.clone(),
+        checkup: Checkup::new(Arc::new(admin)),
+    }));
+    registry
 }

@@ -1,6 +1,7 @@
 //! Generated protobuf messages and gRPC stubs, used only on the wire and never for storage, and the [cluster
 //! id](OwnCluster) that every call carries.
 
+mod figures;
 mod own_cluster;
 
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};

@@ -6,7 +6,7 @@ use commands::wire::Flags;
 use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
-use proto::v1::{Aside, Changed, DeniedCall, RunningScript};
+use proto::v1::{Aside, BatchTimes, Changed, DeniedCall, RunningScript};
 
 use tokio::time::Instant;
 use topology::{Format, GroupId, Namespaces, Slot, SlotSet};
@@ -192,6 +192,15 @@ pub trait TrackingEvents {
 /// A future that resolves to the reply of one command.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, RouteError>>>>;
 
+/// The explanation of a batch that was slow.
+#[derive(Debug, Clone, Copy)]
+pub enum Delay {
+    /// No leader answered in time.
+    Unanswered,
+    /// A leader answered, which the proxy had found `led_for_us` microseconds before.
+    Answered { times: BatchTimes, led_for_us: u64 },
+}
+
 /// Receives the information that storage nodes send along with replies, mostly about scripts.
 pub trait ScriptEvents {
     /// Handles the side effects of scripts: the messages they published and the commands they called.
@@ -207,6 +216,9 @@ pub trait ScriptEvents {
 
     /// Reports that ACL rules denied a call in a script that `client` ran.
     fn denied(&self, client: ClientId, call: &DeniedCall);
+
+    /// Reports why a command of `client` was slow, just before its reply is delivered.
+    fn delayed(&self, _client: ClientId, _delay: Delay) {}
 
     /// Returns true if the client has disconnected or is being closed.
     fn is_closed(&self, _client: ClientId) -> bool {

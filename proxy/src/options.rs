@@ -107,8 +107,11 @@ daemon::server_options! {
         /// proxy. Empty: any storage node on the announced host.
         #[advanced]
         pub local_storage: String = String::new(),
-        /// host:port of the HTTP server for health checks and metrics. Off if unset.
+        /// host:port of the HTTP server for the console, health checks and metrics. Off if unset.
         pub http_listen: Option<String> = None,
+        /// Sample the keys of commands, and report to meta what the console shows of this proxy.
+        #[advanced]
+        pub report_activity: bool = true,
         /// Number of threads that serve clients. Default: one, and under load up to one for each core and GiB of memory,
         /// and at most 8.
         pub workers: Option<usize> = None,

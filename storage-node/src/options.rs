@@ -40,8 +40,11 @@ daemon::server_options! {
         pub name: String = String::new(),
         /// Addresses of the meta nodes, each as host:port.
         pub meta: Vec<String> = vec!["127.0.0.1:7300".to_owned()],
-        /// host:port of the HTTP listener for health checks and metrics; disabled if not set.
+        /// host:port of the HTTP listener for the console, health checks and metrics; disabled if not set.
         pub http_listen: Option<String> = None,
+        /// Survey the stored keys, and report to meta what the console shows of this node.
+        #[advanced]
+        pub report_activity: bool = true,
         /// Durability of acknowledged writes. `fsync`: a majority has synced the write to disk; `os`: a
         /// majority has passed it to the operating system.
         pub durability: Durability = Durability::Fsync,
@@ -96,7 +99,7 @@ daemon::server_options! {
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
         /// space.
         #[advanced]
-        pub disk_reserve_bytes: u64 = 256 << 20,
+        pub disk_reserve_bytes: u64 = topology::DISK_RESERVE_BYTES,
         /// Compression of values on disk: `none`, `lz4` or `zstd`.
         #[advanced]
         pub compression: String = "lz4".to_owned(),

@@ -88,6 +88,7 @@ def cluster(args: argparse.Namespace, count: int, **options: object) -> Iterator
     network = f"127.{random.randint(1, 250)}.{random.randint(0, 249)}"
     hosts = [f"{network}.{number + 1}" for number in range(count)]
     ports = {"META_LISTEN": 7300, "STORAGE_LISTEN": 7400, "PROXY_LISTEN": 6379, "PROXY_PLAIN_LISTEN": 6380}
+    ports["SERVER_HTTP_LISTEN"] = 8080
     with open_bench(args) as bench:
         servers = []
         for host in hosts:

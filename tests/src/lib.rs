@@ -1,10 +1,12 @@
 //! Shared helpers for the tests that run a complete cluster.
 //!
+//! - [`browser`]: a headless Chromium.
 //! - [`clock`]: shifted wall clocks for child processes.
 //! - [`disk`]: small file systems that fill up, fail and lose power.
 //! - [`formats`]: data directories written by earlier builds.
 //! - [`history`]: recorded client operations and the linearizability check.
 //! - [`hosts`]: simulated hosts that each run `miraft server`.
+//! - [`http`]: a minimal HTTP client.
 //! - [`joiner`]: a meta node that waits to be added.
 //! - [`keys`]: keys that must survive faults.
 //! - [`load`]: clients that keep sending commands during faults.
@@ -17,12 +19,14 @@
 //! - [`python`]: the Python interpreter that the tests use.
 //! - [`wait`]: waiting for a condition, with a timeout.
 
+pub mod browser;
 pub mod clock;
 pub mod cluster;
 pub mod disk;
 pub mod formats;
 pub mod history;
 pub mod hosts;
+pub mod http;
 pub mod joiner;
 pub mod keys;
 pub mod load;

@@ -1,23 +1,22 @@
-//! `miraft backup list`: shows a cluster's copies, and the times that can be restored.
-//!
-//! It needs no key. It checks the lengths of the copies' objects, and leaves the tails to `miraft backup verify`.
+//! `miraft backup list`: shows a cluster's copies, the times that can be restored, and where many keys vanished.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use admin::names;
-use archive::{Archive, Catalog, CopyRecord, Error, MomentId};
-use daemon::process;
+use archive::{Archive, Catalog, CopyRow, Error, Listing, Loss, MomentId, Range};
 use serde::Serialize;
+use storage_node::rebuild::fetch_ahead;
 
-use super::{
-    source::{self, Source},
-    time,
-};
+use super::{source::Source, time};
 use crate::{
     Outcome, cluster, styles,
     table::{Cell, Table},
     target::Target,
 };
+
+/// The number of moments whose keys are counted, each by a request to the archive, and of the losses that are shown.
+const COUNTED_MOMENTS: usize = 1000;
+const LOSSES_SHOWN: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -40,32 +39,13 @@ struct Report {
     gaps: Vec<Gap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     moments: Option<Vec<MomentId>>,
+    /// The number of keys at each of the newest moments.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moment_keys: Option<BTreeMap<MomentId, u64>>,
+    losses: Vec<Loss>,
     other_clusters: Vec<String>,
     /// The failures that the running cluster reports of its backups.
     problems: Vec<String>,
-}
-
-/// A copy. The facts from its record are `None` if that cannot be read.
-#[derive(Debug, Serialize)]
-struct CopyRow {
-    id: MomentId,
-    time_ms: u64,
-    name: String,
-    keys: Option<u64>,
-    bytes: Option<u64>,
-    encrypted: Option<bool>,
-    /// True if all its objects are there with the right lengths.
-    complete: bool,
-    /// The first reason why it is not complete.
-    problem: Option<String>,
-}
-
-/// Restorable moments of which each follows on an earlier one without a gap.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Range {
-    first: MomentId,
-    last: MomentId,
-    moments: usize,
 }
 
 /// The time between two ranges.
@@ -76,31 +56,38 @@ struct Gap {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
+    let coordinator = args.source.is_default().then(|| super::coordinator(&args.target)).flatten();
     let mut report = Report::of(&args.source.open_with(&args.target, |store| store)?, args.moments)?;
-    if args.source.is_default() {
-        report.problems = process::block_on(problems(&args.target))?.unwrap_or_default();
-    }
+    report.problems = coordinator.unwrap_or_default().failures();
     cluster::print(&args.target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
-/// Returns the failures that the backup coordinator knows of, or `None` if it does not answer.
-async fn problems(target: &Target) -> Option<Vec<String>> {
-    let admin = cluster::admin(target).ok()?;
-    let coordinator = admin.coordinator(&admin.snapshot().await.ok()?).await?;
-    Some(coordinator.failures())
+/// Returns the number of keys at each of the moments whose record can be read.
+fn keys_at(archive: &Archive, catalog: &Catalog, moments: &[MomentId]) -> BTreeMap<MomentId, u64> {
+    let read = |&id: &MomentId| match catalog.moments.get(&id) {
+        Some(&previous) => archive.moment(id, previous).map(|moment| moment.keys()),
+        None => archive.copy(id).map(|copy| copy.keys()),
+    };
+    let mut keys = BTreeMap::new();
+    let Ok(()) = fetch_ahead(
+        moments,
+        |_| 0,
+        read,
+        |&id, count| {
+            keys.extend(count.map(|count| (id, count)));
+            Ok::<_, std::convert::Infallible>(())
+        },
+    );
+    keys
 }
 
 impl Report {
     fn of(archive: &Archive, with_moments: bool) -> Result<Self, Error> {
         let catalog = archive.catalog()?;
-        let copies = source::copies(archive, &catalog)?.into_iter();
-        let copies = copies.map(|(id, record)| CopyRow::of(archive, id, record));
-        let copies = copies.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
-        let complete: BTreeSet<_> = copies.iter().filter(|copy| copy.complete).map(|copy| copy.id).collect();
-        let restorable = catalog.restorable().into_iter().filter(|(_, copy)| complete.contains(copy));
-        let restorable: BTreeSet<_> = restorable.map(|(id, _)| id).collect();
-        let ranges = ranges(&catalog, &restorable);
+        let Listing { copies, restorable, ranges, losses } = Listing::of(archive, &catalog)?;
+        let moments = with_moments.then(|| Vec::from_iter(restorable));
+        let counted = moments.as_deref().map(|all| &all[all.len().saturating_sub(COUNTED_MOMENTS)..]);
         let mut other_clusters = archive.store().clusters()?;
         other_clusters.retain(|id| id != archive.cluster_id());
         Ok(Self {
@@ -109,7 +96,9 @@ impl Report {
             copies,
             gaps: ranges.windows(2).map(|pair| Gap { after: pair[0].last, before: pair[1].first }).collect(),
             ranges,
-            moments: with_moments.then(|| restorable.into_iter().collect()),
+            losses,
+            moment_keys: counted.map(|newest| keys_at(archive, &catalog, newest)),
+            moments,
             other_clusters,
             problems: Vec::new(),
         })
@@ -125,9 +114,13 @@ impl Report {
             sections.push(self.ranges_text());
         }
         if let Some(moments) = &self.moments {
-            let mut table = Table::new(["MOMENT AT", "ID"]);
-            moments.iter().for_each(|id| table.row([time_cell(*id), Cell::of(id)]));
+            let mut table = Table::new(["MOMENT AT", "KEYS", "ID"]);
+            let keys = |id| Cell::known(self.moment_keys.as_ref().and_then(|keys| keys.get(id)));
+            moments.iter().for_each(|id| table.row([time_cell(*id), keys(id), Cell::of(id)]));
             sections.push(table.render());
+        }
+        if !self.losses.is_empty() {
+            sections.push(self.losses_text());
         }
         if !self.other_clusters.is_empty() {
             let others = self.other_clusters.join(", ");
@@ -160,6 +153,31 @@ impl Report {
         problems.fold(table.render(), |text, problem| text + problem + "\n")
     }
 
+    fn losses_text(&self) -> String {
+        let mut table = Table::new(["KEYS VANISHED AFTER", "CAUSE", "KEYS BEFORE", "KEYS AFTER", "ID"]);
+        let (earlier, shown) = self.losses.split_at(self.losses.len().saturating_sub(LOSSES_SHOWN));
+        for loss in shown {
+            let cause =
+                Cell::styled(styles::WARNING, if loss.flushed { "flush" } else { "deletion or expiry" });
+            table.row([
+                time_cell(loss.moment),
+                cause,
+                Cell::of(loss.keys_before),
+                Cell::known(loss.keys_after),
+                Cell::of(loss.moment),
+            ]);
+        }
+        let more = if earlier.is_empty() {
+            String::new()
+        } else {
+            format!("--json shows {} earlier ones\n", earlier.len())
+        };
+        format!(
+            "{}{more}bring keys back with `miraft backup restore --keys PATTERN --at ID`\n",
+            table.render()
+        )
+    }
+
     fn ranges_text(&self) -> String {
         let mut table = Table::new(["RESTORABLE FROM", "TO", "MOMENTS"]);
         for (index, range) in self.ranges.iter().enumerate() {
@@ -176,65 +194,6 @@ impl Report {
     }
 }
 
-impl CopyRow {
-    /// Checks a copy. Returns `None` if it is being deleted.
-    fn of(archive: &Archive, id: MomentId, record: Result<CopyRecord, Error>) -> Result<Option<Self>, Error> {
-        let problem = match &record {
-            Ok(copy) => archive.faults(copy.objects())?.into_iter().next(),
-            Err(error) => Some(error.clone()),
-        };
-        if problem.is_some() && matches!(archive.copy(id), Err(Error::Missing(_))) {
-            return Ok(None);
-        }
-        let copy = record.as_ref().ok();
-        Ok(Some(Self {
-            id,
-            time_ms: id.time_ms,
-            name: copy.map(|copy| copy.name.clone()).unwrap_or_default(),
-            keys: copy.map(|copy| copy.groups.values().map(|part| part.keys).sum()),
-            bytes: copy.map(|copy| copy.objects().map(|object| object.bytes).sum()),
-            encrypted: copy.map(|copy| !copy.recipients.is_empty()),
-            complete: problem.is_none(),
-            problem: problem.map(|error| error.to_string()),
-        }))
-    }
-}
-
 fn time_cell(id: MomentId) -> Cell {
     Cell::of(time::format(id.time_ms))
-}
-
-/// Joins the restorable moments into ranges. A copy that no other moment is linked with forms none.
-fn ranges(catalog: &Catalog, restorable: &BTreeSet<MomentId>) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    for &id in restorable {
-        let previous = catalog.moments.get(&id).copied().flatten();
-        match ranges.last_mut() {
-            Some(range) if previous.is_some_and(|previous| restorable.contains(&previous)) => {
-                (range.last, range.moments) = (id, range.moments + 1);
-            }
-            _ => ranges.push(Range { first: id, last: id, moments: 1 }),
-        }
-    }
-    ranges.retain(|range| range.moments > 1);
-    ranges
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_ends_where_the_tails_do() {
-        let id = |time_ms| MomentId { time_ms, nonce: 0 };
-        // The copy at 5 is alone, the one at 30 is within a chain, and the one at 50 has failed.
-        let links = [(10, None), (20, Some(10)), (30, Some(20)), (50, None), (60, Some(50)), (70, Some(60))];
-        let catalog = Catalog {
-            moments: links.map(|(moment, previous)| (id(moment), previous.map(id))).into(),
-            copies: [5, 10, 30, 60].map(id).into(),
-        };
-        let range = |first, last, moments| Range { first: id(first), last: id(last), moments };
-        let restorable = catalog.restorable().into_keys().collect();
-        assert_eq!(ranges(&catalog, &restorable), [range(10, 30, 3), range(60, 70, 2)]);
-    }
 }

@@ -6,6 +6,7 @@
 mod damage;
 mod delete;
 mod keygen;
+mod keys;
 mod list;
 mod now;
 mod policy;
@@ -18,24 +19,27 @@ mod verify;
 
 use std::time::Duration;
 
-use admin::{Admin, AdminError, Snapshot};
+use admin::{Admin, AdminError, Coordinator, Snapshot};
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use daemon::process;
 use tokio::time::{Instant, sleep};
 use topology::{ClusterState, FORMAT_WITH_BACKUPS};
 
+pub(crate) use self::time::parse_span;
 use crate::{Outcome, cluster, target::Target};
 
 /// The time in which the coordinator of a cluster that has just started reports its archive.
 const ARCHIVE_REPORTED_WITHIN: Duration = Duration::from_secs(2);
+/// The longest wait for the moment before a flush to reach the archive.
+const FLUSH_RECORDED_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Make a copy of the whole cluster in its archive, and wait until it is complete.
     Now(now::Args),
-    /// List the copies, and the times that can be restored.
+    /// List the copies, the times that can be restored, and where many keys vanished.
     #[command(visible_alias = "ls")]
     List(list::Args),
     /// Show or change how often backups are made, and for how long they are kept.
@@ -45,8 +49,8 @@ pub(crate) enum Command {
     Delete(delete::Args),
     /// Check that the backups are complete, and with --read that they can be restored.
     Verify(verify::Args),
-    /// Fill an empty cluster from a backup. Safe to run again after any failure.
-    Restore(restore::Args),
+    /// Fill an empty cluster from a backup, or with --keys bring keys back into a running one. Safe to run again after any failure.
+    Restore(Box<restore::Args>),
     /// Write a backup as an RDB file, which Redis and Valkey load.
     Rdb(rdb::Args),
     /// Make a key pair for encrypted backups: write the secret key to a file, and print the public key.
@@ -81,6 +85,22 @@ async fn snapshot_with_archive(admin: &Admin) -> anyhow::Result<Snapshot> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the report of the running cluster's backup coordinator, if it answers. Waits a little for a flush that has
+/// just happened to show in the archive.
+fn coordinator(target: &Target) -> Option<Coordinator> {
+    let ask = async {
+        let (admin, deadline) = (cluster::admin(target).ok()?, Instant::now() + FLUSH_RECORDED_WITHIN);
+        loop {
+            let report = admin.coordinator(&admin.snapshot().await.ok()?).await?;
+            if report.unrecorded_flushes == 0 || !report.error.is_empty() || Instant::now() >= deadline {
+                return Some(report);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    process::block_on(ask).ok()?
 }
 
 /// Fails unless the cluster can make backups.

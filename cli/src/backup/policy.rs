@@ -87,8 +87,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
 
 /// Returns a description of the backups that `new` deletes and the current policy keeps, if there may be any.
 fn warning(state: &ClusterState, new: &BackupPolicy) -> Option<String> {
-    let keeps_no_less = |old: BackupPolicy| new.keep_s >= old.keep_s && new.log_s >= old.log_s;
-    if state.backups.completed == 0 || state.backups.policy.is_some_and(keeps_no_less) {
+    if state.backups.are_kept_by(new) {
         return None;
     }
     let Ok((copies, moments)) = losses(state, new) else {
@@ -113,7 +112,7 @@ fn losses(
 ) -> anyhow::Result<(BTreeSet<MomentId>, BTreeSet<MomentId>)> {
     let archive = Archive::new(source::store_of(state)?, &state.cluster_id);
     let catalog = archive.catalog()?;
-    let records = source::copies(&archive, &catalog)?.into_values().filter_map(Result::ok);
+    let records = archive.copy_records(&catalog)?.into_values().filter_map(Result::ok);
     let named = records.filter(|copy| !copy.name.is_empty()).map(|copy| copy.id).collect();
     let now_ms = Env::real().clock.now_ms();
     let expired = |policy: &BackupPolicy| {

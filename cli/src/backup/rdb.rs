@@ -1,7 +1,7 @@
 //! `miraft backup rdb`: writes a moment of a backup as an RDB file, without any cluster.
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::{self, File, OpenOptions},
     io::Write as _,
     ops::ControlFlow,
     os::unix::fs::OpenOptionsExt as _,
@@ -83,15 +83,39 @@ fn write(
     partial: &Path,
 ) -> anyhow::Result<Report> {
     let plan = Plan::new(archive, catalog, moment, &args.reading.identities()?)?;
-    let (stop, cannot) = (reading::stop_on_signals()?, || format!("cannot write {}", args.file.display()));
+    let contents = Contents { time_ms: moment.time_ms, version: args.rdb_version, is_wanted: &|_, _| true };
+    let cannot = || format!("cannot write {}", args.file.display());
+    let (file, version) = convert(&plan, &args.reading, &contents, partial, cannot)?;
+    let rdb_version = version as u8;
+    file.sync_all().and_then(|()| fs::rename(partial, &args.file)).with_context(cannot)?;
+    Ok(Report { from: archive.cluster_id().to_owned(), moment, bytes: file.metadata()?.len(), rdb_version })
+}
+
+/// The keys and the version of a file.
+pub(super) struct Contents<'a> {
+    /// The time of the moment, in Unix milliseconds.
+    pub time_ms: u64,
+    pub version: Option<Version>,
+    pub is_wanted: &'a dyn Fn(u8, &[u8]) -> bool,
+}
+
+/// Rebuilds the groups of `plan` and writes them to a new file at `path`. `cannot` describes a failure of that file.
+pub(super) fn convert(
+    plan: &Plan,
+    reading: &Reading,
+    contents: &Contents<'_>,
+    path: &Path,
+    cannot: impl Fn() -> String,
+) -> anyhow::Result<(File, Version)> {
+    let stop = reading::stop_on_signals()?;
     let mut file =
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial).with_context(cannot)?;
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).with_context(&cannot)?;
     // The groups are read, and then about as much as their copies is written.
     let sizes = plan.groups().map(|group| plan.bytes_of(group));
     let transfer = Transfer::new("converting", sizes.map(|(copy, tails)| 2 * copy + tails).sum());
-    let groups = plan.groups().map(|group| args.reading.rebuild(&plan, group, &transfer, &stop));
+    let groups = plan.groups().map(|group| reading.rebuild(plan, group, &transfer, &stop));
     let (groups, mut written) = (groups.collect::<Result<Vec<_>, _>>()?, Ok(()));
-    let version = write_rdb(&groups, moment.time_ms, args.rdb_version, |bytes| {
+    let version = write_rdb(&groups, contents.time_ms, contents.version, contents.is_wanted, |bytes| {
         transfer.add(bytes.len() as u64);
         written = file.write_all(bytes);
         if written.is_err() || stop.is_cancelled() {
@@ -101,7 +125,5 @@ fn write(
         }
     });
     written.with_context(cannot)?;
-    let rdb_version = version? as u8;
-    file.sync_all().and_then(|()| fs::rename(partial, &args.file)).with_context(cannot)?;
-    Ok(Report { from: archive.cluster_id().to_owned(), moment, bytes: file.metadata()?.len(), rdb_version })
+    Ok((file, version?))
 }

@@ -5,19 +5,17 @@ use std::{
     time::Instant,
 };
 
-use admin::{
-    names,
-    restore::{self, Cluster, GroupStatus, Origin, Progress, Restore, StepError},
-};
+use admin::names;
 use anyhow::{anyhow, ensure};
 use archive::{Archive, MomentId};
 use daemon::process::{self, CancellationToken};
+use restore::{Cluster, GroupStatus, Origin, Progress, Restore, StepError};
 use serde::Serialize;
 use storage_node::rebuild::{self, Plan};
 use topology::GroupId;
 
 use super::{
-    damage,
+    damage, keys,
     reading::{self, Reading},
     source::{self, Source},
 };
@@ -33,12 +31,13 @@ const STILL_LOADING: &str = "The cluster answers LOADING until a restore succeed
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Time such as "2026-12-25 14:05" (local unless it has a zone), moment id, or name of the backup. A time means
-    /// the newest moment at or before it [default: the newest moment].
+    /// Time such as "2026-12-25 14:05" (local unless it has a zone), moment id, name of the backup, or `before-loss`
+    /// for the last time that many keys vanished. A time means the newest moment at or before it [default: the newest
+    /// moment].
     #[arg(long, value_name = "WHEN")]
     at: Option<String>,
     /// End an unfinished restore: delete the keys that it has loaded, and open the cluster to clients.
-    #[arg(long, conflicts_with = "at")]
+    #[arg(long, conflicts_with_all = ["at", "keys"])]
     abort: bool,
     #[command(flatten)]
     source: Source,
@@ -46,6 +45,8 @@ pub(crate) struct Args {
     reading: Reading,
     #[command(flatten)]
     target: Target,
+    #[command(flatten, next_help_heading = "Single keys")]
+    keys: keys::Choice,
 }
 
 /// The result of a restore, as `--json` prints it.
@@ -77,6 +78,9 @@ impl Report {
 pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     if args.abort {
         return process::block_on(abort(&args.target))?;
+    }
+    if args.keys.is_made() {
+        return keys::run(&args.keys, args.at.as_deref(), &args.source, &args.reading, &args.target);
     }
     let started = Instant::now();
     let (state, groups) = process::block_on(async {

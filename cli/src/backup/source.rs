@@ -1,10 +1,8 @@
 //! Finds the backups that a command is about: the archive, the cluster in it, and the moment.
 
-use std::collections::BTreeMap;
-
 use admin::names;
 use anyhow::{Context as _, anyhow, bail};
-use archive::{Archive, Catalog, CopyRecord, Error, Location, MomentId, Store};
+use archive::{Archive, Catalog, Error, Listing, Location, MomentId, Store};
 use chrono::Local;
 use topology::ClusterState;
 
@@ -110,31 +108,15 @@ pub(super) fn store_of(state: &ClusterState) -> anyhow::Result<Store> {
     }
 }
 
-/// Reads the record of each copy. A record that is damaged or too new gives its error, and one that
-/// was deleted meanwhile is left out.
-pub(super) fn copies(
-    archive: &Archive,
-    catalog: &Catalog,
-) -> Result<BTreeMap<MomentId, Result<CopyRecord, Error>>, Error> {
-    let mut copies = BTreeMap::new();
-    for &id in &catalog.copies {
-        match archive.copy(id) {
-            read @ (Ok(_) | Err(Error::Damaged(_) | Error::TooNew(_))) => _ = copies.insert(id, read),
-            Err(Error::Missing(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(copies)
-}
-
 /// Returns the newest copy with this name.
 pub(super) fn named(archive: &Archive, catalog: &Catalog, name: &str) -> Result<Option<MomentId>, Error> {
-    let mut records = copies(archive, catalog)?.into_values().filter_map(Result::ok);
+    let mut records = archive.copy_records(catalog)?.into_values().filter_map(Result::ok);
     Ok(records.rfind(|copy| !name.is_empty() && copy.name == name).map(|copy| copy.id))
 }
 
 /// Returns the restorable moment that `at` means: the id of a moment, the name of a copy, or the newest moment at
-/// or before a time. Without `at`, or with `latest`, it is the newest of all.
+/// or before a time. Without `at`, or with `latest`, it is the newest of all, and with `before-loss`, the one after which
+/// many keys last vanished.
 pub(super) fn resolve(archive: &Archive, catalog: &Catalog, at: Option<&str>) -> anyhow::Result<MomentId> {
     let restorable = catalog.restorable();
     let (Some(&oldest), Some(&newest)) = (restorable.keys().next(), restorable.keys().next_back()) else {
@@ -163,6 +145,10 @@ pub(super) fn resolve(archive: &Archive, catalog: &Catalog, at: Option<&str>) ->
     }
     if at == "latest" {
         return Ok(newest);
+    }
+    if at == "before-loss" {
+        let last = Listing::of(archive, catalog)?.losses.pop().map(|loss| loss.moment);
+        return last.context("the backups show no flush and no loss of many keys; give a time with --at");
     }
     let time_ms =
         time::parse(at, &Local::now()).map_err(|problem| anyhow!("`{}` {problem}", at.escape_debug()))?;

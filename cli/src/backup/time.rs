@@ -72,7 +72,7 @@ fn on_clock<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Result<i64, &'s
 }
 
 /// Parses a span of time, such as `10s`, `7d` or `1h30m`, into seconds.
-pub(super) fn parse_span(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn parse_span(text: &str) -> Result<u64, &'static str> {
     const NO_SPAN: &str = "give a number with one of the units s, m, h, d and w, such as 10s or 7d";
     let mut rest = text.trim();
     if rest == "0" {

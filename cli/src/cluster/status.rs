@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use admin::{
     names,
-    rows::status::{Groups, Meta, Process, Proxies, Report, Slots, Storage, Summary},
+    rows::status::{Groups, Meta, Process, Proxies, Report, Size, Slots, Storage, Summary},
 };
 use console::Style;
 use topology::SlotSet;
@@ -92,7 +92,24 @@ fn lines(summary: &Summary) -> Vec<Line> {
         line("groups", groups.led == groups.total, groups_text(groups)),
         line("leaders", true, leaders_text(summary)),
         line("proxies", proxies.live == proxies.total, proxies_text(proxies)),
+        line("data", true, data_text(&summary.size)),
+        line("disks", true, disks_text(&summary.size)),
     ]
+}
+
+fn known_bytes(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "?".to_owned(), names::bytes)
+}
+
+fn data_text(size: &Size) -> String {
+    let keys = size.keys.map_or_else(|| "? keys".to_owned(), |keys| names::count(keys as usize, "key"));
+    format!("{keys}, {}", known_bytes(size.data_bytes))
+}
+
+fn disks_text(size: &Size) -> String {
+    let [used, free, total] =
+        [size.disk_used_bytes, size.disk_free_bytes, size.disk_total_bytes].map(known_bytes);
+    format!("{used} in all replicas and logs; the fullest has {free} free of {total}")
 }
 
 /// Returns the text of the `state` line: `ok`, or `fail` with the reasons.

@@ -373,7 +373,7 @@ impl PartReport {
                 Cell::of(copy.dir.display()),
                 Cell::of(copy.term),
                 Cell::of(copy.last_index),
-                Cell::of(copy.time_ms.map(archive::format_time).unwrap_or_default()),
+                Cell::of(copy.time_ms.map(admin::names::second).unwrap_or_default()),
                 Cell::of(copy.keys.map(|keys| keys.to_string()).unwrap_or_default()),
                 best,
             ]);

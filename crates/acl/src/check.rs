@@ -1,6 +1,7 @@
 //! Checks whether an ACL user may execute a command with given arguments.
 
 use commands::Spec;
+use commands::keyspec::key_flag::ACCESS;
 
 use crate::{
     Selector, User,
@@ -102,6 +103,14 @@ impl User {
             selector.reads_all_keys() && selector.check(db, spec, args, &mut None).is_ok()
         };
         self.selectors.iter().any(may)
+    }
+
+    /// Returns true if the user may read the key in the database. `None` stands for every database or every key.
+    pub fn may_read(&self, db: Option<u8>, key: Option<&[u8]>) -> bool {
+        self.selectors.iter().any(|selector| {
+            let has_key = key.map_or(selector.reads_all_keys(), |key| selector.allows_key(key, ACCESS));
+            has_key && selector.databases.includes(db)
+        })
     }
 
     /// Checks that a user who runs SORT with a BY or GET pattern may read all keys, because a pattern can

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{Id, Spec, flags::Categories, keyspec::key_flag::NOT_KEY};
+use commands::{Id, Spec, flags::category, keyspec::key_flag::NOT_KEY};
 use resp::number::parse_i64;
 
 use crate::{Denial, RuleError};
@@ -34,6 +34,12 @@ impl Databases {
         Some(if numbers.is_empty() { "resetdbs".into() } else { format!("db={}", numbers.join(",")).into() })
     }
 
+    /// Returns true if the database is allowed, or without one, if all are.
+    pub(crate) fn includes(&self, db: Option<u8>) -> bool {
+        let Self::Only(allowed) = self else { return true };
+        db.is_some_and(|db| allowed.contains(&db.into()))
+    }
+
     /// Checks the databases that a command uses while `db` is selected.
     pub(crate) fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let Self::Only(allowed) = self else { return Ok(()) };
@@ -57,9 +63,6 @@ impl Databases {
 }
 
 fn uses_data(spec: &Spec) -> bool {
-    [&b"keyspace"[..], b"read", b"write"]
-        .into_iter()
-        .filter_map(Categories::parse)
-        .any(|category| spec.categories().intersects(category))
+    spec.categories().has(category::KEYSPACE | category::READ | category::WRITE)
         || spec.keys.iter().any(|keys| keys.flags & NOT_KEY == 0)
 }

@@ -9,8 +9,9 @@ use daemon::{
 };
 use proto::OwnCluster;
 use proto::v1::{
-    AddLearnerRequest, ApplyRequest, BackupStatusRequest, GetHealthRequest, GetStateRequest, MembersRequest,
-    PromoteRequest, RemoveRequest, backup_client::BackupClient, meta_admin_client::MetaAdminClient,
+    AddLearnerRequest, ApplyRequest, BackupList, BackupStatusRequest, GetHealthRequest, GetStateRequest,
+    GetStateResponse, MembersRequest, PromoteRequest, RemoveRequest, backup_client::BackupClient,
+    meta_admin_client::MetaAdminClient,
 };
 use tokio::{
     task::JoinSet,
@@ -57,18 +58,29 @@ pub struct Snapshot {
     pub leaders: BTreeMap<GroupId, StoreId>,
 }
 
+impl Snapshot {
+    pub(crate) fn of(answer: &GetStateResponse) -> Result<Self, AdminError> {
+        let state = serde_json::from_slice(&answer.state).map_err(AdminError::State)?;
+        let leaders = answer.leaders.iter().map(|hint| (GroupId(hint.group), StoreId(hint.store_id)));
+        Ok(Self { state, leaders: leaders.collect() })
+    }
+}
+
 /// Sends admin requests to meta's leader, or to each meta node with [`Admin::query_each`].
 pub struct Admin {
-    pub(crate) env: Env,
-    client: MetaClient,
-    addresses: Vec<String>,
-    time_limit: Duration,
+    pub env: Env,
+    pub(crate) client: MetaClient,
+    pub(crate) time_limit: Duration,
 }
 
 impl Admin {
     pub fn new(env: Env, addresses: Vec<String>, time_limit: Duration) -> Self {
-        let client = MetaClient::new(env.clone(), addresses.clone());
-        Self { env, client, addresses, time_limit }
+        Self::with_client(env.clone(), MetaClient::new(env, addresses), time_limit)
+    }
+
+    /// Creates a client that shares the connections and the known addresses of a server's `client`.
+    pub fn with_client(env: Env, client: MetaClient, time_limit: Duration) -> Self {
+        Self { env, client, time_limit }
     }
 
     pub async fn snapshot(&self) -> Result<Snapshot, AdminError> {
@@ -80,9 +92,7 @@ impl Admin {
             }
             asked => asked?,
         };
-        let state = serde_json::from_slice(&answer.state).map_err(AdminError::State)?;
-        let leaders = answer.leaders.iter().map(|hint| (GroupId(hint.group), StoreId(hint.store_id)));
-        Ok(Snapshot { state, leaders: leaders.collect() })
+        Snapshot::of(&answer)
     }
 
     /// Reads the cluster state after meta's leader has had time to hear from every node. A newly elected
@@ -127,12 +137,22 @@ impl Admin {
         }
     }
 
+    /// Returns the backups in the coordinator's archive, or a sentence on why they cannot be listed.
+    pub async fn backups(&self, snapshot: &Snapshot) -> Result<BackupList, String> {
+        let (mut client, request) =
+            self.call_to_coordinator(snapshot).ok_or("the first group has no leader")?;
+        let listed = timeout(NODE_TIMEOUT, client.list(request))
+            .await
+            .map_err(|_| "the archive is still being listed")?;
+        listed.map(Response::into_inner).map_err(|status| grpc::cause_of(&status))
+    }
+
     fn call_to_coordinator(
         &self,
         snapshot: &Snapshot,
     ) -> Option<(BackupClient<tonic::transport::Channel>, Request<BackupStatusRequest>)> {
         let Snapshot { state, leaders } = snapshot;
-        let (lowest, _) = state.groups.iter().find(|(_, group)| !group.slots.is_empty())?;
+        let (lowest, _) = state.coordinating_group()?;
         let store = state.stores.get(leaders.get(lowest)?)?;
         let client = BackupClient::new(grpc::channel(&self.env, &store.rpc_addr).ok()?);
         Some((client, OwnCluster::of(&state.cluster_id).signed(Request::new(BackupStatusRequest {}))))
@@ -190,7 +210,7 @@ impl Admin {
     /// peers of a group that has not formed yet. A reply from a member's address counts only if that member sent it.
     pub async fn query_each(&self) -> Vec<MetaNodeReply> {
         let mut asked: Vec<MetaNodeReply> = Vec::new();
-        let mut next = self.addresses.clone();
+        let mut next = self.client.addresses();
         while !next.is_empty() {
             asked.extend(query_nodes(&self.env, next, self.time_limit.min(NODE_TIMEOUT)).await);
             let known = |address: &String| asked.iter().any(|node| node.address == *address);
@@ -207,7 +227,8 @@ impl Admin {
     /// Returns the address of a configured meta node that runs but does not accept this command's certificate or
     /// secret, with the reason.
     pub async fn denial(&self) -> Option<(String, String)> {
-        let reactions = access_to_each(&self.env, &self.addresses, self.time_limit.min(NODE_TIMEOUT)).await;
+        let reactions =
+            access_to_each(&self.env, &self.client.addresses(), self.time_limit.min(NODE_TIMEOUT)).await;
         reactions.into_iter().find_map(|(address, access)| match access {
             Access::Denied(reason) => Some((address, reason)),
             Access::Granted | Access::NoAnswer => None,
@@ -234,7 +255,7 @@ impl Admin {
     /// Queries each configured meta node directly, and returns a text that explains why the leader does not
     /// reply.
     async fn explain(&self, time_limit: Duration) -> String {
-        describe_replies(&query_nodes(&self.env, self.addresses.clone(), time_limit.min(NODE_TIMEOUT)).await)
+        describe_replies(&query_nodes(&self.env, self.client.addresses(), time_limit.min(NODE_TIMEOUT)).await)
     }
 
     /// Calls meta's leader, retrying until it replies, refuses permanently, or the timeout expires.
@@ -301,7 +322,7 @@ async fn access(env: &Env, address: &str, time_limit: Duration) -> Access {
 }
 
 /// Formats each meta node's reply or error as part of one error message.
-fn describe_replies(metas: &[MetaNodeReply]) -> String {
+pub(crate) fn describe_replies(metas: &[MetaNodeReply]) -> String {
     let node = |node: &MetaNodeReply| match &node.answer {
         Err(why) => format!("{}: {why}", node.address),
         Ok(members) if members.leader.is_some() => {

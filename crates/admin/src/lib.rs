@@ -1,8 +1,9 @@
-//! Administration of a cluster: its status, its diagnosis and the steps of a restore. Returns data, and prints nothing.
+//! Administration of a cluster: its status, its activity, its diagnosis, and the checks before a change. Returns data, and prints nothing.
 //!
 //! [`Admin`] calls meta. [`Overview`] is everything that meta reports, and [`rows`] arranges it for tables and JSON.
-//! Protobuf messages and gRPC statuses do not leave this crate.
+//! Of the protobuf messages, only those with plain figures leave this crate.
 
+pub mod activity;
 mod api;
 pub mod doctor;
 pub mod moves;
@@ -11,11 +12,11 @@ mod overview;
 mod processes;
 pub mod replicas;
 mod reports;
-pub mod restore;
 pub mod roles;
 pub mod rows;
 #[doc(hidden)]
 pub mod sample;
+pub mod stores;
 
 pub use self::{
     api::{Admin, AdminError, Snapshot},

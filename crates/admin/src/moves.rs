@@ -57,6 +57,10 @@ pub enum Phase {
 }
 
 impl Phase {
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
     pub fn has_ended(self) -> bool {
         matches!(self, Self::Done | Self::Cancelled)
     }
@@ -89,7 +93,7 @@ impl From<MoveStatus> for MoveRow {
     }
 }
 
-fn rows(moves: Vec<MoveStatus>) -> Vec<MoveRow> {
+pub(crate) fn rows(moves: Vec<MoveStatus>) -> Vec<MoveRow> {
     moves.into_iter().map(MoveRow::from).collect()
 }
 

@@ -91,6 +91,57 @@ pub fn time(time_ms: u64) -> String {
     time.format("%Y-%m-%d %H:%M:%S%.3f UTC").to_string()
 }
 
+/// Formats Unix milliseconds to the second: `2026-12-25 21:57:03 UTC`.
+pub fn second(time_ms: u64) -> String {
+    let time = DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default();
+    time.format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+/// Formats the age of something, given in milliseconds, as `12 s ago` or `3 h ago`.
+pub fn ago(age_ms: u64) -> String {
+    match age_ms / 1000 {
+        seconds @ 0..120 => format!("{seconds} s ago"),
+        seconds @ 120..7200 => format!("{} min ago", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h ago", seconds / 3600),
+        seconds => format!("{} days ago", seconds / 86_400),
+    }
+}
+
+/// Formats microseconds with two or three digits: `340 µs`, `1.2 ms`, `60 s`.
+pub fn micros(duration_us: u64) -> String {
+    match duration_us {
+        0..1000 => format!("{duration_us} µs"),
+        1000..1_000_000 => format!("{} ms", amount(duration_us as f64 / 1e3)),
+        _ => format!("{} s", amount(duration_us as f64 / 1e6)),
+    }
+}
+
+/// Formats a number for people: `0.5`, `12`, `1,234,567`.
+pub fn amount(number: f64) -> String {
+    if number < 9.95 {
+        return format!("{number:.1}").trim_end_matches(".0").to_owned();
+    }
+    let digits = format!("{number:.0}");
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",")
+}
+
+/// Formats a client's bytes as text that is safe in any terminal or page: all that is not printable is escaped.
+pub fn printable(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '"' | '\'' => text.push(character),
+                _ if character.is_ascii() => text.extend((character as u8).escape_ascii().map(char::from)),
+                _ => text.extend(character.escape_debug()),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
 /// Formats a byte count with a binary unit, such as `1.5 GiB`.
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -115,6 +166,18 @@ mod tests {
         assert_eq!(bytes(3 << 40), "3.0 TiB");
         assert_eq!((duration(340), duration(12_400)), ("340 ms".to_owned(), "12 s".to_owned()));
         assert_eq!((count(1, "slot"), count(0, "slot")), ("1 slot".to_owned(), "0 slots".to_owned()));
+    }
+
+    #[test]
+    fn figures_are_short() {
+        assert_eq!([0.0, 0.54, 9.96, 1234567.0].map(amount), ["0", "0.5", "10", "1,234,567"]);
+        assert_eq!([340, 1234, 60_000_000].map(micros), ["340 µs", "1.2 ms", "60 s"]);
+    }
+
+    #[test]
+    fn no_name_controls_a_terminal() {
+        assert_eq!(printable("é \"a\"\x1b[2J\n\\\u{202e}".as_bytes()), r#"é "a"\x1b[2J\n\\\u{202e}"#);
+        assert_eq!(printable(b"\xff\0"), r"\xff\x00");
     }
 
     #[test]

@@ -186,16 +186,20 @@ pub struct Coordinator {
     pub archive_error: String,
     /// The nodes that have not proved that they see the archive, with the reasons; `None` without a check.
     pub unproven: Option<Vec<String>>,
+    /// The number of moments before flushes that are not in the archive yet.
+    pub unrecorded_flushes: u32,
 }
 
 impl Coordinator {
     /// Returns a sentence for each failure in the report.
     pub fn failures(&self) -> Vec<String> {
         let Self { archive_error, error, deletion_error, .. } = self;
-        let failures: [(&str, &str); 3] = [
+        let waiting = if self.unrecorded_flushes > 0 { "it waits for the archive" } else { "" };
+        let failures: [(&str, &str); 4] = [
             ("no copy can be made", if error == archive_error { "" } else { archive_error }),
             ("backups are not being recorded", error),
             ("old backups are not being deleted", deletion_error),
+            ("the moment before a flush is not recorded yet", waiting),
         ];
         let present = failures.into_iter().filter(|(_, cause)| !cause.is_empty());
         present.map(|(what, cause)| format!("{what}: {cause}")).collect()
@@ -219,10 +223,27 @@ impl From<v1::BackupStatus> for Coordinator {
             keys: copy.keys,
             keys_total: copy.keys_total,
         });
-        let v1::BackupStatus { restorable_ms, error, deletion_error, repeating, check, .. } = status;
+        let v1::BackupStatus {
+            restorable_ms,
+            error,
+            deletion_error,
+            repeating,
+            check,
+            unrecorded_flushes,
+            ..
+        } = status;
         let archive_error = check.iter().flat_map(|check| [&*check.error, &*check.refusal]).collect();
         let unproven = check.map(|check| check.unproven);
-        Self { copy, restorable_ms, error, deletion_error, repeating, archive_error, unproven }
+        Self {
+            copy,
+            restorable_ms,
+            error,
+            deletion_error,
+            repeating,
+            archive_error,
+            unproven,
+            unrecorded_flushes,
+        }
     }
 }
 
@@ -260,6 +281,8 @@ pub struct StoreHealth {
     pub disk_free_bytes: u64,
     /// The size of the node's disk in bytes; 0 if it does not report one.
     pub disk_total_bytes: u64,
+    /// The bytes of the node's databases and log; 0 if it does not report them.
+    pub disk_used_bytes: u64,
     /// The free bytes below which the node refuses writes; `None` if it or meta is too old to report them.
     pub disk_reserve_bytes: Option<u64>,
     pub replicas: Vec<ReplicaReport>,
@@ -279,6 +302,8 @@ pub struct ReplicaReport {
     /// The members that have not answered for seconds. Only the group's leader reports them.
     pub unreached: Vec<ReplicaId>,
     pub keys: u64,
+    /// The stored bytes of the keys. Only the group's leader reports them.
+    pub data_bytes: Option<u64>,
     pub failed: bool,
     /// True if the replica has no data of its group yet.
     pub blank: bool,
@@ -403,6 +428,7 @@ impl From<v1::StoreHealth> for StoreHealth {
             clock_skew_ms: store.clock_skew_ms,
             disk_free_bytes: store.disk_free_bytes,
             disk_total_bytes: store.disk_total_bytes,
+            disk_used_bytes: store.disk_used_bytes,
             disk_reserve_bytes: store.disk_reserve_bytes,
             replicas: store.replicas.into_iter().map(ReplicaReport::from).collect(),
             process: store.process.map(Into::into),
@@ -422,6 +448,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             voters: report.voters.into_iter().map(ReplicaId).collect(),
             unreached: report.unreached.into_iter().map(ReplicaId).collect(),
             keys: report.keys,
+            data_bytes: report.slots.as_ref().map(|slots| slots.bytes),
             failed: report.failed,
             blank: report.blank,
             loading: report.loading,

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Catalog, CopyRecord, Error, Expired, Identities, MomentId, MomentRecord, Object, Recipients, Settings,
-    Store, record,
+    Catalog, CopyRecord, Error, Expired, Identities, Loss, MomentId, MomentRecord, Object, Recipients,
+    Settings, Store, record,
 };
 
 const MOMENTS: &str = "moments";
 const COPIES: &str = "copies";
+const LOSSES: &str = "losses";
 const SHARED: &str = "shared";
 const NO_PREVIOUS: &str = "none";
 /// The zstd level. Higher ones cost CPU that clients need.
@@ -90,6 +91,38 @@ impl Archive {
     /// Lists the copies alone, which are far fewer than the moments.
     pub fn copies(&self) -> Result<BTreeSet<MomentId>, Error> {
         Ok(self.store.list(&self.path(COPIES))?.into_keys().filter_map(|id| id.parse().ok()).collect())
+    }
+
+    /// Reads the record of each copy. A record that is damaged or too new gives its error, and one that was deleted
+    /// meanwhile is left out.
+    pub fn copy_records(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<BTreeMap<MomentId, Result<CopyRecord, Error>>, Error> {
+        let mut copies = BTreeMap::new();
+        for &id in &catalog.copies {
+            match self.copy(id) {
+                read @ (Ok(_) | Err(Error::Damaged(_) | Error::TooNew(_))) => _ = copies.insert(id, read),
+                Err(Error::Missing(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(copies)
+    }
+
+    fn loss_path(&self, loss: &Loss) -> String {
+        self.path(&format!("{LOSSES}/{}", loss.name()))
+    }
+
+    /// Marks a loss, unless it is marked.
+    pub fn put_loss(&self, loss: &Loss) -> Result<(), Error> {
+        let path = self.loss_path(loss);
+        if self.has(&path, LOSSES.as_bytes())? { Ok(()) } else { self.store.put(&path, LOSSES.into()) }
+    }
+
+    /// Lists the marks of losses.
+    pub(crate) fn losses(&self) -> Result<Vec<Loss>, Error> {
+        Ok(self.store.list(&self.path(LOSSES))?.keys().filter_map(|name| Loss::parse(name)).collect())
     }
 
     /// Stores a piece of data of the moment `id` under the name `file`.
@@ -235,6 +268,9 @@ impl Archive {
         let moments = expired.moments.iter().filter_map(|id| catalog.moments.get_key_value(id));
         self.store.delete(moments.map(|(&id, &previous)| self.moment_path(id, previous)))?;
         self.store.delete(expired.copies.iter().map(|&id| self.copy_path(id)))?;
+        let losses = if expired.moments.is_empty() { Vec::new() } else { self.losses()? };
+        let obsolete = losses.iter().filter(|loss| expired.moments.contains(&loss.moment));
+        self.store.delete(obsolete.map(|loss| self.loss_path(loss)))?;
         expired.moments.iter().try_for_each(|&id| self.discard((Area::Tail, id)))?;
         expired.copies.iter().try_for_each(|&id| self.discard((Area::Copy, id)))
     }

@@ -21,11 +21,6 @@ fn utc(time_ms: u64) -> DateTime<Utc> {
     DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default()
 }
 
-/// Formats Unix milliseconds for people: `2026-12-25 21:57:03 UTC`.
-pub fn format_time(time_ms: u64) -> String {
-    utc(time_ms).format("%Y-%m-%d %H:%M:%S UTC").to_string()
-}
-
 impl fmt::Display for MomentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:08x}", utc(self.time_ms).format(ID_TIME), self.nonce)
@@ -69,7 +64,6 @@ mod tests {
         let id = MomentId { time_ms: 1_798_235_823_118, nonce: 0xab12 };
         assert_eq!(id.to_string(), "20261225T215703.118Z-0000ab12");
         assert_eq!(id.to_string().parse(), Ok(id));
-        assert_eq!(format_time(id.time_ms), "2026-12-25 21:57:03 UTC");
         for wrong in ["", "none", "20261225T215703.118Z-ab12", "20261225T215703.118Z-0000ab12.bak"] {
             assert!(wrong.parse::<MomentId>().is_err(), "{wrong}");
         }

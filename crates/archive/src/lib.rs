@@ -8,6 +8,7 @@
 //!   tail-data/<id>/<group>-<n>        the log entries since the previous moment
 //!   copy-data/<id>/<group>-<n>        the key-value pairs of a group
 //!   …-data/<id>/settings              the cluster's [`Settings`]
+//!   losses/<id>_<keys>_<keys|flush>   a mark: many keys vanished after this moment
 //!   probes/<id>/<node>                the proof that a node sees this archive; deleted at once
 //!   shared                            a mark: two nodes have once seen this archive
 //! ```
@@ -27,15 +28,19 @@ mod directory;
 mod error;
 mod id;
 mod keys;
+mod listing;
 mod location;
+mod loss;
 mod record;
 mod store;
 
 pub use catalog::{Catalog, Expired, Route};
 pub use cluster::{Archive, Area};
 pub use error::Error;
-pub use id::{MomentId, format_time};
+pub use id::MomentId;
 pub use keys::{Identities, Recipients, generate_key};
+pub use listing::{CopyRow, Listing, Range};
 pub use location::Location;
+pub use loss::Loss;
 pub use record::{CopyRecord, GroupPart, MomentRecord, Object, Place, Settings};
 pub use store::Store;

@@ -76,12 +76,20 @@ pub struct Settings {
 }
 
 impl MomentRecord {
+    pub fn keys(&self) -> u64 {
+        self.groups.values().map(|part| part.keys).sum()
+    }
+
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.groups.values().flat_map(|part| &part.objects).chain(&self.settings)
     }
 }
 
 impl CopyRecord {
+    pub fn keys(&self) -> u64 {
+        self.groups.values().map(|part| part.keys).sum()
+    }
+
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.groups.values().flat_map(|part| &part.objects).chain([&self.settings])
     }

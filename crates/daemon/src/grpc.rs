@@ -172,9 +172,8 @@ pub async fn serve_in(
     let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
         let env = env.clone();
         async move {
-            let (io, caller) = env.security.accept(&*env.entropy, accepted).await?;
-            let is_refused = matches!(caller, Caller::Refused(_));
-            let end = is_refused.then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
+            let (io, caller) = env.security.accept(&*env.entropy, &env.clock, accepted).await?;
+            let end = caller.is_stranger().then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
             Some(io::Result::Ok(ServerIo { io: buffered(io), caller, end }))
         }
     }));
@@ -216,7 +215,8 @@ impl AsyncRead for ServerIo {
         cx: &mut task::Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> task::Poll<io::Result<()>> {
-        if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
+        if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) && self.caller.is_stranger()
+        {
             return task::Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         Pin::new(&mut self.io).poll_read(cx, buf)

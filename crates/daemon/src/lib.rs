@@ -25,5 +25,6 @@ pub mod security;
 pub mod service;
 pub mod tls;
 pub mod unix_socket;
+pub mod usage;
 
 pub use host::UNSENT_BYTES_MAX;

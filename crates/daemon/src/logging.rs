@@ -10,12 +10,21 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::{
-    EnvFilter, Layer, Registry, fmt, fmt::writer::BoxMakeWriter, layer::SubscriberExt, reload,
-    util::SubscriberInitExt,
+    EnvFilter, Layer, Registry, filter::filter_fn, fmt, fmt::writer::BoxMakeWriter, layer::SubscriberExt,
+    reload, util::SubscriberInitExt,
 };
 
 /// The default log filter. openraft is limited to warnings, because it is very verbose at `info`.
 pub const DEFAULT_FILTER: &str = "info,openraft=warn";
+
+/// The modules of openraft that log an error when they find their Raft core stopped, as they do at every normal stop.
+/// The core logs a failure itself.
+const ECHOING: [&str; 4] = [
+    "openraft::raft",
+    "openraft::core::heartbeat",
+    "openraft::core::sm::handle",
+    "openraft::storage::callback",
+];
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,9 +97,17 @@ fn init_writer(options: &Options, writer: BoxMakeWriter) -> Result<(), LogError>
         Format::Text => lines.boxed(),
         Format::Json => lines.json().boxed(),
     };
-    let subscriber = tracing_subscriber::registry().with(filter).with(lines);
+    let subscriber =
+        tracing_subscriber::registry().with(filter).with(filter_fn(|event| !is_echo(event))).with(lines);
     subscriber.try_init().map_err(|_| LogError::AlreadySetUp)?;
     FILTER.set(handle).map_err(|_| LogError::AlreadySetUp)
+}
+
+fn is_echo(event: &tracing::Metadata<'_>) -> bool {
+    let is_within = |module: &&str| {
+        event.target().strip_prefix(*module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    *event.level() == tracing::Level::ERROR && ECHOING.iter().any(is_within)
 }
 
 /// Replaces the log filter of this process.

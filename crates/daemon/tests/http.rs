@@ -31,9 +31,9 @@ fn health_readiness_metrics_and_log_level() {
         let commands = Counter::<u64>::default();
         registry.register("commands", "Commands executed", commands.clone());
         let (readiness, stop) = (Readiness::default(), CancellationToken::new());
-        let addr = http::start(&Env::real(), "127.0.0.1:0", registry, readiness.clone(), stop.clone())
-            .await
-            .unwrap();
+        let env = Env::real();
+        let part = env.show(daemon::tls::Role::Proxy, registry, &readiness);
+        let addr = env.serve(http::Site::of(&part), "127.0.0.1:0", stop.clone()).await.unwrap();
 
         assert!(ask(addr, "GET", "/healthz", "").await.starts_with("HTTP/1.1 200"));
         assert!(ask(addr, "GET", "/readyz", "").await.starts_with("HTTP/1.1 503"));

@@ -3,6 +3,7 @@
 use std::{io, net::ToSocketAddrs as _, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use client::{Connection, Limits, Reply};
 use commands::{CommandError, Id, error::NamespaceError};
 use daemon::{env::Env, tls::Connector};
@@ -18,8 +19,8 @@ use crate::printable;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A batch is sent when it has this many keys, or [`BATCH_BYTES_MAX`] bytes.
-const BATCH_KEYS_MAX: usize = 2000;
-const BATCH_BYTES_MAX: usize = 2 << 20;
+pub(crate) const BATCH_KEYS_MAX: usize = 2000;
+pub(crate) const BATCH_BYTES_MAX: usize = 2 << 20;
 const LIMITS: Limits = Limits { line_bytes: 64 << 10, bulk_bytes: 64 << 10, timeout: CONNECT_TIMEOUT };
 
 /// The proxy that an import writes to.
@@ -34,6 +35,8 @@ pub struct Destination {
     /// The key of each command in the batch that has not been sent yet.
     batch_keys: Vec<Key>,
     restored: u64,
+    /// The number of keys that existed and were left alone; `None` if such a key is an error.
+    pub(crate) kept: Option<u64>,
 }
 
 impl Destination {
@@ -54,6 +57,7 @@ impl Destination {
             db: 0,
             batch_keys: Vec::new(),
             restored: 0,
+            kept: None,
         })
     }
 
@@ -112,14 +116,27 @@ impl Destination {
             match self.reply() {
                 Ok(_) => self.restored += 1,
                 Err(error) if error.is::<OnNamespace>() => namespaces.push(key),
+                Err(error) if error.to_string().starts_with("BUSYKEY") && self.keep() => {}
                 Err(error) => return Err(error.context(context(&key))),
             }
         }
         for key in namespaces {
             self.fill_namespace(&key).with_context(|| context(&key))?;
-            self.restored += 1;
         }
         Ok(())
+    }
+
+    /// Counts an existing key as kept. Returns false if it is an error instead.
+    fn keep(&mut self) -> bool {
+        self.kept.as_mut().map(|kept| *kept += 1).is_some()
+    }
+
+    /// Returns, for each of the names, whether such a key exists in the database.
+    pub(crate) fn exist(&mut self, db: u64, names: &[Bytes]) -> anyhow::Result<Vec<bool>> {
+        self.select(db)?;
+        names.iter().for_each(|name| self.connection.queue(&[&b"EXISTS"[..], name]));
+        self.send()?;
+        names.iter().map(|_| Ok(self.reply()? != "0")).collect()
     }
 
     /// Writes a hash field by field, because a namespace rule covers its name.
@@ -133,7 +150,10 @@ impl Destination {
             _ => bail!("a namespace rule covers it, but it is not a hash without expiry time"),
         };
         let existed = self.call(&[if self.replace { b"DEL" } else { b"EXISTS" }, &key.name])? != "0";
-        ensure!(self.replace || !existed, "a namespace of this name exists");
+        if existed && !self.replace {
+            ensure!(self.keep(), "a namespace of this name exists");
+            return Ok(());
+        }
         for fields in fields.chunks(BATCH_KEYS_MAX) {
             for Field { name, value, expiry_ms } in fields {
                 match expiry_ms.map(|when_ms| when_ms.to_string()) {
@@ -153,6 +173,7 @@ impl Destination {
             self.send()?;
             fields.iter().try_for_each(|_| self.reply().map(drop))?;
         }
+        self.restored += 1;
         Ok(())
     }
 

@@ -18,6 +18,7 @@ mod foreign;
 mod fuzz;
 mod input;
 mod manifest;
+pub mod merge;
 mod overlap;
 mod records;
 mod replay;

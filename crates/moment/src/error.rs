@@ -29,7 +29,8 @@ impl Error {
     pub(crate) fn of(group: GroupId, status: &Status) -> Self {
         match status.code() {
             Code::ResourceExhausted => Self::Busy,
-            Code::Unimplemented => Self::Outdated(group),
+            // A node refuses a step that it does not know as an invalid argument.
+            Code::Unimplemented | Code::InvalidArgument => Self::Outdated(group),
             Code::FailedPrecondition => Self::Refused(status.message().to_owned()),
             _ => Self::Group { group, cause: grpc::cause_of(status) },
         }

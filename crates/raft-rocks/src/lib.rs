@@ -21,7 +21,7 @@ pub use config::{RaftTimings, elect_after, raft_config};
 pub use early_election::elect_early;
 pub use log::{
     AdaptiveExecutor, Durability, GroupLog, InlineExecutor, LogExecutor, LogOptions, LogStore, LogUsage,
-    SimDisk,
+    SimDisk, TimedExecutor,
 };
 pub use network::{
     CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, NodeHealth, PeerNetwork,

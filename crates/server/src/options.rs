@@ -57,6 +57,9 @@ daemon::server_options! {
         /// Roles to run on this host: any of `meta`, `storage` and `proxy`. Empty: all three, with a meta
         /// node only while the cluster needs it.
         pub roles: Vec<Role> = Vec::new(),
+        /// host:port of the HTTP listener for the console, and for the health checks and metrics of all roles;
+        /// disabled if not set.
+        pub http_listen: Option<String> = None,
     }
 }
 
@@ -78,6 +81,7 @@ impl Options {
 /// Reports what would stop the start before any role is loaded.
 fn inspect(options: &Options, inspection: &mut Inspection) {
     inspection.directory("data_dir", &options.data_dir);
+    inspection.listeners(&[("http_listen", options.http_listen.as_deref())]);
     if inspection.is_check()
         && options.advertise.is_empty()
         && let Some(name) = hosts::awaited(&options.hosts())
@@ -96,6 +100,7 @@ fn problems(options: &Options) -> Vec<(&'static str, String)> {
         ));
     }
     problems.extend(options.security().problems());
+    problems.extend(daemon::meta_client::listen_problems(&[("http_listen", options.http_listen.as_deref())]));
     let hosts = options.hosts();
     if let Some(twice) = hosts.iter().find(|host| hosts.iter().filter(|other| other == host).count() > 1) {
         problems.push(("join", format!("`{}` is named twice", twice.name)));

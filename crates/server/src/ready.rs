@@ -23,6 +23,8 @@ const REPLY_BYTES_MAX: u64 = 4096;
 pub struct Ready {
     pub cluster: ClientPort,
     pub plain: Option<ClientPort>,
+    /// The address of the console, if the server has an HTTP listener.
+    pub console: Option<String>,
     pub data_dir: PathBuf,
     /// True if the meta or storage node obeys anyone on the network.
     pub is_open: bool,
@@ -38,9 +40,12 @@ pub struct ClientPort {
 
 impl ClientPort {
     fn new(listen: &str, tls: PortTls) -> Self {
-        let address = listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-        Self { address, requires_tls: tls == PortTls::Yes }
+        Self { address: from_this_machine(listen), requires_tls: tls == PortTls::Yes }
     }
+}
+
+fn from_this_machine(listen: &str) -> String {
+    listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:")
 }
 
 /// Waits until this server's proxy is `listening` and serves keys, then calls `started`. The future never completes,
@@ -56,6 +61,9 @@ pub(crate) fn announce(
     let ready = proxy.map(|proxy| Ready {
         cluster: ClientPort::new(&proxy.listen, proxy.cluster_listener_tls),
         plain: proxy.plain_listen.as_deref().map(|listen| ClientPort::new(listen, proxy.plain_listener_tls)),
+        console: options.http_listen.as_ref().or(proxy.http_listen.as_ref()).map(|listen| {
+            format!("{}://{}/", if proxy.tls_http { "https" } else { "http" }, from_this_machine(listen))
+        }),
         data_dir: options.data_dir.clone(),
         is_open: roles.is_open(),
     });
@@ -78,14 +86,17 @@ pub(crate) fn announce(
 async fn until_served(env: &Env, proxy: Option<&ClientPort>, meta: &MetaClient) {
     let mut reminder = Reminder::default();
     let is_ready = async || {
+        // A probe of a cluster that is still being founded would count as a slow command and as an error.
+        let Some(state) = state(meta).await.filter(|state| state.groups.values().any(|group| group.formed))
+        else {
+            return false;
+        };
         if let Some(proxy) = proxy
             && let Some(is_served) = is_served(env, &proxy.address).await
         {
             return is_served;
         }
-        let has_formed =
-            |state: ClusterState| !state.groups.is_empty() && state.groups.values().all(|group| group.formed);
-        state(meta).await.is_some_and(has_formed)
+        state.groups.values().all(|group| group.formed)
     };
     while !is_ready().await {
         if reminder.is_due() {

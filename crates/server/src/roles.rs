@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use daemon::{
     config::{self, Action, ConfigError, Origin, Problem, load_table},
-    logging,
+    logging, tls,
 };
 
 use crate::{
@@ -102,6 +102,7 @@ impl Roles {
         let conflicts = proxy.iter().flat_map(config::Options::check);
         refuse(conflicts.map(|(key, fix)| problem("proxy", key, fix)).collect())?;
         let roles = Self { meta, storage, proxy, meta_addresses };
+        refuse(roles.clash_with(options.http_listen.as_deref()).into_iter().collect())?;
         refuse(roles.missed_meta().filter(|_| is_alone).into_iter().collect())?;
         Ok(roles)
     }
@@ -142,6 +143,31 @@ impl Roles {
         let of_proxy =
             self.proxy.iter().flat_map(proxy::Options::listeners).map(|(key, at)| ("proxy", key, at));
         of_nodes.chain(of_proxy).filter_map(|(role, key, address)| Some((role, key, address?))).collect()
+    }
+
+    /// Returns the roles that run.
+    pub fn running(&self) -> Vec<tls::Role> {
+        let runs = [self.meta.is_some(), self.storage.is_some(), self.proxy.is_some()];
+        [tls::Role::Meta, tls::Role::Storage, tls::Role::Proxy]
+            .into_iter()
+            .zip(runs)
+            .filter_map(|(role, runs)| runs.then_some(role))
+            .collect()
+    }
+
+    /// Returns a problem if a role listens on the port of the server's own HTTP listener.
+    fn clash_with(&self, http_listen: Option<&str>) -> Option<Problem> {
+        let (role, key, address) = self
+            .listeners()
+            .into_iter()
+            .find(|other| http_listen.is_some_and(|own| config::overlap(own, other.2)))?;
+        Some(problem(
+            role,
+            key,
+            format!(
+                "`{address}` is also the port of the server's `http_listen`: remove it, or choose another port"
+            ),
+        ))
     }
 
     /// Returns a problem if another role looks for the only meta node on a port on which that does not listen.

@@ -6,6 +6,8 @@ use anyhow::{Context as _, anyhow};
 use daemon::{
     config::Action,
     env::Env,
+    http::Site,
+    meta_client::MetaClient,
     process::{CancellationToken, block_on},
     service::{Handle, Service, Serving, Started},
 };
@@ -87,6 +89,18 @@ async fn run(
     contacts.stored_cluster().into_iter().for_each(|id| env.local.set_cluster_id(id));
     let directories = Directories::open(&options, &roles);
     let false_start = FalseStart::of(&options, &roles);
+
+    let ended = CancellationToken::new();
+    let _on_return = ended.clone().drop_guard();
+    if let Some(addr) = &options.http_listen {
+        let meta = MetaClient::new(secured.clone(), roles.meta_addresses.clone());
+        let site =
+            Site::of_all(env.parts.clone(), roles.running()).with_pages(web_console::pages(&secured, &meta));
+        secured
+            .serve(site, addr, ended)
+            .await
+            .with_context(|| format!("http_listen: cannot listen on {addr}"))?;
+    }
 
     let process_restart = switches.start_anew;
     let start_anew = || process_restart.map_or_else(|| anyhow!("start this server again"), |start| start());

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Feature, Refused};
+use crate::{ClusterState, Feature, Group, GroupId, Refused};
 
 /// The first cluster format with backups and restores.
 pub const FORMAT_WITH_BACKUPS: u32 = Feature::Backups.format().0;
@@ -84,12 +84,28 @@ pub struct CopySummary {
 }
 
 impl Backups {
+    /// Returns true if the policy records moments between the copies.
+    pub fn records_moments(&self) -> bool {
+        self.policy.is_some_and(|policy| policy.log_s > 0)
+    }
+
+    /// Returns true if the policy `new` deletes no backup that is kept now.
+    pub fn are_kept_by(&self, new: &BackupPolicy) -> bool {
+        self.completed == 0
+            || self.policy.is_some_and(|old| new.keep_s >= old.keep_s && new.log_s >= old.log_s)
+    }
+
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl ClusterState {
+    /// Returns the group whose leader coordinates the backups: the first one with slots.
+    pub fn coordinating_group(&self) -> Option<(&GroupId, &Group)> {
+        self.groups.iter().find(|(_, group)| !group.slots.is_empty())
+    }
+
     fn backups_mut(&mut self) -> Result<&mut Backups, Refused> {
         if !self.allows(Feature::Backups) { Err(Refused::EarlierFormat) } else { Ok(&mut self.backups) }
     }

@@ -39,4 +39,5 @@ pub use proxies::{ProxyDetails, host_of};
 pub use settings::{DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, Setting, Settings};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
 pub use state::{ClusterState, Group, Proxy, Replica, Start, StorageNode, StorePhase};
+pub use stores::DISK_RESERVE_BYTES;
 pub use users::{User, Users, UsersChange};

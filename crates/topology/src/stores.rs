@@ -7,6 +7,9 @@
 
 use crate::{ClusterState, Feature, Refused, Start, StorageNode, StoreId, StorePhase, host_of};
 
+/// The free bytes below which a storage node refuses writes, unless it is configured otherwise.
+pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
+
 type Done = Result<(), Refused>;
 
 impl ClusterState {

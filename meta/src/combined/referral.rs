@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use daemon::grpc;
 use proto::v1::{
-    self, AddLearnerRequest, ApplyRequest, ApplyResponse, ChangeAddressRequest, GetHealthRequest,
-    GetHealthResponse, GetStateRequest, GetStateResponse, Heartbeat, MembersRequest, MembersResponse,
-    PromoteRequest, RegisterProxyRequest, RegisterProxyResponse, RegisterStorageRequest,
-    RegisterStorageResponse, RemoveRequest, WatchEvent,
+    activity_server::{Activity, ActivityServer},
     meta_admin_server::{MetaAdmin, MetaAdminServer},
     meta_server::{Meta, MetaServer},
+    *,
 };
 use tonic::{Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 use topology::FORMAT;
@@ -19,7 +17,7 @@ use super::Contacts;
 use crate::{
     history::HistoryId,
     peers::{self, PeerReply},
-    service::redirect,
+    service::{redirect, reflection},
 };
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -32,27 +30,22 @@ struct Referral {
     contacts: Arc<Contacts>,
 }
 
-pub(super) fn router(id: u64, peers: Vec<String>, contacts: Arc<Contacts>) -> grpc::Router {
+pub(super) fn router(id: u64, peers: Vec<String>, contacts: Arc<Contacts>) -> anyhow::Result<grpc::Router> {
     let referral = Referral { id, peers, contacts: contacts.clone() };
     let admit = move |request: Request<()>| {
         contacts.hear(&request);
         contacts.own_cluster().admit(&request).map(|_| request)
     };
     let admin = MetaAdminServer::new(referral.clone()).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
-    grpc::server()
-        .add_service(InterceptedService::new(MetaServer::new(referral), admit.clone()))
+    Ok(grpc::server()
+        .add_service(InterceptedService::new(MetaServer::new(referral.clone()), admit.clone()))
+        .add_service(InterceptedService::new(ActivityServer::new(referral), admit.clone()))
         .add_service(InterceptedService::new(admin, admit))
+        .add_service(reflection()?))
 }
 
 impl Referral {
-    fn refer<T>(&self) -> Reply<T> {
-        Err(redirect(self.contacts.latest().leader().map(|(addr, _)| addr.to_owned())))
-    }
-}
-
-#[tonic::async_trait]
-impl MetaAdmin for Referral {
-    async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersResponse> {
+    fn last_heard(&self) -> Response<MembersResponse> {
         let heard = self.contacts.latest().group().map(|(_, reply)| reply.clone()).unwrap_or_default();
         let view = MembersResponse {
             members: heard.view.members,
@@ -64,75 +57,77 @@ impl MetaAdmin for Referral {
             ..MembersResponse::default()
         };
         let history_id = heard.history_id.or_else(|| HistoryId::new(&self.contacts.living_cluster()?, None));
-        Ok(peers::encode_reply(PeerReply { view, history_id, process: None }))
+        peers::encode_reply(PeerReply { view, history_id, process: None })
     }
 
-    async fn get_state(&self, _: Request<GetStateRequest>) -> Reply<GetStateResponse> {
-        self.refer()
-    }
-
-    async fn get_health(&self, _: Request<GetHealthRequest>) -> Reply<GetHealthResponse> {
-        self.refer()
-    }
-
-    async fn apply(&self, _: Request<ApplyRequest>) -> Reply<ApplyResponse> {
-        self.refer()
-    }
-
-    async fn split_group(&self, _: Request<v1::SplitGroupRequest>) -> Reply<v1::MovePlan> {
-        self.refer()
-    }
-
-    async fn merge_groups(&self, _: Request<v1::MergeGroupsRequest>) -> Reply<v1::MovePlan> {
-        self.refer()
-    }
-
-    async fn move_slots(&self, _: Request<v1::MoveSlotsRequest>) -> Reply<v1::MovePlan> {
-        self.refer()
-    }
-
-    async fn grow(&self, _: Request<v1::GrowRequest>) -> Reply<v1::MovePlan> {
-        self.refer()
-    }
-
-    async fn list_moves(&self, _: Request<v1::ListMovesRequest>) -> Reply<v1::MoveList> {
-        self.refer()
-    }
-
-    async fn cancel_move(&self, _: Request<v1::CancelMoveRequest>) -> Reply<v1::MoveList> {
-        self.refer()
-    }
-
-    async fn add_learner(&self, _: Request<AddLearnerRequest>) -> Reply<MembersResponse> {
-        self.refer()
-    }
-
-    async fn promote(&self, _: Request<PromoteRequest>) -> Reply<MembersResponse> {
-        self.refer()
-    }
-
-    async fn remove(&self, _: Request<RemoveRequest>) -> Reply<MembersResponse> {
-        self.refer()
-    }
-
-    async fn change_address(&self, _: Request<ChangeAddressRequest>) -> Reply<MembersResponse> {
-        self.refer()
+    fn refer<T>(&self) -> Reply<T> {
+        Err(redirect(self.contacts.latest().leader().map(|(addr, _)| addr.to_owned())))
     }
 }
 
-#[tonic::async_trait]
-impl Meta for Referral {
-    type WatchStream = futures::stream::Empty<Result<WatchEvent, Status>>;
+/// Implements a service: the items in braces as they are, and each listed call by naming the leader.
+macro_rules! refer {
+    ($service:ident { $($own:tt)* } $($call:ident($request:ty) -> $reply:ty;)*) => {
+        #[tonic::async_trait]
+        impl $service for Referral {
+            $($own)*
+            $(async fn $call(&self, _: Request<$request>) -> Reply<$reply> {
+                self.refer()
+            })*
+        }
+    };
+}
 
-    async fn register_storage(&self, _: Request<RegisterStorageRequest>) -> Reply<RegisterStorageResponse> {
-        self.refer()
+refer! {
+    MetaAdmin {
+        async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersResponse> {
+            Ok(self.last_heard())
+        }
     }
+    get_cluster(GetClusterRequest) -> Cluster;
+    get_state(GetStateRequest) -> GetStateResponse;
+    get_health(GetHealthRequest) -> GetHealthResponse;
+    apply(ApplyRequest) -> ApplyResponse;
+    drain_storage(DrainStorageRequest) -> ChangeDone;
+    remove_storage(RemoveStorageRequest) -> ChangeDone;
+    replace_storage(StorageDataRequest) -> ChangeDone;
+    accept_storage(StorageDataRequest) -> ChangeDone;
+    remove_proxy(RemoveProxyRequest) -> ChangeDone;
+    change_proxy(ChangeProxyRequest) -> ChangeDone;
+    share_slots(ShareSlotsRequest) -> ChangeDone;
+    announce(AnnounceRequest) -> ChangeDone;
+    add_namespace(NamespaceRequest) -> ChangeDone;
+    remove_namespace(NamespaceRequest) -> ChangeDone;
+    set_backup_policy(SetBackupPolicyRequest) -> ChangeDone;
+    forget_archive(ForgetArchiveRequest) -> ChangeDone;
+    configure(ClusterSettings) -> ChangeDone;
+    set_user(SetUserRequest) -> ChangeDone;
+    restore_libraries(RestoreLibrariesRequest) -> ChangeDone;
+    repair_slots(RepairSlotsRequest) -> ChangeDone;
+    start_backup(StartBackupRequest) -> BackupStarted;
+    split_group(SplitGroupRequest) -> MovePlan;
+    merge_groups(MergeGroupsRequest) -> MovePlan;
+    move_slots(MoveSlotsRequest) -> MovePlan;
+    grow(GrowRequest) -> MovePlan;
+    list_moves(ListMovesRequest) -> MoveList;
+    cancel_move(CancelMoveRequest) -> MoveList;
+    add_learner(AddLearnerRequest) -> MembersResponse;
+    promote(PromoteRequest) -> MembersResponse;
+    remove(RemoveRequest) -> MembersResponse;
+    change_address(ChangeAddressRequest) -> MembersResponse;
+}
 
-    async fn register_proxy(&self, _: Request<RegisterProxyRequest>) -> Reply<RegisterProxyResponse> {
-        self.refer()
+refer! {
+    Meta {
+        type WatchStream = futures::stream::Empty<Result<WatchEvent, Status>>;
     }
+    register_storage(RegisterStorageRequest) -> RegisterStorageResponse;
+    register_proxy(RegisterProxyRequest) -> RegisterProxyResponse;
+    watch(Streaming<Heartbeat>) -> Self::WatchStream;
+}
 
-    async fn watch(&self, _: Request<Streaming<Heartbeat>>) -> Reply<Self::WatchStream> {
-        self.refer()
-    }
+refer! {
+    Activity {}
+    report(ActivityReport) -> ReportReceipt;
+    get(GetActivityRequest) -> ClusterActivity;
 }

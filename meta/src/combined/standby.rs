@@ -10,7 +10,8 @@ use anyhow::{Context as _, ensure};
 use daemon::{
     env::Env,
     grpc,
-    http::{self, Readiness},
+    http::{Readiness, Site},
+    meta_client::MetaClient,
     reminder::Reminder,
     tls::Role,
 };
@@ -60,11 +61,15 @@ pub(super) async fn run(
     let address = daemon::env::advertised(&options.advertise, listener.local_addr()?)?;
     let identity = Identity { id: new_id(&*env.entropy), address, ..Identity::default() };
     let (peers, readiness) = (options.unnumbered_peers(), Readiness::default());
+    let shown = env.show(Role::Meta, Default::default(), &readiness);
     if let Some(addr) = &options.http_listen {
-        let serving = http::start(&env, addr, Default::default(), readiness.clone(), stop.clone()).await;
+        let client = MetaClient::new(env.clone(), vec![identity.address.clone()]);
+        let serving = env
+            .serve(Site::of(&shown).with_pages(web_console::pages(&env, &client)), addr, stop.clone())
+            .await;
         serving.with_context(|| format!("http_listen: {addr}"))?;
     }
-    let router = referral::router(identity.id, peers.clone(), server.contacts.clone());
+    let router = referral::router(identity.id, peers.clone(), server.contacts.clone())?;
     let mut standby = Standby {
         offer: Offer::new(server, &env, options, &identity),
         options,

@@ -2,18 +2,27 @@
 
 use std::time::Duration;
 
+use ::admin::{Health, stores::Stores};
 use daemon::{security::Caller, tls::Role};
 use proto::v1::{
-    AddLearnerRequest, ApplyRequest, ApplyResponse, CancelMoveRequest, ChangeAddressRequest, ChangeReply,
-    GetHealthRequest, GetHealthResponse, GetStateRequest, GetStateResponse, GrowRequest, ListMovesRequest,
-    MembersRequest, MembersResponse, MergeGroupsRequest, MoveList, MovePlan, MoveSlotsRequest,
-    PromoteRequest, RemoveRequest, SplitGroupRequest, meta_admin_server::MetaAdmin,
+    self, AddLearnerRequest, ApplyRequest, ApplyResponse, CancelMoveRequest, ChangeAddressRequest,
+    ChangeReply, GetHealthRequest, GetHealthResponse, GetStateRequest, GetStateResponse, GrowRequest,
+    ListMovesRequest, MembersRequest, MembersResponse, MergeGroupsRequest, MoveList, MovePlan,
+    MoveSlotsRequest, PromoteRequest, RemoveRequest, SplitGroupRequest, meta_admin_server::MetaAdmin,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
-use topology::{Change, ClusterState, Command, GroupId, MoveId, Refused, Setting, moves::plan::Wish};
+use topology::{
+    BackupRequest, Change, ClusterState, Command, GroupId, MoveId, Refused, Setting, moves::plan::Wish,
+};
 
-use super::{Service, moves::slots_of, not_leader};
+use super::{
+    Service,
+    changes::{self, Planned},
+    cluster,
+    moves::slots_of,
+    not_leader,
+};
 use crate::proposal::{Proposal, ProposalResult};
 
 const OPERATION_BYTES_MAX: usize = 128;
@@ -21,9 +30,94 @@ const OPERATION_BYTES_MAX: usize = 128;
 /// the log.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
 const APPLY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+type Changed = Result<Response<v1::ChangeDone>, Status>;
 
 #[tonic::async_trait]
 impl MetaAdmin for Service {
+    async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {
+        let Stores { state, health } = self.settled().await?;
+        Ok(Response::new(cluster::describe(&state, &health.unwrap_or_default())))
+    }
+
+    async fn drain_storage(&self, request: Request<v1::DrainStorageRequest>) -> Changed {
+        self.change(|stores| changes::drain_storage(stores, request.into_inner())).await
+    }
+
+    async fn remove_storage(&self, request: Request<v1::RemoveStorageRequest>) -> Changed {
+        self.change(|stores| changes::remove_storage(stores, request.into_inner())).await
+    }
+
+    async fn replace_storage(&self, request: Request<v1::StorageDataRequest>) -> Changed {
+        self.change(|stores| changes::replace_storage(stores, request.into_inner())).await
+    }
+
+    async fn accept_storage(&self, request: Request<v1::StorageDataRequest>) -> Changed {
+        self.change(|stores| changes::accept_storage(stores, request.into_inner())).await
+    }
+
+    async fn remove_proxy(&self, request: Request<v1::RemoveProxyRequest>) -> Changed {
+        self.change(|now| changes::remove_proxy(&now.state, &request.get_ref().proxy)).await
+    }
+
+    async fn change_proxy(&self, request: Request<v1::ChangeProxyRequest>) -> Changed {
+        self.change(|now| changes::change_proxy(&now.state, request.into_inner())).await
+    }
+
+    async fn share_slots(&self, _: Request<v1::ShareSlotsRequest>) -> Changed {
+        self.change_by(Command::ShareEvenly {}).await
+    }
+
+    async fn announce(&self, request: Request<v1::AnnounceRequest>) -> Changed {
+        self.change_by(Command::Announce { one_master: request.get_ref().one_master }).await
+    }
+
+    async fn add_namespace(&self, request: Request<v1::NamespaceRequest>) -> Changed {
+        self.change_by(Command::AddNamespace { rule: request.into_inner().rule }).await
+    }
+
+    async fn remove_namespace(&self, request: Request<v1::NamespaceRequest>) -> Changed {
+        self.change_by(Command::RemoveNamespace { rule: request.into_inner().rule }).await
+    }
+
+    async fn set_backup_policy(&self, request: Request<v1::SetBackupPolicyRequest>) -> Changed {
+        self.change(|now| changes::set_backup_policy(&now.state, request.into_inner())).await
+    }
+
+    async fn forget_archive(&self, _: Request<v1::ForgetArchiveRequest>) -> Changed {
+        let commands =
+            vec![Command::SetBackupPolicy { policy: None }, Command::SetArchive { archive: String::new() }];
+        self.change(|_| Ok(commands)).await
+    }
+
+    async fn configure(&self, request: Request<v1::ClusterSettings>) -> Changed {
+        self.change(|_| changes::configure(request.into_inner())).await
+    }
+
+    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> Changed {
+        self.change(|now| changes::set_user(&now.state, request.into_inner())).await
+    }
+
+    async fn restore_libraries(&self, request: Request<v1::RestoreLibrariesRequest>) -> Changed {
+        self.change(|_| changes::restore_libraries(request.into_inner())).await
+    }
+
+    async fn repair_slots(&self, request: Request<v1::RepairSlotsRequest>) -> Changed {
+        self.change(|_| changes::repair_slots(request.into_inner())).await
+    }
+
+    async fn start_backup(
+        &self,
+        request: Request<v1::StartBackupRequest>,
+    ) -> Result<Response<v1::BackupStarted>, Status> {
+        let (v1::StartBackupRequest { name, request }, env) = (request.into_inner(), &self.core.env);
+        let id = if request == 0 { env.entropy.next_u64() } else { request };
+        self.change_by(Command::RequestBackup(BackupRequest { id, name, time_ms: env.clock.now_ms() }))
+            .await?;
+        Ok(Response::new(v1::BackupStarted { request: id }))
+    }
+
     async fn get_state(&self, _: Request<GetStateRequest>) -> Result<Response<GetStateResponse>, Status> {
         self.leadership()?;
         if !self.core.consensus.confirm().await {
@@ -98,23 +192,69 @@ impl MetaAdmin for Service {
         self.cancel(MoveId(request.into_inner().id)).await
     }
 
-    /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
-    /// topology.
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let (caller, request) = (Caller::of(&request), request.into_inner());
-        let leadership = self.leadership()?;
+        self.leadership()?;
         let wait = match request.timeout_ms {
             0 => self.core.apply_timeout,
             ms => Duration::from_millis(ms.into()).min(APPLY_TIMEOUT_MAX),
         };
-        let deadline = Instant::now() + wait;
-        let proposal = Proposal { silent: self.core.silent_stores(), ..proposal_of(request)? };
+        let proposal = proposal_of(request)?;
         let (roles, action) = who_may_apply(&proposal.command);
         caller.require(roles, action)?;
+        self.apply_proposal(proposal, wait).await.map(Response::new)
+    }
+}
+
+impl Service {
+    /// Returns the current state and health, once this leader has had time to hear from every running node.
+    async fn settled(&self) -> Result<Stores, Status> {
+        loop {
+            self.leadership()?;
+            let health = Health::from(self.health());
+            if !health.is_settled() {
+                sleep(POLL_INTERVAL).await;
+            } else if self.core.consensus.confirm().await {
+                return Ok(Stores { state: self.core.states.borrow().state.clone(), health: Some(health) });
+            } else {
+                return Err(not_leader(&self.core));
+            }
+        }
+    }
+
+    /// Applies the commands that `plan` derives from the cluster. One change is made at a time, so that two cannot both
+    /// pass a check that only allows one of them.
+    async fn change(&self, plan: impl FnOnce(&Stores) -> Planned) -> Changed {
+        let _one = self.changing.lock().await;
+        let refusal = |text: &str| Status::failed_precondition(text.trim_start_matches("ERR "));
+        let commands = plan(&self.settled().await?);
+        let mut version = 0;
+        for command in
+            commands.map_err(|error| error.downcast().unwrap_or_else(|error| refusal(&error.to_string())))?
+        {
+            let applied = self.apply_proposal(command.into(), self.core.apply_timeout).await?;
+            let errors = applied.replies.iter().filter(|reply| reply.is_error).map(|reply| &reply.text);
+            if let Some(error) = errors.chain([&applied.error]).find(|error| !error.is_empty()) {
+                return Err(refusal(error));
+            }
+            version = applied.version;
+        }
+        Ok(Response::new(v1::ChangeDone { version }))
+    }
+
+    async fn change_by(&self, command: Command) -> Changed {
+        self.change(|_| Ok(vec![command])).await
+    }
+
+    /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
+    /// topology.
+    async fn apply_proposal(&self, proposal: Proposal, wait: Duration) -> Result<ApplyResponse, Status> {
+        let (leadership, deadline) = (self.leadership()?, Instant::now() + wait);
+        let proposal = Proposal { silent: self.core.silent_stores(), ..proposal };
         let published = self.core.states.borrow().clone();
         if let Some(refused) = waits_for_format(&published.state, &proposal.command) {
             let (version, error) = (published.state.version.0, refused.to_string());
-            return Ok(Response::new(ApplyResponse { version, error, replies: Vec::new() }));
+            return Ok(ApplyResponse { version, error, replies: Vec::new() });
         }
         let proposed = self.core.propose(&proposal, wait).await;
         let answer = proposed.map_err(|error| self.propose_status(error))?;
@@ -131,7 +271,7 @@ impl MetaAdmin for Service {
             Ok(text) => ChangeReply { text, is_error: false },
             Err(text) => ChangeReply { text, is_error: true },
         });
-        Ok(Response::new(ApplyResponse { version: version.0, error, replies: replies.collect() }))
+        Ok(ApplyResponse { version: version.0, error, replies: replies.collect() })
     }
 }
 

@@ -1,8 +1,12 @@
 //! The gRPC services of a meta node. Errors become a `tonic::Status` only here.
 
+mod activity;
 mod admin;
+mod changes;
+mod cluster;
 mod health;
 mod membership;
+mod metrics;
 mod moves;
 mod registration;
 mod seats;
@@ -10,9 +14,14 @@ mod watch_session;
 
 use std::sync::Arc;
 
-use daemon::meta_client::LEADER_METADATA;
+use daemon::{http::Readiness, meta_client::LEADER_METADATA};
 use tonic::Status;
+use tonic_reflection::server::{
+    Builder,
+    v1::{ServerReflection, ServerReflectionServer},
+};
 
+pub(crate) use metrics::ClusterMetrics;
 pub(crate) use seats::SeatsService;
 
 use crate::{
@@ -21,16 +30,20 @@ use crate::{
     membership::MembershipChanger,
 };
 
-/// The implementation of the `Meta` and `MetaAdmin` gRPC services. Clones share the same state.
+/// The implementation of the `Meta`, `MetaAdmin` and `Activity` gRPC services. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Service {
     core: Arc<Core>,
     membership: MembershipChanger,
+    /// True once this node has had a leader.
+    readiness: Readiness,
+    /// Locked from the check of a typed change until it is applied.
+    changing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Service {
-    pub fn new(core: Arc<Core>, membership: MembershipChanger) -> Self {
-        Self { core, membership }
+    pub fn new(core: Arc<Core>, membership: MembershipChanger, readiness: Readiness) -> Self {
+        Self { core, membership, readiness, changing: Arc::default() }
     }
 
     fn leadership(&self) -> Result<Leadership, Status> {
@@ -53,6 +66,11 @@ impl Service {
         };
         Status::deadline_exceeded(text)
     }
+}
+
+/// Returns the service from which tools such as grpcurl learn the definitions.
+pub(crate) fn reflection() -> anyhow::Result<ServerReflectionServer<impl ServerReflection>> {
+    Ok(Builder::configure().register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET).build_v1()?)
 }
 
 /// Returns the error status of a node that does not lead: a redirect to the leader, or `UNAVAILABLE` if none

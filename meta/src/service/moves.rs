@@ -11,7 +11,7 @@ use topology::{
     },
 };
 
-use super::{Service, admin::check_operation};
+use super::{Service, admin::check_operation, cluster::ranges_of};
 use crate::proposal::Proposal;
 
 /// Decodes the slots of a request.
@@ -38,11 +38,7 @@ fn planned(
         target,
         new_group,
         slot_count: slots.len() as u32,
-        slots: slots
-            .ranges()
-            .iter()
-            .map(|&(first, last)| SlotRange { first: first.into(), last: last.into() })
-            .collect(),
+        slots: ranges_of(slots),
         total_bytes: facts.bytes_of(state, *source, slots),
         ..MoveStatus::default()
     }

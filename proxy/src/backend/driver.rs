@@ -28,7 +28,7 @@ use super::{
     router::{BatchId, BatchRouter, Effects, Limits},
 };
 use crate::{
-    backend_api::{Sink, deliver},
+    backend_api::{Delay, Sink, deliver},
     routing::{Topologies, Topology},
     transport::Contact,
 };
@@ -216,6 +216,13 @@ impl Driver {
         }
         effects.side_effects.drain(..).for_each(|side_effects| script_events.side_effects(side_effects));
         effects.denied.drain(..).for_each(|(client, call)| script_events.denied(client, &call));
+        effects.delays.drain(..).for_each(|(client, delay)| script_events.delayed(client, delay));
+        if self.replies_arrived_at.get().is_none() {
+            effects
+                .replies
+                .iter()
+                .for_each(|(sink, _)| script_events.delayed(sink.origin, Delay::Unanswered));
+        }
         // Invalidations follow the replies, because some replies contain the values from before the change.
         deliver(effects.replies.drain(..), flush, || {
             if let Some(tracking) = tracking {

@@ -20,6 +20,7 @@ use super::{
     SubscriptionCounts, activity::Activity, login::Login, subscriber::MessageQueue,
     tracking_status::TrackingStatus,
 };
+use crate::backend_api::Delay;
 
 /// The listener that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,6 +161,8 @@ pub struct ClientInfo {
     pub follows_redirects: AtomicBool,
     /// The message that the client is due before this proxy stops.
     pub moving_notice: Mutex<Option<MovingNotice>>,
+    /// The explanation of the client's last slow batch, and the time of its reply in microseconds since the start.
+    pub delay: Mutex<Option<(u64, Delay)>>,
     pub login: Login,
     pub activity: Activity,
     pub tracking: TrackingStatus,
@@ -192,6 +195,7 @@ impl ClientInfo {
             traffic: Traffic::default(),
             follows_redirects: AtomicBool::new(false),
             moving_notice: Mutex::default(),
+            delay: Mutex::default(),
             login: Login::default(),
             activity: Activity::default(),
             tracking: TrackingStatus::default(),

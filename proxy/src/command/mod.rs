@@ -42,7 +42,12 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
     if let Some(execution) = forward::await_topology(ctx, spec, args) {
         return execution;
     }
+    if let Some(execution) = forward::await_flush_moment(ctx, spec) {
+        return execution;
+    }
     ctx.last_command = Some(spec);
+    let db = ctx.session.transaction.as_ref().map_or(ctx.session.db, |transaction| transaction.db);
+    ctx.worker.recorder.count_keys(db, spec, args);
     if ctx.session.transaction.is_none() || !local::queue(ctx, spec, args) {
         dispatch(ctx, argv, Call { spec, started_us, in_capitals: argv[0][0].is_ascii_uppercase() });
     }

@@ -72,6 +72,8 @@ pub struct ClientSession {
     pub writer: u64,
     pub sync: SyncOptions,
     pub topology_wait: TopologyWait,
+    /// True if the current command flushes, and has waited for the moment before it.
+    pub has_flush_moment: bool,
     /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
@@ -94,6 +96,7 @@ impl ClientSession {
             writer: 0,
             sync: SyncOptions::default(),
             topology_wait: TopologyWait::NotBegun,
+            has_flush_moment: false,
             closing: false,
         }
     }
@@ -118,6 +121,7 @@ impl ClientSession {
         {
             tracking.command_ended(spec);
         }
+        self.has_flush_moment = false;
         self.reply_mode = match self.reply_mode {
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Skip => ReplyMode::On,

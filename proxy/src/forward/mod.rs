@@ -6,6 +6,7 @@
 pub mod blocking;
 mod broadcast;
 mod first_topology;
+mod flush;
 pub mod namespaces;
 pub mod redirect;
 mod script;
@@ -20,6 +21,7 @@ use topology::{Slot, slot_of};
 pub use self::{
     broadcast::{READ_ONLY, broadcast, forward_scan, reply_without_groups},
     first_topology::{await_announcement, await_topology},
+    flush::await_flush_moment,
     script::forward_group_command,
 };
 use crate::{

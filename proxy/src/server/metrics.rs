@@ -15,6 +15,7 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
+use proto::v1::wait::Cause;
 
 use crate::{
     stats::{Counters, Total},
@@ -82,6 +83,19 @@ impl ProxyMetrics {
         Ok(())
     }
 
+    fn encode_waits(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let (name, help) =
+            ("miraft_proxy_slow_seconds", "Time of the commands in the slow log, by what they waited for");
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (cause, waited_us) in
+            (0..).map_while(|number| Cause::try_from(number).ok()).zip(&self.0.stats.slowest.waited_us)
+        {
+            let labels = [("cause", cause.as_str_name().to_ascii_lowercase())];
+            ConstCounter::new(waited_us.load(Relaxed) as f64 / 1e6).encode(metric.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
     fn encode_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (name, help) =
             ("miraft_proxy_command_duration_seconds", "Time from reading a command to its reply");
@@ -109,6 +123,7 @@ impl Collector for ProxyMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         self.encode_commands(&mut encoder)?;
         self.encode_latencies(&mut encoder)?;
+        self.encode_waits(&mut encoder)?;
         for (name, help, counter) in COUNTERS {
             let metric = ConstCounter::new(self.0.stats.total(counter));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;

@@ -3,6 +3,7 @@
 //! The first worker runs on the caller's thread and accepts all clients. Each further one gets a thread with its first
 //! client. Workers share only the topology and [`Shared`].
 
+mod activity;
 mod listener;
 mod metrics;
 mod moving;
@@ -15,7 +16,7 @@ use std::{collections::BTreeSet, net::SocketAddr, rc::Rc, sync::Arc, time::Durat
 use anyhow::Context as _;
 use daemon::{
     env::Env,
-    http::{self, Readiness},
+    http::{Readiness, Site},
     meta_client::MetaClient,
     process,
     service::{Service, Serving, Started},
@@ -107,16 +108,21 @@ async fn run_until_stopped(
     // Cancelling this token stops accepting clients.
     let closing = CancellationToken::new();
     let readiness = Readiness::default();
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(ProxyMetrics::new(shared.clone())));
+    let shown = env.show(daemon::tls::Role::Proxy, registry, &readiness);
     if let Some(addr) = &options.http_listen {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(ProxyMetrics::new(shared.clone())));
-        let bound = http::start(&env, addr, registry, readiness.clone(), closing.clone()).await;
+        let site = Site::of(&shown).with_pages(web_console::pages(&env, &meta));
+        let bound = env.serve(site, addr, closing.clone()).await;
         addresses.http = Some(bound.with_context(|| format!("http_listen: cannot bind {addr}"))?);
     }
     spawn_local(follow_readiness(readiness, topologies.clone(), shared.health.clone(), stop.clone()));
     spawn_local(identity::warn_if_local(options.clone(), identity.clone(), topologies.clone()));
     spawn_local(close_idle(shared.clone()));
     spawn_local(sample_rates(shared.clone()));
+    if options.report_activity {
+        spawn_local(activity::report(shared.clone(), meta.clone(), identity.proxy_id()));
+    }
     spawn_local(identity::warn_of_other_settings(identity.clone(), topologies.clone()));
     let cluster =
         Cluster::new(env.clone(), topologies.clone(), shared.health.clone(), &identity, meta.clone());
@@ -155,7 +161,7 @@ async fn run_until_stopped(
     cluster.withdraw().await;
     let noticed_at = tokio::time::Instant::now() + READINESS_GRACE;
     moving::send_clients_away(&shared, &cluster).await;
-    if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
+    if addresses.http.is_some_and(|at| !at.ip().is_loopback()) || env.parts.is_public() {
         tracing::info!(
             "shutting down: still accepting clients for {} s, until load balancers have noticed",
             READINESS_GRACE.as_secs()

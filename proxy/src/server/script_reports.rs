@@ -1,5 +1,5 @@
 //! Handles what storage nodes report about scripts in addition to replies: published messages, called
-//! commands, ACL denials and long run times.
+//! commands, ACL denials, long run times and the causes of delays.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use proto::v1::{
 
 use crate::{
     authorization,
-    backend_api::ScriptEvents,
+    backend_api::{Delay, ScriptEvents},
     clients::monitor,
     pubsub::{Kind, Topic},
     users::{Context, Reason},
@@ -80,6 +80,12 @@ impl ScriptEvents for ScriptReports {
 
     fn script_running(&self, script: &RunningScript) {
         self.shared.busy_scripts.record(self.shared.now_ms(), script);
+    }
+
+    fn delayed(&self, client: u64, delay: Delay) {
+        if let Some(client) = self.shared.clients.get(client) {
+            *client.delay.lock() = Some((self.shared.now_us(), delay));
+        }
     }
 
     fn is_closed(&self, client: u64) -> bool {

@@ -82,6 +82,11 @@ impl Durations {
         longest(found.unwrap_or(BUCKETS - 1))
     }
 
+    /// Returns the longest duration of each used bucket in microseconds, with its count.
+    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        (0..BUCKETS).map(longest).zip(self.counts.iter().copied()).filter(|(_, count)| *count > 0)
+    }
+
     /// Returns cumulative sample counts for the limits 1, 3, 7, 15, … µs, leaving out limits that add no
     /// sample.
     pub fn doubling(&self) -> Vec<(u64, u64)> {

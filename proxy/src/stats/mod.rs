@@ -1,9 +1,10 @@
-//! The statistics behind INFO, SLOWLOG, LATENCY and the Prometheus metrics.
+//! The statistics behind INFO, SLOWLOG, LATENCY, the console and the Prometheus metrics.
 
 mod counters;
 mod errors;
 mod histogram;
 pub mod hot_keys;
+pub mod key_rates;
 pub mod latency;
 pub mod leaders;
 pub mod memory;
@@ -11,8 +12,10 @@ mod per_command;
 mod percentiles;
 pub mod rates;
 pub mod redact;
+mod slowest;
 pub mod slowlog;
 mod uptime;
+pub mod waits;
 
 use std::{
     iter::repeat_with,
@@ -33,9 +36,11 @@ pub use self::{
 use self::{
     errors::Counts as ErrorCounts,
     hot_keys::HotKeys,
+    key_rates::KeyRates,
     latency::Latency,
     leaders::LeaderBaselines,
     rates::{Rates, Totals},
+    slowest::Slowest,
     slowlog::{Log, Slowlog},
 };
 
@@ -47,6 +52,8 @@ pub struct Statistics {
     commands: Vec<CommandStats>,
     logs: [Mutex<Slowlog>; 3],
     pub hot_keys: HotKeys,
+    pub key_rates: KeyRates,
+    pub slowest: Slowest,
     /// The longest duration of a command that entered the slow log.
     pub slowest_us: AtomicU64,
     pub latency: Mutex<Latency>,
@@ -61,12 +68,14 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    pub fn new(workers: usize) -> Self {
+    pub fn new(workers: usize, samples_keys: bool) -> Self {
         Self {
             counters: repeat_with(Counters::default).take(workers).collect(),
             commands: repeat_with(CommandStats::default).take(workers).collect(),
             logs: Default::default(),
             hot_keys: HotKeys::default(),
+            key_rates: KeyRates::new(samples_keys),
+            slowest: Slowest::default(),
             slowest_us: AtomicU64::default(),
             latency: Mutex::default(),
             rates: Mutex::default(),

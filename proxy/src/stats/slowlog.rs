@@ -60,19 +60,26 @@ impl SavedArgs {
         Self(out.into())
     }
 
-    fn list(&self) -> Vec<Bytes> {
+    /// Returns the original number of arguments, and the start of each kept one with the number of its missing bytes.
+    fn decode(&self) -> (usize, Vec<(Bytes, usize)>) {
         let mut rest: &[u8] = &self.0;
         let count = rest.get_u64_le() as usize;
-        let mut list = Vec::new();
+        let mut args = Vec::new();
         while rest.has_remaining() {
             let len = rest.get_u64_le() as usize;
             let kept = rest.get_u64_le() as usize;
-            let start = rest.copy_to_bytes(kept);
-            list.push(match len - start.len() {
-                0 => start,
-                more => [&start[..], format!("... ({more} more bytes)").as_bytes()].concat().into(),
-            });
+            args.push((rest.copy_to_bytes(kept), len - kept));
         }
+        (count, args)
+    }
+
+    fn list(&self) -> Vec<Bytes> {
+        let (count, args) = self.decode();
+        let shown = |(start, more): (Bytes, usize)| match more {
+            0 => start,
+            more => [&start[..], format!("... ({more} more bytes)").as_bytes()].concat().into(),
+        };
+        let mut list: Vec<Bytes> = args.into_iter().map(shown).collect();
         if count > list.len() {
             list.push(format!("... ({} more arguments)", count - list.len()).into());
         }
@@ -107,6 +114,14 @@ impl Entry {
         let subcommand = || self.spec.full_name.split('|').skip(1).map(Bytes::from).collect();
         let args = self.args.as_ref().map_or_else(subcommand, SavedArgs::list);
         std::iter::once(name.into()).chain(args).collect()
+    }
+
+    /// Returns the command's keys, or `None` unless all of them were kept whole.
+    pub fn keys(&self) -> Option<Vec<Bytes>> {
+        let (count, kept) = self.args.as_ref()?.decode();
+        let args: Vec<&[u8]> = kept.iter().map(|(start, _)| &start[..]).collect();
+        let whole = |at: usize| kept.get(at).filter(|(_, more)| *more == 0).map(|(key, _)| key.clone());
+        (count == kept.len()).then(|| self.spec.key_positions(&args).map(whole).collect())?
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use commands::{Spec, flags::flag};
+use proto::v1::SlowCommand;
 
 use super::Shared;
 use crate::{
@@ -13,8 +14,10 @@ use crate::{
     settings::Number,
     stats::{
         CommandStats, Counters, hot_keys,
+        key_rates::KeySampler,
         latency::Sample,
         slowlog::{self, Log, SavedArgs},
+        waits,
     },
 };
 
@@ -33,11 +36,12 @@ pub struct Recorder {
     shared: Arc<Shared>,
     /// The index of the worker.
     worker: usize,
+    key_sampler: KeySampler,
 }
 
 impl Recorder {
     pub fn new(shared: Arc<Shared>, worker: usize) -> Self {
-        Self { shared, worker }
+        Self { shared, worker, key_sampler: KeySampler::default() }
     }
 
     pub fn counters(&self) -> &Counters {
@@ -60,6 +64,13 @@ impl Recorder {
         if let Some(text) = error {
             self.commands().error(text);
         }
+    }
+
+    /// Counts an admitted command towards the most used keys.
+    #[inline]
+    pub fn count_keys(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
+        self.key_sampler
+            .count(&self.shared.stats.key_rates, db, || spec.key_positions(args).map(|at| args[at]));
     }
 
     /// Adds a finished command to the results of HOTKEYS.
@@ -129,7 +140,7 @@ impl Recorder {
         &self,
         log: Log,
         client: &ClientInfo,
-        Call { spec, in_capitals, .. }: Call,
+        Call { spec, in_capitals, started_us }: Call,
         amount: u64,
         args: impl FnOnce() -> Option<SavedArgs>,
     ) {
@@ -146,9 +157,10 @@ impl Recorder {
             Log::LargeRequests => Number::LargeRequestsLen,
             Log::LargeReplies => Number::LargeRepliesLen,
         };
+        let time_ms = self.shared.env.clock.now_ms();
         let entry = slowlog::Entry {
             id: 0,
-            time_s: self.shared.env.clock.now_ms() / 1000,
+            time_s: time_ms / 1000,
             amount,
             spec,
             in_capitals,
@@ -156,6 +168,11 @@ impl Recorder {
             client: client.peer,
             client_name: client.names.lock().name.clone(),
         };
+        if log == Log::Slow {
+            let delay = client.delay.lock().filter(|(at_us, _)| *at_us >= started_us).map(|(_, delay)| delay);
+            let waits = waits::explain(spec, amount, delay);
+            self.shared.stats.slowest.offer(&entry, SlowCommand { time_ms, waits, ..SlowCommand::default() });
+        }
         self.shared.stats.log(log).lock().push(entry, self.shared.settings.limit(len));
     }
 }

@@ -58,7 +58,7 @@ impl Shared {
             uptime,
             run_id: Bytes::copy_from_slice(&digits.as_bytes()[..40]),
             settings,
-            stats: Statistics::new(workers),
+            stats: Statistics::new(workers, options.report_activity),
             threads: Threads::new(workers, options),
             users: UserStore::default(),
             clients,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use archive::{Area, Catalog, GroupPart, MomentId, MomentRecord, Object, Place, Settings};
+use archive::{Area, Catalog, GroupPart, Loss, MomentId, MomentRecord, Object, Place, Settings};
 use daemon::env::Env;
 use futures::future::try_join_all;
 use moment::{GroupStream, Groups, Moment};
@@ -10,7 +10,7 @@ use proto::v1::{
     ArchiveRequest, ArchivedObject, ExportPurpose, LogPlace, export_reply::Answer, export_request::Step,
 };
 
-use super::{Backups, ClusterView, Failure, target::Target};
+use super::{Backups, ClusterView, Failure, flushes::Flush, target::Target};
 
 /// The time for one object of a tail after which a leader is given up as soon as another has taken over. A large
 /// object may take any time, but a former leader that is stuck must not stop all later moments.
@@ -18,6 +18,8 @@ const OBJECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time, in milliseconds, by which a moment may be ahead of this node's clock. A later one is from a wrong
 /// clock, and is not continued.
 pub const AHEAD_MAX_MS: u64 = 60_000;
+/// The longest time, in milliseconds, from the moment before a flush until that flush.
+const FLUSH_WITHIN_MS: u64 = 5_000;
 
 /// A moment whose streams are still open, so that its groups can be archived.
 pub struct Taken {
@@ -58,7 +60,15 @@ impl Taken {
     }
 
     pub fn request(&self, target: &Target) -> ArchiveRequest {
-        ArchiveRequest { moment: self.id.to_string(), after: None, encrypted: !target.recipients.is_empty() }
+        request(self.id, target)
+    }
+}
+
+fn request(moment: MomentId, target: &Target) -> ArchiveRequest {
+    ArchiveRequest {
+        moment: moment.to_string(),
+        encrypted: !target.recipients.is_empty(),
+        ..ArchiveRequest::default()
     }
 }
 
@@ -123,32 +133,64 @@ impl Chain {
         taken: &mut Taken,
         gets_copy: bool,
     ) -> Result<(), Failure> {
-        let target = &backups.target()?;
         let mut record = MomentRecord { id: taken.id, previous: None, groups: taken.parts(), settings: None };
-        if let Some(last) = &self.last {
-            match archive_tails(backups, target, taken, last).await? {
-                Some(tails) => {
-                    record
-                        .groups
-                        .values_mut()
-                        .zip(tails.into_values())
-                        .for_each(|(part, tail)| part.objects = tail);
-                    record.previous = Some(last.id);
-                }
-                None => {
-                    tracing::warn!(after = %last.id, "the archive has a gap, which a new copy will close")
-                }
-            }
+        if let Some(last) = &self.last
+            && !link(backups, taken, last, &mut record).await?
+        {
+            tracing::warn!(after = %last.id, "the archive has a gap, which a new copy will close");
         }
         if record.previous.is_none() && !gets_copy {
             self.last = None;
             return Ok(());
         }
+        self.record(backups, taken, record).await
+    }
+
+    /// Records the moment before a flush, which is not after `taken`, and marks it. Does nothing if no tails lead to it.
+    pub async fn extend_to_flush(
+        &mut self,
+        backups: &Backups,
+        taken: &mut Taken,
+        flush: &Flush,
+    ) -> Result<(), Failure> {
+        let Some(last) = &self.last else { return Ok(()) };
+        if !flush.is_within(&last.groups) {
+            let mut record =
+                MomentRecord { id: flush.id, previous: None, groups: flush.groups.clone(), settings: None };
+            if !flush.groups.keys().eq(taken.parts().keys())
+                || !link(backups, taken, last, &mut record).await?
+            {
+                return Ok(());
+            }
+            self.record(backups, taken, record).await?;
+        }
+        // A moment that has overtaken this one is still before the flush, which waited until this one had arrived here.
+        let last = self.last.as_ref().filter(|last| last.id.time_ms < flush.id.time_ms + FLUSH_WITHIN_MS);
+        let Some(loss) = last.and_then(|last| Loss::of_flush(last.id, last.keys())) else { return Ok(()) };
+        let target = backups.target()?;
+        target
+            .run(&taken.cluster_id, target.patience(Area::Tail), move |archive, _| {
+                Ok(archive.put_loss(&loss)?)
+            })
+            .await
+    }
+
+    /// Writes the record of a moment whose tails are in the archive, with the settings of `taken`.
+    async fn record(
+        &mut self,
+        backups: &Backups,
+        taken: &Taken,
+        mut record: MomentRecord,
+    ) -> Result<(), Failure> {
+        let target = &backups.target()?;
+        let previous = self.last.as_ref().filter(|last| record.previous == Some(last.id));
+        let loss = previous.and_then(|last| Loss::between(last.id, last.keys(), record.keys()));
         let has_changed = record.previous.is_none() || self.settings.as_ref() != Some(&taken.settings);
         let settings = has_changed.then(|| taken.settings.clone());
         let write = move |archive: &archive::Archive, target: &Target| {
             let put = |settings| archive.put_settings((Area::Tail, record.id), &settings, &target.recipients);
             record.settings = settings.map(put).transpose()?;
+            loss.iter().try_for_each(|loss| archive.put_loss(loss))?;
             archive.put_moment(&record)?;
             Ok(record)
         };
@@ -159,37 +201,48 @@ impl Chain {
     }
 }
 
-/// Returns the objects of each group's tail, or `None` if a log has been purged. Deletes what was written unless
-/// all tails are whole.
-async fn archive_tails(
+/// Has the tails from `last` to `record` archived through the streams of `taken`, and enters them into the record.
+/// Returns false if a log has been purged. Deletes what was written unless all tails are whole.
+async fn link(
     backups: &Backups,
-    target: &Arc<Target>,
     taken: &mut Taken,
     last: &MomentRecord,
-) -> Result<Option<BTreeMap<u64, Vec<Object>>>, Failure> {
-    let request = taken.request(target);
+    record: &mut MomentRecord,
+) -> Result<bool, Failure> {
+    let (target, is_earlier) = (backups.target()?, record.id != taken.id);
     let tails = taken.moment.groups.iter_mut().map(|stream| {
-        let before = last.groups.get(&stream.group().0);
-        let Place { term, index } = before.map_or(Place { term: 0, index: 0 }, |part| part.place);
-        archive_tail(
-            backups,
-            stream,
-            ArchiveRequest { after: Some(LogPlace { term, index }), ..request.clone() },
-        )
+        let place = |moment: &MomentRecord| {
+            let part = moment.groups.get(&stream.group().0);
+            Some(part.map_or_else(LogPlace::default, |part| LogPlace {
+                term: part.place.term,
+                index: part.place.index,
+            }))
+        };
+        let request = ArchiveRequest { after: place(last), ..request(record.id, &target) };
+        let step = match is_earlier {
+            true => Step::ArchiveEarlierTail(ArchiveRequest { until: place(record), ..request }),
+            false => Step::ArchiveTail(request),
+        };
+        archive_tail(backups, stream, step)
     });
-    let tails = try_join_all(tails).await.map(|tails| tails.into_iter().collect());
-    if !matches!(tails, Ok(Some(_))) {
-        target.discard(&taken.cluster_id, (Area::Tail, taken.id)).await;
-    }
-    tails
+    let tails: Result<Option<BTreeMap<u64, Vec<Object>>>, _> =
+        try_join_all(tails).await.map(|tails| tails.into_iter().collect());
+    let Ok(Some(tails)) = tails else {
+        target.discard(&taken.cluster_id, (Area::Tail, record.id)).await;
+        return tails.map(|_| false);
+    };
+    record.groups.values_mut().zip(tails.into_values()).for_each(|(part, tail)| part.objects = tail);
+    record.previous = Some(last.id);
+    Ok(true)
 }
 
 async fn archive_tail(
     backups: &Backups,
     stream: &mut GroupStream,
-    request: ArchiveRequest,
+    step: Step,
 ) -> Result<Option<(u64, Vec<Object>)>, Failure> {
-    stream.send(Step::ArchiveTail(request));
+    let is_optional = matches!(step, Step::ArchiveEarlierTail(_));
+    stream.send(step);
     let (group, mut objects) = (stream.group().0, Vec::new());
     let leader =
         |view: &ClusterView| view.leaders.iter().find(|hint| hint.group == group).map(|hint| hint.store_id);
@@ -200,7 +253,10 @@ async fn archive_tail(
             let _ = backups.view.subscribe().wait_for(|view| leader(view) != first).await;
         };
         let answer = tokio::select! {
-            answer = stream.answer() => answer?,
+            answer = stream.answer() => match answer {
+                Err(moment::Error::Outdated(_)) if is_optional => return Ok(None),
+                answer => answer?,
+            },
             () = replaced => return Err(Failure::Transient(format!("the leader of group {group} has changed"))),
         };
         match answer {

@@ -34,6 +34,8 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(50);
 /// The pause after a command to meta, which keeps a refused one from being repeated at once.
 const APPLY_PAUSE: Duration = Duration::from_millis(200);
+/// The least time between two moments while one from before a flush waits to be recorded.
+const AFTER_FLUSH: Duration = Duration::from_millis(200);
 /// The number of times that a copy is begun before a failure that may pass ends the request.
 const COPY_ATTEMPTS: u32 = 3;
 /// The pause between a failed copy and the next scheduled one, in intervals between moments.
@@ -82,7 +84,7 @@ async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Bac
     };
     let coordinates = || {
         let state = backups.state();
-        let lowest = state.groups.iter().find(|(_, group)| !group.slots.is_empty());
+        let lowest = state.coordinating_group();
         has_work(&state) && lowest.and_then(|(id, _)| replicas.get(*id)).is_some_and(|own| own.is_serving())
     };
     let until = async |wanted: bool| {
@@ -243,7 +245,11 @@ impl Coordinator {
             self.start_tidy();
         }
         let is_checked = self.backups.status.lock().check.is_some();
-        if !is_checked || !is_due(self.last_moment, Duration::from_secs(policy.moment_every_s)) {
+        let every = match self.backups.flushes.len() > 0 && self.backups.status.lock().error.is_empty() {
+            true => AFTER_FLUSH,
+            false => Duration::from_secs(policy.moment_every_s),
+        };
+        if !is_checked || !is_due(self.last_moment, every) {
             return;
         }
         self.last_moment = Some(Instant::now());
@@ -320,8 +326,13 @@ impl Coordinator {
         taken: &mut Taken,
         gets_copy: bool,
     ) -> Result<(), Failure> {
-        let has_log = state.backups.policy.is_some_and(|policy| policy.log_s > 0);
-        let Some(chain) = self.chain.as_mut().filter(|_| has_log) else { return Ok(()) };
+        let Some(chain) = self.chain.as_mut().filter(|_| state.backups.records_moments()) else {
+            return Ok(());
+        };
+        while let Some(flush) = self.backups.flushes.oldest_within(&taken.parts()) {
+            chain.extend_to_flush(&self.backups, taken, &flush).await?;
+            self.backups.flushes.remove(flush.id);
+        }
         if gets_copy || !chain.ends_at(taken) {
             chain.extend(&self.backups, taken, gets_copy).await?;
         }

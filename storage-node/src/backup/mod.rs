@@ -3,6 +3,8 @@
 //! - `coordinator` runs on the node that leads the group with the lowest id, and decides when to do what.
 //! - `chain` records one moment after another, and `copy` a copy of all groups.
 //! - `upload` is a group leader's part: it writes a tail or a copy to the archive when the coordinator asks.
+//! - `flushes` keeps the moments before flushes until they are recorded.
+//! - `listing` lists the archive for the console.
 //! - `sharing` proves that all storage nodes see the same archive.
 //!
 //! All work that reads data or waits for the archive runs on threads of its own.
@@ -10,6 +12,8 @@
 mod chain;
 mod coordinator;
 mod copy;
+mod flushes;
+mod listing;
 pub mod sharing;
 mod target;
 mod upload;
@@ -24,11 +28,11 @@ use proto::v1::{BackupStatus, LeaderHint};
 use tokio::sync::watch;
 use topology::ClusterState;
 
-use self::target::Target;
 pub use self::{
     coordinator::coordinate,
     upload::{Replies, Upload, place_of},
 };
+use self::{flushes::Flushes, listing::LastList, target::Target};
 use crate::{group::ArchivedIndexes, options::Options};
 
 /// The newest cluster state and leader hints from meta.
@@ -49,6 +53,8 @@ pub struct Backups {
     store: AtomicU64,
     /// The number of moments, copies, deletions and checks that have failed while this node was the coordinator.
     pub failures: AtomicU64,
+    pub flushes: Flushes,
+    last_list: LastList,
 }
 
 impl Backups {
@@ -56,8 +62,8 @@ impl Backups {
         let (target, archived) = (Target::of(options).map(Arc::new), Arc::<ArchivedIndexes>::default());
         // Until meta has told the policy, the log may be needed.
         archived.set_needed(target.is_some());
-        let (view, status, store, failures) = Default::default();
-        Self { target, view, archived, status, store, failures }
+        let (view, status, store, failures, flushes, last_list) = Default::default();
+        Self { target, view, archived, status, store, failures, flushes, last_list }
     }
 
     pub fn set_store(&self, store: u64) {
@@ -65,7 +71,10 @@ impl Backups {
     }
 
     pub fn set_state(&self, state: &ClusterState) {
-        self.archived.set_needed(state.backups.policy.is_some_and(|policy| policy.log_s > 0));
+        self.archived.set_needed(state.backups.records_moments());
+        if !state.backups.records_moments() {
+            self.flushes.clear();
+        }
         self.view.send_modify(|view| view.state = Arc::new(state.clone()));
     }
 
@@ -76,7 +85,11 @@ impl Backups {
     /// Returns the status for an operator, with the error that the archive is retrying.
     pub fn report(&self) -> BackupStatus {
         let repeating = self.target.as_ref().and_then(|target| target.repeating()).unwrap_or_default();
-        BackupStatus { repeating, ..self.status.lock().clone() }
+        BackupStatus {
+            repeating,
+            unrecorded_flushes: self.flushes.len() as u32,
+            ..self.status.lock().clone()
+        }
     }
 
     fn state(&self) -> Arc<ClusterState> {

@@ -7,7 +7,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -91,6 +91,8 @@ pub struct Fetcher {
     queue: Arc<Mutex<Queue>>,
     /// Wakes a thread that has found the queue empty.
     queued: Arc<Condvar>,
+    /// The blocks that were found in the cache, and those that were read from files.
+    blocks: Arc<[AtomicU64; 2]>,
 }
 
 #[derive(Default)]
@@ -122,6 +124,23 @@ impl Fetcher {
         (queue.threads > 0).then_some(fetch)
     }
 
+    /// Counts the blocks that the calling thread has used since its last call.
+    pub fn count_blocks(&self) {
+        thread_local!(static COUNTED: Cell<[u64; 2]> = const { Cell::new([0; 2]) });
+        let metrics = [PerfMetric::BlockCacheHitCount, PerfMetric::BlockReadCount];
+        let now = COUNTERS.with(|counters| metrics.map(|metric| counters.metric(metric)));
+        for ((total, now), before) in self.blocks.iter().zip(now).zip(COUNTED.replace(now)) {
+            if now > before {
+                total.fetch_add(now - before, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns the numbers of blocks that commands have found in the cache, and that they have read from files.
+    pub fn blocks(&self) -> [u64; 2] {
+        self.blocks.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
     /// Acts as if all threads were busy, until the returned function is called.
     #[cfg(test)]
     pub fn occupy(&self) -> impl FnOnce() + use<> {
@@ -139,6 +158,7 @@ impl Fetcher {
         let _ = rustix::process::setpriority_process(None, NICE);
         while let Some((fetch, miss)) = self.next() {
             fetch.read(miss);
+            self.count_blocks();
         }
     }
 

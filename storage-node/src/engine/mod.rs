@@ -310,6 +310,11 @@ impl GroupDb {
         self.db.property_int_value("rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
     }
 
+    /// Returns the estimated bytes that compactions must still rewrite.
+    pub fn compaction_bytes(&self) -> u64 {
+        self.db.property_int_value("rocksdb.estimate-pending-compaction-bytes").ok().flatten().unwrap_or(0)
+    }
+
     /// Keeps files and levels small beside data of `bytes`, so that no compaction rewrites most of it at once and
     /// thereby doubles it on the disk. `None` restores RocksDB's sizes.
     pub fn fit_files_to(&self, bytes: Option<u64>) -> Result<(), EngineError> {

@@ -272,6 +272,12 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Writes the applied changes to RocksDB, without making them durable.
+    pub async fn store_changes(&self) -> io::Result<()> {
+        let _flushing = self.flushing.lock().await;
+        self.flush().await.map(drop)
+    }
+
     /// Sizes RocksDB's files for data of this many bytes, or for any amount.
     pub async fn fit_files_to(&self, bytes: Option<u64>) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();

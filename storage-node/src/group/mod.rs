@@ -34,7 +34,7 @@ pub use execution::scripts::{store_scripts, stored_scripts};
 pub use machine::{Blocking, FlushPermit, FreezeResult};
 pub use queues::{HoldRequest, Incoming, LoadTarget, ReplyQueue, Request};
 pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
-pub use shared::{CommitDelay, Load, Shared, Thread, Workers};
+pub use shared::{CommitDelay, DiskSpace, DiskUsage, GroupStats, Load, Shared, Thread, Workers};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;
 pub use store::{

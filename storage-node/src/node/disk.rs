@@ -6,7 +6,7 @@ use std::{ffi::CString, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time
 use tokio::time::Instant;
 
 use super::{Replicas, hand_over::Fitness};
-use crate::group::{Replica, ReplicaConfig};
+use crate::group::{DiskUsage, Replica, ReplicaConfig};
 
 const WATCH: Duration = Duration::from_millis(100);
 /// The interval between checks of free space while so little is left that it could fill up within the normal
@@ -85,7 +85,10 @@ fn hand_over(replica: Arc<Replica>) {
 /// that is not flushed yet counts as used. Half of the reserve is left for entries from other leaders.
 fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let Ok(space) = space(&config.options.data_dir) else { return u64::MAX };
-    let taken: u64 = replicas.all().iter().map(|replica| replica.summary().bytes_to_flush).sum();
+    let replicas = replicas.all();
+    let used = config.log.usage().bytes + replicas.iter().map(|replica| replica.file_bytes()).sum::<u64>();
+    *config.disk_space.usage.lock() = DiskUsage { used, free: space.free, total: space.total };
+    let taken: u64 = replicas.iter().map(|replica| replica.summary().bytes_to_flush).sum();
     let left = space.free.saturating_sub(taken);
     let reserve = config.options.disk_reserve_bytes;
     config.registry.set_room(left.saturating_sub(reserve / 2));

@@ -7,8 +7,10 @@ use anyhow::anyhow;
 use daemon::{
     env::{Env, Listener},
     grpc,
-    http::{self, Readiness},
+    http::{Part, Readiness, Site},
     local::LocalNode,
+    meta_client::MetaClient,
+    tls::Role,
 };
 use proto::v1::{
     backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
@@ -33,6 +35,7 @@ pub struct Listeners {
     pub advertise: String,
     server: JoinHandle<()>,
     _local: LocalNode,
+    _shown: Arc<Part>,
 }
 
 impl Listeners {
@@ -42,6 +45,7 @@ impl Listeners {
         options: &Options,
         env: &Env,
         state: &NodeState,
+        meta: &MetaClient,
         readiness: &Readiness,
         end: &CancellationToken,
     ) -> anyhow::Result<Self> {
@@ -49,15 +53,12 @@ impl Listeners {
         let listener = listener.map_err(|error| bind_error("listen", &options.listen, &error))?;
         let rpc = listener.local_addr()?;
         let advertise = daemon::env::advertised(&options.advertise, rpc)?;
+        let shown =
+            env.show(Role::Storage, super::metrics::registry(state, options.data_dir.clone()), readiness);
         let http = match &options.http_listen {
             Some(addr) => {
-                let registry = super::metrics::registry(
-                    state.replicas.clone(),
-                    state.registry.clone(),
-                    options.data_dir.clone(),
-                    state.backups.clone(),
-                );
-                let bound = http::start(env, addr, registry, readiness.clone(), end.clone()).await;
+                let site = Site::of(&shown).with_pages(web_console::pages(env, meta));
+                let bound = env.serve(site, addr, end.clone()).await;
                 Some(bound.map_err(|error| bind_error("http_listen", addr, &error))?)
             }
             None => None,
@@ -66,7 +67,7 @@ impl Listeners {
         let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
         let local = env.local.add(&advertise, Arc::new(local));
         let server = tokio::spawn(serve(env.clone(), listener, state.clone(), end.clone()));
-        Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local })
+        Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local, _shown: shown })
     }
 
     /// Waits until the gRPC server has shut down and its pending calls have finished.
@@ -76,7 +77,7 @@ impl Listeners {
 }
 
 async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
-    let NodeState { replicas, registry, events, backups } = state;
+    let NodeState { replicas, registry, events, backups, .. } = state;
     let cluster = registry.cluster().clone();
     let router = grpc::server()
         .add_service(

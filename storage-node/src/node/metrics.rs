@@ -1,30 +1,26 @@
 //! Prometheus metrics of a storage node, read from the replicas at each scrape.
 
 use std::{
+    ops::RangeInclusive,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
 };
 
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
+    encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Registry,
 };
 
-use super::disk;
+use super::{disk, setup::NodeState};
 use crate::{backup::Backups, group::Replica, replicas::Replicas};
 
-pub fn registry(
-    replicas: Replicas,
-    peers: raft_rocks::Registry,
-    data_dir: PathBuf,
-    backups: Arc<Backups>,
-) -> Registry {
+pub fn registry(state: &NodeState, data_dir: PathBuf) -> Registry {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Groups(replicas)));
-    registry.register_collector(Box::new(Machine { peers, data_dir }));
-    registry.register_collector(Box::new(Archiving(backups)));
+    registry.register_collector(Box::new(Groups(state.replicas.clone())));
+    registry.register_collector(Box::new(Machine { state: state.clone(), data_dir }));
+    registry.register_collector(Box::new(Archiving(state.backups.clone())));
     registry
 }
 
@@ -52,9 +48,9 @@ impl Collector for Archiving {
     }
 }
 
-/// The collector of the metrics of the node's disk and clock.
+/// The collector of the metrics of the node's disk, cache and clock.
 struct Machine {
-    peers: raft_rocks::Registry,
+    state: NodeState,
     data_dir: PathBuf,
 }
 
@@ -78,11 +74,49 @@ impl Collector for Machine {
                 space.total as f64,
             )?;
         }
-        let ahead_s = -self.peers.health().clock_correction_ms() as f64 / 1e3;
+        let used = self.state.disk_space.usage.lock().used as f64;
+        gauge("miraft_storage_disk_used_bytes", "Size of the node's databases and log", used)?;
+        let ahead_s = -self.state.registry.health().clock_correction_ms() as f64 / 1e3;
         gauge(
             "miraft_storage_clock_skew_seconds",
             "How far the clock is ahead of the majority; 0 if in tolerance",
             ahead_s,
+        )?;
+        let counters = [
+            ("miraft_storage_block_cache_hits", "Blocks that commands found in RocksDB's cache"),
+            ("miraft_storage_block_cache_misses", "Blocks that commands read from files"),
+        ];
+        for ((name, help), count) in counters.into_iter().zip(self.state.fetcher.blocks()) {
+            ConstCounter::new(count).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Counter,
+            )?)?;
+        }
+        self.encode_syncs(&mut encoder)
+    }
+}
+
+/// The exponents of the buckets of sync times: their limits double from 2^6 µs to 2^24 µs (17 s).
+const SYNC_EXPONENTS: RangeInclusive<u32> = 6..=24;
+
+impl Machine {
+    fn encode_syncs(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let (durations, sum) = self.state.syncs.lock().clone();
+        let limits = SYNC_EXPONENTS.map(|exponent| f64::from(1u32 << exponent) / 1e6);
+        let mut buckets: Vec<(f64, u64)> = limits.chain([f64::MAX]).map(|limit| (limit, 0)).collect();
+        for (longest_us, count) in durations.buckets() {
+            let at = buckets.partition_point(|&(limit, _)| limit < longest_us as f64 / 1e6);
+            buckets[at].1 += count;
+        }
+        let (name, help) = ("miraft_storage_sync_duration_seconds", "Time of one sync of the log");
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        metric.encode_histogram::<NoLabelSet>(
+            sum.as_secs_f64(),
+            durations.counts.iter().sum(),
+            &buckets,
+            None,
         )
     }
 }
@@ -110,7 +144,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 12] = [
+const READINGS: [Reading; 16] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -149,6 +183,18 @@ const READINGS: [Reading; 12] = [
         "Bytes of keys and values that count towards maxmemory",
         |r| r.summary().stored_bytes,
     ),
+    gauge("miraft_storage_group_file_bytes", "Size of the replica's database", Replica::file_bytes),
+    gauge(
+        "miraft_storage_group_compaction_pending_bytes",
+        "Bytes that compactions must still rewrite",
+        |r| r.shared().stats.compaction_bytes.load(Ordering::Relaxed),
+    ),
+    counter("miraft_storage_group_key_hits", "Lookups that found their key", |r| {
+        r.shared().stats.key_hits.load(Ordering::Relaxed)
+    }),
+    counter("miraft_storage_group_key_misses", "Lookups that found no key", |r| {
+        r.shared().stats.key_misses.load(Ordering::Relaxed)
+    }),
 ];
 
 impl Collector for Groups {

@@ -8,6 +8,7 @@
 //!
 //! If meta rejects the directory while the node runs, the node returns to the second step.
 
+mod activity;
 mod admission;
 mod allocator;
 mod balance;
@@ -21,6 +22,7 @@ mod reconcile;
 mod report;
 mod running;
 mod setup;
+mod surveys;
 mod workers;
 
 use std::{net::SocketAddr, time::Duration};
@@ -29,6 +31,7 @@ use anyhow::Context;
 use daemon::{
     env::Env,
     http::Readiness,
+    meta_client::MetaClient,
     service::{Service, Serving, Started},
 };
 use raft_rocks::{HeartbeatWatchdog, LogStore};
@@ -46,6 +49,7 @@ use admission::{Admission, Approval};
 pub(crate) use data_dir::Stopped;
 pub use identity::cluster_of;
 use listeners::Listeners;
+use report::Reporter;
 use running::Node;
 #[cfg(test)]
 pub(crate) use setup::replica_config;
@@ -100,12 +104,14 @@ async fn run_node(
     // transferred.
     let serving = CancellationToken::new();
     let _end = serving.clone().drop_guard();
-    let listeners = Listeners::start(&options, &env, &state, &readiness, &serving).await?;
+    let meta =
+        MetaClient::new(env.clone(), options.meta.clone()).belonging_to(state.registry.cluster().clone());
+    let listeners = Listeners::start(&options, &env, &state, &meta, &readiness, &serving).await?;
     tracing::info!(rpc = %listeners.addresses.rpc, http = ?listeners.addresses.http, "serves");
     started(listeners.addresses.clone());
 
     let cluster = state.registry.cluster().clone();
-    let admission = Admission::new(&options, &env, cluster, &listeners.advertise, switches.faults)?;
+    let admission = Admission::new(&options, &env, meta, cluster, &listeners.advertise, switches.faults)?;
     let is_simulated = switches.log_disk.is_some();
     let mut simulated_log = None::<LogStore>;
     while !stop.is_cancelled() {
@@ -113,7 +119,7 @@ async fn run_node(
             () = stop.cancelled() => break,
             admitted = admission.admit() => admitted?,
         };
-        let log = simulated_log.map_or_else(|| open_log(&options, &mut switches), Ok)?;
+        let log = simulated_log.map_or_else(|| open_log(&options, &state, &mut switches), Ok)?;
         simulated_log = is_simulated.then(|| log.clone());
         if admitted.approval == Approval::New {
             // A simulated disk lies outside the data directory, so the previous node's log must be cleared
@@ -130,6 +136,11 @@ async fn run_node(
         let coordinator = backup::coordinate(env.clone(), meta, backups.clone(), state.replicas.clone());
         tokio::spawn(background.clone().run_until_cancelled_owned(coordinator));
         let store = admitted.data_dir.identity().store_id;
+        if options.report_activity {
+            let reporter = Reporter { config: config.clone(), replicas: state.replicas.clone(), store };
+            let reporting = activity::report(reporter, state.clone(), admission.meta.clone());
+            tokio::spawn(background.clone().run_until_cancelled_owned(reporting));
+        }
         let node = Node::new(config, state.replicas.clone(), store, readiness.clone(), backups);
         let rejected = node.run(&admission, admitted, &stop).await?;
         background.cancel();

@@ -29,6 +29,7 @@ impl Reporter {
             replicas: self.replicas.all().iter().map(|replica| report_of(replica, log)).collect(),
             disk_free_bytes: space.free,
             disk_total_bytes: space.total,
+            disk_used_bytes: self.config.disk_space.usage.lock().used,
             disk_reserve_bytes: Some(self.config.options.disk_reserve_bytes),
             format: topology::FORMAT,
             zone: self.config.options.zone.clone(),
@@ -41,6 +42,7 @@ impl Reporter {
         let now = self.heartbeat();
         sender.update(|h| {
             h.replicas = now.replicas;
+            h.disk_used_bytes = now.disk_used_bytes;
             h.disk_free_bytes = now.disk_free_bytes;
             h.disk_total_bytes = now.disk_total_bytes;
         });

@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::{env::Env, grpc, memory};
-use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
+use parking_lot::Mutex;
+use proto::v1::Latencies;
+use raft_rocks::{LogOptions, LogStore, NodeHealth, Peers, Registry, TimedExecutor};
 use tokio::time::Instant;
 
 use super::{TestSwitches, allocator};
@@ -13,7 +15,7 @@ use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Budget, CommitDelay, ReplicaConfig, Workers},
+    group::{Budget, CommitDelay, DiskSpace, ReplicaConfig, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,
@@ -26,6 +28,10 @@ pub struct NodeState {
     pub registry: Registry,
     pub events: Arc<Hub>,
     pub backups: Arc<Backups>,
+    pub fetcher: Fetcher,
+    pub disk_space: Arc<DiskSpace>,
+    /// The durations of the log's syncs, and their sum.
+    pub syncs: Arc<Mutex<(Latencies, Duration)>>,
 }
 
 impl NodeState {
@@ -38,6 +44,9 @@ impl NodeState {
             registry,
             events: Arc::default(),
             backups: Arc::new(Backups::new(options)),
+            fetcher: Fetcher::default(),
+            disk_space: Arc::default(),
+            syncs: Arc::default(),
         }
     }
 
@@ -64,7 +73,7 @@ impl NodeState {
         Ok(ReplicaConfig {
             delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
             scan_cache: Budget::new(memory.scan_cache),
-            fetcher: Fetcher::default(),
+            fetcher: self.fetcher.clone(),
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,
@@ -74,7 +83,7 @@ impl NodeState {
             workers: Arc::new(Workers::new(registry.threads().clone())),
             registry,
             blocking: switches.blocking,
-            disk_space: Arc::default(),
+            disk_space: self.disk_space.clone(),
             report: Arc::default(),
             events: self.events.clone(),
             archived: self.backups.archived.clone(),
@@ -84,15 +93,25 @@ impl NodeState {
 }
 
 /// Opens the node's Raft log. A simulated disk is taken out of `switches`, so it can be opened only once.
-pub fn open_log(options: &Options, switches: &mut TestSwitches) -> anyhow::Result<LogStore> {
+pub fn open_log(
+    options: &Options,
+    state: &NodeState,
+    switches: &mut TestSwitches,
+) -> anyhow::Result<LogStore> {
     let log_options = LogOptions {
         durability: if switches.faults.fsync_lie { Durability::Os } else { options.durability },
         segment_bytes: options.log_segment_bytes,
         ..LogOptions::default()
     };
+    let syncs = state.syncs.clone();
+    let executor = TimedExecutor(Box::new(move |took| {
+        let (durations, sum) = &mut *syncs.lock();
+        durations.record(took.as_micros() as u64, 1);
+        *sum += took;
+    }));
     let log = match switches.log_disk.take() {
         Some((disk, executor)) => LogStore::open_on(Arc::new(disk), log_options, executor),
-        None => LogStore::open(options.data_dir.join(LOG), log_options, AdaptiveExecutor),
+        None => LogStore::open(options.data_dir.join(LOG), log_options, executor),
     };
     log.context("cannot open the log")
 }
@@ -104,6 +123,7 @@ pub(crate) fn replica_config(
     env: &Env,
     mut switches: TestSwitches,
 ) -> anyhow::Result<ReplicaConfig> {
-    let log = open_log(&options, &mut switches)?;
-    NodeState::new(&options, env).open(options, env, log, &switches)
+    let state = NodeState::new(&options, env);
+    let log = open_log(&options, &state, &mut switches)?;
+    state.open(options, env, log, &switches)
 }

@@ -6,8 +6,8 @@ use daemon::env::Env;
 use proto::{
     OwnCluster,
     v1::{
-        ArchiveCheck, ArchivedRequest, ArchivedResponse, BackupStatus, BackupStatusRequest, ProbeRequest,
-        ProbeResponse, backup_server::Backup,
+        ArchiveCheck, ArchivedRequest, ArchivedResponse, BackupList, BackupStatus, BackupStatusRequest,
+        FlushMoment, ProbeRequest, ProbeResponse, backup_server::Backup,
     },
 };
 use tonic::{Request, Response, Status};
@@ -30,8 +30,28 @@ impl Backup for BackupService {
         request: Request<ArchivedRequest>,
     ) -> Result<Response<ArchivedResponse>, Status> {
         self.cluster.admit(&request)?;
+        self.backups.flushes.forget_before(&request.get_ref().indexes);
         self.backups.archived.set(request.into_inner().indexes);
         Ok(Response::new(ArchivedResponse {}))
+    }
+
+    async fn before_flush(
+        &self,
+        request: Request<FlushMoment>,
+    ) -> Result<Response<ArchivedResponse>, Status> {
+        self.cluster.admit(&request)?;
+        self.backups.flushes.add(request.into_inner(), self.env.entropy.next_u64() as u32);
+        Ok(Response::new(ArchivedResponse {}))
+    }
+
+    async fn list(&self, request: Request<BackupStatusRequest>) -> Result<Response<BackupList>, Status> {
+        self.cluster.admit(&request)?;
+        // The listing goes on if its caller gives up, so that the next one finds it done.
+        let backups = self.backups.clone();
+        let listed = tokio::spawn(async move { backups.list().await })
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        listed.map(Response::new).map_err(|failure| Status::unavailable(failure.to_string()))
     }
 
     async fn status(&self, request: Request<BackupStatusRequest>) -> Result<Response<BackupStatus>, Status> {

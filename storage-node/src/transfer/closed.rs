@@ -33,7 +33,7 @@ pub struct Closed<'a> {
 impl<'a> Closed<'a> {
     /// Returns the exporter of the first group's keys as of `now_ms`.
     pub fn exporter(self, now_ms: u64) -> Exporter<'a, Self> {
-        Exporter { kv: self, slots: &self.groups[0].applied.slots, now_ms }
+        Exporter { kv: self, slots: &self.groups[0].applied.slots, now_ms, is_wanted: &|_, _| true }
     }
 
     /// Returns what the start of an RDB file depends on. Reads the keys only if it `searches`.

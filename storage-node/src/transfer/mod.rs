@@ -12,4 +12,5 @@ pub mod freeze;
 pub mod load;
 pub mod moves;
 pub mod pages;
+pub mod survey;
 pub mod tail;

@@ -368,6 +368,7 @@ fn store_options(process: &Process, common: &Common) -> storage_node::Options {
         log_segment_bytes: LOG_SEGMENT_BYTES,
         log_keep_entries: LOG_KEEP_ENTRIES,
         compression: "none".to_owned(),
+        report_activity: false,
         ..storage_node::Options::default()
     }
 }
@@ -381,6 +382,7 @@ fn proxy_options(process: &Process, common: &Common) -> proxy::Options {
         meta: common.metas.clone(),
         protected_mode: false,
         deadline_ms: PROXY_DEADLINE_MS,
+        report_activity: false,
         ..proxy::Options::default()
     }
 }

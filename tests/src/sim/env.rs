@@ -36,6 +36,7 @@ impl Skew {
 /// Creates the simulated environment for start number `start` of the process on host `name`.
 pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
     Env {
+        parts: Default::default(),
         cores: 1,
         clock: Arc::new(SimClock { skew, last: AtomicU64::new(0) }),
         entropy: Arc::new(SimEntropy(Mutex::new(Rng::new(seed, &format!("{name}/{start}"))))),

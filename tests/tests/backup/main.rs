@@ -13,5 +13,6 @@ mod restore;
 mod s3;
 mod sharing;
 mod support;
+mod undo;
 mod weed;
 mod writers;

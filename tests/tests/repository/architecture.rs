@@ -23,16 +23,21 @@ const MAY_USE: &[(&str, &str)] = &[
     ("archive", "topology"),
     ("client", "daemon resp topology"),
     ("moment", "client daemon proto topology"),
-    ("proxy", "acl client commands daemon moment proto resp topology"),
-    ("storage-node", "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology"),
-    ("meta", "daemon proto raft-rocks topology"),
-    ("admin", "archive client daemon proto storage-node topology"),
+    ("admin", "client daemon proto topology"),
+    ("web-console", "acl admin commands daemon topology"),
+    ("proxy", "acl client commands daemon moment proto resp topology web-console"),
+    (
+        "storage-node",
+        "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology web-console",
+    ),
+    ("meta", "acl admin daemon proto raft-rocks topology web-console"),
+    ("restore", "admin archive client daemon proto storage-node topology"),
     ("import", "client commands daemon datatypes resp"),
-    ("server", "client commands daemon meta proto proxy resp storage-node topology"),
+    ("server", "client commands daemon meta proto proxy resp storage-node topology web-console"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "admin archive daemon datatypes import local-cluster meta proxy server storage-node topology",
+        "admin archive daemon datatypes import local-cluster meta proxy restore server storage-node topology",
     ),
 ];
 const TESTS: &str = "miraft-tests";

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use admin::{AdminError, Health, names, replicas};
-use anyhow::{bail, ensure};
+use admin::{AdminError, Health, names};
+use anyhow::bail;
 use tokio::time::sleep;
 use topology::{ClusterState, Command as Change, GroupId, StoreId};
 
@@ -14,16 +14,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) async fn undo(cluster: &Cluster, store: StoreId) -> anyhow::Result<Report> {
     cluster.admin.apply(&Change::DrainStore { store, drain: false }).await?;
-    let done =
-        format!("{} is no longer draining: it keeps its replicas and may get more", cluster.name(store));
+    let done = format!(
+        "{} is no longer draining: it keeps its replicas and may get more",
+        cluster.stores.name(store)
+    );
     Ok(cluster.report(store, done, &[]))
 }
 
 /// Starts draining a storage node and waits until it is empty. Interrupting the command does not stop the
 /// drain.
 pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> anyhow::Result<Report> {
-    check_drainable(cluster, store)?;
-    let name = cluster.name(store);
+    cluster.stores.check_drainable(store)?;
+    let name = cluster.stores.name(store);
     cluster.admin.apply(&Change::DrainStore { store, drain: true }).await?;
     let mut progress = Progress::new(is_quiet);
     progress.print_line(&format!(
@@ -54,32 +56,6 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
         format!("to use it again: `miraft cluster storage drain {name} --undo`"),
     ];
     Ok(cluster.report(store, format!("{name} is drained and gets no new replicas"), &next))
-}
-
-/// Returns an error if the node cannot be drained: it is gone, waiting or down, or too few other nodes can
-/// take its replicas.
-fn check_drainable(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
-    let (name, node) = (cluster.name(store), &cluster.state.stores[&store]);
-    ensure!(!node.gone, "{name} is no longer part of the cluster");
-    ensure!(
-        node.waits_for.is_none(),
-        "{name} holds no replicas: remove it with `miraft cluster storage remove {name}`"
-    );
-    let most = replicas::groups_on(&cluster.state, store).map(|(_, group)| group.replicas.len()).max();
-    let Some(wanted) = most else { return Ok(()) };
-    ensure!(
-        cluster.is_up(store),
-        "{name} is down: start it first. If it will not come back, `miraft cluster storage remove {name} \
-         --lost` rebuilds its replicas on other nodes"
-    );
-    let mut others = replicas::target_stores(&cluster.state, cluster.health.as_ref());
-    others.remove(&store);
-    ensure!(
-        others.len() >= wanted,
-        "{} would remain for {wanted} replicas of a group: start another one first",
-        names::count(others.len(), "storage node")
-    );
-    Ok(())
 }
 
 /// Returns the groups that still have a replica on the draining node, or an error if the drain was cancelled.
@@ -120,29 +96,13 @@ mod tests {
     use admin::sample;
 
     use super::*;
-    use crate::cluster::storage::tests::cluster;
-
-    #[test]
-    fn a_node_is_emptied_only_onto_others() {
-        let message =
-            |cluster: &Cluster, store| check_drainable(cluster, StoreId(store)).unwrap_err().to_string();
-        let three = cluster(|_| {});
-        assert!(message(&three, 3).starts_with("2 storage nodes would remain for 3 replicas of a group"));
-        let four = cluster(|seen| sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4));
-        assert!(check_drainable(&four, StoreId(3)).is_ok() && check_drainable(&four, StoreId(4)).is_ok());
-        let silent = cluster(|seen| {
-            sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4);
-            sample::silence(seen.health.as_mut(), 3);
-        });
-        assert!(message(&silent, 3).contains("remove storage-3 --lost"));
-        assert!(message(&silent, 2).starts_with("2 storage nodes would remain"), "storage-3 is away");
-    }
 
     #[test]
     fn nodes_that_block_a_drain_are_named() {
-        let seen = cluster(|seen| sample::silence(seen.health.as_mut(), 2));
+        let mut seen = sample::seen();
+        sample::silence(seen.health.as_mut(), 2);
         let left = [1, 2].map(GroupId);
-        let message = waiting_for(&seen.state, seen.health.as_ref(), StoreId(3), &left);
+        let message = waiting_for(&seen.snapshot.state, seen.health.as_ref(), StoreId(3), &left);
         assert_eq!(message, "groups 1 and 2 to go, waiting for storage-2");
     }
 }

@@ -43,6 +43,15 @@ pub(crate) struct Collected {
     pub now_ms: u64,
 }
 
+/// The check of the archive that the doctor goes by.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ArchiveCheck {
+    /// A new check, for which every storage node writes to the archive.
+    Now,
+    /// The coordinator's own last check.
+    Last,
+}
+
 /// The result of probing one announced proxy address.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
@@ -65,14 +74,19 @@ const NO_HEALTH: Unknown = Unknown("the health of the nodes is not available fro
 impl Collected {
     /// Collects the data from meta, the proxies and the storage nodes. Health is fetched last, to give
     /// lagging nodes time to catch up.
-    pub async fn ask(admin: &Admin, access: &ProxyAccess) -> Self {
+    pub async fn ask(admin: &Admin, access: &ProxyAccess, archive_check: ArchiveCheck) -> Self {
         let (metas, snapshot) = tokio::join!(watch_metas(admin), admin.settled());
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), access);
         let nodes = node_addresses(&metas, snapshot.as_ref());
         let with_archive = snapshot.as_ref().filter(|snapshot| !snapshot.state.backups.archive.is_empty());
         let (coordinator, open, probes, stores) = tokio::join!(
-            async { admin.check_archive(with_archive?).await },
+            async {
+                match archive_check {
+                    ArchiveCheck::Now => admin.check_archive(with_archive?).await,
+                    ArchiveCheck::Last => admin.coordinator(with_archive?).await,
+                }
+            },
             admin.open_among(&nodes),
             probe_all(addresses, access),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))

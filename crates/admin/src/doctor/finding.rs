@@ -17,6 +17,12 @@ pub enum Severity {
     Error,
 }
 
+impl Severity {
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
 /// One line of the doctor's report: a problem, or a check that passed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {

@@ -4,6 +4,7 @@
 //! is then a pure function of that data. A check whose data is missing reports "unknown", never "ok".
 
 mod checks;
+mod checkup;
 mod collect;
 mod finding;
 mod nodes_text;
@@ -14,11 +15,15 @@ use std::collections::BTreeSet;
 use daemon::tls::Connector;
 use serde::Serialize;
 
-use self::collect::Collected;
-pub use self::finding::{Finding, Severity};
+use self::collect::{ArchiveCheck, Collected};
+pub use self::{
+    checkup::Checkup,
+    finding::{Finding, Severity},
+};
 use crate::Admin;
 
 /// The means by which the doctor connects to proxies as a client.
+#[derive(Default)]
 pub struct ProxyAccess {
     pub password: Option<String>,
     /// The TLS client for proxies that demand TLS.
@@ -51,7 +56,7 @@ pub struct Report {
 
 /// Collects the data and runs all checks.
 pub async fn examine(admin: &Admin, access: &ProxyAccess) -> Result<Report, Denied> {
-    let (denial, collected) = tokio::join!(admin.denial(), Collected::ask(admin, access));
+    let (denial, collected) = tokio::join!(admin.denial(), Collected::ask(admin, access, ArchiveCheck::Now));
     // Without this, a refusal would be reported as the loss of meta.
     if let (Some((address, reason)), None) = (denial, collected.members()) {
         return Err(Denied { address, reason });

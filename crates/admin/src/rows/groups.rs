@@ -28,6 +28,7 @@ pub struct GroupRow {
     /// The address of the proxy that is announced as the master of most of the group's slots.
     pub front: Option<String>,
     pub keys: Option<u64>,
+    pub data_bytes: Option<u64>,
     pub replicas: Vec<ReplicaRow>,
 }
 
@@ -68,6 +69,7 @@ impl GroupRow {
             leader: leader.map(|store| names::store(state, store)),
             front: slots::front(state, id),
             keys: report.map(|report| report.keys),
+            data_bytes: report.and_then(|report| report.data_bytes),
             replicas: group
                 .replicas
                 .iter()

@@ -54,6 +54,7 @@ pub struct StorageRow {
     pub clock_skew_ms: Option<i64>,
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
+    pub disk_used_bytes: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -140,6 +141,7 @@ impl StorageRow {
             clock_skew_ms: health.map(|health| health.clock_skew_ms),
             disk_free_bytes: with_disk.map(|health| health.disk_free_bytes),
             disk_total_bytes: with_disk.map(|health| health.disk_total_bytes),
+            disk_used_bytes: with_disk.map(|health| health.disk_used_bytes).filter(|&bytes| bytes > 0),
         }
     }
 }

@@ -39,6 +39,7 @@ pub struct Summary {
     pub storage: Storage,
     pub groups: Groups,
     pub proxies: Proxies,
+    pub size: Size,
     /// The number of groups that each storage node leads, by node name.
     pub leads: BTreeMap<String, usize>,
     /// An obsolete list that is always empty, kept so that the JSON does not change.
@@ -104,10 +105,31 @@ pub struct Proxies {
     pub realms: usize,
 }
 
+/// The sizes of the data and of the disks. A figure is null unless every group or every node that is up reports it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Size {
+    pub keys: Option<u64>,
+    /// The stored bytes of the keys, each counted once.
+    pub data_bytes: Option<u64>,
+    /// The bytes of all databases and logs.
+    pub disk_used_bytes: Option<u64>,
+    /// The free and the total bytes of the disk with the least room.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_total_bytes: Option<u64>,
+}
+
 impl Summary {
     /// Returns true if every key can currently be read and written.
     pub fn is_ok(&self) -> bool {
         self.cluster_state == "ok"
+    }
+
+    /// Returns true if every key can be used, and no process and no replica is missing.
+    pub fn is_whole(&self) -> bool {
+        let Self { meta, storage, groups, proxies, .. } = self;
+        let has_meta = meta.leader.is_some() && meta.reachable == meta.voters;
+        let has_stores = storage.connected == Some(storage.present) && groups.led == groups.total;
+        self.is_ok() && has_meta && has_stores && proxies.live == proxies.total
     }
 
     pub fn of(seen: &Overview) -> Self {
@@ -125,9 +147,24 @@ impl Summary {
             storage: storage(seen),
             groups,
             proxies,
+            size: size(seen),
             leads: leads(&seen.snapshot),
             moving: [],
         }
+    }
+}
+
+fn size(seen: &Overview) -> Size {
+    let Some(health) = &seen.health else { return Size::default() };
+    let leaders = || seen.snapshot.state.groups.keys().map(|&group| health.leader_of(group));
+    let disks = || health.stores.values().filter(|store| store.is_up() && store.disk_total_bytes > 0);
+    let fullest = disks().min_by_key(|store| store.disk_free_bytes);
+    Size {
+        keys: leaders().map(|leader| Some(leader?.keys)).sum(),
+        data_bytes: leaders().map(|leader| leader?.data_bytes).sum(),
+        disk_used_bytes: disks().map(|store| Some(store.disk_used_bytes).filter(|&bytes| bytes > 0)).sum(),
+        disk_free_bytes: fullest.map(|store| store.disk_free_bytes),
+        disk_total_bytes: fullest.map(|store| store.disk_total_bytes),
     }
 }
 

@@ -4,137 +4,120 @@
 //! |---|---|
 //! | `GET /healthz` | 200 while the process runs |
 //! | `GET /readyz` | 200 once it can do its work, 503 before, while it stops, and while its certificate is expired |
+//! | `GET /readyz/ROLE` | the readiness of one role of a server |
 //! | `GET /metrics` | Prometheus (OpenMetrics text) |
 //! | `GET /log-level`, `PUT /log-level` | the log filter: read, change (body: the new filter; from the same machine) |
 
+mod parts;
 mod process_metrics;
 
-use std::{
-    fmt, io,
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use axum::{
     Router,
-    extract::{ConnectInfo, State, connect_info::Connected},
+    extract::{ConnectInfo, connect_info::Connected},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::get,
     serve::IncomingStream,
 };
-use prometheus_client::registry::Registry;
+use prometheus_client::{
+    encoding::text::{encode_eof, encode_registry},
+    registry::Registry,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::mpsc,
 };
 use tokio_util::sync::CancellationToken;
 
+use self::parts::Shown;
+pub use self::parts::{Part, Parts, Readiness};
 use crate::{
-    env::{Accepted, BoxIo, Env},
+    host::{Accepted, BoxIo, Clock, Net},
     logging,
-    tls::{self, ClientAuth, Credentials, Expiry, Greeting},
+    security::Security,
+    tls::{self, ClientAuth, Credentials, Greeting, Role},
 };
 
-/// A shared flag that says whether the process is ready to serve (`/readyz`). It is initially false.
-#[derive(Debug, Clone, Default)]
-pub struct Readiness(Arc<AtomicBool>);
+/// The things that a listener serves.
+pub struct Site {
+    parts: Parts,
+    roles: Vec<Role>,
+    pages: Router,
+}
 
-impl Readiness {
-    pub fn set(&self, ready: bool) {
-        self.0.store(ready, Ordering::Release);
+impl Site {
+    /// Returns the site of one role.
+    pub fn of(part: &Arc<Part>) -> Self {
+        let parts = Parts::default();
+        parts.add(part.clone());
+        Self::of_all(parts, vec![part.role])
     }
 
-    pub fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+    /// Returns the site of a process whose `roles` add themselves to `parts`.
+    pub fn of_all(parts: Parts, roles: Vec<Role>) -> Self {
+        Self { parts, roles, pages: Router::new() }
     }
-}
 
-/// The state that the HTTP handlers report: readiness and metrics.
-#[derive(Clone)]
-struct Shown {
-    condition: Condition,
-    registry: Arc<Registry>,
-}
+    /// Adds further routes. Their handlers can extract a `ConnectInfo<Peer>`.
+    pub fn with_pages(self, pages: Router) -> Self {
+        Self { pages, ..self }
+    }
 
-/// The inputs of `/readyz`: the server's own verdict, and the certificates in its environment.
-#[derive(Clone)]
-struct Condition {
-    readiness: Readiness,
-    env: Env,
-}
-
-impl Condition {
-    /// Returns the reply that says why the process is not ready, or `None` if it is.
-    fn obstacle(&self) -> Option<String> {
-        let now_s = self.env.clock.now_ms() / 1000;
-        let expiries = self.env.security.expiries();
-        match expiries.iter().find(|expiry| !expiry.is_authority && now_s > expiry.not_after_s) {
-            Some(Expiry { file, not_after_s, .. }) => Some(format!(
-                "not ready: the certificate in {} expired at {}: replace it\n",
-                file.display(),
-                tls::date(*not_after_s)
-            )),
-            None => (!self.readiness.get()).then(|| "not ready\n".to_owned()),
+    /// Serves on `addr` (host:port) in a background task that runs until `stop`, and returns the bound address.
+    pub(crate) async fn start(
+        self,
+        (net, clock, security): (&dyn Net, &Arc<dyn Clock>, &Security),
+        addr: &str,
+        stop: CancellationToken,
+    ) -> io::Result<SocketAddr> {
+        let listener = net.bind(addr).await?;
+        let bound = listener.local_addr()?;
+        if !bound.ip().is_loopback() {
+            self.parts.set_public();
         }
+        let shown = Shown { parts: self.parts, roles: self.roles, clock: clock.clone() };
+        let app = router(shown).merge(self.pages).into_make_service_with_connect_info::<Peer>();
+        let certificate = security.http();
+        let connections = tls::handshakes(listener, move |accepted| secure(certificate.clone(), accepted));
+        tokio::spawn(async move {
+            let serve = axum::serve(AxumListener { connections, bound }, app);
+            if let Err(error) = serve.with_graceful_shutdown(stop.cancelled_owned()).await {
+                tracing::error!(%error, "the HTTP listener failed");
+            }
+        });
+        Ok(bound)
     }
-}
-
-impl fmt::Debug for Condition {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.readiness.fmt(formatter)
-    }
-}
-
-/// Starts the HTTP server on `addr` (host:port) in a background task that runs until `stop`, and returns the
-/// bound address. Adds the process metrics to the server's `registry`.
-pub async fn start(
-    env: &Env,
-    addr: &str,
-    mut registry: Registry,
-    readiness: Readiness,
-    stop: CancellationToken,
-) -> io::Result<SocketAddr> {
-    let condition = Condition { readiness, env: env.clone() };
-    process_metrics::register(&mut registry, condition.clone(), env.clock.now_ms());
-    let listener = env.net.bind(addr).await?;
-    let bound = listener.local_addr()?;
-    let app = router(Shown { condition, registry: Arc::new(registry) });
-    let app = app.into_make_service_with_connect_info::<Peer>();
-    let certificate = env.security.http();
-    let connections = tls::handshakes(listener, move |accepted| secure(certificate.clone(), accepted));
-    tokio::spawn(async move {
-        let serve = axum::serve(AxumListener { connections, bound }, app);
-        if let Err(error) = serve.with_graceful_shutdown(stop.cancelled_owned()).await {
-            tracing::error!(%error, "the HTTP listener failed");
-        }
-    });
-    Ok(bound)
 }
 
 fn router(shown: Shown) -> Router {
-    Router::new()
+    let process = Arc::new(process_metrics::registry(shown.clone(), shown.clock.now_ms()));
+    let parts = shown.parts.clone();
+    let mut router = Router::new()
         .route("/healthz", get(async || "ok\n"))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
-        .route("/log-level", get(log_level).put(put_log_level))
-        .with_state(shown)
+        .route("/metrics", get(async move || metrics(&parts, &process)))
+        .route("/log-level", get(log_level).put(put_log_level));
+    for role in shown.roles.iter().copied().map(Some).chain([None]) {
+        let (path, shown) = (role.map(|role| format!("/{role}")).unwrap_or_default(), shown.clone());
+        router = router.route(&format!("/readyz{path}"), get(async move || readyz(shown.obstacle(role))));
+    }
+    router
 }
 
-async fn readyz(State(shown): State<Shown>) -> (StatusCode, String) {
-    match shown.condition.obstacle() {
+fn readyz(obstacle: Option<String>) -> (StatusCode, String) {
+    match obstacle {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(obstacle) => (StatusCode::SERVICE_UNAVAILABLE, obstacle),
     }
 }
 
-async fn metrics(State(shown): State<Shown>) -> Response {
+fn metrics(parts: &Parts, process: &Registry) -> Response {
     const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let mut text = String::new();
-    match prometheus_client::encoding::text::encode(&mut text, &shown.registry) {
+    let (mut text, parts) = (String::new(), parts.all());
+    let mut registries = parts.iter().map(|part| &part.registry).chain([process]);
+    let encoded = registries.try_for_each(|registry| encode_registry(&mut text, registry));
+    match encoded.and_then(|()| encode_eof(&mut text)) {
         Ok(()) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
@@ -149,8 +132,8 @@ async fn log_level() -> Response {
 
 /// Handles `PUT /log-level`. Only loopback clients may change the level, because remote metrics scrapers
 /// reach this listener too.
-async fn put_log_level(ConnectInfo(Peer(peer)): ConnectInfo<Peer>, body: String) -> Response {
-    if !peer.ip().to_canonical().is_loopback() {
+async fn put_log_level(ConnectInfo(peer): ConnectInfo<Peer>, body: String) -> Response {
+    if !peer.remote.ip().to_canonical().is_loopback() {
         return (StatusCode::FORBIDDEN, "the log level can be changed only from localhost\n").into_response();
     }
     match logging::set_filter(body.trim()) {
@@ -162,24 +145,28 @@ async fn put_log_level(ConnectInfo(Peer(peer)): ConnectInfo<Peer>, body: String)
     }
 }
 
-/// The address of an HTTP client.
+/// The addresses of both ends of an HTTP connection.
 #[derive(Debug, Clone, Copy)]
-struct Peer(SocketAddr);
+pub struct Peer {
+    pub remote: SocketAddr,
+    pub local: SocketAddr,
+}
 
 impl Connected<IncomingStream<'_, AxumListener>> for Peer {
     fn connect_info(stream: IncomingStream<'_, AxumListener>) -> Self {
-        Self(*stream.remote_addr())
+        *stream.remote_addr()
     }
 }
 
 /// Performs the TLS handshake if the listener has a certificate. A client without TLS gets an HTTP error.
-async fn secure(certificate: Option<Credentials>, accepted: Accepted) -> Option<(BoxIo, SocketAddr)> {
+async fn secure(certificate: Option<Credentials>, accepted: Accepted) -> Option<(BoxIo, Peer)> {
     const USE_HTTPS: &[u8] =
         b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis port requires TLS: use https://\n";
     /// The number of bytes of a refused request that are read, because closing over unread bytes resets the
     /// connection.
     const REQUEST_BYTES: u64 = 4096;
-    let Some(certificate) = certificate else { return Some((accepted.io, accepted.peer)) };
+    let peer = Peer { remote: accepted.peer, local: accepted.local };
+    let Some(certificate) = certificate else { return Some((accepted.io, peer)) };
     let (greeting, mut io) = tls::greeting(accepted.io).await.ok()?;
     if greeting != Greeting::Tls {
         let refuse = async {
@@ -192,20 +179,20 @@ async fn secure(certificate: Option<Credentials>, accepted: Accepted) -> Option<
     }
     let secured = certificate.accept(io, ClientAuth::No).await;
     let secured = secured.inspect_err(|error| tracing::debug!(%error, "an HTTPS handshake failed")).ok()?;
-    Some((secured.io, accepted.peer))
+    Some((secured.io, peer))
 }
 
 /// Adapts the connections that are ready for HTTP to axum's listener trait.
 struct AxumListener {
-    connections: mpsc::Receiver<(BoxIo, SocketAddr)>,
+    connections: mpsc::Receiver<(BoxIo, Peer)>,
     bound: SocketAddr,
 }
 
 impl axum::serve::Listener for AxumListener {
     type Io = BoxIo;
-    type Addr = SocketAddr;
+    type Addr = Peer;
 
-    async fn accept(&mut self) -> (BoxIo, SocketAddr) {
+    async fn accept(&mut self) -> (BoxIo, Peer) {
         match self.connections.recv().await {
             Some(connection) => connection,
             // The accept loop only ends when the runtime shuts down.
@@ -213,8 +200,8 @@ impl axum::serve::Listener for AxumListener {
         }
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.bound)
+    fn local_addr(&self) -> io::Result<Peer> {
+        Ok(Peer { remote: self.bound, local: self.bound })
     }
 }
 
@@ -231,7 +218,8 @@ mod tests {
             ("10.0.0.7:5000", false),
             ("[2001:db8::7]:5000", false),
         ] {
-            let asked = put_log_level(ConnectInfo(Peer(peer.parse().unwrap())), "lots".to_owned()).await;
+            let ends = Peer { remote: peer.parse().unwrap(), local: ([10, 0, 0, 1], 8080).into() };
+            let asked = put_log_level(ConnectInfo(ends), "lots".to_owned()).await;
             assert_eq!(asked.status() != StatusCode::FORBIDDEN, may, "{peer}");
         }
     }

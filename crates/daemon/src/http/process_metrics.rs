@@ -1,5 +1,4 @@
-//! Process metrics (CPU time, resident memory, open files), read from `/proc/self` at each scrape, and the
-//! expiry of certificates.
+//! The metrics of every process: its readiness, its resources and the expiry of its certificates.
 
 use std::fmt::Error;
 
@@ -10,18 +9,22 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use super::Condition;
-use crate::tls::Expiry;
+use super::parts::Shown;
+use crate::{
+    tls::Expiry,
+    usage::{cpu_seconds, open_fds, resident_bytes},
+};
 
-/// Adds the metrics of a process that started at `started_ms`, in Unix milliseconds.
-pub(super) fn register(registry: &mut Registry, condition: Condition, started_ms: u64) {
+/// Returns the metrics of a process that started at `started_ms`, in Unix milliseconds.
+pub(super) fn registry(shown: Shown, started_ms: u64) -> Registry {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(Process { shown, started_s: (started_ms / 1000).cast_signed() }));
     registry
-        .register_collector(Box::new(Process { condition, started_s: (started_ms / 1000).cast_signed() }));
 }
 
 #[derive(Debug)]
 struct Process {
-    condition: Condition,
+    shown: Shown,
     started_s: i64,
 }
 
@@ -30,9 +33,15 @@ impl Collector for Process {
         let help = "Always 1; the label is the version of the program";
         let mut build = encoder.encode_descriptor("miraft_build_info", help, None, MetricType::Gauge)?;
         ConstGauge::new(1i64).encode(build.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?)?;
-        let ready = Some(self.condition.obstacle().is_none().into());
+        let ready = Some(self.shown.obstacle(None).is_none().into());
         gauge(&mut encoder, "miraft_ready", "1 while /readyz returns 200", None, ready)?;
-        expiries(&mut encoder, &self.condition.env.security.expiries())?;
+        let help = "1 while /readyz/ROLE returns 200";
+        let mut roles = encoder.encode_descriptor("miraft_role_ready", help, None, MetricType::Gauge)?;
+        for &role in &self.shown.roles {
+            let ready = i64::from(self.shown.obstacle(Some(role)).is_none());
+            ConstGauge::new(ready).encode(roles.encode_family(&[("role", role.name())])?)?;
+        }
+        expiries(&mut encoder, &self.shown.expiries())?;
         let started = Some(self.started_s);
         gauge(&mut encoder, "process_start_time", "Unix time of the start", Some(&Unit::Seconds), started)?;
         if let Some(seconds) = cpu_seconds() {
@@ -73,27 +82,4 @@ fn gauge(
     let Some(value) = value else { return Ok(()) };
     let metric = ConstGauge::new(value);
     metric.encode(encoder.encode_descriptor(name, help, unit, metric.metric_type())?)
-}
-
-/// Returns the process's user plus system CPU seconds, from fields 14 and 15 of `/proc/self/stat` (ticks of
-/// 10 ms).
-fn cpu_seconds() -> Option<f64> {
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field, the process name in parentheses, may contain spaces, so count the fields after it.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) as f64 / TICKS_PER_SECOND)
-}
-
-fn resident_bytes() -> Option<i64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: i64 = line.trim().trim_end_matches("kB").trim().parse().ok()?;
-    Some(kib * 1024)
-}
-
-fn open_fds() -> Option<i64> {
-    i64::try_from(std::fs::read_dir("/proc/self/fd").ok()?.count()).ok()
 }

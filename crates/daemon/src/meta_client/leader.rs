@@ -36,14 +36,18 @@ impl LeaderTracker {
 
     pub fn channel(&mut self, env: &Env) -> Result<(String, Channel), Status> {
         let addr = self.addr().ok_or_else(|| Status::invalid_argument("no meta address is configured"))?;
-        if let Some((_, channel)) = self.channels.iter().find(|(known, _)| *known == addr) {
-            return Ok((addr, channel.clone()));
+        self.channel_to(env, &addr).map(|channel| (addr, channel))
+    }
+
+    pub fn channel_to(&mut self, env: &Env, addr: &str) -> Result<Channel, Status> {
+        if let Some((_, channel)) = self.channels.iter().find(|(known, _)| known == addr) {
+            return Ok(channel.clone());
         }
-        let channel = grpc::meta_channel(env, &addr)
+        let channel = grpc::meta_channel(env, addr)
             .map_err(|error| Status::invalid_argument(format!("meta address {addr}: {error}")))?;
         self.close_unused_channels();
-        self.channels.push((addr.clone(), channel.clone()));
-        Ok((addr, channel))
+        self.channels.push((addr.to_owned(), channel.clone()));
+        Ok(channel)
     }
 
     fn addr(&self) -> Option<String> {

@@ -12,6 +12,7 @@
 
 mod address;
 mod leader;
+mod reports;
 mod watch;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -42,6 +43,7 @@ use crate::{
     reminder::Reminder,
 };
 use leader::{LeaderTracker, is_permanent, leader_named_by};
+pub use reports::{REPORT_INTERVAL, Reporter};
 use watch::Watcher;
 
 /// The gRPC metadata key under which a meta follower returns the leader's address.
@@ -58,7 +60,7 @@ const REDIRECTS_MAX: u32 = 2;
 const EVENTS_QUEUED: usize = 16;
 
 /// A gRPC channel to a meta node that adds this process's cluster id to each call.
-type MetaChannel = InterceptedService<Channel, OwnCluster>;
+pub type MetaChannel = InterceptedService<Channel, OwnCluster>;
 /// The gRPC client that [`MetaClient::admin`] passes to its closure.
 pub type Admin = MetaAdminClient<MetaChannel>;
 
@@ -187,6 +189,17 @@ impl MetaClient {
         .await
     }
 
+    /// Returns the configured addresses of meta nodes, and those that meta has reported.
+    pub fn addresses(&self) -> Vec<String> {
+        self.tracker.lock().addrs()
+    }
+
+    /// Returns a channel to one meta node, whether it leads or not.
+    pub fn channel_to(&self, addr: &str) -> Result<MetaChannel, Status> {
+        let channel = self.tracker.lock().channel_to(&self.env, addr)?;
+        Ok(InterceptedService::new(channel, self.cluster.clone()))
+    }
+
     /// Opens a watch on meta's leader that reconnects by itself, repeats the heartbeat, and yields meta's
     /// events. The stream ends if meta does not know the node; the caller must then register and watch again.
     /// Dropping either returned value also ends it.
@@ -201,7 +214,8 @@ impl MetaClient {
         (HeartbeatSender(heartbeat), ReceiverStream::new(yielded))
     }
 
-    async fn call_with_retries<T, F>(&self, call: impl Fn(MetaChannel) -> F) -> Result<T, Refused>
+    /// Makes a call of any service to meta's leader, with the retries of [`Self::admin`].
+    pub async fn call_with_retries<T, F>(&self, call: impl Fn(MetaChannel) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<T, Status>>,
     {

@@ -7,9 +7,11 @@ use std::{
     task::{Context, Poll},
 };
 
+use http::header::AUTHORIZATION;
 use tonic::{Request, Status, body::Body};
 use tower::Service;
 
+use super::{NEEDS_SECRET, token::Tokens};
 use crate::{
     host::BoxFuture,
     tls::{
@@ -17,6 +19,9 @@ use crate::{
         Role::{self, Admin, Meta, Proxy, Storage},
     },
 };
+
+/// The roles that may look at the cluster, because each of them can serve the console.
+const OBSERVERS: &[Role] = &[Admin, Meta, Proxy, Storage];
 
 /// The rows (role of the server, method, roles of the callers). Meta narrows two of them further by the content
 /// of the request, with [`Caller::require`]: a node may only watch as what it is, and only apply the commands that
@@ -26,7 +31,9 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Events/Stream", &[Proxy]),
     (Storage, "/miraft.v1.Export/Stream", &[Proxy, Storage]),
     (Storage, "/miraft.v1.Backup/Archived", &[Storage]),
-    (Storage, "/miraft.v1.Backup/Status", &[Admin]),
+    (Storage, "/miraft.v1.Backup/Status", OBSERVERS),
+    (Storage, "/miraft.v1.Backup/List", OBSERVERS),
+    (Storage, "/miraft.v1.Backup/BeforeFlush", &[Proxy]),
     (Storage, "/miraft.v1.Backup/Check", &[Admin]),
     (Storage, "/miraft.v1.Backup/Probe", &[Storage]),
     (Storage, "/miraft.v1.Restore/Step", &[Admin]),
@@ -38,10 +45,10 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.Meta/RegisterStorage", &[Storage]),
     (Meta, "/miraft.v1.Meta/RegisterProxy", &[Proxy]),
     (Meta, "/miraft.v1.Meta/Watch", &[Storage, Proxy]),
-    (Meta, "/miraft.v1.MetaAdmin/GetState", &[Admin, Proxy]),
-    (Meta, "/miraft.v1.MetaAdmin/GetHealth", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/GetState", OBSERVERS),
+    (Meta, "/miraft.v1.MetaAdmin/GetHealth", OBSERVERS),
     (Meta, "/miraft.v1.MetaAdmin/Apply", &[Admin, Proxy, Storage]),
-    (Meta, "/miraft.v1.MetaAdmin/Members", &[Admin, Meta, Proxy, Storage]),
+    (Meta, "/miraft.v1.MetaAdmin/Members", OBSERVERS),
     (Meta, "/miraft.v1.MetaAdmin/AddLearner", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/Promote", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/ChangeAddress", &[Admin, Meta]),
@@ -52,6 +59,26 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.MetaAdmin/Grow", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/ListMoves", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/CancelMove", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/GetCluster", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/DrainStorage", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/RemoveStorage", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/ReplaceStorage", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/AcceptStorage", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/RemoveProxy", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/ChangeProxy", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/ShareSlots", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/Announce", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/AddNamespace", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/RemoveNamespace", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/StartBackup", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/SetBackupPolicy", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/ForgetArchive", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/Configure", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/SetUser", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/RestoreLibraries", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/RepairSlots", &[Admin]),
+    (Meta, "/miraft.v1.Activity/Report", &[Proxy, Storage]),
+    (Meta, "/miraft.v1.Activity/Get", OBSERVERS),
     (Meta, "/miraft.v1.Seats/Offer", &[Meta]),
     (Meta, "/miraft.v1.Seats/Spares", &[Admin]),
     (Meta, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
@@ -66,6 +93,8 @@ pub enum Caller {
     Certified { holder: Arc<Peer>, server: Role },
     /// A caller that may do nothing, with the reason.
     Refused(&'static str),
+    /// A caller that has not proved the secret for its connection. A call with a token counts as one of `caller`.
+    Unproven { caller: Arc<Self>, tokens: Tokens },
 }
 
 impl Caller {
@@ -83,6 +112,7 @@ impl Caller {
         let holder = match self {
             Self::Trusted => return Ok(()),
             Self::Refused(reason) => return Err(Status::unauthenticated(*reason)),
+            Self::Unproven { .. } => return Err(Status::unauthenticated(NEEDS_SECRET)),
             Self::Certified { holder, .. } => holder,
         };
         if roles.iter().any(|role| holder.roles.contains(role)) {
@@ -98,10 +128,31 @@ impl Caller {
         )))
     }
 
+    /// Returns the caller that a call with these headers has. A token only opens the methods of the role admin.
+    fn with_token(self, method: &str, headers: &http::HeaderMap) -> Result<Self, Status> {
+        let (Self::Unproven { caller, tokens }, Some(header)) = (&self, headers.get(AUTHORIZATION)) else {
+            return Ok(self);
+        };
+        tokens.check(header.as_bytes()).map_err(Status::unauthenticated)?;
+        match ACCESS.iter().any(|row| row.1 == method && row.2.contains(&Admin)) {
+            true => Ok(Self::clone(caller)),
+            false => Err(Status::permission_denied("a token is only for the calls of operators")),
+        }
+    }
+
+    /// Returns true if the caller has not shown that it may use its connection.
+    pub(crate) fn is_stranger(&self) -> bool {
+        match self {
+            Self::Trusted | Self::Certified { .. } => false,
+            Self::Refused(_) => true,
+            Self::Unproven { tokens, .. } => !tokens.has_accepted(),
+        }
+    }
+
     fn may_call(&self, method: &str) -> Result<(), Status> {
         let row = match self {
             Self::Certified { server, .. } => ACCESS.iter().find(|row| (row.0, row.1) == (*server, method)),
-            Self::Trusted | Self::Refused(_) => None,
+            Self::Trusted | Self::Refused(_) | Self::Unproven { .. } => None,
         };
         self.require(row.map_or(&[], |row| row.2), &format!("call {}", method.trim_start_matches('/')))
     }
@@ -128,9 +179,14 @@ where
         self.0.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        match Caller::or_unknown(request.extensions().get()).may_call(request.uri().path()) {
-            Ok(()) => Box::pin(self.0.call(request)),
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let method = request.uri().path();
+        let caller = Caller::or_unknown(request.extensions().get()).with_token(method, request.headers());
+        match caller.and_then(|caller| caller.may_call(method).map(|()| caller)) {
+            Ok(caller) => {
+                request.extensions_mut().insert(caller);
+                Box::pin(self.0.call(request))
+            }
             Err(refusal) => Box::pin(ready(Ok(refusal.into_http()))),
         }
     }

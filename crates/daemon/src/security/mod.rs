@@ -8,6 +8,7 @@
 mod access;
 mod options;
 mod secret;
+mod token;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,6 +17,8 @@ pub use options::{Options, TlsMode};
 use parking_lot::Mutex;
 pub use secret::Secret;
 use secret::SecretError;
+pub use token::TOKEN_SECONDS_MAX;
+use token::Tokens;
 use tokio::time::Instant;
 
 use crate::{
@@ -28,8 +31,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const NEEDS_TLS: &str = "this node accepts only TLS: give the caller a certificate (tls_cert_file, tls_key_file \
     and tls_ca_cert_file, and for a server also tls_cluster)";
-const NEEDS_SECRET: &str =
-    "this node requires the cluster's secret: give the caller --cluster-secret-file, or cluster_secret";
+const NEEDS_SECRET: &str = "this node requires the cluster's secret: give the caller --cluster-secret-file, or cluster_secret, or \
+    a gRPC tool the header `authorization: Bearer $(miraft token)`";
 
 /// The means by which a process authenticates itself and its peers. The default has none and trusts everyone.
 #[derive(Debug, Clone, Default)]
@@ -127,6 +130,11 @@ impl Security {
         }
     }
 
+    /// Returns the cluster's secret, if this process has it.
+    pub fn secret(&self) -> Option<&Secret> {
+        Some(&self.inner.as_ref()?.secret.as_ref()?.own)
+    }
+
     pub(crate) fn http(&self) -> Option<Credentials> {
         self.inner.as_ref()?.http.clone()
     }
@@ -170,16 +178,26 @@ impl Security {
 
     /// Authenticates an accepted connection. Returns `None` if its handshake failed. A caller that attempts no
     /// required handshake is returned as refused, so that gRPC can tell it why.
-    pub(crate) async fn accept(&self, entropy: &dyn Entropy, accepted: Accepted) -> Option<(BoxIo, Caller)> {
+    pub(crate) async fn accept(
+        &self,
+        entropy: &dyn Entropy,
+        clock: &Arc<dyn Clock>,
+        accepted: Accepted,
+    ) -> Option<(BoxIo, Caller)> {
         let Some(own) = &self.inner else { return Some((accepted.io, Caller::Trusted)) };
         let peer = accepted.peer.to_string();
-        let authenticated = own.accept(entropy, accepted.io).await;
+        let authenticated = own.accept(entropy, clock, accepted.io).await;
         authenticated.inspect_err(|failure| own.log(Direction::Incoming, &peer, failure)).ok()
     }
 }
 
 impl Inner {
-    async fn accept(&self, entropy: &dyn Entropy, io: BoxIo) -> Result<(BoxIo, Caller), Failure> {
+    async fn accept(
+        &self,
+        entropy: &dyn Entropy,
+        clock: &Arc<dyn Clock>,
+        io: BoxIo,
+    ) -> Result<(BoxIo, Caller), Failure> {
         const SECRET: Greeting = Greeting::Other(secret::FIRST_BYTE);
         let (greeting, mut io) = tls::greeting(io).await?;
         let mut caller = Caller::Trusted;
@@ -202,7 +220,10 @@ impl Inner {
         if greeting == SECRET {
             secret.own.challenge(&mut io, entropy).await?;
         } else if secret.is_required {
-            caller = Caller::Refused(NEEDS_SECRET);
+            caller = Caller::Unproven {
+                caller: Arc::new(caller),
+                tokens: Tokens::new(secret.own.clone(), clock.clone()),
+            };
         }
         Ok((io, caller))
     }

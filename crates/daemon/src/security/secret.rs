@@ -95,7 +95,7 @@ impl Secret {
         hmac::verify(&self.key(), &message(side, nonces), &proof).map_err(|_| SecretError::Wrong)
     }
 
-    fn key(&self) -> hmac::Key {
+    pub(super) fn key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes())
     }
 }

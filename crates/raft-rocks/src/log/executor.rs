@@ -37,6 +37,9 @@ pub trait LogDriver: Send + Sync {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AdaptiveExecutor;
 
+/// An [`AdaptiveExecutor`] that passes the duration of each round's sync to a function.
+pub struct TimedExecutor(pub Box<dyn Fn(Duration) + Send + Sync>);
+
 /// The average sync time above which the writer moves to its own thread. It moves back below half of this
 /// time.
 const SLOW_SYNC: Duration = Duration::from_millis(3);
@@ -53,6 +56,7 @@ struct SharedWriter {
     average: Mutex<Duration>,
     slow: AtomicBool,
     stop: AtomicBool,
+    on_sync: Box<dyn Fn(Duration) + Send + Sync>,
 }
 
 impl SharedWriter {
@@ -65,8 +69,9 @@ impl SharedWriter {
         }
         let begin = Instant::now();
         writer.sync();
-        let mut average = self.average.lock();
-        *average = (*average * (AVERAGE_OVER - 1) + begin.elapsed()) / AVERAGE_OVER;
+        let (took, mut average) = (begin.elapsed(), self.average.lock());
+        (self.on_sync)(took);
+        *average = (*average * (AVERAGE_OVER - 1) + took) / AVERAGE_OVER;
         let limit = if self.is_slow() { SLOW_SYNC / 2 } else { SLOW_SYNC };
         self.slow.store(*average > limit, Ordering::Relaxed);
         writer.complete();
@@ -87,11 +92,18 @@ struct Adaptive {
 
 impl LogExecutor for AdaptiveExecutor {
     fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
+        Box::new(TimedExecutor(Box::new(drop))).start(writer)
+    }
+}
+
+impl LogExecutor for TimedExecutor {
+    fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
         let shared = Arc::new(SharedWriter {
             writer: Mutex::new(Some(writer)),
             average: Mutex::default(),
             slow: AtomicBool::new(false),
             stop: AtomicBool::new(false),
+            on_sync: self.0,
         });
         let of_thread = shared.clone();
         let runtime = Handle::try_current().ok();

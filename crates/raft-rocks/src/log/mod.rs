@@ -35,7 +35,7 @@ mod store;
 mod writer;
 
 pub use disk::{Disk, DiskFile, RealDisk};
-pub use executor::{AdaptiveExecutor, InlineExecutor, LogDriver, LogExecutor};
+pub use executor::{AdaptiveExecutor, InlineExecutor, LogDriver, LogExecutor, TimedExecutor};
 pub use group::GroupLog;
 pub use sim::SimDisk;
 pub use store::{Durability, LogOptions, LogStore, LogUsage};

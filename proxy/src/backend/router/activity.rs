@@ -1,5 +1,7 @@
 //! Records when a group last showed one worker that it is alive.
 
+use topology::StoreId;
+
 /// The time in milliseconds for which deadlines are suspended after a group reports a running script. It is
 /// long enough for a new leader to restart the script and report it again.
 pub(super) const SCRIPT_GRACE_MS: u64 = 5000;
@@ -11,6 +13,8 @@ pub(super) struct Activity {
     replied_at_ms: Option<u64>,
     /// The time until which deadlines are suspended because the group runs a script.
     script_until_ms: u64,
+    /// The store to which batches were last sent, and the time since which that has gone without a failure.
+    sent_to: (Option<StoreId>, u64),
 }
 
 impl Activity {
@@ -22,6 +26,18 @@ impl Activity {
     /// Records that the group has reported a running script.
     pub fn script_running(&mut self, now_ms: u64) {
         self.script_until_ms = now_ms + SCRIPT_GRACE_MS;
+    }
+
+    /// Records that batches go to `store`, which is a new beginning if they are sent `again`.
+    pub fn sending(&mut self, now_ms: u64, store: Option<StoreId>, again: bool) {
+        if again || self.sent_to.0 != store {
+            self.sent_to = (store, now_ms);
+        }
+    }
+
+    /// Returns the time for which batches have gone to the present leader without a failure.
+    pub fn led_for_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.sent_to.1)
     }
 
     pub fn replied_within(&self, now_ms: u64, span_ms: u64) -> bool {

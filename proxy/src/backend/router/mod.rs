@@ -41,7 +41,7 @@ use self::{
     queue::{MessageBuilder, Queue},
 };
 use crate::{
-    backend_api::{ClientId, Outgoing},
+    backend_api::{ClientId, Delay, Outgoing},
     routing::{RouteError, Routes},
 };
 
@@ -80,6 +80,8 @@ pub struct Effects<S> {
     pub side_effects: Vec<Aside>,
     /// The calls in scripts that ACL rules denied, each with the id of the client that ran the script.
     pub denied: Vec<(ClientId, DeniedCall)>,
+    /// The clients with commands in slow batches, and the explanation of each batch.
+    pub delays: Vec<(ClientId, Delay)>,
     /// The results to deliver to clients, in arrival order.
     pub replies: Replies<S>,
     /// The keys that the storage node now tracks for these replies, each with the id of the client that read
@@ -98,6 +100,7 @@ impl<S> Default for Effects<S> {
         Self {
             side_effects: Vec::new(),
             denied: Vec::new(),
+            delays: Vec::new(),
             replies: Vec::new(),
             tracked_reads: Vec::new(),
             untracked_clients: Vec::new(),

@@ -237,6 +237,7 @@ impl<S: Recipient> Queue<S> {
         if self.phase != Phase::Open && !self.finish_draining(message.now_ms) {
             return;
         }
+        self.activity.sending(message.now_ms, self.leader.target(), self.phase != Phase::Open);
         self.phase = Phase::Open;
         let acked_seq = self.acked_seq();
         for at in 0..self.unanswered.len() {

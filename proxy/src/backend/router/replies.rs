@@ -8,7 +8,7 @@ use commands::wire;
 use proto::v1::{BatchReply, DeniedCall, Refusal};
 
 use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
-use crate::routing::RouteError;
+use crate::{backend_api::Delay, routing::RouteError};
 
 impl<S: Recipient> BatchRouter<S> {
     /// Handles a storage node's reply to one batch.
@@ -30,7 +30,7 @@ impl<S: Recipient> BatchRouter<S> {
     /// Delivers the reply, or one chunk of it, to the batch at `position` in queue `at`. The batch leaves the
     /// queue with its last chunk.
     fn executed(&mut self, now_ms: u64, at: usize, position: usize, reply: BatchReply) {
-        let BatchReply { replies, reads, aside, more, .. } = reply;
+        let BatchReply { replies, reads, aside, more, times, .. } = reply;
         let batch = &mut self.queues[at].unanswered[position];
         let mut commands = std::mem::take(&mut batch.commands);
         let mut attempt = std::mem::take(&mut batch.attempt);
@@ -49,7 +49,13 @@ impl<S: Recipient> BatchRouter<S> {
             self.effects.denied.extend(denied.into_iter().filter_map(with_client));
             self.effects.side_effects.push(side_effects);
         }
-        attempt.answered = self.deliver(now_ms, &mut commands, from, &replies, more);
+        if self.is_slow(now_ms, commands.deadline_min_ms) {
+            let led_for_us = (self.queues[at].activity.led_for_ms(now_ms) + 1) * 1000;
+            let delay = Delay::Answered { times: times.unwrap_or_default(), led_for_us };
+            self.report_delay(&commands, from, delay);
+            self.report_slow(now_ms, &commands, from);
+        }
+        attempt.answered = self.deliver(&mut commands, from, &replies, more);
         let unanswered = &mut self.queues[at].unanswered;
         if more {
             commands.extend_deadlines(now_ms + self.limits.deadline_ms);
@@ -97,15 +103,11 @@ impl<S: Recipient> BatchRouter<S> {
     /// without a reply, which is the end of the batch unless `more` chunks follow.
     fn deliver(
         &mut self,
-        now_ms: u64,
         commands: &mut ClosedCommands<S>,
         from: usize,
         replies: &Bytes,
         more: bool,
     ) -> usize {
-        if self.is_slow(now_ms, commands.deadline_min_ms) {
-            self.report_slow(now_ms, commands, from);
-        }
         report_large(commands, from, replies);
         let mut rest: &[u8] = replies;
         for (at, entry) in commands.entries.iter_mut().enumerate().skip(from) {
@@ -128,6 +130,14 @@ impl<S: Recipient> BatchRouter<S> {
         const MARGIN_MS: u64 = 2;
         let waited_ms = (now_ms + self.limits.deadline_ms + MARGIN_MS).saturating_sub(deadline_ms);
         u64::try_from(self.limits.late_us.load(Relaxed)).is_ok_and(|limit| waited_ms * 1000 >= limit)
+    }
+
+    /// Explains the delay of a batch to its clients, from the command at index `from` on.
+    fn report_delay(&mut self, commands: &ClosedCommands<S>, from: usize, delay: Delay) {
+        let mut last = None;
+        let clients = (from..commands.entries.len()).filter_map(|at| commands.client_of(at));
+        let distinct = clients.filter(|&client| last.replace(client) != Some(client));
+        self.effects.delays.extend(distinct.map(|client| (client, delay)));
     }
 
     /// Reports the slow commands of a batch, from index `from` on, to their recipients.

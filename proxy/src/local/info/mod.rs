@@ -241,6 +241,8 @@ struct GroupStats {
     hits: u64,
     misses: u64,
     databases: Vec<KeyCount>,
+    /// The used, free and total bytes of the leader's disk that has the least room.
+    disk: Option<[u64; 3]>,
 }
 
 /// The number of keys in a database, and how many of them have a TTL.
@@ -278,6 +280,7 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
         sum.expired_fields += expired_fields;
         sum.hits += hits;
         sum.misses += misses;
+        sum.disk = sum.disk.into_iter().chain(disk(&answer)).min_by_key(|&[_, free, _]| free);
         // Storage nodes of earlier versions report neither the used bytes nor the mean TTL.
         sum.used_bytes += number(USED_BYTES_AT).unwrap_or(0);
         for (db, [keys_at, expires_at, ttl_at]) in (0..).map(positions_of).enumerate() {
@@ -320,6 +323,13 @@ fn number(answer: &Reply, at: usize) -> Option<u64> {
 fn about_fields(answer: &Reply, at: usize) -> u64 {
     let Reply::Array(numbers) = answer else { return 0 };
     numbers.last().and_then(|nested| number(nested, at)).unwrap_or(0)
+}
+
+/// Returns the figures of a leader's disk, which come before the last nested array unless it has an earlier version.
+fn disk(answer: &Reply) -> Option<[u64; 3]> {
+    let Reply::Array(numbers) = answer else { return None };
+    let nested = numbers.iter().nth_back(1)?;
+    Some([number(nested, 0)?, number(nested, 1)?, number(nested, 2)?])
 }
 
 fn leader_counters(answer: &Reply) -> Option<LeaderCounters> {

@@ -101,6 +101,13 @@ pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Field
         shown.push((name.to_owned(), size.to_string()));
         shown.push((format!("{name}_human"), human(size)));
     }
+    let disk = group_stats.and_then(|stats| stats.disk).into_iter().flatten();
+    let sizes =
+        ["data", "disk_used", "disk_free", "disk_total"].into_iter().zip([used].into_iter().chain(disk));
+    for (name, size) in sizes {
+        shown.push((format!("miraft_{name}_bytes"), size.to_string()));
+        shown.push((format!("miraft_{name}_human"), human(size)));
+    }
     let clients = shared.clients.all();
     let peak_percentage = used as f64 * 100.0 / peak.max(1) as f64;
     shown.extend(fields([

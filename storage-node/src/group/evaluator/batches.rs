@@ -1,6 +1,9 @@
 //! The path of a batch through the evaluator: from the inbox, through execution, to its reply.
 
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
 use bytes::Bytes;
+use commands::wire;
 use proto::v1::{Aside, Batch, Refusal};
 use tokio::time::Instant;
 
@@ -8,12 +11,14 @@ use super::{Evaluator, proposals::HeldReply};
 use crate::group::{
     execution::{Executed, Execution},
     machine::leader_hint,
-    queues::{Incoming, refused},
+    queues::{Incoming, Lap, LongCommand, refused},
     store::state::GroupState,
 };
 
 /// The size of the pending entry, in bytes, at which the evaluator stops adding batches to it.
 pub(super) const ENTRY_BYTES_MAX: usize = 4 << 20;
+/// The time of execution from which on a command is named as the cause of other batches' waiting.
+const LONG: Duration = Duration::from_millis(5);
 
 impl Evaluator {
     /// Returns true if the pending entry can take more writes now.
@@ -79,7 +84,8 @@ impl Evaluator {
     }
 
     /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
-    pub(super) fn evaluate(&mut self, state: &GroupState, incoming: Incoming) {
+    pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
+        incoming.stopwatch.lap(Lap::Queue);
         let start = self.pending.mark_batch();
         match self.execution(state, &incoming).run() {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
@@ -99,9 +105,10 @@ impl Evaluator {
     }
 
     /// Sends the reply to an executed batch, or holds it back until the entry that it depends on is settled.
-    pub(super) fn finish_batch(&mut self, state: &GroupState, incoming: Incoming, executed: Executed) {
+    pub(super) fn finish_batch(&mut self, state: &GroupState, mut incoming: Incoming, executed: Executed) {
         let (replies, seen, commands, reads, side_effects, more) = match executed {
-            Executed::Done { replies, seen, commands, reads, side_effects, more } => {
+            Executed::Done { replies, seen, commands, reads, side_effects, more, slowest } => {
+                self.measure_execution(&mut incoming, slowest);
                 let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
                 (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more)
             }
@@ -113,7 +120,7 @@ impl Evaluator {
             Executed::Refused(refusal) => return self.refuse_admitted(state, &incoming, refusal),
             Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
         };
-        let Incoming { batch, sink, due, .. } = incoming;
+        let Incoming { batch, sink, due, stopwatch, .. } = incoming;
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
         if batch.seq > 0 {
@@ -153,14 +160,34 @@ impl Evaluator {
             side_effects,
             more,
             uses_disk,
+            stopwatch: Some(stopwatch),
         };
         if more {
-            self.backlog.push_front(Incoming { batch, sink, done: commands, due });
+            self.backlog.push_front(Incoming { batch, sink, done: commands, due, stopwatch });
         }
         if self.shared.settings.faults.early_reply {
             return reply.send();
         }
         self.proposals.send_after(due, reply);
+    }
+
+    /// Ends the execution on a batch's stopwatch, and publishes the lookups that it has made.
+    fn measure_execution(&mut self, incoming: &mut Incoming, slowest: u64) {
+        let (held, ended) = incoming.stopwatch.lap(Lap::Execution);
+        self.long_command.iter().for_each(|&earlier| incoming.stopwatch.blame(earlier, false));
+        if held >= LONG
+            && let Some(Ok(command)) = wire::commands(&incoming.batch.commands).nth(slowest as usize)
+        {
+            let own = LongCommand { id: command.id, held, ended };
+            incoming.stopwatch.blame(own, true);
+            // The batches that waited for a longer command may still be coming.
+            self.long_command.take_if(|earlier| earlier.held < held || !earlier.is_named_at(ended));
+            self.long_command.get_or_insert(own);
+        }
+        let (lookups, stats) = (self.pending.lookups(), &self.shared.stats);
+        stats.key_hits.store(lookups.hits, Relaxed);
+        stats.key_misses.store(lookups.misses, Relaxed);
+        self.shared.node.fetcher.iter().for_each(|fetcher| fetcher.count_blocks());
     }
 
     /// Refuses a batch that was admitted but not executed, and frees its sequence number.

@@ -57,7 +57,7 @@ use super::{
     execution::Executor,
     machine::StateMachine,
     observers::Observers,
-    queues::{Incoming, Request},
+    queues::{Incoming, LongCommand, Request},
     shared::{Phase, Shared},
     view::{EntryHeader, Pending},
 };
@@ -88,6 +88,8 @@ pub struct Evaluator {
     /// True if the next batch waits until its stream has taken earlier replies.
     is_throttled: bool,
     suspended: Option<Suspended>,
+    /// The command that has recently held the group for the longest time.
+    long_command: Option<LongCommand>,
     session_seqs: SessionSeqs,
     executor: Executor,
     pending: Pending,
@@ -114,6 +116,7 @@ impl Evaluator {
             parked: Parked::default(),
             is_throttled: false,
             suspended: None,
+            long_command: None,
             session_seqs: SessionSeqs::default(),
             executor: Executor::new(shared.clone(), raft.clone()),
             pending: Pending::default(),

@@ -16,7 +16,11 @@ use tokio::{sync::Notify, time::Instant};
 use super::Evaluator;
 use crate::{
     engine::{self, Fetch},
-    group::{execution::Footprint, queues::Incoming, store::state::GroupState},
+    group::{
+        execution::Footprint,
+        queues::{Incoming, Lap},
+        store::state::GroupState,
+    },
 };
 
 /// The time for which batches have dry runs after the last read from the disk. Reads from the page cache cost less than
@@ -106,6 +110,7 @@ impl Evaluator {
                     }
                 }
                 if batch.fetch.is_none() {
+                    batch.incoming.stopwatch.lap(Lap::Disk);
                     return Some(batch.incoming);
                 }
                 self.parked.batches.insert(at, batch);
@@ -116,7 +121,7 @@ impl Evaluator {
             {
                 return None;
             }
-            let incoming = self.backlog.pop_front()?;
+            let mut incoming = self.backlog.pop_front()?;
             let fetch = if self.needs_dry_run(&incoming) { self.fetch(state, &incoming) } else { None };
             // The rest of a partly executed batch has no earlier batch to wait for.
             if fetch.is_none() && (self.parked.is_empty() || is_partial || incoming.is_urgent()) {
@@ -127,6 +132,7 @@ impl Evaluator {
             if fetch.is_none() && !self.parked.holds_back(at, &footprint) {
                 return Some(incoming);
             }
+            incoming.stopwatch.lap(Lap::Queue);
             self.parked.batches.insert(at, ParkedBatch { incoming, footprint, fetch, fetches: 1 });
         }
     }

@@ -14,7 +14,7 @@ use crate::group::{
     execution::Served,
     machine::StateMachine,
     observers::Notifications,
-    queues::{Incoming, ReplyQueue, refused},
+    queues::{Incoming, ReplyQueue, Stopwatch, refused},
     view::{SealedEntry, Written},
 };
 
@@ -42,6 +42,8 @@ pub struct HeldReply {
     pub more: bool,
     /// True if commands have recently waited for the disk.
     pub uses_disk: bool,
+    /// The times of the batch; `None` if it was blocked.
+    pub stopwatch: Option<Stopwatch>,
 }
 
 impl HeldReply {
@@ -49,7 +51,17 @@ impl HeldReply {
         let Self { id, replies, reads, more, uses_disk, .. } = self;
         if let Some(sink) = self.sink {
             let aside = self.side_effects.map(|side_effects| *side_effects);
-            sink.push(BatchReply { id, replies, reads, aside, more, uses_disk, ..BatchReply::default() });
+            let times = self.stopwatch.map(Stopwatch::stop);
+            sink.push(BatchReply {
+                id,
+                replies,
+                reads,
+                aside,
+                more,
+                uses_disk,
+                times,
+                ..BatchReply::default()
+            });
         }
     }
 
@@ -72,6 +84,7 @@ impl From<Served> for HeldReply {
             side_effects: None,
             more: false,
             uses_disk: false,
+            stopwatch: None,
         }
     }
 }

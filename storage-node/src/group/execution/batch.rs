@@ -28,6 +28,8 @@ pub enum Executed {
         side_effects: Aside,
         /// True if further commands remain to be executed.
         more: bool,
+        /// The index of the command that ran when the last time slice ended, or else of the last one.
+        slowest: u64,
     },
     /// The batch has changed nothing, and must wait.
     Waits(Reason),
@@ -42,6 +44,8 @@ struct Progress {
     replies: Vec<u8>,
     seen: EntrySeq,
     commands: u64,
+    /// The index of the command that ran when the last time slice ended.
+    slowest: Option<u64>,
 }
 
 /// The saved state of a batch that ran out of time: a write batch between two commands, or any batch inside a
@@ -87,7 +91,7 @@ impl Execution<'_> {
         }
         self.begin_batch();
         let replies = Vec::with_capacity(batch.commands.len() / 4 + 16);
-        let progress = Progress { replies, commands: self.incoming.done, seen: 0 };
+        let progress = Progress { replies, commands: self.incoming.done, seen: 0, slowest: None };
         self.run_slice(progress, None)
     }
 
@@ -106,7 +110,8 @@ impl Execution<'_> {
         self.run_slice(progress, interrupted)
     }
 
-    fn suspend(self, progress: Progress, interrupted: Option<(usize, Interrupted)>) -> Executed {
+    fn suspend(self, mut progress: Progress, interrupted: Option<(usize, Interrupted)>) -> Executed {
+        progress.slowest = Some(progress.commands - u64::from(interrupted.is_none()));
         let (side_effects, reads) = (self.side_effects, self.tracking.reads);
         Executed::Suspended(Box::new(SuspendedBatch { progress, interrupted, side_effects, reads }))
     }
@@ -182,7 +187,7 @@ impl Execution<'_> {
                 self.notify_observers(before);
             }
         }
-        let Progress { replies, seen, commands } = done;
+        let Progress { replies, seen, commands, slowest } = done;
         Executed::Done {
             replies,
             seen,
@@ -190,6 +195,7 @@ impl Execution<'_> {
             reads: self.tracking.reads,
             side_effects: self.side_effects,
             more,
+            slowest: slowest.unwrap_or(commands.saturating_sub(1)),
         }
     }
 }

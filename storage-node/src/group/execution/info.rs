@@ -12,7 +12,7 @@ use datatypes::{
 use resp::Reply;
 
 use super::{Evaluated, Execution, scripts};
-use crate::group::view::Lookups;
+use crate::group::{shared::DiskUsage, view::Lookups};
 
 impl Execution<'_> {
     /// Replies with an array of numbers, to which later builds may append:
@@ -22,7 +22,8 @@ impl Execution<'_> {
     /// - the mean time to live in each of these, in milliseconds;
     /// - used bytes and evicted keys;
     /// - the keys, the expiring keys and the mean time to live of each further database;
-    /// - a nested array with the expired fields, and the hashes with expiring fields in each database.
+    /// - a nested array with the used, free and total bytes of the leader's disk;
+    /// - last, a nested array with the expired fields, and the hashes with expiring fields in each database.
     pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Evaluated {
         let slots = self.routing.scope(command).slots();
         let slots = self.pending.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots);
@@ -30,6 +31,7 @@ impl Execution<'_> {
             (&self.shared.stats, self.used_bytes(), self.pending.lookups());
         let [expired, evicted, fields] = [&stats.expired_keys, &stats.evicted_keys, &stats.expired_fields]
             .map(|keys| keys.load(Ordering::Relaxed));
+        let DiskUsage { used: on_disk, free, total } = *self.shared.node.disk_space.usage.lock();
         let mut view = self.pending.view(self.state);
         let scripts = scripts::stored_count(&mut view);
         let mut of_fields = vec![fields];
@@ -48,9 +50,9 @@ impl Execution<'_> {
             numbers.extend(first.iter().map(|&[.., ttl_ms]| ttl_ms));
             numbers.extend([used, evicted].iter().chain(further.as_flattened()));
             let int = |number: &u64| Reply::Int(number.cast_signed());
-            Reply::Array(
-                numbers.iter().map(int).chain([Reply::Array(of_fields.iter().map(int).collect())]).collect(),
-            )
+            let nested = [&[on_disk, free, total][..], &of_fields]
+                .map(|numbers| Reply::Array(numbers.iter().map(int).collect()));
+            Reply::Array(numbers.iter().map(int).chain(nested).collect())
         };
         let counters = scripts.and_then(|scripts| Ok((scripts, databases?)));
         (counters.map(shown).map_err(CommandError::Store), view.discard())

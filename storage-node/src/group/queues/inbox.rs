@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::sync::Notify;
 
-use super::ReplyQueue;
+use super::{ReplyQueue, Stopwatch};
 use crate::group::EntrySeq;
 
 /// The bytes of commands that may wait for one evaluator. Further batches are refused as overload.
@@ -21,11 +21,12 @@ pub struct Incoming {
     pub done: u64,
     /// The entry that the replies to the executed commands wait for; 0 if there is none.
     pub due: EntrySeq,
+    pub stopwatch: Stopwatch,
 }
 
 impl Incoming {
     pub fn new(batch: Batch, sink: Arc<ReplyQueue>) -> Self {
-        Self { batch, sink, done: 0, due: 0 }
+        Self { batch, sink, done: 0, due: 0, stopwatch: Stopwatch::start() }
     }
 
     /// Returns true if the batch kills or inspects a running script, and so must not wait behind that script.

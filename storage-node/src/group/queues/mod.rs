@@ -3,9 +3,11 @@
 mod control;
 mod inbox;
 mod replies;
+mod stopwatch;
 mod waiting;
 
 pub use control::{Control, HoldRequest, LoadAnswer, LoadRequest, LoadTarget, Request};
 pub use inbox::{Inbox, Incoming, add_sink, refused};
 pub use replies::ReplyQueue;
+pub use stopwatch::{Lap, LongCommand, Stopwatch};
 pub use waiting::{Position, Reason, Waiting};

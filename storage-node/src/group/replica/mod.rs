@@ -259,6 +259,16 @@ impl Replica {
         self.log.group_bytes(self.shared.group)
     }
 
+    /// Returns the recent size of the replica's database, in bytes.
+    pub fn file_bytes(&self) -> u64 {
+        self.shared.stats.file_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Writes the applied changes to RocksDB, so that a reader of the database sees them.
+    pub async fn store_changes(&self) -> io::Result<()> {
+        self.machine.store_changes().await
+    }
+
     pub fn log(&self) -> GroupLog {
         self.log.group(self.shared.group)
     }

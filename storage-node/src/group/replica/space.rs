@@ -1,7 +1,12 @@
 //! The task that measures a group's unmeasured slots, returns the disk space of deleted data, and keeps the files of
 //! a bounded group near the size of its data.
 
-use std::{io, ops::Range, sync::Arc, time::Duration};
+use std::{
+    io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::time::{Instant, sleep};
 use topology::{Feature, SLOT_COUNT};
@@ -33,6 +38,7 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
     let mut compacted = 0;
     let mut garbage = 0;
     for round in 1u64.. {
+        publish_sizes(&shared);
         sleep(INTERVAL).await;
         if let Err(error) = measure(&shared, &machine).await {
             tracing::warn!(group = shared.group.0, %error, "cannot measure the stored data; retrying");
@@ -49,6 +55,15 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
         if let Err(error) = compact(&shared, &machine, &mut compacted).await {
             tracing::warn!(group = shared.group.0, %error, "cannot compact the files; retrying");
         }
+    }
+}
+
+fn publish_sizes(shared: &Shared) {
+    // In the simulation, no message may depend on the timing of RocksDB's threads.
+    if shared.node.fetcher.is_some() {
+        let db = shared.state.lock().db().clone();
+        shared.stats.file_bytes.store(db.file_bytes(), Relaxed);
+        shared.stats.compaction_bytes.store(db.compaction_bytes(), Relaxed);
     }
 }
 

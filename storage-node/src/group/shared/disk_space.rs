@@ -17,6 +17,16 @@ pub struct DiskSpace {
     bytes: AtomicU64,
     /// The latest shortage, which evaluators note and the node's disk guard reads.
     shortage: Mutex<Option<Shortage>>,
+    /// The last reading of the node's disk guard.
+    pub usage: Mutex<DiskUsage>,
+}
+
+/// The bytes that a node's databases and log take, and the free and total bytes of their file system.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskUsage {
+    pub used: u64,
+    pub free: u64,
+    pub total: u64,
 }
 
 /// A period in which writes did not fit on the disk.
@@ -29,7 +39,7 @@ struct Shortage {
 
 impl Default for DiskSpace {
     fn default() -> Self {
-        Self { bytes: AtomicU64::new(u64::MAX), shortage: Mutex::default() }
+        Self { bytes: AtomicU64::new(u64::MAX), shortage: Mutex::default(), usage: Mutex::default() }
     }
 }
 

@@ -18,7 +18,7 @@ use topology::{GroupId, ReplicaId};
 use self::status::Status;
 pub use self::{
     commit_delay::CommitDelay,
-    disk_space::DiskSpace,
+    disk_space::{DiskSpace, DiskUsage},
     place::{Load, Place, Workers},
     settings::Settings,
     status::{Phase, Summary},
@@ -42,6 +42,12 @@ pub struct GroupStats {
     pub evicted_keys: AtomicU64,
     /// The records and ranges that were read ahead of commands.
     pub fetches: AtomicU64,
+    /// The lookups that found their key, and those that did not.
+    pub key_hits: AtomicU64,
+    pub key_misses: AtomicU64,
+    /// The recent size of RocksDB's files, and the bytes that its compactions are behind. Both stay 0 in the simulation.
+    pub file_bytes: AtomicU64,
+    pub compaction_bytes: AtomicU64,
 }
 
 /// The services of the storage node that a replica uses.

@@ -86,13 +86,14 @@ impl Admission {
     pub fn new(
         options: &Options,
         env: &Env,
+        meta: MetaClient,
         cluster: OwnCluster,
         advertise: &str,
         faults: Faults,
     ) -> anyhow::Result<Self> {
         let name = if options.name.is_empty() { advertise } else { &options.name };
         Ok(Self {
-            meta: MetaClient::new(env.clone(), options.meta.clone()).belonging_to(cluster.clone()),
+            meta,
             faults,
             entropy: env.entropy.clone(),
             cluster,

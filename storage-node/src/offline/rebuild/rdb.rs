@@ -10,11 +10,12 @@ use super::{Error, Rebuilt};
 use crate::transfer::closed::Closed;
 
 /// Passes the bytes of the file to `write`, and fails with [`Error::Stopped`] once that breaks. Without a `version`,
-/// takes the oldest one that can store the data. Returns the version.
+/// takes the oldest one that can store the data. Leaves out the keys that are not wanted. Returns the version.
 pub fn write_rdb(
     groups: &[Rebuilt],
     time_ms: u64,
     version: Option<Version>,
+    is_wanted: &dyn Fn(u8, &[u8]) -> bool,
     mut write: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<Version, Error> {
     let stopped = &Cell::new(false);
@@ -33,8 +34,9 @@ pub fn write_rdb(
         Piece::Bytes(bytes) => put(frame.pass(bytes)),
         Piece::Namespace { db, name, fields } => put(frame.namespace(db, &name, fields)),
     };
-    each.try_for_each(|group| group.exporter(time_ms).keys(version, &mut emit)).map_err(failure)?;
-    Exporter { kv: all, slots: &SlotSet::all(), now_ms: time_ms }
+    each.try_for_each(|group| Exporter { is_wanted, ..group.exporter(time_ms) }.keys(version, &mut emit))
+        .map_err(failure)?;
+    Exporter { kv: all, slots: &SlotSet::all(), now_ms: time_ms, is_wanted }
         .namespaces(version, &mut emit)
         .map_err(failure)?;
     put(frame.end());

@@ -34,7 +34,7 @@ impl Scratch {
         Ok(Self { dir, _lock: lock })
     }
 
-    pub(super) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 

@@ -67,10 +67,11 @@ impl ExportService {
     async fn serve(&self, call: &mut Call) -> Result<(), Status> {
         let Step::Open(open) = in_time(call.next()).await?? else { return Err(out_of_order()) };
         let is_for_file = open.purpose() == ExportPurpose::ForFile;
-        if is_for_file {
-            call.caller.require(&[Role::Proxy], "export a file")?;
-        } else {
-            call.caller.require(&[Role::Storage], "make a backup")?;
+        match open.purpose() {
+            ExportPurpose::ForFile => call.caller.require(&[Role::Proxy], "export a file")?,
+            ExportPurpose::ForCopy => call.caller.require(&[Role::Storage], "make a backup")?,
+            // A proxy takes the moment before a flush, but has nothing archived.
+            ExportPurpose::ForTail => {}
         }
         let replica = self.replicas.get(GroupId(open.group));
         let leader_hint = replica.as_ref().map_or(0, |replica| replica.leader_hint());
@@ -100,11 +101,27 @@ impl ExportService {
         loop {
             let upload =
                 Upload { backups: self.backups.clone(), group: open.group, replies: call.replies.clone() };
-            let answer = match (call.next().await?, &frozen.checkpoint) {
-                (Step::ArchiveTail(request), _) => {
-                    let log = frozen.source.upgrade().map(|replica| replica.log());
-                    let log = log.ok_or_else(|| Status::aborted("its leader has stopped"))?;
-                    upload.tail(request, log, frozen.applied.log_id.map(place_of).unwrap_or_default()).await?
+            let step = call.next().await?;
+            call.caller.require(&[Role::Storage], "make a backup")?;
+            let log = || {
+                frozen
+                    .source
+                    .upgrade()
+                    .map(|replica| replica.log())
+                    .ok_or_else(|| Status::aborted("its leader has stopped"))
+            };
+            let last = frozen.applied.log_id.map(place_of).unwrap_or_default();
+            let answer = match (step, &frozen.checkpoint) {
+                (Step::ArchiveTail(request), _) => upload.tail(request, log()?, last).await?,
+                (Step::ArchiveEarlierTail(request), _) => {
+                    let (log, until) = (log()?, request.until.ok_or_else(out_of_order)?);
+                    let is_unchanged = request.after == Some(until);
+                    match until.index <= last.index
+                        && (is_unchanged || log.id_at(until.index).map(place_of) == Some(until))
+                    {
+                        true => upload.tail(request, log, until).await?,
+                        false => Answer::Purged(ExportSignal {}),
+                    }
                 }
                 (Step::ArchiveCopy(request), Some(checkpoint)) => {
                     upload.copy(request, checkpoint.clone()).await?

@@ -1,7 +1,9 @@
 //! Tests `miraft server`, which runs a meta node, a storage node and a proxy in one process on each host.
 
+mod admin_grpc;
 mod any_client;
 mod cache;
+mod console;
 mod directories;
 mod growth;
 mod moves;

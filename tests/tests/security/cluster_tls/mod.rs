@@ -129,12 +129,14 @@ async fn each_role_may_make_only_its_own_calls() {
     use tls::Role::{Admin, Meta, Proxy, Storage};
     let cluster = cluster_with_tls().await;
     let (meta, storage) = (&cluster.meta_addresses()[0], &cluster.addresses(Role::Storage, Listener::Rpc)[0]);
-    let cases: [(&str, &str, &[tls::Role]); 16] = [
+    let cases: [(&str, &str, &[tls::Role]); 22] = [
         (storage, "Data/Stream", &[Proxy]),
         (storage, "Events/Stream", &[Proxy]),
         (storage, "Export/Stream", &[Proxy, Storage]),
         (storage, "Backup/Archived", &[Storage]),
-        (storage, "Backup/Status", &[Admin]),
+        (storage, "Backup/Status", &tls::Role::ALL),
+        (storage, "Backup/List", &tls::Role::ALL),
+        (storage, "Backup/BeforeFlush", &[Proxy]),
         (storage, "Backup/Check", &[Admin]),
         (storage, "Backup/Probe", &[Storage]),
         (storage, "RaftPeer/Exchange", &[Storage]),
@@ -146,6 +148,11 @@ async fn each_role_may_make_only_its_own_calls() {
         (meta, "MetaAdmin/Apply", &[Proxy, Storage, Admin]),
         (meta, "MetaAdmin/AddLearner", &[Meta, Admin]),
         (meta, "MetaAdmin/Remove", &[Admin]),
+        (meta, "MetaAdmin/RemoveStorage", &[Admin]),
+        (meta, "MetaAdmin/SetUser", &[Admin]),
+        (meta, "Activity/Get", &tls::Role::ALL),
+        // An empty report is not that of a storage node.
+        (meta, "Activity/Report", &[Proxy]),
     ];
     for (address, method, allowed) in cases {
         let dial = if address == meta { grpc::meta_channel } else { grpc::channel };

@@ -1,8 +1,6 @@
 //! The doctor check for backups that have failed or are overdue, and for an archive that not all nodes can use. A
 //! cluster without backups gets a notice.
 
-use archive::format_time;
-
 use super::super::{
     collect::Collected,
     finding::{CheckResult, Fault, Severity, Unknown},
@@ -36,7 +34,7 @@ pub(super) fn current(seen: &Collected) -> CheckResult {
     if let Some(end) = &backups.last
         && let Err(cause) = &end.outcome
     {
-        let what = format!("the last copy failed at {}: {cause}", format_time(end.ended_ms));
+        let what = format!("the last copy failed at {}: {cause}", crate::names::second(end.ended_ms));
         faults.push(warning(what, "remove the cause, then: miraft backup now"));
     }
     // A time of 0 is not known, as just after a change of coordinator.
@@ -51,8 +49,10 @@ pub(super) fn current(seen: &Collected) -> CheckResult {
         (None, _) => {}
         _ if !coordinator.error.is_empty() => {}
         (Some(policy), Some(request)) if is_late(request.time_ms, policy.copy_every_s.max(COPY_S)) => {
-            let what =
-                format!("the copy that was asked for at {} has not ended", format_time(request.time_ms));
+            let what = format!(
+                "the copy that was asked for at {} has not ended",
+                crate::names::second(request.time_ms)
+            );
             faults.push(warning(
                 what,
                 "miraft backup now shows its progress; if it is slow, raise `archive_rate`",
@@ -60,13 +60,14 @@ pub(super) fn current(seen: &Collected) -> CheckResult {
         }
         (_, Some(_)) => {}
         (Some(policy), None) if is_late(backups.completed_ms, policy.copy_every_s) => {
-            let what = format!("the newest copy is from {}", format_time(backups.completed_ms));
+            let what = format!("the newest copy is from {}", crate::names::second(backups.completed_ms));
             faults.push(warning(what, TRY_A_COPY));
         }
         (Some(policy), None)
             if policy.log_s > 0 && is_late(coordinator.restorable_ms, policy.moment_every_s) =>
         {
-            let what = format!("nothing after {} can be restored", format_time(coordinator.restorable_ms));
+            let what =
+                format!("nothing after {} can be restored", crate::names::second(coordinator.restorable_ms));
             faults.push(warning(what, TRY_A_COPY));
         }
         _ => {}

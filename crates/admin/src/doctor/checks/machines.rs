@@ -28,8 +28,7 @@ pub(super) fn disks(seen: &Collected) -> CheckResult {
 fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth) -> Option<Fault> {
     let (free, total) = (store.disk_free_bytes, store.disk_total_bytes);
     let name = names::store(state, id);
-    let reserve =
-        store.disk_reserve_bytes.unwrap_or_else(|| storage_node::Options::default().disk_reserve_bytes);
+    let reserve = store.disk_reserve_bytes.unwrap_or(topology::DISK_RESERVE_BYTES);
     let what = format!("the disk of {name} has {} free of {}", names::bytes(free), names::bytes(total));
     let leads = |report: &&ReplicaReport| {
         health.leader_of(report.group).is_some_and(|leader| leader.replica == report.replica)

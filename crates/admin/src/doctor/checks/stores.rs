@@ -55,7 +55,7 @@ fn down_fault(seen: &Collected, state: &ClusterState, id: StoreId, store: &Stora
                 .next(next),
         );
     }
-    let why = format!("the {} on it do not count for their quorums", names::count(replicas, "replica"));
+    let why = format!("no quorum can count on the {} there", names::count(replicas, "replica"));
     Some(Fault::error(what).because(why).next(recovery_advice(seen, state, id, name)))
 }
 

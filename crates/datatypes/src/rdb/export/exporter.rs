@@ -27,6 +27,8 @@ pub struct Exporter<'a, K> {
     pub slots: &'a SlotSet,
     /// The time of the export. Keys and fields that have expired by then are left out.
     pub now_ms: u64,
+    /// Returns true for the database and the name of each key or namespace that is exported.
+    pub is_wanted: &'a dyn Fn(u8, &[u8]) -> bool,
 }
 
 impl<K: Kv + Clone> Exporter<'_, K> {
@@ -81,7 +83,9 @@ impl<K: Kv + Clone> Exporter<'_, K> {
                     next.entry(key.slice_ref(name_of(&key).ok_or_else(corrupt)?)).or_default().push(slot);
                 }
                 let Some((name, holders)) = next.pop_first() else { break };
-                self.namespace(db, &name, &holders, HashForm::of(version), &mut out)?;
+                if (self.is_wanted)(db, &name) {
+                    self.namespace(db, &name, &holders, HashForm::of(version), &mut out)?;
+                }
                 (slots, from) = (holders, [&name[..], &[0]].concat());
             }
         }
@@ -121,6 +125,9 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         let (mut kv, now_ms) = (self.kv.clone(), self.now_ms);
         let mut visit_stored = |stored: &[u8], value: &[u8]| {
             let name = key::parse_head(stored).ok_or_else(corrupt)?.key;
+            if !(self.is_wanted)(db, name) {
+                return Ok(ControlFlow::Continue(()));
+            }
             let record = Record::decode(Bytes::copy_from_slice(value))?;
             match record.is_live(now_ms) {
                 true => visit(&Key { db, name, record, now_ms }),

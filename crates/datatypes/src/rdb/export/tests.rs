@@ -31,7 +31,7 @@ fn store() -> MemKv {
 fn exported(version: Version, now_ms: u64) -> Vec<(Bytes, Bytes)> {
     let (mut frame, start) = Frame::begin(version, now_ms, &[]);
     let mut file = start.to_vec();
-    let exporter = Exporter { kv: store(), slots: &SlotSet::all(), now_ms };
+    let exporter = Exporter { kv: store(), slots: &SlotSet::all(), now_ms, is_wanted: &|_, _| true };
     let mut add = |piece| match piece {
         Piece::Bytes(bytes) if bytes.len() <= CHUNK_BYTES => file.extend(frame.pass(bytes)),
         _ => panic!("a namespace or an oversized chunk"),
@@ -67,7 +67,7 @@ fn expired_keys_and_fields_are_left_out() {
 #[test]
 fn field_expiry_is_found_and_never_dropped() {
     let slots = SlotSet::all();
-    let at = |now_ms| Exporter { kv: store(), slots: &slots, now_ms };
+    let at = |now_ms| Exporter { kv: store(), slots: &slots, now_ms, is_wanted: &|_, _| true };
     assert!(at(2999).needs().unwrap().field_expiry);
     assert!(!at(3000).needs().unwrap().field_expiry);
     assert!(at(2999).keys(Version::Redis72, &mut drop).is_err());

@@ -12,6 +12,7 @@ mod settings;
 
 use std::{path::PathBuf, sync::Arc};
 
+use admin::names;
 use anyhow::{bail, ensure};
 use archive::MomentId;
 use daemon::process::CancellationToken;
@@ -22,7 +23,6 @@ use topology::GroupId;
 
 pub use self::cluster::{Cluster, GroupStatus, StepError};
 use self::load::Loader;
-use crate::names;
 
 /// A moment of one cluster's backups. Groups keep it in their markers as `cluster/moment`.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -171,8 +171,8 @@ pub fn check_empty(groups: &[GroupStatus]) -> anyhow::Result<()> {
         restored.map(|origin| format!(" (it was restored from {})", origin.text())).unwrap_or_default();
     let first = if groups.iter().any(GroupStatus::is_loading) { "run this with --abort and " } else { "" };
     bail!(
-        "the cluster is not empty but has {}{history}; restore into a new cluster, or {first}delete all its keys \
-         with FLUSHALL",
+        "the cluster is not empty but has {}{history}; bring keys back into it with --keys PATTERN, restore into a \
+         new cluster, or {first}delete all its keys with FLUSHALL",
         names::count(keys as usize, "key")
     )
 }

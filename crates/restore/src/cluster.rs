@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use admin::{Admin, AdminError, Snapshot};
 use anyhow::{bail, ensure};
 use client::LeaderSearch;
 use daemon::grpc;
@@ -22,8 +23,6 @@ use proto::{
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, transport::Channel};
 use topology::{ClusterState, Command, Feature, GroupId, SlotSet, moves::MoveRefused};
-
-use crate::{Admin, AdminError, Snapshot};
 
 /// The time for which a group or meta may fail before the restore gives up.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use admin::AdminError;
 use anyhow::{bail, ensure};
 use archive::Settings;
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,6 @@ use topology::{
 };
 
 use super::cluster::{Cluster, PATIENCE, PAUSE};
-use crate::AdminError;
 
 /// The rules of the default user of a cluster whose users nobody has configured.
 const OPEN_RULES: [&str; 5] = ["on", "nopass", "~*", "&*", "+@all"];

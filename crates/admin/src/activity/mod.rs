@@ -1,0 +1,161 @@
+//! The activity of a cluster, for the console and `miraft top`: one call to a meta node, arranged for pages and JSON.
+//!
+//! All text that comes from clients is [printable](crate::names::printable) here, but not yet escaped for HTML.
+
+mod keys;
+mod machines;
+mod slow;
+
+use daemon::grpc;
+pub use proto::v1::{BackupList, History, Sample};
+use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient};
+use serde::Serialize;
+use tokio::time::timeout;
+
+pub use self::{
+    keys::{HotKey, Keys, LargeKey, Prefix},
+    machines::{Disk, Machine, Process},
+    slow::{SlowCommand, Wait},
+};
+use crate::{
+    Admin, AdminError, Members, MetaNodeReply, Overview, Snapshot,
+    api::describe_replies,
+    moves::{self, MoveRow},
+    rows::{groups, status::Summary},
+};
+
+/// Returns true if the viewer may read a key in a database. `None` stands for every database or every key.
+pub type MayRead<'a> = &'a dyn Fn(Option<u8>, Option<&[u8]>) -> bool;
+
+/// The cluster as one meta node sees it.
+pub struct Observation {
+    pub overview: Overview,
+    activity: ClusterActivity,
+}
+
+/// The state and the present figures of a cluster.
+#[derive(Debug, Serialize)]
+pub struct Cluster {
+    pub summary: Summary,
+    /// False if meta has no leader. The topology is then the last that a meta node has applied.
+    pub meta_has_leader: bool,
+    pub now: Sample,
+    pub machines: Vec<Machine>,
+    pub groups: Vec<groups::GroupRow>,
+    pub moves: Vec<MoveRow>,
+}
+
+/// An election, a step of a move or of a backup, or the coming or going of a process.
+#[derive(Debug, Serialize)]
+pub struct Event {
+    pub time_ms: u64,
+    pub kind: String,
+    pub text: String,
+}
+
+impl Event {
+    /// Returns the letter that marks the event's kind in a chart.
+    pub fn letter(&self) -> char {
+        self.kind.chars().next().unwrap_or_default().to_ascii_uppercase()
+    }
+}
+
+impl Admin {
+    /// Asks meta's leader, or if there is none, the meta node with the newest state.
+    pub async fn observe(&self, with_history: bool) -> Result<Observation, AdminError> {
+        let request = GetActivityRequest { from_any_node: false, with_history, watches: true };
+        let client =
+            |channel| ActivityClient::new(channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+        let of_leader =
+            self.client.call_with_retries(|channel| async move { client(channel).get(request).await });
+        match timeout(self.time_limit / 4, of_leader).await {
+            Ok(Ok(activity)) => return Observation::of(activity.into_inner(), None),
+            Ok(Err(refused)) => return Err(AdminError::Refused(refused.to_string())),
+            Err(_) => {}
+        }
+        let metas = self.query_each().await;
+        let answering = metas.iter().filter(|node| node.answer.is_ok());
+        let calls =
+            answering.filter_map(|node| self.client.channel_to(&node.address).ok()).map(async |channel| {
+                let request = GetActivityRequest { from_any_node: true, ..request };
+                timeout(self.time_limit / 2, client(channel).get(request)).await.ok()
+            });
+        let answers = futures::future::join_all(calls).await;
+        if answers
+            .iter()
+            .flatten()
+            .any(|answer| answer.as_ref().is_err_and(|it| it.code() == tonic::Code::Unimplemented))
+            && !answers.iter().flatten().any(Result::is_ok)
+        {
+            return Err(AdminError::Unimplemented("report the cluster's activity"));
+        }
+        let activities = answers.into_iter().flatten().flatten().map(tonic::Response::into_inner);
+        let ranked = activities.filter_map(|it| Some(((it.state.as_ref()?.version, it.leads), it)));
+        match ranked.max_by_key(|(rank, _)| *rank) {
+            Some((_, activity)) => Observation::of(activity, Some(metas)),
+            None => Err(AdminError::Unreachable(describe_replies(&metas))),
+        }
+    }
+}
+
+impl Observation {
+    /// Arranges an answer. Without the replies of all meta nodes, it is their leader's, which knows whom it reaches.
+    fn of(mut activity: ClusterActivity, metas: Option<Vec<MetaNodeReply>>) -> Result<Self, AdminError> {
+        let snapshot = Snapshot::of(&activity.state.take().unwrap_or_default())?;
+        let mut members = Members::from(activity.members.take().unwrap_or_default());
+        members.leader = members.leader.filter(|_| activity.leads);
+        let reply = |member: &crate::Member| MetaNodeReply {
+            address: member.address.clone(),
+            answer: if member.unreached {
+                Err("no answer".to_owned())
+            } else {
+                Ok(Members { process: None, ..members.clone() })
+            },
+        };
+        let metas = metas.unwrap_or_else(|| members.members.iter().map(reply).collect());
+        let overview = Overview { snapshot, health: activity.health.take().map(Into::into), members, metas };
+        Ok(Self { overview, activity })
+    }
+
+    pub fn cluster(&self) -> Cluster {
+        Cluster {
+            summary: Summary::of(&self.overview),
+            meta_has_leader: self.activity.leads,
+            now: self.now(),
+            machines: Machine::all(&self.overview, &self.activity.nodes),
+            groups: groups::Report::of(&self.overview).groups,
+            moves: moves::rows(self.activity.moves.clone()),
+        }
+    }
+
+    /// Returns the figures of the last seconds, with the time of the meta node.
+    pub fn now(&self) -> Sample {
+        self.activity.now.unwrap_or_default()
+    }
+
+    /// Returns the histories, the shortest first.
+    pub fn histories(&self) -> &[History] {
+        &self.activity.histories
+    }
+
+    /// Returns the events, the newest first.
+    pub fn events(&self) -> Vec<Event> {
+        let events = self.activity.events.iter().rev();
+        events
+            .map(|it| Event {
+                time_ms: it.time_ms,
+                kind: it.kind().as_str_name().to_lowercase(),
+                text: it.text.clone(),
+            })
+            .collect()
+    }
+
+    pub fn keys(&self, may_read: MayRead<'_>) -> Keys {
+        Keys::of(&self.activity, may_read)
+    }
+
+    /// Returns the slow commands, the newest first.
+    pub fn slow(&self, may_read: MayRead<'_>) -> Vec<SlowCommand> {
+        SlowCommand::all(&self.activity.slow, &self.overview.snapshot.state, may_read)
+    }
+}

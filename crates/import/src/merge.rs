@@ -1,0 +1,90 @@
+//! Adds the keys of a file to a cluster that is in use. A key that exists is kept, unless the destination replaces keys.
+//!
+//! The preview only informs: RESTORE itself decides for each key, so a key that a client writes meanwhile is kept too.
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use datatypes::rdb::file::Key;
+
+use crate::{
+    Destination, Record, Records,
+    destination::{BATCH_BYTES_MAX, BATCH_KEYS_MAX},
+    has_expired,
+};
+
+/// The number of keys that a preview names.
+const EXAMPLES: usize = 10;
+
+/// The keys of a file, by what the cluster has of them.
+#[derive(Debug, Default)]
+pub struct Preview {
+    pub missing: u64,
+    pub present: u64,
+    /// The number of keys whose time of expiry has passed.
+    pub expired: u64,
+    /// The databases and names of the first keys that would be written.
+    pub examples: Vec<(u64, Bytes)>,
+}
+
+/// The numbers of keys that were written, and that existed and were kept.
+#[derive(Debug, Default)]
+pub struct Merged {
+    pub restored: u64,
+    pub kept: u64,
+}
+
+/// Finds out which keys of `source` the cluster has. Writes nothing.
+pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64) -> anyhow::Result<Preview> {
+    let mut preview = Preview::default();
+    let mut ask = |db: u64, names: Vec<Bytes>| {
+        for (exists, name) in destination.exist(db, &names)?.into_iter().zip(names) {
+            *if exists { &mut preview.present } else { &mut preview.missing } += 1;
+            if (destination.replace || !exists) && preview.examples.len() < EXAMPLES {
+                preview.examples.push((db, name));
+            }
+        }
+        anyhow::Ok(())
+    };
+    let (mut db, mut names, mut bytes) = (0, Vec::new(), 0);
+    let expired = each_live_key(source, "comparing", now_ms, |key| {
+        if key.db != db || names.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
+            ask(db, std::mem::take(&mut names))?;
+            (db, bytes) = (key.db, 0);
+        }
+        bytes += key.name.len();
+        names.push(key.name);
+        Ok(())
+    })?;
+    ask(db, names)?;
+    Ok(Preview { expired, ..preview })
+}
+
+/// Writes the keys of `source` that have not expired.
+pub fn merge(source: &dyn Records, destination: &mut Destination, now_ms: u64) -> anyhow::Result<Merged> {
+    destination.kept = Some(0);
+    let written = each_live_key(source, "restoring", now_ms, |key| destination.restore(key))
+        .and_then(|_| destination.flush());
+    let restored = destination.restored();
+    written.with_context(|| {
+        format!("stopped after {restored} keys; remove the cause and run the command again")
+    })?;
+    Ok(Merged { restored, kept: destination.kept.unwrap_or(0) })
+}
+
+/// Visits the keys that have not expired, and returns the number of the others.
+fn each_live_key(
+    source: &dyn Records,
+    activity: &'static str,
+    now_ms: u64,
+    mut visit: impl FnMut(Key) -> anyhow::Result<()>,
+) -> anyhow::Result<u64> {
+    let mut expired = 0;
+    source.read(activity, &mut |record| match record {
+        Record::Key(key) if !has_expired(&key, now_ms) => visit(key),
+        record => {
+            expired += u64::from(matches!(record, Record::Key(_)));
+            Ok(())
+        }
+    })?;
+    Ok(expired)
+}

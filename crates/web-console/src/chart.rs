@@ -1,0 +1,235 @@
+//! Draws the history of figures as SVG, with the events marked.
+//!
+//! The colours here are only names: the style sheet replaces each by one that suits light or dark.
+
+use admin::activity::{Event, History, Sample};
+use plotters::{
+    prelude::*,
+    style::text_anchor::{HPos, Pos, VPos},
+};
+
+use crate::format::Figure;
+
+const SIZE: (u32, u32) = (420, 170);
+const TEXT: RGBColor = RGBColor(0, 0, 0x10);
+const GRID: RGBColor = RGBColor(0, 0, 0x11);
+const MARK: RGBColor = RGBColor(0, 0, 0x12);
+/// The number of steps without a sample at which a line is broken.
+const GAP_STEPS: f64 = 2.5;
+/// The share of the width within which events share one mark.
+const MARK_WIDTH: f64 = 0.025;
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Count,
+    Micros,
+    Bytes,
+    Percent,
+}
+
+impl Unit {
+    fn show(self, value: Option<f64>) -> String {
+        match self {
+            Self::Count => value.amount(),
+            Self::Micros => value.micros(),
+            Self::Bytes => value.size(),
+            Self::Percent => value.percent(),
+        }
+    }
+
+    /// Returns the divisor and the suffix for an axis that ends at `top`.
+    fn scale(self, top: f64) -> (f64, &'static str) {
+        let (base, suffixes): (f64, &[_]) = match self {
+            Self::Count => (1000.0, &["", "k", "M"]),
+            Self::Micros => (1000.0, &[" µs", " ms", " s"]),
+            Self::Bytes => (1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"]),
+            Self::Percent => (1000.0, &[" %"]),
+        };
+        let power = (top.log(base) as usize).min(suffixes.len() - 1);
+        (base.powi(power as i32), suffixes[power])
+    }
+}
+
+/// The name of a line, and the function that reads its value from a sample.
+type Line = (&'static str, fn(&Sample) -> Option<f64>);
+
+/// The contents of one chart.
+pub struct Topic {
+    title: &'static str,
+    unit: Unit,
+    lines: &'static [Line],
+}
+
+pub const TOPICS: [Topic; 9] = [
+    Topic {
+        title: "Commands per second",
+        unit: Unit::Count,
+        lines: &[("commands", |it| it.commands_per_s.number())],
+    },
+    Topic {
+        title: "Latency",
+        unit: Unit::Micros,
+        lines: &[
+            ("median", |it| it.latency_p50_us.number()),
+            ("99 %", |it| it.latency_p99_us.number()),
+            ("99.9 %", |it| it.latency_p999_us.number()),
+        ],
+    },
+    Topic {
+        title: "Errors per second",
+        unit: Unit::Count,
+        lines: &[("errors", |it| it.errors_per_s.number())],
+    },
+    Topic {
+        title: "Sync time",
+        unit: Unit::Micros,
+        lines: &[("median", |it| it.sync_p50_us.number()), ("99 %", |it| it.sync_p99_us.number())],
+    },
+    Topic {
+        title: "Cache hits",
+        unit: Unit::Percent,
+        lines: &[("keys found", |it| it.key_hit_percent), ("blocks in memory", |it| it.block_hit_percent)],
+    },
+    Topic {
+        title: "Processor",
+        unit: Unit::Percent,
+        lines: &[("of one core", |it| it.cpu_percent.number())],
+    },
+    Topic { title: "Memory", unit: Unit::Bytes, lines: &[("all processes", |it| it.memory_bytes.number())] },
+    Topic {
+        title: "Disk",
+        unit: Unit::Bytes,
+        lines: &[
+            ("all replicas and logs", |it| it.disk_used_bytes.number()),
+            ("data", |it| it.data_bytes.number()),
+        ],
+    },
+    Topic { title: "Keys", unit: Unit::Count, lines: &[("keys", |it| it.keys.number())] },
+];
+
+/// A drawn chart.
+pub struct Chart {
+    pub title: &'static str,
+    /// The name, the present value and the highest value of each line.
+    pub legend: Vec<(&'static str, String, String)>,
+    /// The drawing. It contains no text of any client.
+    pub svg: String,
+}
+
+/// The time that the charts of a page show.
+pub struct Period<'a> {
+    pub history: &'a History,
+    pub now: Sample,
+    pub events: &'a [Event],
+}
+
+impl Period<'_> {
+    /// Returns the seconds that the charts show. A young history fills them too.
+    fn span_s(&self) -> f64 {
+        let first_ms = self.history.samples.first().map_or(self.now.time_ms, |sample| sample.time_ms);
+        let (age_s, whole_s) = (self.now.time_ms.saturating_sub(first_ms) / 1000, self.history.span_s.into());
+        (age_s + 1).next_multiple_of(60).max(whole_s / 6 / 60 * 60).min(whole_s) as f64
+    }
+
+    /// Returns the seconds from now until a time, if the period contains it.
+    fn place(&self, time_ms: u64) -> Option<f64> {
+        let seconds = (time_ms as f64 - self.now.time_ms as f64) / 1000.0;
+        (-self.span_s()..=0.0).contains(&seconds).then_some(seconds)
+    }
+
+    /// Returns the unbroken pieces of a line.
+    fn pieces(&self, (_, value): &Line) -> Vec<Vec<(f64, f64)>> {
+        let samples = self.history.samples.iter().chain([&self.now]);
+        let points: Vec<_> =
+            samples.filter_map(|sample| self.place(sample.time_ms).zip(value(sample))).collect();
+        let gap = GAP_STEPS * f64::from(self.history.step_s);
+        points.chunk_by(|one, next| next.0 - one.0 <= gap).map(<[_]>::to_vec).collect()
+    }
+
+    /// Returns the places of the events, each with the letters of their kinds.
+    fn marks(&self) -> Vec<(f64, String)> {
+        let mut marks: Vec<(f64, String)> = Vec::new();
+        for event in self.events.iter().rev() {
+            let (Some(at), letter) = (self.place(event.time_ms), event.letter()) else { continue };
+            let is_near = |(first, letters): &&mut (f64, String)| {
+                at - first < MARK_WIDTH * self.span_s() * letters.len() as f64
+            };
+            match marks.last_mut().filter(is_near) {
+                Some((_, letters)) => {
+                    letters.extend(Some(letter).filter(|&letter| !letters.contains(letter)))
+                }
+                None => marks.push((at, letter.into())),
+            }
+        }
+        marks
+    }
+
+    pub fn draw(&self, topic: &Topic) -> Chart {
+        let lines: Vec<_> = topic.lines.iter().map(|line| self.pieces(line)).collect();
+        let peaks: Vec<_> = lines
+            .iter()
+            .map(|pieces| pieces.iter().flatten().map(|point| point.1).reduce(f64::max))
+            .collect();
+        let entry = |((name, value), peak): (&Line, &Option<f64>)| {
+            (*name, topic.unit.show(value(&self.now)), topic.unit.show(*peak))
+        };
+        let mut svg = String::new();
+        let top = peaks.iter().flatten().fold(1.0, |top, &peak| peak.max(top));
+        self.plot(&mut svg, topic.unit, &lines, top).expect("drawing into a string cannot fail");
+        Chart { title: topic.title, legend: topic.lines.iter().zip(&peaks).map(entry).collect(), svg }
+    }
+
+    fn plot(
+        &self,
+        svg: &mut String,
+        unit: Unit,
+        lines: &[Vec<Vec<(f64, f64)>>],
+        top: f64,
+    ) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
+        let (divisor, suffix) = unit.scale(top);
+        let (seconds, time_unit) = if self.span_s() > 7200.0 { (3600.0, "h") } else { (60.0, "min") };
+        let (top, font) = (1.08 * top / divisor, ("sans-serif", 14).into_font().color(&TEXT));
+        let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
+        let mut chart = ChartBuilder::on(&area)
+            .margin_top(16)
+            .margin_right(14)
+            .x_label_area_size(22)
+            .y_label_area_size(54)
+            .build_cartesian_2d(-self.span_s() / seconds..0.0, 0.0..top)?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .max_light_lines(0)
+            .bold_line_style(GRID)
+            .axis_style(TRANSPARENT)
+            .label_style(font.clone())
+            .x_labels(5)
+            .y_labels(5)
+            .x_label_formatter(&|&ago| {
+                if ago == 0.0 { "now".to_owned() } else { format!("−{} {time_unit}", ago.abs()) }
+            })
+            .y_label_formatter(&|value| {
+                format!("{}{}", value.amount(), if *value > 0.0 { suffix } else { "" })
+            })
+            .draw()?;
+        for (at, letters) in self.marks() {
+            let (at, above) = (at / seconds, font.pos(Pos::new(HPos::Center, VPos::Bottom)));
+            chart.draw_series(LineSeries::new([(at, 0.0), (at, top)], MARK))?;
+            chart.draw_series([Text::new(letters, (at, top), above)])?;
+        }
+        for (number, pieces) in lines.iter().enumerate().rev() {
+            let colour = RGBColor(0, 0, number as u8 + 1);
+            for piece in pieces {
+                let points = piece.iter().map(|&(at, value)| (at / seconds, value / divisor));
+                match piece.len() {
+                    1 => chart.draw_series(points.map(|point| Circle::new(point, 2, colour.filled())))?,
+                    _ if lines.len() == 1 => chart.draw_series(
+                        AreaSeries::new(points, 0.0, colour.mix(0.12)).border_style(colour.stroke_width(2)),
+                    )?,
+                    _ => chart.draw_series(LineSeries::new(points, colour.stroke_width(2)))?,
+                };
+            }
+        }
+        area.present()
+    }
+}

@@ -1,0 +1,76 @@
+//! Fetches what the views show, at a rate that does not depend on the number of requests.
+
+use std::{sync::Arc, time::Duration};
+
+use admin::{
+    Admin,
+    activity::{BackupList, Observation},
+    doctor::{Checkup, Report},
+    rows::status::Summary,
+};
+use daemon::{env::Env, meta_client::MetaClient};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout},
+};
+
+/// The time limit of a call to meta.
+const META_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which an observation serves further requests. A change of the users takes this long to apply.
+const OBSERVATION_KEPT: Duration = Duration::from_millis(500);
+/// The age at which the doctor examines again: while all is well, and while something is wrong.
+const CHECKUP_EVERY: Duration = Duration::from_secs(15);
+const CHECKUP_WHILE_UNWELL: Duration = Duration::from_secs(3);
+/// The age at which findings are no longer shown, and the longest wait of a page for new ones.
+const FINDINGS_AGE_MAX: Duration = Duration::from_secs(45);
+const FINDINGS_WAIT: Duration = Duration::from_millis(400);
+
+/// The cluster as it was last observed, or the reason why it could not be.
+type Observed = Result<Arc<Observation>, String>;
+
+pub struct Source {
+    admin: Arc<Admin>,
+    checkup: Checkup,
+    /// The last outcome with its time. Requests wait here while one of them asks meta.
+    last: Mutex<Option<(Instant, Observed)>>,
+}
+
+impl Source {
+    pub fn new(env: &Env, meta: &MetaClient) -> Self {
+        let admin = Arc::new(Admin::with_client(env.clone(), meta.clone(), META_TIMEOUT));
+        Self { checkup: Checkup::new(admin.clone()), admin, last: Mutex::default() }
+    }
+
+    pub async fn observe(&self) -> Observed {
+        let mut last = self.last.lock().await;
+        if let Some((_, observed)) = last.as_ref().filter(|(at, _)| at.elapsed() < OBSERVATION_KEPT) {
+            return observed.clone();
+        }
+        let observed = self.admin.observe(true).await.map(Arc::new).map_err(|error| error.to_string());
+        last.insert((Instant::now(), observed)).1.clone()
+    }
+
+    /// Returns the doctor's recent report with its age, or `None` while it examines the cluster for the first time.
+    pub async fn findings(&self, observation: &Observation) -> Option<(Duration, Arc<Report>)> {
+        let recent = |age_max| self.checkup.report(age_max).filter(|(age, _)| *age < FINDINGS_AGE_MAX);
+        let is_whole = Summary::of(&observation.overview).is_whole();
+        match recent(CHECKUP_EVERY) {
+            Some(last) if is_whole && last.1.healthy => Some(last),
+            Some(_) => recent(CHECKUP_WHILE_UNWELL),
+            None => {
+                timeout(FINDINGS_WAIT, self.checkup.finished()).await.ok()?;
+                recent(CHECKUP_EVERY)
+            }
+        }
+    }
+
+    /// Returns the backups or why they cannot be listed, unless the cluster has no archive.
+    pub async fn backups(&self, observation: &Observation) -> Option<Result<BackupList, String>> {
+        let snapshot = &observation.overview.snapshot;
+        if snapshot.state.backups.archive.is_empty() {
+            None
+        } else {
+            Some(self.admin.backups(snapshot).await)
+        }
+    }
+}

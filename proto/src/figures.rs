@@ -1,0 +1,142 @@
+//! The arithmetic of the figures that processes report: histograms, differences and sums.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use crate::v1::{Figures, KeyName, KeySurvey, Latencies};
+
+/// Each power of two is divided into 2^`PARTS_BITS` buckets, so a percentile is at most a quarter too high.
+const PARTS_BITS: u32 = 2;
+const PARTS: u64 = 1 << PARTS_BITS;
+/// The number of buckets. The last one ends at 71 minutes.
+const BUCKETS: usize = 31 << PARTS_BITS;
+
+fn bucket(duration_us: u64) -> usize {
+    let shift = duration_us.max(PARTS).ilog2() - PARTS_BITS;
+    ((u64::from(shift) * PARTS + (duration_us >> shift)) as usize).min(BUCKETS - 1)
+}
+
+/// Returns the longest duration in a bucket, in microseconds.
+fn longest_us(bucket: usize) -> u64 {
+    let shift = (bucket as u64 / PARTS).saturating_sub(1);
+    ((bucket as u64 - shift * PARTS + 1) << shift) - 1
+}
+
+impl Latencies {
+    /// Adds `count` durations.
+    pub fn record(&mut self, duration_us: u64, count: u64) {
+        let at = bucket(duration_us);
+        self.counts.resize(self.counts.len().max(at + 1), 0);
+        self.counts[at] = self.counts[at].saturating_add(count);
+    }
+
+    /// Returns the longest duration of each bucket in microseconds, with its count.
+    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        (0..BUCKETS).map(longest_us).zip(self.counts.iter().copied())
+    }
+
+    /// Returns the duration in microseconds that `percent` percent do not exceed, or `None` if there are none.
+    pub fn percentile_us(&self, percent: f64) -> Option<u64> {
+        let total: f64 = self.buckets().map(|(_, count)| count as f64).sum();
+        let mut left = (total * percent / 100.0).max(1.0);
+        let is_reached = |&(_, count): &(u64, u64)| {
+            left -= count as f64;
+            left <= 0.0
+        };
+        self.buckets().find(is_reached).map(|(duration_us, _)| duration_us)
+    }
+}
+
+impl Figures {
+    /// Returns what was counted after `earlier`, if both count from the start of a process. The sizes are those of `self`.
+    pub fn since(&self, earlier: &Self) -> Self {
+        self.combined(earlier, u64::saturating_sub)
+    }
+
+    /// Returns the counts of both together. The sizes are those of `self`.
+    pub fn plus(&self, earlier: &Self) -> Self {
+        self.combined(earlier, u64::saturating_add)
+    }
+
+    fn combined(&self, other: &Self, combine: fn(u64, u64) -> u64) -> Self {
+        let histogram = |of: fn(&Self) -> &Option<Latencies>| {
+            let [own, other] =
+                [self, other].map(|figures| of(figures).as_ref().map_or(&[][..], |it| &it.counts));
+            let count = |counts: &[u64], at: usize| counts.get(at).copied().unwrap_or(0);
+            let all = 0..own.len().max(other.len()).min(BUCKETS);
+            Some(Latencies { counts: all.map(|at| combine(count(own, at), count(other, at))).collect() })
+        };
+        Self {
+            elapsed_ms: combine(self.elapsed_ms, other.elapsed_ms),
+            commands: combine(self.commands, other.commands),
+            errors: combine(self.errors, other.errors),
+            latencies: histogram(|figures| &figures.latencies),
+            syncs: histogram(|figures| &figures.syncs),
+            key_hits: combine(self.key_hits, other.key_hits),
+            key_misses: combine(self.key_misses, other.key_misses),
+            block_hits: combine(self.block_hits, other.block_hits),
+            block_misses: combine(self.block_misses, other.block_misses),
+            cpu_ms: combine(self.cpu_ms, other.cpu_ms),
+            ..*self
+        }
+    }
+}
+
+impl KeySurvey {
+    /// Returns true if this survey of a group is to be shown instead of `known`. A newer one is once its estimates
+    /// are good, because it has read the largest slots by then, or at once after a move.
+    pub fn replaces(&self, known: &Self) -> bool {
+        const GOOD_PERCENT: u32 = 5;
+        match self.time_ms.cmp(&known.time_ms) {
+            order if self.slots != known.slots => order.is_gt(),
+            Ordering::Less => known.percent < self.percent.min(GOOD_PERCENT),
+            Ordering::Equal => self.percent >= known.percent,
+            Ordering::Greater => self.percent >= known.percent.min(GOOD_PERCENT),
+        }
+    }
+}
+
+impl KeyName {
+    /// The number of bytes that are kept of a name.
+    pub const START_BYTES: usize = 256;
+
+    pub fn of(db: u8, name: &[u8]) -> Self {
+        let start = Bytes::copy_from_slice(&name[..name.len().min(Self::START_BYTES)]);
+        Self { db: db.into(), start, len: name.len() as u64 }
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.start.len() as u64 == self.len
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_follow_one_another_without_gaps() {
+        for at in 0..BUCKETS - 1 {
+            assert_eq!((bucket(longest_us(at)), bucket(longest_us(at) + 1)), (at, at + 1));
+        }
+        assert_eq!((bucket(0), bucket(u64::MAX)), (0, BUCKETS - 1));
+    }
+
+    #[test]
+    fn the_percentiles_of_a_difference_are_those_of_its_time() {
+        let figures =
+            |latencies: &Latencies| Figures { latencies: Some(latencies.clone()), ..Figures::default() };
+        let mut all = Latencies::default();
+        all.record(100, 1000);
+        let earlier = figures(&all);
+        all.record(1000, 98);
+        all.record(60_000_000, 2);
+        let recent = figures(&all).since(&earlier).latencies.unwrap();
+        assert_eq!(
+            [50.0, 99.0].map(|percent| recent.percentile_us(percent)),
+            [Some(1023), Some((1 << 26) - 1)]
+        );
+        assert_eq!(earlier.since(&earlier).latencies.unwrap().percentile_us(50.0), None);
+    }
+}

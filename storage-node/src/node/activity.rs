@@ -1,0 +1,58 @@
+//! Reports the node's figures, replicas and surveys to the meta nodes, for the console.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use daemon::meta_client::{self, MetaClient};
+use proto::v1::{ActivityReport, Figures, StoreHealth, activity_report::Node};
+
+use super::{report::Reporter, setup::NodeState, surveys::Surveys};
+use crate::group::GroupStats;
+
+/// The number of reports after which all surveys are sent again, for a meta node that has restarted.
+const REPEAT_SURVEYS_EVERY: u64 = 15;
+
+/// Surveys the keys and sends reports until it is dropped.
+pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
+    let (surveys, mut reporter) = (Surveys::default(), meta_client::Reporter::new(meta));
+    let reporting = async {
+        for number in 0u64.. {
+            reporter.due().await;
+            let report = ActivityReport {
+                node: Some(Node::Store(health(&node))),
+                surveys: surveys.take(number.is_multiple_of(REPEAT_SURVEYS_EVERY)),
+                ..ActivityReport::default()
+            };
+            surveys.set_watched(reporter.send(report, totals(&state)).await);
+        }
+    };
+    tokio::join!(reporting, surveys.run(&state.replicas));
+}
+
+fn health(node: &Reporter) -> StoreHealth {
+    let heartbeat = node.heartbeat();
+    StoreHealth {
+        store_id: node.store,
+        disk_free_bytes: heartbeat.disk_free_bytes,
+        disk_total_bytes: heartbeat.disk_total_bytes,
+        disk_used_bytes: heartbeat.disk_used_bytes,
+        disk_reserve_bytes: heartbeat.disk_reserve_bytes,
+        replicas: heartbeat.replicas,
+        process: Some(node.config.env.process_info()),
+        ..StoreHealth::default()
+    }
+}
+
+fn totals(state: &NodeState) -> Figures {
+    let (replicas, [block_hits, block_misses]) = (state.replicas.all(), state.fetcher.blocks());
+    let sum = |counter: fn(&GroupStats) -> &AtomicU64| {
+        replicas.iter().map(|replica| counter(&replica.shared().stats).load(Relaxed)).sum()
+    };
+    Figures {
+        syncs: Some(state.syncs.lock().0.clone()),
+        key_hits: sum(|stats| &stats.key_hits),
+        key_misses: sum(|stats| &stats.key_misses),
+        block_hits,
+        block_misses,
+        ..Figures::default()
+    }
+}

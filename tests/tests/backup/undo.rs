@@ -1,0 +1,125 @@
+//! Finds where keys vanished, and brings them back into the running cluster.
+
+use local_cluster::{Listener, Role};
+use miraft_tests::{
+    cluster::{TestCluster, metrics::http_get},
+    resp::play,
+    wait,
+};
+
+use crate::{
+    moments::{self, items, list_until},
+    support::{Setup, TIMEOUT, assert_same, backup, backup_json, contents, send_all},
+};
+
+/// Sets a policy whose next moment is an hour away, and waits for the first copy.
+async fn begin_slowly(cluster: &TestCluster) {
+    moments::wait_for_archive(cluster).await;
+    backup(cluster, "policy --moment-every 1h").await.ok();
+    let is_made = async || cluster.state().await.is_ok_and(|state| state.backups.completed > 0);
+    wait::until_true("the first copy", TIMEOUT, is_made).await;
+}
+
+fn lines(script: &str) -> impl Iterator<Item = String> {
+    script.split(", ").map(str::to_owned)
+}
+
+// covers: R10
+#[tokio::test]
+async fn every_key_of_a_flush_comes_back() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Setup::directory(&archive).groups(2).start().await;
+    begin_slowly(&cluster).await;
+    let mut client = cluster.connect().await;
+    send_all(&mut client, (0..300).map(|at| format!("SET user:{at} {at}"))).await;
+    send_all(&mut client, (0..2000).map(|at| format!("HSET cart {at} item"))).await;
+    let others = "RPUSH jobs a b, ZADD ranks 1 a, XADD log 1-1 f v, XGROUP CREATE log g 0, ARSET array 7 x, \
+                  SET lease x EX 9999, SELECT 3, SET user:1 elsewhere, SELECT 0";
+    send_all(&mut client, lines(others)).await;
+    let before = contents(&cluster).await;
+    send_all(&mut client, lines("FLUSHALL, SET user:7 newer")).await;
+
+    let list = backup(&cluster, "list").await.ok();
+    assert!(list.contains("KEYS VANISHED AFTER") && list.contains(" flush "), "{list}");
+    let loss = backup_json(&cluster, "list").await["losses"][0].clone();
+    assert_eq!(loss["keys_before"], before.len());
+    let restore = format!("restore --at {}", loss["moment"].as_str().unwrap());
+
+    for (words, said) in [
+        (format!("{restore} --keys nothing* --yes"), "no key matches"),
+        (format!("{restore} --keys cart --db 3 --yes"), "no key matches"),
+        (format!("{restore} --keys user:*"), "--yes"),
+        ("restore --keys * --at 2001-01-01T00:00:00Z --yes".to_owned(), "2001-01-01"),
+        ("restore --keys * --at 2999-01-01T00:00:00Z --yes".to_owned(), "in the future"),
+        (restore.clone(), "--keys"),
+    ] {
+        let refusal = backup(&cluster, &words).await.failed();
+        assert!(refusal.contains(said), "{words}: {refusal}");
+    }
+    let preview = backup(&cluster, &format!("{restore} --keys user:? --dry-run")).await;
+    assert!(
+        preview.is_ok() && preview.stderr.contains("10 are missing") && preview.stderr.contains("1 exist"),
+        "{preview:?}"
+    );
+    assert_eq!(contents(&cluster).await.len(), 1);
+
+    assert_eq!(backup_json(&cluster, &format!("{restore} --keys user:? --db 0 --yes")).await["restored"], 9);
+    play(&mut client, "GET user:1 => 1\nGET user:7 => newer\nDBSIZE => 10").await;
+    assert_eq!(backup_json(&cluster, "restore --at before-loss --keys * --yes").await["kept"], 10);
+    play(&mut client, "GET user:7 => newer").await;
+    backup(&cluster, &format!("{restore} --keys user:7 --replace --yes")).await.ok();
+    assert_same(&contents(&cluster).await, &before);
+}
+
+// covers: R10
+#[tokio::test]
+async fn a_flush_does_not_wait_for_the_archive() {
+    let place = tempfile::tempdir().unwrap();
+    let (archive, away) = (place.path().join("archive"), place.path().join("away"));
+    std::fs::create_dir(&archive).unwrap();
+    let cluster = Setup::directory(&archive).start().await;
+    moments::begin(&cluster).await;
+    std::fs::rename(&archive, &away).unwrap();
+    let mut client = cluster.connect().await;
+    send_all(&mut client, lines("SELECT 2, SET last written, MULTI, FLUSHDB, SET later written, EXEC")).await;
+    let node = cluster.addresses(Role::Storage, Listener::Http).remove(0);
+    wait::until_true("several moments have failed", TIMEOUT, async || {
+        let metrics = http_get(&node, "/metrics").await.unwrap();
+        let failures =
+            metrics.lines().find_map(|line| line.strip_prefix("miraft_backup_failures_total ")?.parse().ok());
+        failures > Some(4_u64)
+    })
+    .await;
+    std::fs::rename(&away, &archive).unwrap();
+
+    list_until(&cluster, "the flush is listed", async |list| !items(list, "losses").is_empty()).await;
+    assert_eq!(backup_json(&cluster, "restore --at before-loss --keys * --yes").await["restored"], 1);
+    play(&mut client, "MGET last later => [written written]").await;
+    backup(&cluster, "verify --read").await.ok();
+}
+
+#[tokio::test]
+async fn many_deletions_are_listed_and_expired_keys_stay_away() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Setup::directory(&archive).start().await;
+    moments::begin(&cluster).await;
+    let mut client = cluster.connect().await;
+    send_all(&mut client, (0..500).map(|at| format!("SET user:{at} {at}"))).await;
+    moments::next(&cluster).await;
+    assert!(backup(&cluster, "restore --at before-loss --keys * --yes").await.failed().contains("no flush"));
+    let doomed: Vec<_> = (0..400).map(|at| format!("user:{at}")).collect();
+    send_all(&mut client, [format!("DEL {}", doomed.join(" "))]).await;
+    let list =
+        list_until(&cluster, "the loss is listed", async |list| !items(list, "losses").is_empty()).await;
+    let loss = &list["losses"][0];
+    assert_eq!(
+        (&loss["keys_before"], &loss["keys_after"], &loss["flushed"]),
+        (&500.into(), &100.into(), &false.into())
+    );
+
+    send_all(&mut client, lines("SET lock held PX 1500, FLUSHALL")).await;
+    tokio::time::sleep(std::time::Duration::from_millis(1600)).await;
+    let report = backup_json(&cluster, "restore --at before-loss --keys * --yes").await;
+    assert_eq!(report["restored"], 100, "{report}");
+    play(&mut client, "EXISTS lock => 0").await;
+}

@@ -1,0 +1,178 @@
+//! Runs the examples of `docs/operating/admin-grpc.md` with grpcurl, against servers with the secret and with TLS.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use miraft_tests::{binary, hosts::Hosts, miraft, resp::run, wait};
+
+use super::support::TIMEOUT;
+
+/// Returns the shell code under a heading of the page.
+fn examples(heading: &str) -> String {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/admin-grpc.md");
+    let page = fs::read_to_string(page).unwrap();
+    let section =
+        page.split_once(&format!("\n## {heading}\n")).expect(heading).1.split("\n## ").next().unwrap();
+    section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
+}
+
+/// A cluster of four servers, and a shell in the directory with its secret and its certificates.
+struct Shell {
+    hosts: Hosts,
+    grpcurl: PathBuf,
+    /// The heading of the example that connects.
+    connection: &'static str,
+    /// The host that the page's address of meta stands for.
+    called: u8,
+}
+
+impl Shell {
+    async fn start(connection: &'static str, has_tls: bool) -> Option<Self> {
+        let Some(grpcurl) = env::var_os("MIRAFT_GRPCURL") else {
+            eprintln!("skipped: no grpcurl; `./run test` installs it where micromamba is");
+            return None;
+        };
+        let mut hosts = Hosts::new(3);
+        let dir = hosts.dir().to_owned();
+        fs::write(dir.join("miraft.secret"), "a secret of some length\n").unwrap();
+        fs::create_dir(dir.join("archive")).unwrap();
+        let mut flags = "--cluster-secret-file miraft.secret".to_owned();
+        if has_tls {
+            miraft(["certs", "--hosts", &hosts.join(), "--dir", dir.join("miraft-certs").to_str().unwrap()])
+                .unwrap();
+            flags = "--tls-cluster yes --tls-cert-file miraft-certs/server.crt --tls-key-file miraft-certs/server.key \
+                     --tls-ca-cert-file miraft-certs/ca.crt".to_owned();
+        }
+        for host in 1..=4 {
+            let mut command = hosts.server(host);
+            command
+                .args(flags.split(' '))
+                .current_dir(&dir)
+                .env("MIRAFT_STORAGE_ARCHIVE", dir.join("archive"));
+            hosts.spawn(host, command);
+            if host == 3 {
+                hosts.client(host).await;
+            }
+        }
+        let mut shell = Self { hosts, grpcurl: grpcurl.into(), connection, called: 1 };
+        shell
+            .until("GetCluster", |it| {
+                it["storageNodes"][3]["up"] == true && it["backups"]["archive"].is_string()
+            })
+            .await;
+        Some(shell)
+    }
+
+    /// Runs the code after the example that connects. Returns its output, as an error if a command fails.
+    fn run(&self, code: &str) -> Result<String, String> {
+        let script = format!("{}{code}", examples(self.connection))
+            .replace("10.0.0.1:7300", &self.hosts.meta(self.called))
+            .replace("10.0.0.4", &self.hosts.address(4));
+        let dirs =
+            [binary("miraft"), self.grpcurl.clone()].map(|program| program.parent().unwrap().to_owned());
+        let path =
+            env::join_paths(dirs.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap()))).unwrap();
+        let mut command = Command::new("timeout");
+        command.args(["120", "bash", "-e", "-c", &script]).env("PATH", path).env("NO_PROXY", "*");
+        let output = command.current_dir(self.hosts.dir()).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Repeats a call until its reply is as wanted, at the leader that a follower names.
+    async fn until(&mut self, call: &str, holds: impl Fn(&serde_json::Value) -> bool) {
+        wait::until(call, TIMEOUT, async || {
+            let reply = self.run(&format!("admin {call}")).inspect_err(|said| {
+                let is_named =
+                    |host: &u8| said.contains("FailedPrecondition") && said.contains(&self.hosts.meta(*host));
+                self.called = (1..=4).find(is_named).unwrap_or(self.called);
+            })?;
+            if holds(&serde_json::from_str(&reply).unwrap()) { Ok(()) } else { Err(reply) }
+        })
+        .await;
+    }
+
+    #[track_caller]
+    fn expect_refusal(&self, code: &str, words: &str) {
+        let said = self.run(code).expect_err(code);
+        assert!(said.contains(words), "{code}: {said}");
+    }
+}
+
+// covers: O9
+#[tokio::test]
+async fn the_examples_work_with_the_secret() {
+    let Some(mut shell) = Shell::start("With the secret", false).await else { return };
+    let mut client = shell.hosts.client(1).await;
+    assert_eq!(run(&mut client, "SET greeting hello").await, "OK");
+    assert!(shell.run(&examples("Look")).unwrap().contains("rpc DrainStorage"));
+    shell.run(&examples("Back up")).unwrap();
+    shell
+        .until("GetCluster", |it| {
+            it["backups"]["last"]["keys"] == "1" && it["backups"]["policy"]["keepS"] == "2592000"
+        })
+        .await;
+    shell.run(&examples("Change a setting")).unwrap();
+    assert_eq!(run(&mut client, "CONFIG GET maxmemory-policy").await, "[maxmemory-policy allkeys-lru]");
+    shell.run(&examples("Split a group")).unwrap();
+    shell.until("GetCluster", |it| it["groups"][1]["slots"].is_array()).await;
+    shell.run(&examples("Take a storage node out")).unwrap();
+    shell.until("GetCluster", |it| it["storageNodes"].to_string().matches("ACTIVE").count() == 3).await;
+    assert_eq!(run(&mut client, "GET greeting").await, "hello");
+
+    slips_are_refused(&shell);
+    the_other_calls_take_effect(&mut shell).await;
+    let call = |header: &str| format!("grpcurl -plaintext {header} $META miraft.v1.MetaAdmin/GetCluster");
+    shell.expect_refusal(&call(""), "miraft token");
+    let foreign = "-H \"authorization: Bearer $(miraft token --cluster-secret another-secret-entirely)\"";
+    shell.expect_refusal(&call(foreign), "not made with this cluster's secret");
+}
+
+fn slips_are_refused(shell: &Shell) {
+    let host = shell.hosts.address(1);
+    for (call, words) in [
+        (format!(r#"RemoveStorage '{{"node": "{host}:7400"}}'"#), "drain"),
+        (format!(r#"DrainStorage '{{"node": "{host}:7400"}}'"#), "replicas"),
+        (format!(r#"RemoveProxy '{{"proxy": "{host}:6379"}}'"#), "is running"),
+        (r#"DrainStorage '{"node": "nobody"}'"#.into(), "nobody"),
+        (r#"SetBackupPolicy '{"policy": {"keep_s": 86400, "log_s": 3600}}'"#.into(), "delete_backups"),
+        (r#"RepairSlots '{"group": 1, "slots": [{"first": 0, "last": 9}]}'"#.into(), "hide_keys"),
+        (r#"Configure '{"maxmemory_policy": "lru"}'"#.into(), "allkeys-lru"),
+        (r#"SetUser '{"name": "app", "rules": ["+nonsense"]}'"#.into(), "not valid"),
+    ] {
+        shell.expect_refusal(&format!("admin {call}"), words);
+    }
+}
+
+async fn the_other_calls_take_effect(shell: &mut Shell) {
+    for (call, pointer, expected) in [
+        (r#"AddNamespace '{"rule": "big:*"}'"#, "/namespaces/0/phase", "\"ACTIVE\""),
+        (r#"RemoveNamespace '{"rule": "big:*"}'"#, "/namespaces/0", ""),
+        (r#"SetUser '{"name": "app", "rules": ["on", ">word", "+get", "~*"]}'"#, "/users/0", "\"app\""),
+        (r#"Announce '{"one_master": true}'"#, "/oneMaster", "true"),
+        (r#"SetBackupPolicy '{"off": true}'"#, "/backups/policy", ""),
+    ] {
+        shell.run(&format!("admin {call}")).unwrap();
+        shell
+            .until("GetCluster", |it| {
+                it.pointer(pointer).map(ToString::to_string).unwrap_or_default() == expected
+            })
+            .await;
+    }
+    assert_eq!(run(&mut shell.hosts.client(2).await, "AUTH app word").await, "OK");
+}
+
+// covers: O9
+#[tokio::test]
+async fn the_examples_work_with_tls_and_a_follower_names_the_leader() {
+    let Some(mut shell) = Shell::start("With TLS", true).await else { return };
+    assert!(shell.run(&examples("Look")).unwrap().contains("storageNodes"));
+    shell.run(&examples("Change a setting")).unwrap();
+    shell.expect_refusal("flags=(\"${flags[@]/admin./proxy.}\"); admin GetCluster", "may not");
+    let leader = shell.hosts.meta(shell.called);
+    shell.called = shell.called % 3 + 1;
+    shell.expect_refusal("admin GetCluster", &leader);
+}

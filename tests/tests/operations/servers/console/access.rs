@@ -1,0 +1,84 @@
+//! Tests who gets which view.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use miraft_tests::{hosts::Hosts, http, wait};
+
+use super::{TIMEOUT, VIEWS, address, column, get, hold, send_all, start, view_until};
+
+fn login(user: &str, password: &str) -> String {
+    format!("Authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
+
+/// Asserts that every page and every JSON is refused with the status, and tells nothing about the cluster.
+async fn expect_refusals(hosts: &Hosts, headers: &[&str], status: u16) {
+    let is_refused = async || get(hosts, 1, "/", headers).await.status == status;
+    wait::until_true("the console refuses", TIMEOUT, is_refused).await;
+    for view in VIEWS {
+        for path in [format!("/{}", view.replace("overview", "")), format!("/api/{view}")] {
+            let answer = get(hosts, 1, &path, headers).await;
+            assert_eq!(answer.status, status, "{path} {headers:?}");
+            assert!(
+                !answer.body.contains("secret:") && !answer.body.contains(&hosts.address(1)),
+                "{answer:?}"
+            );
+        }
+    }
+}
+
+// covers: O8
+#[tokio::test]
+async fn the_console_shows_a_user_only_what_it_may_see() {
+    let hosts = start(1).await;
+    let mut client = hosts.client(1).await;
+    send_all(&mut client, (0..200).map(|at| format!("SET {}:{at} value", ["open", "secret"][at % 2]))).await;
+    hold(&mut client, "secret:1", 30).await;
+    hold(&mut client, "open:0", 30).await;
+
+    let page = get(&hosts, 1, "/", &[]).await;
+    assert!(
+        page.headers.iter().any(|it| it.starts_with("content-security-policy: default-src 'none'")),
+        "{page:?}"
+    );
+    expect_refusals(&hosts, &["Host: rebound.example:8080"], 403).await;
+    expect_refusals(&hosts, &["X-Forwarded-For: 192.0.2.1"], 403).await;
+    for method in ["POST", "PUT", "DELETE"] {
+        let answer =
+            http::request(&address(&hosts, 1), &format!("{method} /api/keys"), &[], "").await.unwrap();
+        assert_eq!(answer.status, 405);
+    }
+
+    let users = ["part on >few +@all ~open:*", "watcher on >see +info", "idle off >no +@all ~*"];
+    send_all(&mut client, users.map(|user| format!("ACL SETUSER {user}"))).await;
+    send_all(&mut client, ["CONFIG SET requirepass sesame".to_owned()]).await;
+    expect_refusals(&hosts, &[], 401).await;
+    for (user, password) in [("default", "wrong"), ("nobody", "sesame"), ("idle", "no"), ("part", "sesame")] {
+        expect_refusals(&hosts, &[&login(user, password)], 401).await;
+    }
+    assert_eq!(get(&hosts, 1, "/healthz", &[]).await.status, 200);
+    assert!(!get(&hosts, 1, "/metrics", &[]).await.body.contains("secret:"));
+
+    let [all, part, watcher] =
+        [("default", "sesame"), ("part", "few"), ("watcher", "see")].map(|(user, word)| login(user, word));
+    let afar = [all.as_str(), "Host: db.example:8080"];
+    view_until(&hosts, 1, ("keys", &afar), |keys| {
+        column(&keys["prefixes"], "prefix").contains(&"secret:".into())
+    })
+    .await;
+    view_until(&hosts, 1, ("slow", &afar), |slow| {
+        ["secret:1", "open:0"].iter().all(|key| slow.to_string().contains(key))
+    })
+    .await;
+    for view in VIEWS {
+        let shown = view_until(&hosts, 1, (view, &[&all]), |_| true).await.to_string();
+        assert!(!shown.contains("sesame") && !shown.contains("~open"), "{view}: {shown}");
+    }
+    for path in ["/keys", "/api/keys", "/slow", "/api/slow"] {
+        let shown = get(&hosts, 1, path, &[&part]).await.body;
+        assert!(shown.contains("open:") && !shown.contains("secret"), "{path}: {shown}");
+        assert_eq!(get(&hosts, 1, path, &[&watcher]).await.status, 403);
+    }
+    assert_eq!(get(&hosts, 1, "/cluster", &[&watcher]).await.status, 200);
+
+    send_all(&mut client, ["ACL DELUSER part".to_owned()]).await;
+    expect_refusals(&hosts, &[&part], 401).await;
+}
