@@ -221,6 +221,23 @@ fn a_small_change_of_a_large_value_writes_little() {
 }
 
 #[test]
+fn the_first_claim_of_many_pending_entries_writes_little() {
+    let mut shard = Shard::default();
+    run(&mut shard, "XGROUP CREATE s g 0 MKSTREAM");
+    (1..=3000).for_each(|ms| drop(run(&mut shard, &format!("XADD s {ms}-0 f v"))));
+    run(&mut shard, "XREADGROUP GROUP g c STREAMS s >");
+    let Reply::Bulk(payload) = shard.run(&[b"DUMP", b"s"]) else { panic!("a payload") };
+    assert_eq!(shard.run(&[b"RESTORE", b"copy", b"0", &payload]), Reply::OK);
+    for key in ["s", "copy"] {
+        let written =
+            written_by(&mut shard, &format!("XREADGROUP GROUP g d COUNT 10 CLAIM 0 STREAMS {key} >"));
+        assert!(written < 10_000, "{key}: {written} bytes");
+        assert!(format!("{:?}", run(&mut shard, &format!("XPENDING {key} g - + 99 d"))).contains("10-0"));
+    }
+    shard.check_invariants();
+}
+
+#[test]
 fn a_long_value_of_an_earlier_format_gets_its_parts_when_it_is_written() {
     let mut pair = Pair::new(0);
     pair.0[0].kv.format = Some(Format(3));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Stream;
 use super::group::{Consumer, Group};
 use super::id::StreamId;
+use super::order::{ORDERED_FROM, wants_order};
 use super::parts::owned;
 use super::pending::Pending;
 use crate::kv::{KvMut, StoreError};
@@ -132,6 +133,10 @@ impl GroupEdit {
         former.iter().for_each(|former| self.stream.leave_order(kv, &self.group, id, former));
         self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
         self.modified = true;
+        // A group that was already larger in an earlier format waits for its first CLAIM.
+        if self.group.pending == ORDERED_FROM && wants_order(kv, self.group.pending) {
+            self.keep_order(kv)?;
+        }
         Ok(())
     }
 

@@ -1,11 +1,12 @@
 //! Orders a group's pending entries by their last delivery, for XREADGROUP … CLAIM.
 //!
 //! Released entries come first. The index costs a write with every delivery and acknowledgement, so a group only keeps
-//! it from its first CLAIM or XNACK on.
+//! it from its first CLAIM or XNACK on, or once it has so many pending entries that building it would take long.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use topology::Feature;
 
 use super::parts::{owned, scan};
 use super::{Group, GroupEdit, Pending, Stream, StreamEntry, StreamId};
@@ -14,6 +15,14 @@ use crate::record::corrupt;
 
 /// The most ids that are read from the index in one scan.
 const PAGE_MAX: usize = 256;
+
+/// The number of pending entries from which on a group keeps the order unasked.
+pub(super) const ORDERED_FROM: u64 = 1000;
+
+/// Returns true if a group with this many pending entries should keep their order.
+pub(super) fn wants_order(kv: &dyn KvMut, pending: u64) -> bool {
+    pending >= ORDERED_FROM && kv.format().allows(Feature::Redis8)
+}
 
 /// The callback of a walk over the pending entries that the stream still has.
 type VisitDelivered<'a> = dyn FnMut(StreamEntry, Pending) -> ControlFlow<()> + 'a;

@@ -10,6 +10,7 @@ use super::entries::StreamEntry;
 use super::group::{Consumer, Group};
 use super::id::StreamId;
 use super::leaf::Leaf;
+use super::order::wants_order;
 use super::parts::owned;
 use super::pending::Pending;
 use super::producers::{Message, Producers};
@@ -176,7 +177,8 @@ impl Stream {
         let mut group = Group::new(self.state.next_group, value.last, value.entries_read);
         self.state.next_group += 1;
         self.state.groups += 1;
-        group.turns = (!value.released.is_empty()).then_some(0);
+        let delivered = value.consumers.iter().map(|consumer| consumer.pending.len() as u64).sum();
+        group.turns = (!value.released.is_empty() || wants_order(kv, delivered)).then_some(0);
         group.consumers = value.consumers.len() as u64;
         group.released = value.released.len() as u64;
         group.pending = group.released;
