@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what the console costs, and how soon it answers.
 
-    tests/bench/console.py --bin DIR --redis FILE [--only cost,views,hot] [--rounds 15] [--keys 10000000]
+    tests/bench/console.py --bin DIR --redis FILE [--only cost,views,hot] [--rounds 6] [--keys 10000000]
 
 cost   the CPU of SET (50,16) on three servers with an open console, beside three that neither sample nor report
 views  the first request for each view, on one server with 100 groups
@@ -24,7 +24,8 @@ from servers import argument_parser, encode, print_header, print_row
 
 VIEWS = ("/", "/cluster", "/charts", "/keys", "/slow", "/backups")
 REFRESH_S = 2
-SETS_PER_ROUND = 400_000
+WARM_UP_S = 8
+ROUND_S = 16
 
 
 def fetch(servers: Cluster, path: str) -> bytes:
@@ -58,26 +59,43 @@ def cpu_s(servers: Cluster) -> float:
     return sum(time.clock_gettime(~server.process.pid << 3 | 2) for server in servers.servers)
 
 
-def cpu_per_set(three: Cluster) -> float:
+@contextlib.contextmanager
+def loaded(three: Cluster) -> Iterator[None]:
+    """Sends SETs (50,16) to the leader's server."""
     leader = three.ask("cluster slots")["ranges"][0]["leader"].partition(":")[0]
     server = next(server for server in three.servers if server.address[0] == leader)
-    before = cpu_s(three)
-    subprocess.check_output(three.load(server, f"-t set -r 100000 -P 16 -c 50 -n {SETS_PER_ROUND}"))
-    return (cpu_s(three) - before) / SETS_PER_ROUND * 1e6
+    command = three.load(server, "-t set -r 100000 -P 16 -c 50 -n 2000000000")
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def cpu_per_set(args: argparse.Namespace) -> list[float]:
+    """Returns the microseconds without and with the console. Both clusters run at once, and so share all noise."""
+    silent = {"proxy_report_activity": "false", "storage_report_activity": "false"}
+    with (
+        cluster(args, 3, **silent) as off,
+        cluster(args, 3) as on,
+        repeating(lambda: fetch(on, "/"), REFRESH_S),
+        loaded(off),
+        loaded(on),
+    ):
+        time.sleep(WARM_UP_S)
+        before = [(cpu_s(side), side.commands()) for side in (off, on)]
+        time.sleep(ROUND_S)
+        after = [(cpu_s(side), side.commands()) for side in (off, on)]
+    return [(end[0] - start[0]) / (end[1] - start[1]) * 1e6 for start, end in zip(before, after, strict=True)]
 
 
 def measure_cost(args: argparse.Namespace) -> None:
-    silent = {"proxy_report_activity": "false", "storage_report_activity": "false"}
-    costs: list[list[float]] = [[], []]
-    for number in range(args.rounds):
-        # Each pair of clusters is new, because two equal clusters can differ by some percent for their whole life.
-        with cluster(args, 3, **silent) as off, cluster(args, 3) as on, repeating(lambda: fetch(on, "/"), REFRESH_S):
-            for side in (0, 1, 1, 0) if number % 2 else (1, 0, 0, 1):
-                costs[side].append(cpu_per_set((off, on)[side]))
-    ratios = [watched / plain for plain, watched in zip(*costs, strict=True)]
+    rounds = [cpu_per_set(args) for _ in range(args.rounds)]
+    ratios = [watched / plain for plain, watched in rounds]
     error = statistics.stdev(ratios) / len(ratios) ** 0.5
     print_header("CPU µs per SET", "with an open console", "ratio", "its standard error")
-    print_row(*(f"{statistics.mean(side):.2f}" for side in costs), f"{statistics.mean(ratios):.3f}", f"{error:.3f}")
+    means = (f"{statistics.mean(side):.2f}" for side in zip(*rounds, strict=True))
+    print_row(*means, f"{statistics.mean(ratios):.3f}", f"{error:.3f}")
 
 
 def measure_views(args: argparse.Namespace) -> None:
@@ -122,11 +140,11 @@ MEASURES = {"cost": measure_cost, "views": measure_views, "hot": measure_hot}
 def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--only", default=",".join(MEASURES))
-    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--keys", type=int, default=10_000_000)
     args = parser.parse_args()
-    if args.rounds < 1 or not set(args.only.split(",")) <= set(MEASURES):
-        parser.error(f"--rounds must be positive, and --only some of {','.join(MEASURES)}")
+    if args.rounds < 2 or not set(args.only.split(",")) <= set(MEASURES):
+        parser.error(f"--rounds must be at least 2, and --only some of {','.join(MEASURES)}")
     for name in args.only.split(","):
         MEASURES[name](args)
         print()

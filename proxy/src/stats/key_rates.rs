@@ -4,17 +4,17 @@
 use std::{
     cell::Cell,
     cmp::Reverse,
-    collections::HashMap,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use commands::Random;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use proto::v1::{HotKey, KeyName};
 
 /// The number of keys that are sampled between two reports, at a steady load.
-const SAMPLES: u64 = 8192;
+const SAMPLES: u64 = 4096;
 /// The most keys of one command that count.
 const KEYS_PER_COMMAND: usize = 16;
 /// The number of keys at which the table is pruned, the number that then stays, and the number in a report.
@@ -128,13 +128,13 @@ mod tests {
                 };
                 sampler.count(&rates, 0, || [key.as_bytes()].into_iter());
             }
-            assert!(rates.counted.lock().samples < 7 * SAMPLES && rates.counted.lock().keys.len() < KEYS_MAX);
+            assert!(rates.counted.lock().samples < 8 * SAMPLES && rates.counted.lock().keys.len() < KEYS_MAX);
             let top = rates.take(Duration::from_secs(2));
             let rate =
                 |name: &str| top.iter().find(|hot| hot.key.as_ref().unwrap().start == name).unwrap().rate;
             assert!(
-                (rate("first") / 100_000.0 - 1.0).abs() < 0.1
-                    && (rate("second") / 50_000.0 - 1.0).abs() < 0.1
+                (rate("first") / 100_000.0 - 1.0).abs() < 0.15
+                    && (rate("second") / 50_000.0 - 1.0).abs() < 0.15
             );
         }
     }
