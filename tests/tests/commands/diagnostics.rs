@@ -472,9 +472,8 @@ async fn metrics_are_what_is_documented() {
         exported.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let document = std::fs::read_to_string(root.join("docs/metrics.md")).unwrap();
-    // This cluster has no certificates. The tests of TLS check their metric.
-    let rows =
-        document.lines().filter(|line| line.starts_with("| `") && !line.contains("absent without TLS"));
+    // This cluster has no certificates, and this is its first scrape. The tests of TLS and of the console check those metrics.
+    let rows = document.lines().filter(|line| line.starts_with("| `") && !line.contains("; absent "));
     let names = rows.flat_map(|row| row.split('|').nth(1).unwrap().split('`').skip(1).step_by(2));
     assert_eq!(exported, names.collect());
 }
