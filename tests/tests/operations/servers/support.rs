@@ -8,6 +8,7 @@ use miraft_tests::{
     resp::{Connection, Value as Reply},
     wait,
 };
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -106,9 +107,12 @@ pub fn unmount(hosts: &mut Hosts, host: u8) {
 
 /// Puts the directory of [`unmount`] back, over whatever is there now.
 pub fn mount(hosts: &Hosts, host: u8) {
-    let place = hosts.data_dir(host);
-    let _there_may_be_none = fs::rename(&place, tempfile::tempdir_in(hosts.dir()).unwrap().keep());
-    fs::rename(place.with_extension("disk"), place).unwrap();
+    let (place, disk) = (hosts.data_dir(host), hosts.data_dir(host).with_extension("disk"));
+    // A mount is one step. Between two, the running server could create the directory again.
+    match renameat_with(CWD, &disk, CWD, &place, RenameFlags::EXCHANGE) {
+        Ok(()) => fs::rename(disk, tempfile::tempdir_in(hosts.dir()).unwrap().keep()).unwrap(),
+        Err(_there_is_none) => fs::rename(disk, place).unwrap(),
+    }
 }
 
 /// Returns the last lines of the log of each host.

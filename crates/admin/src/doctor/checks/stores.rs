@@ -184,7 +184,7 @@ mod tests {
         let expected = "storage node storage-2 at 10.0.0.2:7400 has sent no heartbeat for 60 s \
                         and cannot be reached from here (connection refused)";
         assert_eq!((faults.len(), faults[0].what.as_str()), (1, expected));
-        assert!(faults[0].why.starts_with("the 3 replicas"));
+        assert_eq!(faults[0].why, "no quorum can count on the 3 replicas there");
         assert!(faults[0].next.ends_with("remove storage-2 --lost"), "{:?}", faults[0]);
         sample::add_store(&mut seen, 4);
         assert!(up(&seen).unwrap()[0].next.contains("ten minutes"));
