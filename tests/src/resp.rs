@@ -94,6 +94,14 @@ pub async fn run(client: &mut Connection, command: &str) -> String {
     client.run(command).await.unwrap().to_string()
 }
 
+/// Sends commands given as space-separated words, and panics if one of them fails.
+pub async fn send_all(client: &mut Connection, commands: impl IntoIterator<Item = String>) {
+    let commands: Vec<_> = commands.into_iter().map(|command| encode(command.split(' '))).collect();
+    for reply in client.pipeline(&commands).await.unwrap() {
+        assert_eq!(reply.error(), None);
+    }
+}
+
 /// Runs a script of `command => reply` lines, and panics at the first reply that differs from the expected
 /// one.
 pub async fn play(client: &mut Connection, script: &str) {

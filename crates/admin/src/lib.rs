@@ -1,7 +1,7 @@
 //! Administration of a cluster: its status, its activity, its diagnosis, and the checks before a change. Returns data, and prints nothing.
 //!
 //! [`Admin`] calls meta. [`Overview`] is everything that meta reports, and [`rows`] arranges it for tables and JSON.
-//! Of the protobuf messages, only those with plain figures leave this crate.
+//! Only protobuf messages with plain figures leave this crate.
 
 pub mod activity;
 mod api;

@@ -175,6 +175,12 @@ mod tests {
     }
 
     #[test]
+    fn times_are_in_utc() {
+        assert_eq!(second(1_798_235_823_118), "2026-12-25 21:57:03 UTC");
+        assert_eq!(time(1_798_235_823_118), "2026-12-25 21:57:03.118 UTC");
+    }
+
+    #[test]
     fn no_name_controls_a_terminal() {
         assert_eq!(printable("é \"a\"\x1b[2J\n\\\u{202e}".as_bytes()), r#"é "a"\x1b[2J\n\\\u{202e}"#);
         assert_eq!(printable(b"\xff\0"), r"\xff\x00");

@@ -77,7 +77,7 @@ pub struct Settings {
 
 impl MomentRecord {
     pub fn keys(&self) -> u64 {
-        self.groups.values().map(|part| part.keys).sum()
+        keys_of(&self.groups)
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
@@ -87,12 +87,16 @@ impl MomentRecord {
 
 impl CopyRecord {
     pub fn keys(&self) -> u64 {
-        self.groups.values().map(|part| part.keys).sum()
+        keys_of(&self.groups)
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.groups.values().flat_map(|part| &part.objects).chain([&self.settings])
     }
+}
+
+fn keys_of(groups: &BTreeMap<u64, GroupPart>) -> u64 {
+    groups.values().map(|part| part.keys).sum()
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {

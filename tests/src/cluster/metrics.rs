@@ -2,11 +2,9 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::time::timeout;
+
+use crate::http;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER: &str = "miraft_storage_group_leader";
@@ -22,19 +20,11 @@ pub struct Replica {
 
 /// Sends an HTTP GET request for `path` and returns the body of the response.
 pub async fn http_get(address: &str, path: &str) -> io::Result<String> {
-    timeout(TIMEOUT, async {
-        let mut stream = TcpStream::connect(address).await?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-        match head.starts_with("HTTP/1.1 200") {
-            true => Ok(body.to_owned()),
-            false => Err(io::Error::other(head.to_owned())),
-        }
-    })
-    .await?
+    let answer = timeout(TIMEOUT, http::request(address, &format!("GET {path}"), &[], "")).await??;
+    match answer.status {
+        200 => Ok(answer.body),
+        status => Err(io::Error::other(format!("status {status}: {}", answer.body))),
+    }
 }
 
 /// Returns the metrics of each replica on a storage node, keyed by group id.

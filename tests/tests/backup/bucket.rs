@@ -8,7 +8,7 @@ use std::{
 };
 
 use local_cluster::Role;
-use miraft_tests::{binary, cluster::TestCluster, sim::rng::Rng, wait};
+use miraft_tests::{binary, cluster::TestCluster, resp::send_all, sim::rng::Rng, wait};
 use serde_json::Value as Json;
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     gateway::{Fate, Gateway, SLOW_DOWN},
     moments::{self, filler, items, list_until},
     s3::BUCKET,
-    support::{CREDENTIALS, Running, Setup, TIMEOUT, assert_same_contents, backup, backup_json, send_all},
+    support::{CREDENTIALS, Running, Setup, TIMEOUT, assert_same_contents, backup, backup_json},
     weed::Weed,
 };
 

@@ -12,12 +12,12 @@ use miraft_tests::{
     binary,
     cluster::{TestCluster, info_field},
     miraft,
-    resp::{Connection, run},
+    resp::{Connection, run, send_all},
     wait,
 };
 use serde_json::{Value as Json, json};
 
-use crate::support::{Running, Setup, TIMEOUT, backup, backup_alone, backup_json, send_all};
+use crate::support::{Running, Setup, TIMEOUT, backup, backup_alone, backup_json};
 
 #[track_caller]
 fn assert_has(text: &str, part: &str) {

@@ -15,7 +15,7 @@ use miraft_tests::{
     miraft,
     real_redis::RealRedis,
     relay::Relay,
-    resp::{Connection, Value, encode, play, run},
+    resp::{Connection, Value, play, run, send_all},
     wait,
 };
 use tempfile::NamedTempFile;
@@ -65,14 +65,6 @@ async fn load(file: &NamedTempFile) -> (RealRedis, Connection) {
 
 fn import(cluster: &TestCluster, file: &NamedTempFile) {
     miraft(["import", file.path().to_str().unwrap(), "--to", &cluster.plain()]).unwrap();
-}
-
-/// Sends commands given as space-separated words, and panics if one of them fails.
-async fn send_all(client: &mut Connection, commands: impl IntoIterator<Item = String>) {
-    let commands: Vec<_> = commands.into_iter().map(|command| encode(command.split(' '))).collect();
-    for reply in client.pipeline(&commands).await.unwrap() {
-        assert_eq!(reply.error(), None);
-    }
 }
 
 fn words(count: usize, word: impl Fn(usize) -> String) -> String {

@@ -7,7 +7,7 @@ use miraft_tests::{
     cluster::{TestCluster, info_field, metrics},
     disk::Disk,
     relay::Link,
-    resp::run,
+    resp::{run, send_all},
     wait,
 };
 use serde_json::Value as Json;
@@ -16,9 +16,7 @@ use tempfile::TempDir;
 use crate::{
     moments::{self, filler, items, list_until},
     s3::{BUCKET, S3},
-    support::{
-        SECRET_ACCESS_KEY, Setup, TIMEOUT, assert_same_contents, backup, backup_alone, backup_json, send_all,
-    },
+    support::{SECRET_ACCESS_KEY, Setup, TIMEOUT, assert_same_contents, backup, backup_alone, backup_json},
     writers::Writers,
 };
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use miraft_tests::{cluster::TestCluster, wait};
+use miraft_tests::{cluster::TestCluster, resp::send_all, wait};
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
-use crate::support::{TIMEOUT, backup, backup_json, send_all};
+use crate::support::{TIMEOUT, backup, backup_json};
 
 /// The pause between two listings, each of which starts a process.
 const LIST_PAUSE: Duration = Duration::from_millis(100);

@@ -1,13 +1,13 @@
 //! Restores the moments and copies from before, during and after moves of slots.
 
 use local_cluster::Role;
-use miraft_tests::{cluster::TestCluster, miraft, wait};
+use miraft_tests::{cluster::TestCluster, miraft, resp::send_all, wait};
 use serde_json::Value as Json;
 use tempfile::tempdir;
 
 use crate::{
     moments::{self, filler, items},
-    support::{Setup, TIMEOUT, assert_same, backup, backup_alone, backup_json, contents, send_all},
+    support::{Setup, TIMEOUT, assert_same, backup, backup_alone, backup_json, contents},
 };
 
 fn cluster_command(cluster: &TestCluster, words: &str) -> Json {

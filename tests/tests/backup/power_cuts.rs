@@ -13,7 +13,7 @@ use local_cluster::{Config, Listener, MemberId, Role};
 use miraft_tests::{
     cluster::{TestCluster, metrics},
     disk::Disk,
-    resp::{Connection, Value},
+    resp::{Connection, Value, send_all},
     wait,
 };
 use tokio::time::{Instant, sleep};
@@ -22,7 +22,7 @@ use crate::{
     moments::{self, filler, items},
     support::{
         Running, Setup, TIMEOUT, assert_same, assert_same_contents, backup, backup_alone, backup_json,
-        contents, send_all,
+        contents,
     },
     writers::Writers,
 };

@@ -10,7 +10,7 @@ use local_cluster::{MemberId, Role};
 use miraft_tests::{
     cluster::TestCluster,
     miraft,
-    resp::{Connection, play, run},
+    resp::{Connection, play, run, send_all},
     wait::{until, until_true},
 };
 use proto::v1::{
@@ -21,7 +21,6 @@ use tempfile::{TempDir, tempdir};
 
 use crate::support::{
     Running, Setup, TIMEOUT, assert_same, assert_same_contents, backup, backup_alone, backup_json, contents,
-    send_all,
 };
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";

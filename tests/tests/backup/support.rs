@@ -14,7 +14,7 @@ use local_cluster::{Config, MemberId, Mode, Role};
 use miraft_tests::{
     binary,
     cluster::TestCluster,
-    resp::{Connection, Value, encode},
+    resp::{Connection, Value, encode, send_all},
 };
 use serde_json::Value as Json;
 
@@ -221,14 +221,6 @@ pub async fn backup_json(cluster: &TestCluster, words: &str) -> Json {
     let ran = backup(cluster, &format!("{words} --json")).await;
     assert!(ran.is_ok(), "backup {words}: {ran:?}");
     ran.json()
-}
-
-/// Sends commands given as space-separated words, and panics if one of them fails.
-pub async fn send_all(client: &mut Connection, commands: impl IntoIterator<Item = String>) {
-    let commands: Vec<_> = commands.into_iter().map(|command| encode(command.split(' '))).collect();
-    for reply in client.pipeline(&commands).await.unwrap() {
-        assert_eq!(reply.error(), None);
-    }
 }
 
 /// Returns a sorted line for every key of all 16 databases, with its expiry time and all its contents.

@@ -3,13 +3,13 @@
 use local_cluster::{Listener, Role};
 use miraft_tests::{
     cluster::{TestCluster, metrics::http_get},
-    resp::play,
+    resp::{play, run, send_all},
     wait,
 };
 
 use crate::{
     moments::{self, items, list_until},
-    support::{Setup, TIMEOUT, assert_same, backup, backup_json, contents, send_all},
+    support::{Setup, TIMEOUT, assert_same, backup, backup_json, contents},
 };
 
 /// Sets a policy whose next moment is an hour away, and waits for the first copy.
@@ -117,8 +117,9 @@ async fn many_deletions_are_listed_and_expired_keys_stay_away() {
         (&500.into(), &100.into(), &false.into())
     );
 
-    send_all(&mut client, lines("SET lock held PX 1500, FLUSHALL")).await;
-    tokio::time::sleep(std::time::Duration::from_millis(1600)).await;
+    send_all(&mut client, lines("SET lock held PX 1500, FLUSHALL, SET timer runs PX 1500")).await;
+    wait::until_true("the lock has expired", TIMEOUT, async || run(&mut client, "EXISTS timer").await == "0")
+        .await;
     let report = backup_json(&cluster, "restore --at before-loss --keys * --yes").await;
     assert_eq!(report["restored"], 100, "{report}");
     play(&mut client, "EXISTS lock => 0").await;

@@ -1,5 +1,6 @@
 //! The table rows of the commands for hash field expiry, such as HEXPIRE.
 
+use super::string::{EXPIRY_OR_KEEPTTL, EXPIRY_OR_PERSIST};
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
@@ -16,10 +17,6 @@ const FIELDS: Arg = block("fields", &[integer("numfields"), string("field").mult
 const PAIRS: Arg =
     block("fields", &[integer("numfields"), block("data", &[string("field"), string("value")]).multiple()])
         .token("FIELDS");
-const EX: Arg = integer("seconds").token("EX");
-const PX: Arg = integer("milliseconds").token("PX");
-const EXAT: Arg = unix_time("unix-time-seconds").token("EXAT");
-const PXAT: Arg = unix_time("unix-time-milliseconds").token("PXAT");
 const KEY_AND_FIELDS: &[Arg] = &[key_arg("key", 0), FIELDS];
 const READ_KEY: &[KeySpec] = &[key(1, RO | ACCESS)];
 const WRITTEN_KEY: &[KeySpec] = &[key(1, RW | UPDATE)];
@@ -71,11 +68,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .spread(BY_FIELD)
     .flags(FAST)
     .doc("8.0.0", COST, "Returns the values of fields of a hash, and sets or removes their expiry.")
-    .args(&[
-        key_arg("key", 0),
-        one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
-        FIELDS,
-    ]),
+    .args(&[key_arg("key", 0), EXPIRY_OR_PERSIST, FIELDS]),
     write(Id::Hpersist, "hpersist", at_least(5), WRITTEN_KEY, hash::hpersist)
         .spread(BY_FIELD)
         .flags(FAST)
@@ -112,7 +105,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             key_arg("key", 0),
             one_of("key-condition", &[word("nx", "NX"), word("xx", "XX")]).optional(),
             one_of("condition", &[word("fnx", "FNX"), word("fxx", "FXX")]).optional(),
-            one_of("expiration", &[EX, PX, EXAT, PXAT, word("keepttl", "KEEPTTL")]).optional(),
+            EXPIRY_OR_KEEPTTL,
             PAIRS,
         ]),
     ttl_query(

@@ -10,18 +10,14 @@ use crate::keyspec::{counted_keys, key, keys};
 use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
 
-/// The options that set or remove the expiry of an existing key.
-const NEW_EXPIRY: Arg = one_of(
-    "expiration",
-    &[
-        integer("seconds").token("EX"),
-        integer("milliseconds").token("PX"),
-        unix_time("unix-time-seconds").token("EXAT"),
-        unix_time("unix-time-milliseconds").token("PXAT"),
-        word("persist", "PERSIST"),
-    ],
-)
-.optional();
+const EX: Arg = integer("seconds").token("EX");
+const PX: Arg = integer("milliseconds").token("PX");
+const EXAT: Arg = unix_time("unix-time-seconds").token("EXAT");
+const PXAT: Arg = unix_time("unix-time-milliseconds").token("PXAT");
+pub(super) const EXPIRY_OR_PERSIST: Arg =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional();
+pub(super) const EXPIRY_OR_KEEPTTL: Arg =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, word("keepttl", "KEEPTTL")]).optional();
 
 /// Returns the key flags of SET, which reads the old value only with the GET option.
 fn set_key_flags(args: &[&[u8]]) -> u16 {
@@ -80,7 +76,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     )
     .flags(FAST)
     .doc("6.2.0", "O(1)", "Returns the string value of a key and sets or removes its expiry.")
-    .args(&[key_arg("key", 0), NEW_EXPIRY]),
+    .args(&[key_arg("key", 0), EXPIRY_OR_PERSIST]),
     read(Id::Getrange, "getrange", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
         .doc(
             "2.4.0",
@@ -151,17 +147,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             integer("numkeys"),
             block("data", &[key_arg("key", 0), string("value")]).multiple(),
             one_of("condition", &[word("nx", "NX"), word("xx", "XX")]).optional(),
-            one_of(
-                "expiration",
-                &[
-                    integer("seconds").token("EX"),
-                    integer("milliseconds").token("PX"),
-                    unix_time("unix-time-seconds").token("EXAT"),
-                    unix_time("unix-time-milliseconds").token("PXAT"),
-                    word("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
+            EXPIRY_OR_KEEPTTL,
         ]),
     write(Id::Msetnx, "msetnx", at_least(3), &[keys(1, -1, 2, OW | INSERT)], string::msetnx)
         .flags(DENYOOM)
@@ -211,10 +197,10 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         one_of(
             "expiration",
             &[
-                integer("seconds").token("EX").since("2.6.12"),
-                integer("milliseconds").token("PX").since("2.6.12"),
-                unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
-                unix_time("unix-time-milliseconds").token("PXAT").since("6.2.0"),
+                EX.since("2.6.12"),
+                PX.since("2.6.12"),
+                EXAT.since("6.2.0"),
+                PXAT.since("6.2.0"),
                 word("keepttl", "KEEPTTL").since("6.0.0"),
             ],
         )
@@ -289,7 +275,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             word("saturate", "SATURATE").optional(),
             string("lowerbound").token("LBOUND").optional(),
             string("upperbound").token("UBOUND").optional(),
-            NEW_EXPIRY,
+            EXPIRY_OR_PERSIST,
             word("enx", "ENX").optional(),
         ]),
 ]);

@@ -3,11 +3,11 @@
 use miraft_tests::{
     browser::{Browser, ENTER, TAB},
     hosts::Hosts,
-    resp::run,
+    resp::{run, send_all},
 };
 use serde_json::Value;
 
-use super::{MARKUP, VIEWS, address, hold, send_all, start, start_host};
+use super::{MARKUP, VIEWS, address, hold, start, start_host};
 use crate::servers::support::leader;
 
 // covers: O8

@@ -6,12 +6,12 @@ use miraft_tests::{
     cluster::info_field,
     hosts::{Hosts, text},
     miraft,
-    resp::run,
+    resp::{run, send_all},
     wait,
 };
 use serde_json::Value;
 
-use super::{TIMEOUT, column, get, hold, send_all, start, start_host, view_until};
+use super::{TIMEOUT, column, get, hold, start, start_host, view_until};
 use crate::servers::support::{ask, until_healthy, until_logged};
 
 // covers: O8, R10

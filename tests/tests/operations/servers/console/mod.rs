@@ -7,7 +7,7 @@ mod figures;
 use miraft_tests::{
     hosts::Hosts,
     http::{self, Answer},
-    resp::{Connection, encode},
+    resp::Connection,
     wait,
 };
 use serde_json::Value;
@@ -68,11 +68,6 @@ async fn view_until(
 fn column(items: &Value, field: &str) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     items.as_array().into_iter().flatten().map(|item| text(&item[field])).collect()
-}
-
-async fn send_all(client: &mut Connection, commands: impl IntoIterator<Item = String>) {
-    let commands: Vec<_> = commands.into_iter().map(|command| encode(command.split(' '))).collect();
-    assert_eq!(client.pipeline(&commands).await.unwrap().iter().find_map(|reply| reply.error()), None);
 }
 
 /// Runs a script that holds its group for that long.
