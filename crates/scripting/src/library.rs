@@ -47,6 +47,14 @@ impl Library {
         self.functions.iter().find(|info| info.name == name)
     }
 
+    pub fn name_text(&self) -> String {
+        String::from_utf8_lossy(&self.name).into_owned()
+    }
+
+    pub fn function_names(&self) -> Vec<String> {
+        self.functions.iter().map(|info| String::from_utf8_lossy(&info.name).into_owned()).collect()
+    }
+
     /// Serialises the library in its stored form.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT_VERSION];

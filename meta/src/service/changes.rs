@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use acl::{Channels, User};
 use admin::{names, stores::Stores};
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
 use proto::v1::{
     ChangeProxyRequest, ClusterSettings, DrainStorageRequest, RemoveStorageRequest, RepairSlotsRequest,
-    RestoreLibrariesRequest, SetBackupPolicyRequest, SetUserRequest, StorageDataRequest, StoredLibrary,
+    RestoreLibrariesRequest, SetBackupPolicyRequest, SetUserRequest, StorageDataRequest,
     change_proxy_request,
 };
+use scripting::Library;
 use topology::{
     BackupPolicy, Change, Classes, ClusterState, Command, EvictionPolicy, Feature, GroupId, LibraryChange,
     LibraryRecord, ProxyId, RestorePolicy, Setting, UsersChange,
@@ -161,9 +163,18 @@ pub(super) fn set_user(state: &ClusterState, SetUserRequest { name, rules }: Set
 }
 
 pub(super) fn restore_libraries(request: RestoreLibrariesRequest) -> Planned {
-    let record =
-        |StoredLibrary { name, functions, stored }| LibraryRecord { name, functions, stored: stored.into() };
-    let libraries = request.libraries.into_iter().map(record).collect();
+    // One unreadable library would fail every FCALL, and the restore of every later backup.
+    let record = |stored: &Bytes| {
+        let library = Library::decode(stored).ok()?;
+        Some(LibraryRecord {
+            name: library.name_text(),
+            functions: library.function_names(),
+            stored: stored.to_vec(),
+        })
+    };
+    let libraries = request.stored.iter().map(record).collect::<Option<_>>();
+    let libraries =
+        libraries.context("stored: one is no library of a backup; FUNCTION LOAD takes source code")?;
     Ok(vec![Command::Libraries {
         libraries: LibraryChange::Restore { libraries, policy: RestorePolicy::Replace },
     }])

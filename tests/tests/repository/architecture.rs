@@ -30,7 +30,7 @@ const MAY_USE: &[(&str, &str)] = &[
         "storage-node",
         "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology web-console",
     ),
-    ("meta", "acl admin daemon proto raft-rocks topology web-console"),
+    ("meta", "acl admin daemon proto raft-rocks scripting topology web-console"),
     ("restore", "admin archive client daemon proto storage-node topology"),
     ("import", "client commands daemon datatypes resp"),
     ("server", "client commands daemon meta proto proxy resp storage-node topology web-console"),

@@ -65,9 +65,8 @@ pub fn records(state: &GroupState) -> anyhow::Result<(u64, Vec<LibraryRecord>)> 
     while !rest.is_empty() {
         let read = wire::take_bytes(&mut rest).and_then(|stored| Ok((stored, Library::decode(stored)?)));
         let (stored, library) = read.map_err(|_| anyhow::anyhow!("a function library is unreadable"))?;
-        let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-        let functions = library.functions.iter().map(|function| text(&function.name)).collect();
-        records.push(LibraryRecord { name: text(&library.name), functions, stored: stored.to_vec() });
+        let (name, functions) = (library.name_text(), library.function_names());
+        records.push(LibraryRecord { name, functions, stored: stored.to_vec() });
     }
     Ok((state.get(&VERSION_KEY)?.map_or(0, number), records))
 }

@@ -1,4 +1,5 @@
-//! Runs the examples of `docs/operating/admin-grpc.md` with grpcurl, against servers with the secret and with TLS.
+//! Runs the examples of `docs/operating/admin-grpc.md` and meta's other typed calls with grpcurl, against servers with
+//! the secret and with TLS.
 
 use std::{
     env, fs,
@@ -6,9 +7,20 @@ use std::{
     process::Command,
 };
 
-use miraft_tests::{binary, hosts::Hosts, miraft, resp::run, wait};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use miraft_tests::{
+    binary,
+    hosts::Hosts,
+    miraft,
+    resp::{play, run},
+    wait,
+};
+use serde_json::Value;
 
-use super::support::TIMEOUT;
+use super::support::{TIMEOUT, until_logged};
+
+const WITH_SECRET: &str = "With the secret";
+const WITH_TLS: &str = "With TLS";
 
 /// Returns the shell code under a heading of the page.
 fn examples(heading: &str) -> String {
@@ -19,7 +31,7 @@ fn examples(heading: &str) -> String {
     section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
 }
 
-/// A cluster of four servers, and a shell in the directory with its secret and its certificates.
+/// A cluster of servers, and a shell in the directory with its secret and its certificates.
 struct Shell {
     hosts: Hosts,
     grpcurl: PathBuf,
@@ -30,40 +42,46 @@ struct Shell {
 }
 
 impl Shell {
-    async fn start(connection: &'static str, has_tls: bool) -> Option<Self> {
+    /// Starts `count` servers, of which at most three found the cluster.
+    async fn start(connection: &'static str, count: u8) -> Option<Self> {
         let Some(grpcurl) = env::var_os("MIRAFT_GRPCURL") else {
             eprintln!("skipped: no grpcurl; `./run test` installs it where micromamba is");
             return None;
         };
-        let mut hosts = Hosts::new(3);
+        let mut hosts = Hosts::new(count.min(3));
         let dir = hosts.dir().to_owned();
         fs::write(dir.join("miraft.secret"), "a secret of some length\n").unwrap();
         fs::create_dir(dir.join("archive")).unwrap();
-        let mut flags = "--cluster-secret-file miraft.secret".to_owned();
-        if has_tls {
+        let mut flags = "--cluster-secret-file miraft.secret";
+        if connection == WITH_TLS {
             miraft(["certs", "--hosts", &hosts.join(), "--dir", dir.join("miraft-certs").to_str().unwrap()])
                 .unwrap();
             flags = "--tls-cluster yes --tls-cert-file miraft-certs/server.crt --tls-key-file miraft-certs/server.key \
-                     --tls-ca-cert-file miraft-certs/ca.crt".to_owned();
+                     --tls-ca-cert-file miraft-certs/ca.crt";
         }
-        for host in 1..=4 {
-            let mut command = hosts.server(host);
-            command
-                .args(flags.split(' '))
-                .current_dir(&dir)
-                .env("MIRAFT_STORAGE_ARCHIVE", dir.join("archive"));
-            hosts.spawn(host, command);
-            if host == 3 {
-                hosts.client(host).await;
+        hosts.flags = flags.split(' ').map(str::to_owned).collect();
+        let mut shell = Self { hosts, grpcurl: grpcurl.into(), connection, called: 1 };
+        for host in 1..=count {
+            shell.start_host(host);
+            if host == count.min(3) {
+                shell.hosts.client(host).await;
             }
         }
-        let mut shell = Self { hosts, grpcurl: grpcurl.into(), connection, called: 1 };
         shell
             .until("GetCluster", |it| {
-                it["storageNodes"][3]["up"] == true && it["backups"]["archive"].is_string()
+                it["storageNodes"][usize::from(count) - 1]["up"] == true
+                    && it["backups"]["archive"].is_string()
             })
             .await;
         Some(shell)
+    }
+
+    /// Starts a server, with the archive if that directory exists.
+    fn start_host(&mut self, host: u8) {
+        let (mut command, dir) = (self.hosts.server(host), self.hosts.dir());
+        let archive = Some(dir.join("archive")).filter(|archive| archive.exists());
+        command.current_dir(dir).envs(archive.map(|archive| ("MIRAFT_STORAGE_ARCHIVE", archive)));
+        self.hosts.spawn(host, command);
     }
 
     /// Runs the code after the example that connects. Returns its output, as an error if a command fails.
@@ -82,17 +100,17 @@ impl Shell {
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
-    /// Repeats a call until its reply is as wanted, at the leader that a follower names.
-    async fn until(&mut self, call: &str, holds: impl Fn(&serde_json::Value) -> bool) {
+    /// Repeats a call until its reply is as wanted, at the leader that a follower names. Returns that reply.
+    async fn until(&mut self, call: &str, holds: impl Fn(&Value) -> bool) -> Value {
         wait::until(call, TIMEOUT, async || {
             let reply = self.run(&format!("admin {call}")).inspect_err(|said| {
                 let is_named =
                     |host: &u8| said.contains("FailedPrecondition") && said.contains(&self.hosts.meta(*host));
                 self.called = (1..=4).find(is_named).unwrap_or(self.called);
             })?;
-            if holds(&serde_json::from_str(&reply).unwrap()) { Ok(()) } else { Err(reply) }
+            Some(serde_json::from_str(&reply).unwrap()).filter(&holds).ok_or(reply)
         })
-        .await;
+        .await
     }
 
     #[track_caller]
@@ -105,7 +123,7 @@ impl Shell {
 // covers: O9
 #[tokio::test]
 async fn the_examples_work_with_the_secret() {
-    let Some(mut shell) = Shell::start("With the secret", false).await else { return };
+    let Some(mut shell) = Shell::start(WITH_SECRET, 4).await else { return };
     let mut client = shell.hosts.client(1).await;
     assert_eq!(run(&mut client, "SET greeting hello").await, "OK");
     assert!(shell.run(&examples("Look")).unwrap().contains("rpc DrainStorage"));
@@ -125,6 +143,7 @@ async fn the_examples_work_with_the_secret() {
 
     slips_are_refused(&shell);
     the_other_calls_take_effect(&mut shell).await;
+    slots_and_proxies_change(&mut shell).await;
     let call = |header: &str| format!("grpcurl -plaintext {header} $META miraft.v1.MetaAdmin/GetCluster");
     shell.expect_refusal(&call(""), "miraft token");
     let foreign = "-H \"authorization: Bearer $(miraft token --cluster-secret another-secret-entirely)\"";
@@ -142,6 +161,9 @@ fn slips_are_refused(shell: &Shell) {
         (r#"RepairSlots '{"group": 1, "slots": [{"first": 0, "last": 9}]}'"#.into(), "hide_keys"),
         (r#"Configure '{"maxmemory_policy": "lru"}'"#.into(), "allkeys-lru"),
         (r#"SetUser '{"name": "app", "rules": ["+nonsense"]}'"#.into(), "not valid"),
+        (r#"RestoreLibraries '{"stored": ["cmV0dXJuIDE="]}'"#.into(), "FUNCTION LOAD"),
+        (format!(r#"AcceptStorage '{{"node": "{host}:7400"}}'"#), "already up"),
+        (format!(r#"ChangeProxy '{{"proxy": "{host}:6379"}}'"#), "name one"),
     ] {
         shell.expect_refusal(&format!("admin {call}"), words);
     }
@@ -162,13 +184,80 @@ async fn the_other_calls_take_effect(shell: &mut Shell) {
             })
             .await;
     }
-    assert_eq!(run(&mut shell.hosts.client(2).await, "AUTH app word").await, "OK");
+    let field = |text: &str| format!("{}{text}", char::from(text.len() as u8));
+    let code = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+    let stored = STANDARD.encode(format!("\x01{}{}\x01{}\0\0", field("lib"), field(code), field("seven")));
+    shell.run(&format!(r#"admin RestoreLibraries '{{"stored": ["{stored}"]}}'"#)).unwrap();
+    play(&mut shell.hosts.client(2).await, "FCALL seven 0 => 7\nAUTH app word => OK").await;
+}
+
+/// Returns a field of the group or proxy that has slot 0, or of one that does not.
+fn with_first_slot(items: &Value, has_it: bool, field: &str) -> Value {
+    let is_meant =
+        |item: &&Value| (item["slots"][0].is_object() && item["slots"][0]["first"].is_null()) == has_it;
+    items.as_array().unwrap().iter().find(is_meant).map_or(Value::Null, |item| item[field].clone())
+}
+
+async fn slots_and_proxies_change(shell: &mut Shell) {
+    let master = |cluster: &Value| with_first_slot(&cluster["proxies"], true, "addr");
+    let cluster = shell.until("GetCluster", |it| master(it).is_string()).await;
+    let replica = with_first_slot(&cluster["proxies"], false, "addr");
+    shell.run(&format!(r#"admin ChangeProxy '{{"proxy": {replica}, "failover": {{}}}}'"#)).unwrap();
+    shell.until("GetCluster", |it| master(it) == replica).await;
+
+    shell.run("admin Announce").unwrap();
+    play(&mut shell.hosts.client(1).await, "CLUSTER DELSLOTS 0 => OK").await;
+    shell.until("GetCluster", |it| master(it).is_null()).await;
+    shell.run("admin ShareSlots").unwrap();
+    shell.until("GetCluster", |it| master(it).is_string()).await;
+
+    let group = with_first_slot(&cluster["groups"], false, "id");
+    shell
+        .run(&format!(r#"admin RepairSlots '{{"group": {group}, "slots": [{{}}], "hide_keys": true}}'"#))
+        .unwrap();
+    shell.until("GetCluster", |it| with_first_slot(&it["groups"], true, "id") == group).await;
+
+    shell.hosts.kill(4);
+    shell.until(r#"RemoveProxy '{"proxy": "10.0.0.4:6379"}'"#, |_| true).await;
+    shell.until("GetCluster", |it| it["proxies"].as_array().unwrap().len() == 3).await;
+}
+
+// covers: O9
+#[tokio::test]
+async fn an_older_directory_is_accepted_and_a_lost_one_given_up() {
+    let Some(mut shell) = Shell::start(WITH_SECRET, 1).await else { return };
+    let (storage, older) = (shell.hosts.data_dir(1).join("storage"), shell.hosts.dir().join("older"));
+    let node = format!(r#""node": "{}:7400""#, shell.hosts.address(1));
+    play(&mut shell.hosts.client(1).await, "SET early 1 => OK").await;
+    shell.hosts.stop(1).await;
+    assert!(Command::new("cp").arg("-a").args([&storage, &older]).status().unwrap().success());
+    shell.start_host(1);
+    play(&mut shell.hosts.client(1).await, "SET late 1 => OK").await;
+    shell.hosts.stop(1).await;
+    fs::remove_dir_all(&storage).unwrap();
+    fs::rename(older, &storage).unwrap();
+    shell.start_host(1);
+    until_logged(&shell.hosts, 1, "storage accept").await;
+    shell.until(&format!("AcceptStorage '{{{node}}}'"), |_| true).await;
+    play(&mut shell.hosts.client(1).await, "KEYS * => [early]").await;
+
+    shell.hosts.stop(1).await;
+    fs::remove_dir_all(&storage).unwrap();
+    fs::remove_dir_all(shell.hosts.dir().join("archive")).unwrap();
+    shell.start_host(1);
+    shell.until("GetCluster", |it| it["storageNodes"].to_string().contains("WAITING")).await;
+    shell.expect_refusal(&format!("admin ReplaceStorage '{{{node}}}'"), "last replica");
+    shell.run(&format!(r#"admin ReplaceStorage '{{{node}, "lose_data": true}}'"#)).unwrap();
+    play(&mut shell.hosts.client(1).await, "SET new 1 => OK\nDBSIZE => 1").await;
+
+    shell.run("admin ForgetArchive").unwrap();
+    shell.until("GetCluster", |it| it["backups"]["archive"].is_null()).await;
 }
 
 // covers: O9
 #[tokio::test]
 async fn the_examples_work_with_tls_and_a_follower_names_the_leader() {
-    let Some(mut shell) = Shell::start("With TLS", true).await else { return };
+    let Some(mut shell) = Shell::start(WITH_TLS, 4).await else { return };
     assert!(shell.run(&examples("Look")).unwrap().contains("storageNodes"));
     shell.run(&examples("Change a setting")).unwrap();
     shell.expect_refusal("flags=(\"${flags[@]/admin./proxy.}\"); admin GetCluster", "may not");

@@ -1,9 +1,15 @@
 //! Tests who gets which view.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use miraft_tests::{hosts::Hosts, http, wait};
+use miraft_tests::{
+    hosts::Hosts,
+    http,
+    network::{Network, PREFIX},
+    resp::send_all,
+    wait,
+};
 
-use super::{TIMEOUT, VIEWS, address, column, get, hold, send_all, start, view_until};
+use super::{TIMEOUT, VIEWS, address, column, get, hold, start, view_until};
 
 fn login(user: &str, password: &str) -> String {
     format!("Authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))
@@ -81,4 +87,24 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
 
     send_all(&mut client, ["ACL DELUSER part".to_owned()]).await;
     expect_refusals(&hosts, &[&part], 401).await;
+}
+
+// covers: O8
+#[tokio::test]
+async fn another_machine_needs_a_password() {
+    let Some(network) = Network::new(1) else { return };
+    let mut hosts = Hosts::at(PREFIX, 1);
+    let mut server = hosts.server(1);
+    server.args(["--http-listen", "0.0.0.0:8080"]).env("MIRAFT_PROXY_PROTECTED_MODE", "false");
+    network.place(1, &mut server);
+    hosts.spawn(1, server);
+    let mut client = hosts.client(1).await;
+    for headers in [&[][..], &["Host: localhost:8080"], &[&login("default", "any")]] {
+        expect_refusals(&hosts, headers, 403).await;
+    }
+    assert_eq!(get(&hosts, 1, "/healthz", &[]).await.status, 200);
+
+    send_all(&mut client, ["CONFIG SET requirepass sesame".to_owned()]).await;
+    expect_refusals(&hosts, &[], 401).await;
+    view_until(&hosts, 1, ("cluster", &[&login("default", "sesame")]), |_| true).await;
 }
