@@ -14,7 +14,7 @@ local unpack, collectgarbage = unpack, collectgarbage
 local info, format, concat, pack = debug.info, string.format, table.concat, table.pack
 local create, resume, yield, status = coroutine.create, coroutine.resume, coroutine.yield, coroutine.status
 local running, isyieldable = coroutine.running, coroutine.isyieldable
-local explain = bridge.explain
+local translate = bridge.explain
 local compile = bridge.compile
 
 local HOST_CALL, HOST_PCALL, HOST_ACL, HOST_LOG = 1, 2, 3, 4
@@ -23,6 +23,26 @@ local HERE = "prelude"
 -- a native call. Rust holds a reference for each value, so they must be bounded.
 local VALUES_MAX = 8000
 local ARGUMENTS_MAX = VALUES_MAX + 250
+
+-- The last field that this run has missed in a library, and the source position at which it did.
+local missed, missed_at
+
+-- The __index handler of libraries.
+local function missing(_, name)
+	local source, line = info(2, "sl")
+	if source ~= nil and type(name) == "string" then
+		missed, missed_at = name, source .. ":" .. line .. ": "
+	end
+end
+
+-- Returns an error in Lua 5.1's wording. Luau does not name the field whose call has failed, so the one that was last
+-- missed on that line is named.
+local function explain(failure, here, name)
+	if missed ~= nil and failure == missed_at .. "attempt to call a nil value" then
+		return missed_at .. "attempt to call field '" .. missed .. "' (a nil value)"
+	end
+	return translate(failure, here, name)
+end
 
 local function settle(failure, ...)
 	if failure == nil then
@@ -480,7 +500,7 @@ local function locate(failure)
 end
 
 local function run(f, ...)
-	main = running()
+	main, missed = running(), nil
 	local done, value = xpcall(f, locate, ...)
 	main = nil
 	return done, value
@@ -492,6 +512,7 @@ return {
 	string = strings,
 	table = tables,
 	nonexistent = nonexistent,
+	metatable_of_libraries = { __index = missing },
 	run = run,
 	metatable_of_strings = getmetatable(""),
 }

@@ -352,7 +352,7 @@ fn compiler() -> Compiler {
         .set_optimization_level(1)
         .set_debug_level(1)
         .set_mutable_globals(["KEYS", "ARGV"])
-        .set_disabled_builtins(["tostring", "math.log"])
+        .set_disabled_builtins(["tostring", "math.log", "getmetatable"])
 }
 
 /// Sets up the globals and libraries of a new Lua VM.
@@ -440,6 +440,10 @@ impl<'a> Builder<'a> {
         self.complete_api(vm_kind)?;
         globals.raw_set("redis", &self.api)?;
         globals.raw_set("server", crate::api::server_library(self.lua, &self.api)?)?;
+        let metatable: Table = self.prelude.raw_get("metatable_of_libraries")?;
+        globals.for_each(|_: Value, value: Value| {
+            value.as_table().map_or(Ok(()), |library| library.set_metatable(Some(metatable.clone())))
+        })?;
         globals.raw_set("_G", globals)?;
         globals.raw_set("_VERSION", "Lua 5.1")
     }
