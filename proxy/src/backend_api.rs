@@ -217,6 +217,9 @@ pub trait ScriptEvents {
     /// Reports that ACL rules denied a call in a script that `client` ran.
     fn denied(&self, client: ClientId, call: &DeniedCall);
 
+    /// Reports the number of commands that a script of `client` has called.
+    fn called(&self, _client: ClientId, _calls: u64) {}
+
     /// Reports why a command of `client` was slow, just before its reply is delivered.
     fn delayed(&self, _client: ClientId, _delay: Delay) {}
 

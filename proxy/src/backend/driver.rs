@@ -216,6 +216,7 @@ impl Driver {
         }
         effects.side_effects.drain(..).for_each(|side_effects| script_events.side_effects(side_effects));
         effects.denied.drain(..).for_each(|(client, call)| script_events.denied(client, &call));
+        effects.call_counts.drain(..).for_each(|(client, calls)| script_events.called(client, calls));
         effects.delays.drain(..).for_each(|(client, delay)| script_events.delayed(client, delay));
         if self.replies_arrived_at.get().is_none() {
             effects

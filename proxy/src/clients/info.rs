@@ -92,6 +92,8 @@ pub struct Traffic {
     pub input_bytes: AtomicU64,
     pub output_bytes: AtomicU64,
     pub commands: AtomicU64,
+    /// The number of commands that the client's scripts have called.
+    pub script_calls: AtomicU64,
     pub reads: AtomicU64,
 }
 
@@ -307,6 +309,8 @@ impl ClientInfo {
         let output = self.buffers.output_bytes.load(Relaxed) + self.buffers.message_bytes.load(Relaxed);
         let query = self.buffers.query_bytes.load(Relaxed);
         let (commands, reads) = (self.traffic.commands.load(Relaxed), self.traffic.reads.load(Relaxed));
+        let answered = commands.saturating_sub(self.buffers.pending.load(Relaxed) as u64);
+        let executed = answered + self.traffic.script_calls.load(Relaxed);
         let mut line = String::with_capacity(400);
         // Writing to a string cannot fail.
         let _ = write!(
@@ -314,7 +318,7 @@ impl ClientInfo {
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} \
              watch={} qbuf={query} qbuf-free=0 argv-mem=0 multi-mem=0 rbs={output} rbp={output} obl={output} oll=0 \
              omem={output} omem-shared=0 omem-unshared={output} tot-mem={} events={} cmd={} user={} redir={} resp={} \
-             lib-name={} lib-ver={} io-thread=0 tot-net-in={} tot-net-out={} tot-cmds={commands} read-events={reads} \
+             lib-name={} lib-ver={} io-thread=0 tot-net-in={} tot-net-out={} tot-cmds={executed} read-events={reads} \
              avg-pipeline-len-sum={commands} avg-pipeline-len-cnt={reads} capa={}",
             self.id,
             self.peer,

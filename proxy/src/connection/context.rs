@@ -171,8 +171,11 @@ impl ClientContext {
         // BCAST invalidations arrive on a different stream than replies, so they must be held until this
         // reply is there.
         let broadcasts = self.session.tracking.as_ref().is_some_and(|options| options.broadcast);
-        // The same goes for the messages that a subscriber's own script or transaction publishes.
-        let may_publish = || matches!(call.spec.kind, Kind::Group { .. }) || call.spec.id == Id::Exec;
+        // The same goes for the messages that a subscriber publishes itself, also in a script or transaction.
+        let may_publish = || {
+            matches!(call.spec.kind, Kind::Group { .. })
+                || matches!(call.spec.id, Id::Exec | Id::Publish | Id::Spublish)
+        };
         if broadcasts || self.session.subscriber.is_some() && may_publish() {
             self.conn.hold_messages(token);
         }

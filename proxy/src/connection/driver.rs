@@ -35,6 +35,8 @@ const INPUT_BYTES_AHEAD: usize = 1024 * 1024;
 const REPLY_BYTES_AHEAD: usize = 256 * 1024;
 /// The bytes by which a client's unread replies may exceed their requests before its commands are held back.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
+/// The bytes of replies that a client which has not logged in may leave unread.
+const STRANGER_BYTES_MAX: usize = 16 << 10;
 /// The time for which the rest of a refused request is read, so that its sender gets to read the error.
 const LINGER: Duration = Duration::from_secs(10);
 /// The approximate number of bytes of push messages moved to the output buffer at a time.
@@ -237,10 +239,12 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             self.requested = 0;
         }
         let ended = (self.ctx.session.closing || self.eof && !self.has_backlog) && output.is_done();
-        let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
+        let limit = match self.ctx.session.access.needs_login() && output.is_socket_full() {
+            true => STRANGER_BYTES_MAX,
+            false => conn.worker.shared.settings.limit(Number::OutputBytesMax),
+        };
         if output.bytes() > limit {
-            conn.worker.recorder.increment(|counters| &counters.closed_for_output);
-            tracing::warn!(client = %conn.info.peer, limit, "closed a client whose unread replies exceed the limit");
+            conn.close_for_output(limit);
             return Err(Closed);
         }
         if ended { Err(Closed) } else { Ok(()) }
@@ -378,11 +382,16 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     fn check_input_limit(&self) -> Result<(), Closed> {
         let limit = self.ctx.worker.shared.settings.limit(Number::QueryBytesMax);
         if self.input.len() > limit {
-            self.ctx.worker.recorder.increment(|counters| &counters.closed_for_input);
-            tracing::warn!(client = %self.ctx.conn.info.peer, limit, "closed a client over the query buffer limit");
+            self.close_for_input(limit);
             return Err(Closed);
         }
         Ok(())
+    }
+
+    fn close_for_input(&self, limit: usize) {
+        self.ctx.worker.recorder.increment(|counters| &counters.closed_for_input);
+        tracing::warn!(client = %self.ctx.conn.info.peer, limit, "closed a client over the query buffer limit");
+        self.ctx.conn.info.kill();
     }
 
     /// Refuses a request that the memory budget has no room for, and closes the client.
@@ -429,6 +438,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let mut at = 0;
         let mut count = 0;
         let reply_bytes_max = self.ctx.conn.output.borrow().bytes() + REPLY_BYTES_AHEAD;
+        let request_bytes_max = shared.settings.limit(Number::QueryBytesMax);
         self.has_backlog = true;
         while self.may_execute(reply_bytes_max) {
             self.decoder.set_authenticated(!self.ctx.session.access.needs_login());
@@ -441,6 +451,11 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                 }
                 Ok(Decoded::Incomplete { .. }) => {
                     self.has_backlog = false;
+                    break;
+                }
+                Ok(Decoded::Request { consumed }) if consumed > request_bytes_max => {
+                    self.close_for_input(request_bytes_max);
+                    at = buf.len();
                     break;
                 }
                 Ok(Decoded::Request { consumed }) => {
@@ -463,6 +478,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             }
         }
         Counters::add(&self.ctx.worker.recorder.counters().commands, count);
+        Counters::add(&self.ctx.worker.recorder.counters().pipelines, u64::from(count > 0));
         self.ctx.publish_last_command();
         at
     }

@@ -63,6 +63,8 @@ use crate::{
 
 /// The memory, in bytes, that the kernel holds for a socket that takes no more.
 const FULL_SOCKET_BYTES: usize = 2 * daemon::UNSENT_BYTES_MAX;
+/// The length in bytes up to which a single reply is sent, however low the limit on unread replies is, as in Redis.
+const SHORT_REPLY_BYTES: usize = 16 << 10;
 
 /// The part of a connection that is shared with the backend and background tasks: the socket and the reply
 /// queue.
@@ -296,6 +298,12 @@ impl Connection {
         self.waker.borrow().wake_by_ref();
     }
 
+    fn close_for_output(&self, limit: usize) {
+        self.worker.recorder.increment(|counters| &counters.closed_for_output);
+        tracing::warn!(client = %self.info.peer, limit, "closed a client whose unread replies exceed the limit");
+        self.info.kill();
+    }
+
     /// Keeps a copy of a pending command's arguments for the logs of slow commands and large replies, if one is on.
     fn save_args(&self, token: u64, args: &[&[u8]]) {
         if [Number::SlowlogSlowerUs, Number::LargeReplyBytes]
@@ -371,7 +379,10 @@ impl ReplyTarget for Connection {
         let mut output = self.output.borrow_mut();
         let completed = output.complete(token, bytes);
         let wants_flush = output.wants_flush();
-        if output.bytes() > self.worker.shared.settings.limit(Number::OutputBytesMax) {
+        let limit = self.worker.shared.settings.limit(Number::OutputBytesMax);
+        if completed.is_some() && reply_bytes > limit.max(SHORT_REPLY_BYTES) {
+            self.close_for_output(limit);
+        } else if output.bytes() > limit {
             // Over the limit: the task closes the connection unless it can write enough first.
             self.wake();
         }

@@ -1,7 +1,7 @@
 //! Handles what storage nodes report about scripts in addition to replies: published messages, called
 //! commands, ACL denials, long run times and the causes of delays.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use commands::Spec;
 use proto::v1::{
@@ -61,9 +61,15 @@ impl ScriptEvents for ScriptReports {
         authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);
     }
 
+    fn called(&self, client: u64, calls: u64) {
+        if let Some(client) = self.shared.clients.get(client) {
+            client.traffic.script_calls.fetch_add(calls, Relaxed);
+        }
+    }
+
     fn side_effects(&self, aside: Aside) {
-        // ACL denials are reported separately, through `denied`.
-        let Aside { published, called, errors, shown, denied: _ } = aside;
+        // The parts that belong to one client are reported separately.
+        let Aside { published, called, errors, shown, denied: _, call_counts: _ } = aside;
         self.show(&shown);
         published.into_iter().for_each(|message| self.publish(message));
         let stats = self.shared.stats.commands(self.number);

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Debug, Default)]
 pub struct Counters {
     pub commands: AtomicU64,
+    /// The number of times that one or more commands of a client were executed in one go.
+    pub pipelines: AtomicU64,
     pub connections: AtomicU64,
     pub rejected_connections: AtomicU64,
     pub input_bytes: AtomicU64,
@@ -28,6 +30,7 @@ impl Counters {
     pub fn reset(&self) {
         for counter in [
             &self.commands,
+            &self.pipelines,
             &self.connections,
             &self.rejected_connections,
             &self.input_bytes,

@@ -60,7 +60,13 @@ impl Recorder {
     /// Records a finished command in the statistics. `error` is the text of its reply, if that is an error.
     pub fn executed(&self, spec: &Spec, duration_us: u64, error: Option<&[u8]>) {
         let with_histogram = self.shared.settings.number(Number::LatencyTracking) != 0;
-        self.commands().executed(spec, duration_us, error.is_some(), with_histogram);
+        match error {
+            // The command has lost its permission while it was blocked.
+            Some(text) if spec.flags.has(flag::BLOCKING) && text.starts_with(b"NOPERM") => {
+                self.commands().rejected(spec)
+            }
+            _ => self.commands().executed(spec, duration_us, error.is_some(), with_histogram),
+        }
         if let Some(text) = error {
             self.commands().error(text);
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use local_cluster::{Config, Listener, Role};
 use miraft_tests::{
     cluster::{TestCluster, metrics},
-    resp::{Connection, encode, run},
+    resp::{Connection, encode, play, run},
     wait,
 };
 
@@ -476,4 +476,67 @@ async fn metrics_are_what_is_documented() {
     let rows = document.lines().filter(|line| line.starts_with("| `") && !line.contains("; absent "));
     let names = rows.flat_map(|row| row.split('|').nth(1).unwrap().split('`').skip(1).step_by(2));
     assert_eq!(exported, names.collect());
+}
+
+/// Returns `tot-cmds` of the client with this id.
+async fn executed_by(client: &mut Connection, id: &str) -> u64 {
+    let line = run(client, &format!("CLIENT LIST ID {id}")).await;
+    line.split(' ').find_map(|field| field.strip_prefix("tot-cmds=")?.parse().ok()).unwrap()
+}
+
+#[tokio::test]
+async fn a_command_counts_once_it_has_been_executed() {
+    let cluster = start().await;
+    let (mut observer, mut client) = (cluster.connect().await, cluster.connect().await);
+    play(&mut observer, "ACL SETUSER worker on >word +@all ~* => OK").await;
+    let id = run(&mut client, "CLIENT ID").await;
+    play(&mut client, "AUTH worker word => OK\nEVAL redis.call('ping')redis.call('get','k') 0 => nil").await;
+    client.write(&encode(["BLPOP", "jobs", "0"])).await.unwrap();
+    let is_blocked = async || field(&mut observer, "clients", "blocked_clients").await == "1";
+    wait::until_true("the client is blocked", TIMEOUT, is_blocked).await;
+    assert_eq!(executed_by(&mut observer, &id).await, 5);
+
+    play(&mut observer, "ACL SETUSER worker resetkeys => OK").await;
+    assert!(client.read().await.unwrap().to_string().starts_with("-NOPERM"));
+    assert_eq!(executed_by(&mut observer, &id).await, 6);
+    assert_eq!(calls(&mut observer, "blpop").await, (0, 1, 0));
+}
+
+#[tokio::test]
+async fn a_client_past_a_limit_is_closed_however_its_bytes_arrive() {
+    let cluster = start().await;
+    let (mut observer, long) = (cluster.connect().await, "x".repeat(1 << 20));
+    play(&mut observer, "CONFIG SET client-query-buffer-limit 1mb => OK\nSETRANGE page 30000 x => 30001")
+        .await;
+    assert!(cluster.connect().await.call(["SET", "long", &long]).await.is_err());
+    play(&mut observer, "EXISTS long => 0").await;
+    assert_eq!(field(&mut observer, "stats", "client_query_buffer_limit_disconnections").await, "1");
+
+    let limit = async |client: &mut Connection, limits| {
+        assert_eq!(
+            client.call(["CONFIG", "SET", "client-output-buffer-limit", limits]).await.unwrap().text(),
+            "OK"
+        );
+    };
+    limit(&mut observer, "normal 20000 0 0").await;
+    assert!(cluster.connect().await.run("GET page").await.is_err());
+    limit(&mut observer, "normal 0 0 0").await;
+
+    play(&mut observer, "CONFIG SET requirepass sesame => OK").await;
+    let (mut stranger, requests) = (cluster.connect().await, "GET k\r\n".repeat(10_000));
+    wait::until_true("the stranger is closed", TIMEOUT, async || {
+        stranger.write(requests.as_bytes()).await.is_err()
+    })
+    .await;
+    assert_eq!(field(&mut observer, "stats", "client_output_buffer_limit_disconnections").await, "2");
+}
+
+#[tokio::test]
+async fn info_tells_the_length_of_pipelines() {
+    let cluster = start().await;
+    let mut client = cluster.connect().await;
+    play(&mut client, "CONFIG RESETSTAT => OK").await;
+    client.pipeline(&vec![encode(["PING"]); 9]).await.unwrap();
+    let length: f64 = field(&mut client, "stats", "avg_pipeline_length").await.parse().unwrap();
+    assert!(length > 1.0 && length <= 5.0, "{length}");
 }

@@ -304,3 +304,15 @@ async fn subscriptions_are_bounded_by_maxmemory() {
     first.run("UNSUBSCRIBE").await.unwrap();
     subscribed(&cluster.plain(), &format!("PSUBSCRIBE {name}")).await;
 }
+
+#[tokio::test]
+async fn a_subscriber_gets_its_own_message_after_the_reply() {
+    let cluster = TestCluster::start_with(|config| Config { proxies: 1, ..config }).await;
+    let mut client = cluster.connect().await;
+    client.run("HELLO 3").await.unwrap();
+    client.run("SUBSCRIBE news").await.unwrap();
+    for number in 0..50 {
+        assert_eq!(client.run(&format!("PUBLISH news {number}")).await.unwrap().int(), Some(1));
+        assert_eq!(client.read().await.unwrap().to_string(), format!("[message news {number}]"));
+    }
+}

@@ -80,6 +80,8 @@ pub struct Effects<S> {
     pub side_effects: Vec<Aside>,
     /// The calls in scripts that ACL rules denied, each with the id of the client that ran the script.
     pub denied: Vec<(ClientId, DeniedCall)>,
+    /// The clients that ran scripts, each with the number of commands that its script called.
+    pub call_counts: Vec<(ClientId, u64)>,
     /// The clients with commands in slow batches, and the explanation of each batch.
     pub delays: Vec<(ClientId, Delay)>,
     /// The results to deliver to clients, in arrival order.
@@ -100,6 +102,7 @@ impl<S> Default for Effects<S> {
         Self {
             side_effects: Vec::new(),
             denied: Vec::new(),
+            call_counts: Vec::new(),
             delays: Vec::new(),
             replies: Vec::new(),
             tracked_reads: Vec::new(),

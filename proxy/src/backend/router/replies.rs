@@ -5,7 +5,7 @@ use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use commands::wire;
-use proto::v1::{BatchReply, DeniedCall, Refusal};
+use proto::v1::{BatchReply, CallCount, DeniedCall, Refusal};
 
 use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
 use crate::{backend_api::Delay, routing::RouteError};
@@ -47,6 +47,9 @@ impl<S: Recipient> BatchRouter<S> {
             let denied = std::mem::take(&mut side_effects.denied);
             let with_client = |call: DeniedCall| Some((commands.client_of(call.command as usize)?, call));
             self.effects.denied.extend(denied.into_iter().filter_map(with_client));
+            let of_client =
+                |count: &CallCount| Some((commands.client_of(count.command as usize)?, count.calls));
+            self.effects.call_counts.extend(side_effects.call_counts.iter().filter_map(of_client));
             self.effects.side_effects.push(side_effects);
         }
         if self.is_slow(now_ms, commands.deadline_min_ms) {

@@ -87,10 +87,11 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
     let rate = |of: fn(&Totals) -> u64| shared.stats.rates.lock().per_second(of);
     let milliseconds = |micros: u64| format!("{:.2}", micros as f64 / 1000.0);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
+    let (commands, pipelines) = (shared.stats.total(|c| &c.commands), shared.stats.total(|c| &c.pipelines));
     let tracking = shared.tracking.sizes();
     let mut shown = fields([
         ("total_connections_received", total(|c| &c.connections)),
-        ("total_commands_processed", total(|c| &c.commands)),
+        ("total_commands_processed", commands.to_string()),
         ("instantaneous_ops_per_sec", format!("{:.0}", rate(|totals| totals.commands))),
         ("total_net_input_bytes", total(|c| &c.input_bytes)),
         ("total_net_output_bytes", total(|c| &c.output_bytes)),
@@ -110,6 +111,12 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
                 .to_string(),
         ),
         ("client_query_buffer_limit_disconnections", total(|c| &c.closed_for_input)),
+        // Each client has a task of its own, so a cycle processes one client.
+        ("eventloop_cycles_with_clients_processing", pipelines.to_string()),
+        ("total_client_processing_events", pipelines.to_string()),
+        ("avg_pipeline_length_sum", commands.to_string()),
+        ("avg_pipeline_length_cnt", pipelines.to_string()),
+        ("avg_pipeline_length", format!("{:.2}", commands as f64 / pipelines.max(1) as f64)),
         ("slowlog_commands_count", total(|c| &c.slow_commands)),
         ("slowlog_commands_time_ms_max", milliseconds(shared.stats.slowest_us.load(Relaxed))),
         ("slowlog_commands_time_ms_sum", milliseconds(shared.stats.total(|c| &c.slow_us))),

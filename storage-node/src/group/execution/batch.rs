@@ -4,7 +4,7 @@ use commands::{
     CommandError,
     wire::{self, Outcome},
 };
-use proto::v1::{Aside, Refusal};
+use proto::v1::{Aside, CallCount, Refusal};
 use tokio::time::Instant;
 
 use super::{Execution, Interrupted, SLICE, Step, protocol, reply_of, scripts};
@@ -12,6 +12,11 @@ use crate::group::{EntrySeq, queues::Reason, view::Extent};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
+
+/// Returns the number of commands that the scripts of a batch have called so far.
+fn script_calls(side_effects: &Aside) -> u64 {
+    side_effects.called.iter().map(|command| command.calls).sum()
+}
 
 /// The result of executing a batch for one time slice.
 pub enum Executed {
@@ -138,7 +143,7 @@ impl Execution<'_> {
                 self.make_room();
             }
             self.tracking.begin_command(&command, done.commands as usize);
-            let denied = self.side_effects.denied.len();
+            let (denied, called) = (self.side_effects.denied.len(), script_calls(&self.side_effects));
             let (before, step) = match interrupted.take() {
                 None if is_backlogged => {
                     (self.pending.writes(), Step::Done((Err(CommandError::TooMuchAtOnce), 0)))
@@ -153,6 +158,9 @@ impl Execution<'_> {
                 self.pending.together().end_watching();
             }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
+            if let calls @ 1.. = script_calls(&self.side_effects) - called {
+                self.side_effects.call_counts.push(CallCount { command: done.commands, calls });
+            }
             scratch.clear();
             let (result, seen) = match step {
                 Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, &command) => {
