@@ -62,10 +62,11 @@ build_image() {
 # ---- the environment of the scripts under test ---------------------------------------------------
 
 free_ports=()
-# Sets `port` to a free port that this run has not used yet.
+# Sets `port` to a free port that this run has not used yet. It lies above the ports of local clusters, which other
+# tests pick while it is not bound, and below the kernel's ephemeral range.
 take_free_port() {
     while true; do
-        port=$((20000 + RANDOM % 10000))
+        port=$((32000 + RANDOM % 768))
         [[ " ${free_ports[*]} " != *" $port "* ]] || continue
         ! (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || continue
         free_ports+=("$port")

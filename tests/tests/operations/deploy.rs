@@ -1,14 +1,15 @@
 //! Tests the contents of `deploy`: configuration files, compose layouts and scripts, the Helm chart and the
 //! alerts.
 //!
-//! The scripts in `deploy/tests` do the work and write directly to this process's standard error. If a script
+//! The scripts in `deploy/tests` do the work and report their steps on standard error. If a script
 //! lacks an external tool, it says so and the test passes as skipped.
 
 use std::{
     collections::BTreeSet,
     fs,
+    io::{self, BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
-    process::{Command, ExitStatus},
+    process::{Command, Stdio},
 };
 
 use miraft_tests::binary;
@@ -30,8 +31,17 @@ fn python() -> PathBuf {
     std::env::var_os("MIRAFT_PYTHON").map_or_else(|| "python3".into(), PathBuf::from)
 }
 
-fn assert_passed_or_skipped(name: &str, status: ExitStatus) {
-    assert!(status.success() || status.code() == Some(STATUS_SKIPPED), "{name}: {status}");
+/// Runs a test script, which must pass or be skipped. Its last line of errors tells why it failed.
+#[track_caller]
+fn run_script(command: &mut Command) {
+    let mut script = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut last_line = Vec::new();
+    for line in BufReader::new(script.stderr.take().unwrap()).split(b'\n') {
+        last_line = line.unwrap();
+        io::stderr().write_all(&[&last_line, &b"\n"[..]].concat()).unwrap();
+    }
+    let (status, reason) = (script.wait().unwrap(), String::from_utf8_lossy(&last_line));
+    assert!(status.success() || status.code() == Some(STATUS_SKIPPED), "{status}: {reason}");
 }
 
 #[test]
@@ -84,26 +94,22 @@ fn compose_layouts_work() {
     let all = std::env::var_os("MIRAFT_SLOW_TESTS").is_some();
     let layouts: &[&str] = if all { &["servers", "parts", "6node"] } else { &["servers", "6node"] };
     let script = deploy().join("tests/compose.sh");
-    let status = Command::new(script).arg("--prebuilt").arg(binaries()).args(layouts).status().unwrap();
-    assert_passed_or_skipped("compose.sh", status);
+    run_script(Command::new(script).arg("--prebuilt").arg(binaries()).args(layouts));
 }
 
 #[test]
 fn the_debian_package_works() {
     let script = deploy().join("tests/package.sh");
-    let status = Command::new(script).arg("--prebuilt").arg(binaries()).status().unwrap();
-    assert_passed_or_skipped("package.sh", status);
+    run_script(Command::new(script).arg("--prebuilt").arg(binaries()));
 }
 
 #[test]
 fn alerts_and_dashboard_use_metrics_that_there_are() {
-    let status = Command::new(python()).arg(deploy().join("tests/alerts.py")).status().unwrap();
-    assert_passed_or_skipped("alerts.py", status);
+    run_script(Command::new(python()).arg(deploy().join("tests/alerts.py")));
 }
 
 #[test]
 fn the_chart_is_valid() {
     let script = deploy().join("tests/chart.py");
-    let status = Command::new(python()).arg(script).arg("--bin").arg(binaries()).status().unwrap();
-    assert_passed_or_skipped("chart.py", status);
+    run_script(Command::new(python()).arg(script).arg("--bin").arg(binaries()));
 }
