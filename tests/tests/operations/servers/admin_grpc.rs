@@ -200,16 +200,15 @@ fn with_first_slot(items: &Value, has_it: bool, field: &str) -> Value {
 
 async fn slots_and_proxies_change(shell: &mut Shell) {
     let master = |cluster: &Value| with_first_slot(&cluster["proxies"], true, "addr");
-    let cluster = shell.until("GetCluster", |it| master(it).is_string()).await;
-    let replica = with_first_slot(&cluster["proxies"], false, "addr");
-    shell.run(&format!(r#"admin ChangeProxy '{{"proxy": {replica}, "failover": {{}}}}'"#)).unwrap();
-    shell.until("GetCluster", |it| master(it) == replica).await;
-
+    let [first, second] = [1, 2].map(|host| format!("{}:6379", shell.hosts.address(host)));
     shell.run("admin Announce").unwrap();
     play(&mut shell.hosts.client(1).await, "CLUSTER DELSLOTS 0 => OK").await;
     shell.until("GetCluster", |it| master(it).is_null()).await;
+    let addition = format!(r#"{{"proxy": "{second}", "add_slots": {{"ranges": [{{}}]}}}}"#);
+    shell.run(&format!("admin ChangeProxy '{addition}'")).unwrap();
+    shell.until("GetCluster", |it| master(it) == second).await;
     shell.run("admin ShareSlots").unwrap();
-    shell.until("GetCluster", |it| master(it).is_string()).await;
+    let cluster = shell.until("GetCluster", |it| master(it) == first).await;
 
     let group = with_first_slot(&cluster["groups"], false, "id");
     shell
