@@ -8,6 +8,7 @@ use topology::{Slot, SlotSet};
 use crate::database;
 use crate::key;
 use crate::kv::{Kv, StoreError};
+use crate::layout::has_expiring_field;
 use crate::record::{self, Record};
 
 /// The number of keys that are sampled in a database.
@@ -40,8 +41,7 @@ pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Res
 pub fn hashes_with_expiring_fields(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<u64, StoreError> {
     let has_any = |head: &[u8]| {
         let is_hash = record::peek(head)?.0 == record::Type::Hash;
-        let hash = is_hash.then(|| Record::decode(Bytes::copy_from_slice(head))).transpose()?;
-        Ok(Some(hash.and_then(|hash| Record { expiry_ms: None, ..hash }.next_expiry()).is_some().into()))
+        Ok(Some(u64::from(is_hash && has_expiring_field(&Record::decode(Bytes::copy_from_slice(head))?)?)))
     };
     let Sample { total, keys, sum } = sample(kv, slots, db, db, &has_any)?;
     Ok((u128::from(total) * sum / keys.max(1)) as u64)

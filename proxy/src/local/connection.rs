@@ -154,6 +154,8 @@ fn greeting(ctx: &ClientContext) -> Reply {
     ];
     fields.extend((listener != ListenerKind::Sentinel).then_some(role));
     fields.push((text("modules"), Reply::Array(Vec::new())));
+    let zone = ctx.worker.shared.settings.zone();
+    fields.extend((!zone.is_empty()).then(|| (text("availability_zone"), text(&zone))));
     Reply::Map(fields)
 }
 

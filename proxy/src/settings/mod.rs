@@ -106,6 +106,7 @@ pub struct Settings {
     ignored: Mutex<Vec<(&'static str, String)>>,
     /// The host name announced to cluster clients; empty if there is none.
     hostname: Bytes,
+    zone: Mutex<String>,
     /// The values of all parameters at start-up, used to find the changed ones.
     initial: Vec<(&'static str, Bytes)>,
     /// The maximum number of commands in flight per client.
@@ -140,6 +141,7 @@ impl Settings {
             initial_password: Mutex::new(Bytes::copy_from_slice(options.requirepass.as_bytes())),
             ignored: Mutex::new(Vec::new()),
             hostname: Bytes::copy_from_slice(options.announce_hostname.as_bytes()),
+            zone: Mutex::default(),
             initial: Vec::new(),
             pipeline_depth: options.pipeline_depth,
             deadline_ms: options.deadline_ms,
@@ -209,6 +211,11 @@ impl Settings {
     /// is none.
     pub fn initial_password(&self) -> Bytes {
         self.initial_password.lock().clone()
+    }
+
+    /// Returns the announced availability zone; empty if there is none.
+    pub fn zone(&self) -> String {
+        self.zone.lock().clone()
     }
 
     /// Returns the output buffer limits for subscribers.
@@ -307,6 +314,7 @@ impl Settings {
                 self.atomic(number).store(index_of(value, words)? as i64, Relaxed);
             }
             Kind::Password => *self.initial_password.lock() = Bytes::copy_from_slice(value),
+            Kind::Zone => *self.zone.lock() = parse_line(value)?.to_owned(),
             Kind::OutputLimits => self.set_output_limits(value).map_err(refused)?,
             Kind::Percentiles => self.percentiles.set(value).map_err(refused)?,
             Kind::Tls(parameter) => self.tls.set(parameter, value)?,
@@ -368,6 +376,7 @@ impl Settings {
             }
             Kind::SavePoints => self.ignored_value(parameter.name, ""),
             Kind::Hostname => self.hostname.clone(),
+            Kind::Zone => self.zone().into(),
             Kind::Fixed(value, _) => Bytes::from_static(value.as_bytes()),
         }
     }
@@ -391,6 +400,13 @@ fn parse_number(value: &[u8], min: i64, max: i64, with_units: bool) -> Result<i6
         return Ok(parsed);
     }
     Err(SetError::Refused(format!("argument must be between {min} and {max} inclusive")))
+}
+
+/// Parses a text that must fit into one field of INFO.
+fn parse_line(value: &[u8]) -> Result<&str, SetError> {
+    let line =
+        str::from_utf8(value).ok().filter(|text| text.len() <= 255 && !text.contains(char::is_control));
+    line.ok_or_else(|| SetError::Refused("argument must be one line of at most 255 bytes".to_owned()))
 }
 
 fn index_of(value: &[u8], words: &[&str]) -> Result<usize, SetError> {

@@ -33,6 +33,8 @@ pub enum Kind {
     SavePoints,
     /// The announced host name, which is registered with meta at start-up and cannot be changed.
     Hostname,
+    /// The zone that HELLO and INFO announce, by which clients choose a near node.
+    Zone,
     /// A parameter of the whole cluster, which the cluster state holds.
     ClusterWide,
     /// An immutable parameter; holds its value and the reason why it cannot be changed.
@@ -98,6 +100,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("rdb-version", Kind::Enum(Number::RdbVersion, RDB_VERSIONS)),
     parameter("repl-timeout", Kind::Number(Number::ReplTimeoutS, 1, INT_MAX, false)),
     parameter("cluster-announce-hostname", Kind::Hostname),
+    parameter("availability-zone", Kind::Zone),
     parameter("tls-cert-file", Kind::Tls(TlsParameter::CertFile)),
     parameter("tls-key-file", Kind::Tls(TlsParameter::KeyFile)),
     parameter("tls-ca-cert-file", Kind::Tls(TlsParameter::CaCertFile)),

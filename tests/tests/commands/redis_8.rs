@@ -29,6 +29,7 @@ async fn a_cluster_has_the_additions() {
     blocked_readers_claim_entries(client, other).await;
     events_name_fields(client, other).await;
     expiring_fields_are_counted(client).await;
+    the_zone_is_announced(client).await;
     clients_are_filtered(client, other).await;
     new_types_are_evicted(client).await;
 }
@@ -105,7 +106,28 @@ async fn expiring_fields_are_counted(client: &mut Connection) {
     })
     .await;
     assert_eq!(info_field(client, "INFO stats", "expired_keys").await.unwrap(), "0");
-    assert!(info_field(client, "INFO keyspace", "db0").await.unwrap().ends_with(",subexpiry=1"));
+    let large = format!("HSETEX many EX 1000 FIELDS 1 a {} => 1", "v".repeat(10_000));
+    for (change, hashes) in [
+        ("HSET fields stays 1 => 1", 1),
+        (&large, 2),
+        ("HDEL fields c => 1", 1),
+        ("HPERSIST many FIELDS 1 a => [1]", 0),
+    ] {
+        play(client, change).await;
+        let counts = info_field(client, "INFO keyspace", "db0").await.unwrap();
+        assert!(counts.ends_with(&format!(",subexpiry={hashes}")), "{counts}");
+    }
+}
+
+async fn the_zone_is_announced(client: &mut Connection) {
+    assert!(run(client, "HELLO").await.ends_with("modules []]"));
+    play(client, "CONFIG SET availability-zone eu-west-1a => OK").await;
+    for bad in ["a\r\nrole:slave", &"z".repeat(256)] {
+        let refusal = client.call(["CONFIG", "SET", "availability-zone", bad]).await.unwrap().to_string();
+        assert!(refusal.contains("one line of at most 255 bytes"), "{refusal}");
+    }
+    assert!(run(client, "HELLO").await.ends_with("availability_zone eu-west-1a]"));
+    assert_eq!(info_field(client, "INFO server", "availability_zone").await.unwrap(), "eu-west-1a");
 }
 
 async fn clients_are_filtered(client: &mut Connection, other: &mut Connection) {

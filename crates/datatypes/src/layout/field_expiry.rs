@@ -51,6 +51,10 @@ pub struct FieldExpiry {
 impl FieldExpiry {
     const NONE: Self = Self { next_ms: NEVER, fields: 0 };
 
+    fn of(large_hash: &Record) -> Option<Self> {
+        Self::read(large_hash.payload.get(16..)?)
+    }
+
     /// Decodes the field expiry metadata from the bytes that follow the id and length in the head record.
     pub(super) fn read(rest: &[u8]) -> Option<Self> {
         let (next, rest) = rest.split_first_chunk()?;
@@ -81,10 +85,21 @@ pub fn next_field_expiry(record: &Record) -> Option<u64> {
         return None;
     }
     let next = match record.large {
-        true => record.payload.get(16..).and_then(FieldExpiry::read).map(|expiring| expiring.next_ms),
+        true => FieldExpiry::of(record).map(|expiring| expiring.next_ms),
         false => small::next_expiry(&record.payload),
     };
     next.filter(|&when| when != NEVER)
+}
+
+/// Returns true if `record` is a hash in which a field has an expiry.
+pub fn has_expiring_field(record: &Record) -> Result<bool, StoreError> {
+    if next_field_expiry(record).is_none() {
+        return Ok(false);
+    }
+    if record.large {
+        return Ok(FieldExpiry::of(record).is_some_and(|expiring| expiring.fields > 0));
+    }
+    any_small_field(record, |expiry_ms| expiry_ms.is_some())
 }
 
 /// Returns true if all fields of the hash stored under `head` have expired.
@@ -100,13 +115,18 @@ pub fn all_fields_expired(
     if let Some(large) = Large::of(record, head)? {
         return large.all_fields_expired(kv, now_ms);
     }
+    Ok(!any_small_field(record, |expiry_ms| expiry_ms.is_none_or(|when| when > now_ms))?)
+}
+
+/// Returns true if the expiry of some field of a small hash `matches`.
+fn any_small_field(record: &Record, matches: impl Fn(Option<u64>) -> bool) -> Result<bool, StoreError> {
     let mut cursor = Cursor::new(&record.payload)?;
     while let Some(found) = cursor.next()? {
-        if found.expiry_ms.is_none_or(|when| when > now_ms) {
-            return Ok(false);
+        if matches(found.expiry_ms) {
+            return Ok(true);
         }
     }
-    Ok(true)
+    Ok(false)
 }
 
 /// Deletes expired fields from a hash. In a large hash deletes at most `limit` fields (fewer if names are

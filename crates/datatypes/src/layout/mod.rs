@@ -37,7 +37,9 @@ mod small;
 
 pub use chunked::{CHUNK_BYTES, Chunked, VisitChunk};
 pub(crate) use field_expiry::{WRITTEN_BYTES_MAX, check as check_field_expiry};
-pub use field_expiry::{all_fields_expired, expire_fields, expired_names, next_field_expiry};
+pub use field_expiry::{
+    all_fields_expired, expire_fields, expired_names, has_expiring_field, next_field_expiry,
+};
 pub use large::{Large, Part, VisitPart, drop_parts, position};
 pub(crate) use large::{OTHER_PARTS, mixed};
 pub(crate) use small::{Cursor, Small, next_expiry as next_small_expiry};

@@ -33,7 +33,7 @@ const IGNORED_FAMILIES: &str = "active- aof- append array- auto-aof- cluster- cr
     shutdown- slave- vset- syslog- tls-client- tls-session- rdma- log-format log-timestamp-";
 
 /// The other directives without an effect.
-const IGNORED: &str = "always-show-logo availability-zone bgsave-cpulist bgsave_cpulist bio-cpulist \
+const IGNORED: &str = "always-show-logo bgsave-cpulist bgsave_cpulist bio-cpulist \
     bio_cpulist bind-source-addr daemonize dbfilename disable-thp dynamic-hz events-per-io-thread \
     hide-user-data-from-log ignore-warnings jemalloc-bg-thread key-load-delay \
     key-memory-histograms lazyexpire-nested-arbitrary-keys list-max-ziplist-entries list-max-ziplist-value \

@@ -68,6 +68,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("executable", current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())),
         ("config_file", String::new()),
         ("io_threads_active", u8::from(shared.threads.are_several_in_use()).to_string()),
+        ("availability_zone", shared.settings.zone()),
     ])
 }
 
