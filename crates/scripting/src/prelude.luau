@@ -11,7 +11,7 @@ local bridge, lib, api = ...
 local error, type, select, rawget, pairs = error, type, select, rawget, pairs
 local tostring, tonumber, xpcall, pcall = tostring, tonumber, xpcall, pcall
 local unpack, collectgarbage = unpack, collectgarbage
-local info, format, concat, pack = debug.info, string.format, table.concat, table.pack
+local info, format, gsub, concat, pack = debug.info, string.format, string.gsub, table.concat, table.pack
 local create, resume, yield, status = coroutine.create, coroutine.resume, coroutine.yield, coroutine.status
 local running, isyieldable = coroutine.running, coroutine.isyieldable
 local translate = bridge.explain
@@ -67,6 +67,28 @@ local function guard_all(natives)
 		end
 	end
 	return natives
+end
+
+-- Returns a native function's results, with an error that names the function as one of Valkey's `server`.
+local function in_servers_name(failure, ...)
+	if type(failure) == "table" then
+		failure.err = gsub(gsub(failure.err, "redis%.", "server."), "Library names", "Function names")
+	end
+	return failure, ...
+end
+
+-- The functions of `server` that differ from those of `redis`, because their errors name them.
+local server = {}
+for name, native in pairs({
+	register_function = lib.loading.register_function,
+	set_repl = lib.redis.set_repl,
+	setresp = lib.redis.setresp,
+	acl_check_cmd = function(...) return bridge.dispatch(HOST_ACL, ...) end,
+	log = function(...) return bridge.dispatch(HOST_LOG, ...) end,
+}) do
+	server[name] = guard(function(...)
+		return in_servers_name(native(...))
+	end)
 end
 
 for _, natives in pairs(lib) do
@@ -294,7 +316,6 @@ for _, name in { "match", "gmatch" } do
 	end
 end
 
-local gsub = string.gsub
 
 -- In a Lua 5.1 replacement string, a % followed by a non-digit stands for that character.
 local function escaped(mark)
@@ -511,6 +532,7 @@ return {
 	coroutine = coroutines,
 	string = strings,
 	table = tables,
+	server = server,
 	nonexistent = nonexistent,
 	metatable_of_libraries = { __index = missing },
 	run = run,

@@ -439,13 +439,17 @@ impl<'a> Builder<'a> {
         }
         self.complete_api(vm_kind)?;
         globals.raw_set("redis", &self.api)?;
-        globals.raw_set("server", crate::api::server_library(self.lua, &self.api)?)?;
+        globals.raw_set("server", self.server_library(&self.api)?)?;
         let metatable: Table = self.prelude.raw_get("metatable_of_libraries")?;
         globals.for_each(|_: Value, value: Value| {
             value.as_table().map_or(Ok(()), |library| library.set_metatable(Some(metatable.clone())))
         })?;
         globals.raw_set("_G", globals)?;
         globals.raw_set("_VERSION", "Lua 5.1")
+    }
+
+    fn server_library(&self, redis: &Table) -> Result<Table> {
+        crate::api::server_library(self.lua, redis, &self.prelude.raw_get("server")?)
     }
 
     fn complete_api(&self, vm_kind: VmKind) -> Result<()> {
@@ -477,7 +481,7 @@ impl<'a> Builder<'a> {
         LOG_CONSTANTS.iter().try_for_each(|(name, value)| api.raw_set(*name, *value))?;
         self.refuse_unknown(&api)?;
         let load_globals = self.lua.create_table()?;
-        let server = crate::api::server_library(self.lua, &api)?;
+        let server = self.server_library(&api)?;
         self.refuse_unknown(&server)?;
         load_globals.raw_set("server", server)?;
         load_globals.raw_set("redis", api)?;

@@ -44,9 +44,12 @@ pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     Ok(library)
 }
 
-/// Returns Valkey's library `server`: all that `redis` has, and Valkey's constants.
-pub fn server_library(lua: &Lua, redis: &Table) -> Result<Table> {
-    let library = lua.create_table_from(redis.pairs::<Value, Value>().collect::<Result<Vec<_>>>()?)?;
+/// Returns Valkey's library `server`: all that `redis` has, in its `own` version if there is one, and Valkey's constants.
+pub fn server_library(lua: &Lua, redis: &Table, own: &Table) -> Result<Table> {
+    let library = lua.create_table()?;
+    redis.for_each(|name: Value, value: Value| {
+        library.raw_set(&name, own.raw_get::<Option<Value>>(&name)?.unwrap_or(value))
+    })?;
     library.raw_set("SERVER_NAME", "valkey")?;
     library.raw_set("VALKEY_VERSION", commands::VALKEY_VERSION)?;
     library.raw_set("VALKEY_VERSION_NUM", VALKEY_VERSION_NUMBER)?;
