@@ -50,7 +50,7 @@ async fn names_stay_text(hosts: &Hosts, browser: &Browser, url: &str) {
         client.call([b"SET", key, &[b'v'; 5000]]).await.unwrap();
     }
     send_all(&mut client, (0..500).map(|number| format!("SET <b>{}:{number} v", number % 3))).await;
-    assert_eq!(run(&mut client, &format!("CLIENT SETNAME {}{MARKUP}", "w".repeat(200))).await, "OK");
+    assert_eq!(run(&mut client, &format!("CLIENT SETNAME {}{MARKUP}", "w".repeat(80))).await, "OK");
     hold(&mut client, MARKUP, 50).await;
 
     browser.open(&format!("{url}keys")).await;
