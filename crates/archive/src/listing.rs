@@ -51,8 +51,8 @@ impl Listing {
         let restorable: BTreeSet<_> = restorable.map(|(id, _)| id).collect();
         let ranges = ranges(catalog, &restorable);
 
-        let marked =
-            Loss::joined(archive.losses()?.into_iter().filter(|loss| restorable.contains(&loss.moment)));
+        let marks = archive.losses()?.into_iter().filter(|loss| restorable.contains(&loss.moment));
+        let marked = Loss::joined(marks, catalog);
         // Without moments, the copies are all that shows a loss.
         let unmarked = copies.array_windows().filter_map(|[first, next]| {
             let is_marked = marked.iter().any(|loss| (first.id..next.id).contains(&loss.moment));

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::MomentId;
+use crate::{Catalog, MomentId};
 
 /// The fewest keys, and the smallest share of all keys in percent, that count as many.
 const KEYS_MIN: u64 = 100;
 const PERCENT_MIN: u64 = 5;
+/// The longest time between two moments of one deletion, in milliseconds. An idle cluster records no moments.
+const PAUSE_MS_MAX: u64 = 60_000;
 const FLUSH: &str = "flush";
 
 /// A moment after which many keys vanished.
@@ -52,17 +54,23 @@ impl Loss {
         })
     }
 
-    /// Joins the marks of each moment, and those of a deletion that went on over several moments.
-    pub(crate) fn joined(marks: impl IntoIterator<Item = Self>) -> Vec<Self> {
+    /// Joins the marks of each moment, and those of a deletion that went on over consecutive moments.
+    pub(crate) fn joined(marks: impl IntoIterator<Item = Self>, catalog: &Catalog) -> Vec<Self> {
         let mut by_moment = BTreeMap::<MomentId, Self>::new();
         for mark in marks {
             let known = by_moment.entry(mark.moment).or_insert(mark);
             (known.keys_after, known.flushed) =
                 (known.keys_after.or(mark.keys_after), known.flushed || mark.flushed);
         }
-        let mut losses: Vec<Self> = by_moment.into_values().collect();
+        let continues = |moment: MomentId| {
+            let previous = catalog.moments.get(&moment).copied().flatten();
+            let next = catalog.moments.range(moment..).nth(1);
+            previous.is_some_and(|previous| by_moment.contains_key(&previous))
+                && next.is_some_and(|(next, _)| next.time_ms - moment.time_ms <= PAUSE_MS_MAX)
+        };
+        let mut losses: Vec<Self> = by_moment.values().copied().collect();
         losses.dedup_by(|later, first| {
-            let goes_on = !later.flushed && !first.flushed && first.keys_after == Some(later.keys_before);
+            let goes_on = !later.flushed && !first.flushed && continues(later.moment);
             if goes_on {
                 first.keys_after = later.keys_after;
             }
@@ -78,6 +86,11 @@ mod tests {
 
     fn id(time_ms: u64) -> MomentId {
         MomentId { time_ms, nonce: 0 }
+    }
+
+    fn chain(times_ms: &[u64]) -> Catalog {
+        let previous = [None].into_iter().chain(times_ms.iter().map(|&time_ms| Some(id(time_ms))));
+        Catalog { moments: times_ms.iter().copied().map(id).zip(previous).collect(), copies: [].into() }
     }
 
     #[test]
@@ -100,6 +113,15 @@ mod tests {
         ];
         let read = marks.map(|mark| Loss::parse(&mark.unwrap().name()).unwrap());
         let flush = Loss { moment: id(3), keys_before: 300, keys_after: Some(0), flushed: true };
-        assert_eq!(Loss::joined(read), [Loss::between(id(1), 900, 300).unwrap(), flush]);
+        let deletion = Loss::between(id(1), 900, 300).unwrap();
+        assert_eq!(Loss::joined(read, &chain(&[1, 2, 3, 4])), [deletion, flush]);
+    }
+
+    #[test]
+    fn deletions_with_other_writes_or_a_pause_between_them_are_two_losses() {
+        let marks = [Loss::between(id(1), 900, 600), Loss::between(id(3), 600, 300)].map(Option::unwrap);
+        for catalog in [chain(&[1, 2, 3, 4]), chain(&[1, 3, 3_600_000])] {
+            assert_eq!(Loss::joined(marks, &catalog), marks);
+        }
     }
 }

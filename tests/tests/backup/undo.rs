@@ -124,3 +124,22 @@ async fn many_deletions_are_listed_and_expired_keys_stay_away() {
     assert_eq!(report["restored"], 100, "{report}");
     play(&mut client, "EXISTS lock => 0").await;
 }
+
+#[tokio::test]
+async fn the_second_of_two_deletions_is_undone_alone() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Setup::directory(&archive).start().await;
+    moments::begin(&cluster).await;
+    let mut client = cluster.connect().await;
+    send_all(&mut client, (0..200).map(|at| format!("MSET trial:{at} old user:{at} old"))).await;
+    for (prefix, value) in [("trial", "old"), ("user", "new")] {
+        send_all(&mut client, [format!("SET user:0 {value}")]).await;
+        moments::next(&cluster).await;
+        let doomed: Vec<_> = (0..200).map(|at| format!("{prefix}:{at}")).collect();
+        send_all(&mut client, [format!("DEL {}", doomed.join(" "))]).await;
+        moments::next(&cluster).await;
+    }
+    assert_eq!(items(&backup_json(&cluster, "list").await, "losses").len(), 2);
+    backup(&cluster, "restore --at before-loss --keys * --yes").await.ok();
+    play(&mut client, "GET user:0 => new\nEXISTS trial:0 => 0\nDBSIZE => 200").await;
+}
