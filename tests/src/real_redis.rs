@@ -4,6 +4,7 @@ use std::{
     ffi::OsStr,
     io::Write as _,
     net::TcpListener,
+    path::PathBuf,
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -20,6 +21,17 @@ pub struct RealRedis {
     _dir: TempDir,
 }
 
+/// Returns the server that an environment variable names, such as `MIRAFT_VALKEY`. Without one, says what is skipped.
+pub fn named_program(variable: &str) -> Option<PathBuf> {
+    let program = std::env::var_os(variable).filter(|program| !program.is_empty());
+    if program.is_none() {
+        let test = std::thread::current().name().unwrap_or("a test").to_owned();
+        // The test harness captures `eprintln!` of a test that passes, but not this.
+        let _ = writeln!(std::io::stderr(), "skipped, because {variable} names no server: a part of {test}");
+    }
+    program.map(PathBuf::from)
+}
+
 impl RealRedis {
     /// Starts a redis-server on a free port with the extra command-line `options`, and waits until it
     /// replies.
@@ -27,17 +39,9 @@ impl RealRedis {
         Self::start_program("redis-server".as_ref(), options).await
     }
 
-    /// Starts the server that the environment variable names, such as `MIRAFT_VALKEY`. Without it, says so and returns
-    /// `None`.
+    /// Starts the server that the environment variable names, if [there is one](named_program).
     pub async fn start_named(variable: &str, options: &[&str]) -> Option<Self> {
-        let Some(program) = std::env::var_os(variable).filter(|program| !program.is_empty()) else {
-            let test = std::thread::current().name().unwrap_or("a test").to_owned();
-            // The test harness captures `eprintln!` of a test that passes, but not this.
-            let _ =
-                writeln!(std::io::stderr(), "skipped, because {variable} names no server: a part of {test}");
-            return None;
-        };
-        Some(Self::start_program(&program, options).await)
+        Some(Self::start_program(named_program(variable)?.as_ref(), options).await)
     }
 
     async fn start_program(program: &OsStr, options: &[&str]) -> Self {

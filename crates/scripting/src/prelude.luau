@@ -316,7 +316,6 @@ for _, name in { "match", "gmatch" } do
 	end
 end
 
-
 -- In a Lua 5.1 replacement string, a % followed by a non-digit stands for that character.
 local function escaped(mark)
 	return mark == "" and "\0" or not find(mark, "[%d%%]") and mark

@@ -8,12 +8,14 @@ mod changes;
 mod create;
 mod metaraft;
 mod migrations;
+mod recent_tools;
 mod resharding;
 mod stand_ins;
 mod writers;
 
 use std::{
     io::Write as _,
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -76,14 +78,18 @@ async fn by_hand(addresses: &[String]) {
     }
 }
 
-/// Runs redis-cli and answers its prompt with yes. Returns whether it exited with 0, and its output.
 async fn redis_cli(arguments: &[&str]) -> (bool, String) {
+    run_tool("redis-cli".as_ref(), arguments).await
+}
+
+/// Runs a program and answers its prompt with yes. Returns whether it exited with 0, and its output.
+async fn run_tool(program: &Path, arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new("timeout");
-    command.args(["60", "redis-cli"]).args(arguments);
+    command.arg("60").arg(program).args(arguments);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let ran = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn()?;
-        // Ignore a write error, because redis-cli may exit without prompting.
+        // Ignore a write error, because the program may exit without prompting.
         let _ = child.stdin.take().map(|mut input| input.write_all(b"yes\n"));
         child.wait_with_output()
     });

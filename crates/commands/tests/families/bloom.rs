@@ -49,3 +49,22 @@ fn a_filter_travels_by_dump_and_in_chunks() {
         assert_eq!(ones(&mut shard, "BF.MEXISTS", key, 0..5000), 5000, "{key}");
     }
 }
+
+#[test]
+fn a_filter_has_the_bytes_that_redisbloom_writes() {
+    /// The DUMP of RedisBloom 8.8 after the commands below, in hex. The filter has two layers.
+    const DUMP: &str = "07813016e5a289bef804020a0202020502020204047b14ae47e17a743f020804e9862fb2350e\
+                        2640024040020005084a38a1d07f09071402040208047b14ae47e17a643f0209044af7d49ede\
+                        f02840024080020005100580144f40d235798406614040a82f510206000e00c1c74a0ef843612d";
+    /// The length of a dump's version and checksum.
+    const FOOTER: usize = 10;
+    let byte = |at| u8::from_str_radix(&DUMP[at..at + 2], 16).unwrap();
+    let theirs: Vec<u8> = (0..DUMP.len()).step_by(2).map(byte).collect();
+    let mut shard = Shard::default();
+    shard.run(&[b"BF.RESERVE", b"b", b"0.01", b"4"]);
+    ones(&mut shard, "BF.MADD", "b", 0..10);
+    let Reply::Bulk(ours) = shard.run(&[b"DUMP", b"b"]) else { panic!("no payload") };
+    assert_eq!(ours[..ours.len() - FOOTER], theirs[..theirs.len() - FOOTER]);
+    assert_eq!(shard.run(&[b"RESTORE", b"restored", b"0", &theirs]), Reply::OK);
+    assert_eq!(ones(&mut shard, "BF.MEXISTS", "restored", 0..10), 10);
+}
