@@ -99,10 +99,7 @@ pub const TOPICS: [Topic; 9] = [
     Topic {
         title: "Disk",
         unit: Unit::Bytes,
-        lines: &[
-            ("all replicas and logs", |it| it.disk_used_bytes.number()),
-            ("data", |it| it.data_bytes.number()),
-        ],
+        lines: &[("all disks", |it| it.disk_used_bytes.number()), ("data", |it| it.data_bytes.number())],
     },
     Topic { title: "Keys", unit: Unit::Count, lines: &[("keys", |it| it.keys.number())] },
 ];
