@@ -1,17 +1,22 @@
 #!/usr/bin/env python3
-"""Compares durable SETs: three `miraft server` against a Redis with two replicas, in one run on one machine.
+"""Compares durable writes: three `miraft server` against a Redis with two replicas, in one run on one machine.
 
-    tests/bench/durable.py --bin DIR --redis FILE [--columns 50:1,50:16] [--rounds 5] [--seconds 2]
+    tests/bench/durable.py --bin DIR --redis FILE [--only SET,HSET] [--columns 50:1,50:16] [--rounds 5] [--seconds 2]
 
 On both sides a write is on two of three disks before its client goes on. Miraft has its default options, and the
 clients use the leader's port 6379. Every Redis has `appendfsync always`, and each pipeline ends with WAITAOF 1 1 0.
 
-The sides take turns, and each figure is the median of the rounds. Latency is that of a whole pipeline, with its wait.
+SET overwrites 100,000 keys with 100 bytes, and HSET the 100 fields of each of 1,000 hashes. ZADD gives new scores to
+the 1,000 members of each of 100 sorted sets. EVALSHA runs a script with a GET and a SET of one key.
+
+The sides take turns, and each figure is the median of the rounds. So is the ratio, which therefore need not be the
+quotient of the two rates beside it. Latency is that of a whole pipeline, with its wait.
 redis-benchmark cannot send such a wait, so this script is the client; a "client CPU" near 100 % means that it limits
 the rate. A single client is not among the default columns, because its WAITAOF sometimes takes a whole second.
 """
 
 import contextlib
+import hashlib
 import json
 import random
 import select
@@ -22,7 +27,7 @@ import sys
 import time
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass
-from itertools import cycle
+from itertools import cycle, islice
 
 from servers import (
     TIMEOUT_S,
@@ -39,7 +44,12 @@ from servers import (
 
 KEYS = 100_000
 VALUE_BYTES = 100
-OK = b"+OK\r\n"
+HASHES = 1_000
+SORTED_SETS = 100
+SCRIPT = "redis.call('GET', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])"
+SCRIPT_SHA = hashlib.sha1(SCRIPT.encode()).hexdigest()
+# The reply to the command of each test, once its key, field or member exists.
+REPLIES = {"SET": b"+OK\r\n", "HSET": b":0\r\n", "ZADD": b":1\r\n", "EVALSHA": b"+OK\r\n"}
 
 
 @dataclass(frozen=True)
@@ -52,13 +62,13 @@ class Side:
 
 @dataclass(frozen=True)
 class Figures:
-    sets_per_s: float
+    writes_per_s: float
     p50_ms: float
     p99_ms: float
     client_cores: float
 
     def cells(self) -> list[str]:
-        return [f"{self.sets_per_s:,.0f}", f"{self.p50_ms:.2f}", f"{self.p99_ms:.2f}", f"{self.client_cores:.0%}"]
+        return [f"{self.writes_per_s:,.0f}", f"{self.p50_ms:.2f}", f"{self.p99_ms:.2f}", f"{self.client_cores:.0%}"]
 
 
 @dataclass
@@ -101,14 +111,45 @@ def start_redis(bench: Bench) -> Side:
     return Side(master.address, encode("WAITAOF", 1, 1, 0), (b"*2\r\n:1\r\n:1\r\n", b"*2\r\n:1\r\n:2\r\n"))
 
 
-def pipelines(sets: list[bytes], depth: int, side: Side) -> Iterator[bytes]:
-    """Returns the SETs as endless pipelines, which are built beforehand to keep the client light."""
-    return cycle([b"".join(sets[at : at + depth]) + side.wait for at in range(0, len(sets) - depth + 1, depth)])
+def write_command(test: str, item: int, source: random.Random) -> bytes:
+    """Returns a command that gives a random value to the key, field or member with the number `item`."""
+    name, value = f"key:{item:012}", source.randbytes(VALUE_BYTES)
+    match test:
+        case "HSET":
+            return encode("HSET", f"hash:{item % HASHES}", name, value)
+        case "ZADD":
+            # With CH, the reply proves that the score has changed. Otherwise neither side would write anything.
+            return encode("ZADD", f"zset:{item % SORTED_SETS}", "CH", source.getrandbits(48), name)
+        case "EVALSHA":
+            return encode("EVALSHA", SCRIPT_SHA, 1, name, value)
+        case _:
+            return encode("SET", name, value)
 
 
-def measure(side: Side, sets: list[bytes], clients: int, depth: int, seconds: float) -> Figures:
+def commands(test: str) -> list[bytes]:
+    """Returns two passes over all items, so that every command changes its item when the list is repeated."""
+    source = random.Random(0)
+    return [write_command(test, item, source) for item in 2 * source.sample(range(KEYS), KEYS)]
+
+
+def fill(side: Side, writes: Iterator[bytes]) -> None:
+    """Loads the script, and writes every item once."""
+    with contextlib.closing(Client(side.address)) as client:
+        client.run("SCRIPT", "LOAD", SCRIPT)
+        for _ in range(KEYS // 1000):
+            client.socket.sendall(b"".join(islice(writes, 1000)))
+            for _ in range(1000):
+                client.read()
+
+
+def pipelines(writes: Iterator[bytes], depth: int, side: Side) -> Iterator[bytes]:
+    while True:
+        yield b"".join(islice(writes, depth)) + side.wait
+
+
+def measure(side: Side, test: str, writes: Iterator[bytes], clients: int, depth: int, seconds: float) -> Figures:
     """Keeps one pipeline of each client in flight for `seconds`, and checks every reply."""
-    requests, valid = pipelines(sets, depth, side), [OK * depth + reply for reply in side.wait_replies]
+    requests, valid = pipelines(writes, depth, side), [REPLIES[test] * depth + reply for reply in side.wait_replies]
     latencies = []
     with contextlib.ExitStack() as stack:
         poll, waiting = stack.enter_context(select.epoll()), {}
@@ -150,33 +191,44 @@ def median(rounds: list[Figures]) -> Figures:
     return Figures(*(statistics.median(column) for column in zip(*map(astuple, rounds), strict=True)))
 
 
+def ratio_cells(ours: list[Figures], theirs: list[Figures]) -> list[str]:
+    pairs = zip(ours, theirs, strict=True)
+    ratios = [our.writes_per_s / their.writes_per_s if their.writes_per_s else float("inf") for our, their in pairs]
+    return [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
+
+
 def main() -> None:
     parser = argument_parser(__doc__)
+    parser.add_argument("--only", default=",".join(REPLIES), help="tests, with commas; default: %(default)s")
     parser.add_argument("--columns", default="10:1,50:1,200:1,50:16", help="clients:pipeline, with commas")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2, help="of one side in one round")
     args = parser.parse_args()
     columns = [tuple(map(int, column.split(":"))) for column in args.columns.split(",")]
-    source = random.Random(0)
-    sets = [encode("SET", f"key:{key:012}", source.randbytes(VALUE_BYTES)) for key in source.sample(range(KEYS), KEYS)]
+    tests = args.only.upper().split(",")
+    if not set(tests) <= set(REPLIES):
+        parser.error(f"--only takes {', '.join(REPLIES)}")
 
     with open_bench(args) as bench:
         meta, redis = start_miraft(bench), start_redis(bench)
-        # New keys and freshly allocated memory cost more.
-        for side in (miraft_leader(bench, meta), redis):
-            measure(side, sets, 50, 16, 2 * args.seconds)
-        print(f"SETs of {VALUE_BYTES} bytes: 3 Miraft servers, and {redis_name(args)} with 2 replicas and WAITAOF\n")
+        print(f"Durable writes: 3 Miraft servers, and {redis_name(args)} with 2 replicas and WAITAOF\n")
         each = ["p50 ms", "p99 ms", "client CPU"]
-        print_header("clients, pipeline", "miraft SET/s", *each, "redis SET/s", *each, "ratio", "ratio in the rounds")
-        for clients, depth in columns:
-            ours, theirs = [], []
-            for _ in range(args.rounds):
-                ours.append(measure(miraft_leader(bench, meta), sets, clients, depth, args.seconds))
-                theirs.append(measure(redis, sets, clients, depth, args.seconds))
-            pairs = zip(ours, theirs, strict=True)
-            ratios = [our.sets_per_s / their.sets_per_s if their.sets_per_s else float("inf") for our, their in pairs]
-            ratio_cells = [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
-            print_row(f"({clients},{depth})", *median(ours).cells(), *median(theirs).cells(), *ratio_cells)
+        print_header("test", "clients, pipeline", "miraft op/s", *each, "redis op/s", *each, "ratio", "in the rounds")
+        for test in tests:
+            # The commands are encoded beforehand to keep the client light. Each side keeps its position in them.
+            encoded = commands(test)
+            our_writes, their_writes = cycle(encoded), cycle(encoded)
+            # New keys and freshly allocated memory cost more.
+            for side, writes in ((miraft_leader(bench, meta), our_writes), (redis, their_writes)):
+                fill(side, writes)
+                measure(side, test, writes, 50, 16, args.seconds)
+            for clients, depth in columns:
+                ours, theirs = [], []
+                for _ in range(args.rounds):
+                    ours.append(measure(miraft_leader(bench, meta), test, our_writes, clients, depth, args.seconds))
+                    theirs.append(measure(redis, test, their_writes, clients, depth, args.seconds))
+                cells = [*median(ours).cells(), *median(theirs).cells(), *ratio_cells(ours, theirs)]
+                print_row(test, f"({clients},{depth})", *cells)
 
 
 if __name__ == "__main__":
