@@ -14,9 +14,9 @@ ARG RUNTIME_IMAGE=debian:${DEBIAN_RELEASE}-slim
 # ---- common to both runtime targets --------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime-base
 # The authorities by which an S3 server is trusted.
-RUN apt-get update \
+RUN [ -s /etc/ssl/certs/ca-certificates.crt ] || { apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates \
-    && rm -rf /var/lib/apt/lists/*
+    && rm -rf /var/lib/apt/lists/*; }
 COPY deploy/config /etc/miraft
 COPY deploy/container /usr/local/bin
 RUN groupadd --gid 10001 miraft \
@@ -52,7 +52,7 @@ WORKDIR /src
 COPY . .
 # The context has no .git, so the commit for --version comes from outside.
 ARG MIRAFT_COMMIT
-RUN cargo build --release --locked --bin miraft --target-dir /target \
+RUN cargo build --release --locked -p miraft-cli --target-dir /target \
     && install -D -t /out /target/release/miraft \
     && strip --strip-debug /out/miraft \
     && rm -rf /target

@@ -2,12 +2,13 @@
 # Builds the image that the compose files and the chart run.
 #
 #   build-image.sh                    compiles in a container (RocksDB takes a quarter of an hour)
-#   build-image.sh --prebuilt DIR     takes the program miraft from DIR
+#   build-image.sh --prebuilt DIR     takes the program miraft from DIR, unless it is a quick build
 #
 # --tag NAME overrides $MIRAFT_IMAGE (miraft:latest). Other arguments are passed to docker build, for instance
 # --build-arg RUNTIME_IMAGE=… (its glibc must not be older than that of the machine the program was built on).
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+. "$deploy_dir/program.sh"
 read_settings
 
 tag=${MIRAFT_IMAGE:-miraft:latest} prebuilt=
@@ -19,6 +20,7 @@ while [ $# -gt 0 ]; do
         *) break ;;
     esac
 done
+[ -z "$prebuilt" ] || check_prebuilt "$prebuilt/miraft" image
 need_engine
 
 if [ -z "$prebuilt" ]; then
@@ -32,7 +34,6 @@ context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/deploy" "$context/prebuilt"
 cp -R "$deploy_dir/config" "$deploy_dir/container" "$deploy_dir/Dockerfile" "$context/deploy/"
-[ -x "$prebuilt/miraft" ] || die "$prebuilt/miraft is not there: cargo build --release --bin miraft"
 cp "$prebuilt/miraft" "$context/prebuilt/"
 # Strip the line tables, which are a large part of the program. The other target omits them too.
 ! command -v strip >/dev/null || strip --strip-debug "$context/prebuilt/miraft"

@@ -10,6 +10,8 @@ export LC_ALL=C
 umask 022
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+. "$here/../lib.sh"
+. "$here/../program.sh"
 repository=$here/../..
 prebuilt='' out=. version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$repository/Cargo.toml")
 while [ $# -gt 0 ]; do
@@ -21,6 +23,7 @@ while [ $# -gt 0 ]; do
     esac
 done
 [ -x "$prebuilt/miraft" ] || { echo "build.sh: --prebuilt names no directory with the program miraft" >&2 && exit 1; }
+check_prebuilt "$prebuilt/miraft" package
 
 # Debian sorts 1.0~rc.1 before 1.0, but 1.0-rc.1 after it.
 version=${version//-/\~}

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Prints the licence of Miraft, then the libraries that its programs are built from, with the texts of their licences.
+# An argument replaces the path at which Debian has the Apache License.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 export LC_ALL=C
 
 cat <<END
-Miraft is under the Apache License 2.0: /usr/share/common-licenses/Apache-2.0
+Miraft is under the Apache License 2.0: ${1:-/usr/share/common-licenses/Apache-2.0}
 
 Its programs are built from these libraries. The texts of their licences follow.
 
@@ -29,7 +30,7 @@ while read -r sum file; do
     library=${file#*/registry/src/*/}
     users[$sum]+=" ${library%%/*}"
     files[$sum]=$file
-done < <(find "${sources[@]}" -maxdepth 2 -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' \) \
+done < <(find "${sources[@]}" -maxdepth 2 -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) \
     ! -iname '*apache*' -exec sha256sum {} + | sort -k 2)
 wait $! # and fail if a library is not there
 

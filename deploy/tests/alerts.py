@@ -3,13 +3,14 @@
 
 They may only use metrics that docs/metrics.md lists (counters with the suffix `_total`). With promtool (Debian:
 prometheus) it also checks that no alert fires in a healthy cluster, and that each fires alone when only its cause is
-present.
+present. MIRAFT_PROMTOOL names a promtool that is not in PATH.
 
 Needs PyYAML. Exit status 77: skipped, it says what is missing.
 """
 
 import copy
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -135,10 +136,10 @@ if __name__ == "__main__":
     try:
         import yaml
     except ImportError:
-        print("SKIPPED: PyYAML is not installed (Debian: python3-yaml)", file=sys.stderr)
+        print("skipped: PyYAML is not installed (Debian: python3-yaml)", file=sys.stderr)
         sys.exit(SKIPPED)
     check_names()
-    if promtool := shutil.which("promtool"):
+    if promtool := os.environ.get("MIRAFT_PROMTOOL") or shutil.which("promtool"):
         check_firing(promtool)
     else:
-        print("not tried when alerts fire: promtool is not installed (Debian: prometheus)", file=sys.stderr)
+        print("skipped: testing when the alerts fire needs promtool (Debian: prometheus)", file=sys.stderr)

@@ -2,7 +2,7 @@
 # Brings the compose layouts up for real and breaks them: health, clients outside and inside, kill -9 of a process of
 # each kind, stop, start, find the data, upgrade under load, turn on TLS and the secret, back up, remove everything.
 #
-#   compose.sh [--prebuilt DIR] [servers] [parts] [6node]     all layouts unless named
+#   compose.sh [--prebuilt DIR] [servers] [parts] [6node]     all layouts unless named; servers includes backups to S3
 #
 # Exit status 77: skipped, because something it needs is not on this machine; it says what. Needs no registry of images.
 set -euo pipefail
@@ -16,8 +16,8 @@ fi
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=deploy/tests/support.sh
 . "$deploy_dir/tests/support.sh"
-# shellcheck source=deploy/tests/debian.sh
-. "$deploy_dir/tests/debian.sh"
+# shellcheck source=deploy/debian.sh
+. "$deploy_dir/debian.sh"
 layouts=()
 while [ $# -gt 0 ]; do
     case "$1" in
@@ -41,7 +41,7 @@ need() {
     docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null ||
         skip "docker-compose is not installed"
     command -v redis-cli >/dev/null || skip "redis-cli is not installed (Debian: redis-tools)"
-    [ -x "$binaries/miraft" ] || skip "$binaries/miraft is not built"
+    need_program
 }
 
 # ---- images --------------------------------------------------------------------------------------
@@ -50,40 +50,46 @@ make_image() {
     local base
     base=$(make_debian_image "$scratch") || skip "there is no Debian image: $base"
     step "image $MIRAFT_IMAGE from $binaries"
-    build_image || { tail -n 30 "$scratch/build.log" >&2 && die "the image cannot be built"; }
-    # The layers below the program are kept for the next run.
-    build_image --tag miraft-test-layers --target runtime-base
+    with_lock layers build_image >"$scratch/build.log" 2>&1 ||
+        { tail -n 30 "$scratch/build.log" >&2 && die "the image cannot be built"; }
 }
 
 build_image() {
-    "$deploy_dir/build-image.sh" --prebuilt "$binaries" "$@" --build-arg "RUNTIME_IMAGE=$base" >"$scratch/build.log" 2>&1
+    "$deploy_dir/build-image.sh" --prebuilt "$binaries" --build-arg "RUNTIME_IMAGE=$base" || return
+    # The layers below the program are kept for the next run.
+    docker build --file "$deploy_dir/Dockerfile" --target runtime-base --tag miraft-test-layers \
+        --build-arg "RUNTIME_IMAGE=$base" "$deploy_dir/.."
 }
 
 # ---- the environment of the scripts under test ---------------------------------------------------
 
-free_ports=()
-# Sets `port` to a free port that this run has not used yet. It lies above the ports of local clusters, which other
-# tests pick while it is not bound, and below the kernel's ephemeral range.
-take_free_port() {
-    while true; do
-        port=$((32000 + RANDOM % 768))
-        [[ " ${free_ports[*]} " != *" $port "* ]] || continue
-        ! (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || continue
-        free_ports+=("$port")
+# is_listening PORT: succeeds if a socket listens on that port, at any address of this machine.
+is_listening() { grep -qsE ":$(printf %04X "$1") 0+:0000 0A " /proc/net/tcp /proc/net/tcp6; }
+
+# Sets `first_port` to the first of 24 free ports, which a lock keeps from other runs until this one ends. They lie above
+# the ports of local clusters and below the kernel's ephemeral range, so nothing takes one while its container is down.
+reserve_ports() {
+    local lock port
+    for first_port in $(seq 32000 24 32744); do
+        exec {lock}<"$(lock_path "ports-$first_port")"
+        flock --nonblock "$lock" || continue
+        for port in $(seq "$first_port" $((first_port + 23))); do
+            ! is_listening "$port" || continue 2
+        done
         return
     done
+    die "there are no 24 free ports in a row between 32000 and 32767"
 }
 
 # Overrides every setting (some at the end of this file), so that none of the caller's affects the test.
 set_environment() {
-    local number name
+    local number name port=$first_port
     rm -f "$deploy_dir/.env"
     unset MIRAFT_TLS "${!MIRAFT_CLUSTER_SECRET@}" "${!MIRAFT_ARCHIVE@}" "${!MIRAFT_S3_@}"
     tls=()
     for number in 1 2 3 4 5 6; do
         for name in PORT PLAIN_PORT SENTINEL_PORT ADMIN_PORT; do
-            take_free_port
-            export "MIRAFT_${name}_$number=$port"
+            export "MIRAFT_${name}_$number=$((port++))"
         done
     done
     export MIRAFT_PUBLISH_ADDRESS=127.0.0.1 MIRAFT_ANNOUNCE_HOST=127.0.0.1 MIRAFT_PASSWORD=''
@@ -94,6 +100,7 @@ set_environment() {
 clean_up() {
     local status=$?
     trap - EXIT
+    [ -z "${watcher:-}" ] || kill "$watcher" 2>/dev/null || true
     [ -z "${fourth:-}" ] || docker rm --force --volumes "$fourth" >/dev/null
     [ -z "${lone:-}" ] || docker rm --force --volumes "$lone" >/dev/null
     if [ -n "${layout_running:-}" ]; then
@@ -103,7 +110,7 @@ clean_up() {
         fi
         compose down --volumes --remove-orphans --timeout 5 >/dev/null 2>&1 || true
     fi
-    docker image rm --force "miraft-test:$$-next" "miraft-test:$$" >/dev/null 2>&1 || true
+    remove_images "miraft-test:$$-next" "miraft-test:$$"
     rm -rf "${scratch:?}"
     [ -z "$failure" ] || echo "FAILED: $failure" >&2
     exit "$status"
@@ -233,7 +240,7 @@ crash() {
     if kill -9 "$(docker inspect --format '{{.State.Pid}}' "$container")" 2>/dev/null; then
         revive() { :; }
     else
-        say "cannot kill processes of containers: docker kill and docker start stand in for crash and restart policy"
+        skip_part "the restart policy is not tested, because this user cannot kill the process of a container"
         docker kill "$container" >/dev/null
         revive() { docker start "$1" >/dev/null; }
     fi
@@ -259,17 +266,24 @@ check_crashes() {
     read_all 1
 }
 
+all_ended() { [ "$(wc -l <"$scratch/codes")" -ge "$(services | wc -l)" ]; }
+
 # check_stop_and_start [--tls]
 check_stop_and_start() {
-    local since codes
+    local since
     step "stop, start again $*"
-    since=$(date +%s)
+    since=$(date +%s.%N)
+    # The engine only remembers its last 256 events, which other tests soon replace, so they are read as they happen.
+    docker events --since "$since" --filter event=die --filter "$ours" --format '{{.Actor.Attributes.exitCode}}' \
+        >"$scratch/codes" 2>/dev/null &
+    watcher=$!
     # Without a layout, the script must find the existing cluster.
     run stop.sh
     expect '' "$(docker ps -aq --filter "$ours")" "containers left"
-    codes=$(docker events --since "$since" --until "$(($(date +%s) + 1))" --filter event=die \
-        --filter "$ours" --format '{{.Actor.Attributes.exitCode}}')
-    expect "$(services | wc -l)" "$(grep -cx 0 <<<"$codes")" "processes that ended with status 0"
+    wait_until 30 "the engine reports the end of every process" all_ended
+    kill "$watcher"
+    watcher=
+    expect "$(services | wc -l)" "$(grep -cx 0 "$scratch/codes")" "processes that ended with status 0"
     start "$@"
     read_settings
     mapfile -t tls < <(tls_arguments)
@@ -333,7 +347,7 @@ check_upgrade() {
     step "upgrade under load"
     old=$MIRAFT_IMAGE
     echo "FROM $old
-LABEL generation=next" | docker build --tag "$old-next" - >/dev/null 2>&1
+LABEL generation=next" | with_lock layers docker build --tag "$old-next" - >/dev/null 2>&1
     export MIRAFT_IMAGE=$old-next
     while_writing run upgrade.sh "${flags[@]}"
     expect "$(services | wc -l)" "$(docker ps -q --filter label=generation=next --filter "$ours" | wc -l)" \
@@ -422,6 +436,7 @@ check_plain_compose() {
 }
 
 test_servers() {
+    check_s3
     begin servers
     set_environment
     check_advice
@@ -519,7 +534,7 @@ export COMPOSE_PROJECT_NAME=miraft-test-$$ MIRAFT_IMAGE=miraft-test:$$ MIRAFT_NO
 ours=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
 trap clean_up EXIT
 trap 'exit 143' TERM INT
+reserve_ports
 make_image
-check_s3
 for wanted in "${layouts[@]}"; do "test_$wanted"; done
 step "passed"

@@ -15,8 +15,8 @@ fi
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=deploy/tests/support.sh
 . "$deploy_dir/tests/support.sh"
-# shellcheck source=deploy/tests/debian.sh
-. "$deploy_dir/tests/debian.sh"
+# shellcheck source=deploy/debian.sh
+. "$deploy_dir/debian.sh"
 [ "${1:-}" != --prebuilt ] || binaries=${2:?a directory}
 
 # The failure message, printed last, after the log.
@@ -41,7 +41,7 @@ clean_up() {
 need_tools() {
     need_docker
     command -v dpkg-shlibdeps >/dev/null || skip "dpkg-dev is not installed"
-    [ -x "$binaries/miraft" ] || skip "$binaries/miraft is not built"
+    need_program
 }
 
 inside() { docker exec "$container" "$@"; }
@@ -53,11 +53,14 @@ redis() { inside timeout 15 redis-cli "$@"; }
 make_images() {
     base=$(make_debian_image "$scratch") || skip "there is no Debian image: $base"
     image=${base/base/machine}
-    docker image inspect "$image" >/dev/null 2>&1 ||
-        printf 'FROM %s
-RUN apt-get update && apt-get install --yes --no-install-recommends systemd-sysv redis-tools ca-certificates \
-    && rm -rf /var/lib/apt/lists/* /var/cache/apt/*' "$base" | docker build --tag "$image" - >"$scratch/image.log" 2>&1 ||
+    with_lock machine make_machine_image >"$scratch/image.log" 2>&1 ||
         skip "systemd cannot be installed in an image: $(tail -n 1 "$scratch/image.log")"
+}
+
+make_machine_image() {
+    has_image "$image" || printf 'FROM %s
+RUN apt-get update && apt-get install --yes --no-install-recommends systemd-sysv redis-tools adduser ca-certificates \
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/*' "$base" | docker build --tag "$image" -
 }
 
 systemd_runs() { [ "$(inside systemctl is-system-running 2>/dev/null)" = running ]; }
@@ -69,7 +72,7 @@ start_machine() {
         --security-opt apparmor=unconfined --tmpfs /run --tmpfs /run/lock --tmpfs /tmp --env container=docker \
         --volume "$scratch/packages:/packages:ro" "${s3_volumes[@]}" "$image" \
         sh -c 'mount -o remount,rw /sys/fs/cgroup; exec /sbin/init')
-    wait_until 30 "systemd runs" systemd_runs ||
+    wait_until 120 "systemd runs" systemd_runs ||
         skip "systemd does not run in a container: $(inside systemctl is-system-running 2>&1)"
 }
 
@@ -134,6 +137,7 @@ write_live() {
                 echo "$number" >/tmp/live
                 number=$((number + 1))
             fi
+            sleep 0.02
         done'
 }
 
@@ -200,7 +204,7 @@ check_removal() {
 check_without_systemd() {
     step "install and remove where no systemd runs"
     docker run --rm --volume "$scratch/packages:/packages:ro" "$base" sh -ec "
-        apt-get update
+        apt-get update --option Acquire::Languages=none
         apt-get install --yes /packages/miraft_1.0_$architecture.deb
         test -s /etc/ssl/certs/ca-certificates.crt
         miraft-meta --version

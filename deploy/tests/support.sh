@@ -1,14 +1,19 @@
 # shellcheck shell=bash
 # Functions shared by the container tests, which source this file after lib.sh and define `die` themselves.
 
+# shellcheck source=deploy/program.sh
+. "$deploy_dir/program.sh"
+
 readonly STATUS_SKIPPED=77
 # Directory of the programs that are tested.
 # shellcheck disable=SC2034  # used by the tests
 binaries=${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/miraft/target}/release
 
 step() { echo "== $*" >&2; }
+# skip_part REASON: reports that some checks are left out. The test runner looks for this prefix.
+skip_part() { echo "skipped: $*" >&2; }
 skip() {
-    echo "SKIPPED: $*" >&2
+    skip_part "$@"
     exit "$STATUS_SKIPPED"
 }
 
@@ -18,6 +23,11 @@ expect() { [ "$1" = "$2" ] || die "$3: expected '$1', got '$2'"; }
 need_docker() {
     command -v docker >/dev/null || skip "docker is not installed"
     docker info >/dev/null 2>&1 || skip "no Docker engine answers"
+}
+
+need_program() {
+    [ -x "$binaries/miraft" ] || die "$binaries/miraft is not built"
+    [ "$(build_kind "$binaries/miraft")" != quick ] || skip "a quick build cannot be packaged; './run test' runs this test"
 }
 
 # The archive in the S3 server of s3.sh, and the dummy credentials for it.
@@ -31,7 +41,7 @@ s3_volumes=()
 # Succeeds if there is an S3 server to test with, and says so otherwise.
 has_s3() {
     [ ${#s3_volumes[@]} -gt 0 ] && return
-    echo "SKIPPED: backups to S3 need SeaweedFS; name its program weed in MIRAFT_WEED" >&2
+    skip_part "backups to S3 need SeaweedFS; name its program weed in MIRAFT_WEED"
     return 1
 }
 
