@@ -29,3 +29,4 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: ./run test slow
+      - run: ./run audit

@@ -28,6 +28,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: ./run test slow
+      - run: ./run audit
 
   release:
     needs: test

@@ -71,6 +71,9 @@ enum Command {
     /// Write manual pages and shell completions into a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
+    /// Print the kind of this build: quick, development or product.
+    #[command(hide = true)]
+    BuildKind,
 }
 
 /// The outcome of a command that completed, which decides the exit status.
@@ -147,6 +150,10 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Recover(args) => recover::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Certs(args) => certs::run(&args).map(|()| Outcome::Fine),
+        Command::BuildKind => {
+            println!("{}", daemon::build::current().kind.name());
+            Ok(Outcome::Fine)
+        }
         Command::Manual { dir } => manual::write(command(), &dir).map(|()| Outcome::Fine),
     }
 }

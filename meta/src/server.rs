@@ -2,9 +2,9 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use admin::{Admin, doctor::Checkup};
 use anyhow::Context;
 use daemon::{
+    console,
     env::Env,
     grpc,
     http::{Readiness, Site},
@@ -51,8 +51,6 @@ use crate::{
 /// The number of applied log entries between two checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 1_000;
 const LOG_SEGMENT_BYTES: u64 = 4 << 20;
-/// The time limit of each call that the doctor makes for the metrics.
-const CHECKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses on which a started meta node listens.
 #[derive(Debug, Clone)]
@@ -145,7 +143,7 @@ async fn run_node(
     let shown = env.show(Role::Meta, metrics_of(&core, &service, &client), &readiness);
     let http = match &options.http_listen {
         Some(addr) => {
-            let site = Site::of(&shown).with_pages(web_console::pages(&env, &client));
+            let site = Site::of(&shown).with_pages(console::pages(&env, &client));
             Some(env.serve(site, addr, tasks.clone()).await.with_context(|| format!("http_listen: {addr}"))?)
         }
         None => None,
@@ -339,10 +337,9 @@ fn metrics_of(
 ) -> prometheus_client::registry::Registry {
     let mut registry = prometheus_client::registry::Registry::default();
     metrics::register(&mut registry, core.clone());
-    let admin = Admin::with_client(core.env.clone(), client.clone(), CHECKUP_TIMEOUT);
     registry.register_collector(Box::new(ClusterMetrics {
         service: service.clone(),
-        checkup: Checkup::new(Arc::new(admin)),
+        finding_counts: console::finding_counts(&core.env, client),
     }));
     registry
 }

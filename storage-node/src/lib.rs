@@ -11,12 +11,11 @@
 //! - `group`: one replica, a small single-threaded Redis whose effects are replicated by Raft.
 //! - `events`: the subscriptions of pub/sub.
 //! - `engine`: RocksDB.
-//! - `paths`, `options`, `faults`: the data directory's layout, the configuration, and the bugs that tests inject.
+//! - `paths`, `options`: the data directory's layout and the configuration.
 
 mod backup;
 mod engine;
 mod events;
-mod faults;
 mod group;
 mod node;
 mod offline;
@@ -26,7 +25,6 @@ mod replicas;
 mod services;
 mod transfer;
 
-pub use faults::Faults;
 pub use group::Blocking;
 pub use node::{Addresses, TestSwitches, cluster_of};
 pub use offline::{

@@ -29,6 +29,8 @@ import sys
 import tempfile
 import time
 
+from servers import refuse_quick_build
+
 COLUMNS = [(1, 1), (50, 1), (50, 16), (200, 1), (50, 64)]
 TESTS = ["SET", "GET", "INCR", "MSET"]
 KEYSPACE = 100_000
@@ -229,6 +231,7 @@ def main():
     parser.add_argument("--dev-args", default="", help="more arguments for miraft dev")
     parser.add_argument("--json", help="also write the figures here")
     args = parser.parse_args()
+    refuse_quick_build(args.bin)
     seconds, rounds = (1, 1) if args.quick else (2, args.rounds)
     columns = [tuple(map(int, c.split(":"))) for c in args.columns.split(",") if c] or COLUMNS
 

@@ -132,8 +132,16 @@ def argument_parser(description: str | None) -> argparse.ArgumentParser:
     return parser
 
 
+def refuse_quick_build(programs: Path | str) -> None:
+    """Ends this process if the program in `programs` is not optimised."""
+    miraft = Path(programs).absolute() / "miraft"
+    if b"quick" in subprocess.check_output([miraft, "--version"]):
+        sys.exit(f"{miraft} is a quick build, whose speed means nothing; use ./run bench, which optimises it")
+
+
 @contextlib.contextmanager
 def open_bench(args: argparse.Namespace) -> Iterator[Bench]:
+    refuse_quick_build(args.bin)
     # Without a handler, SIGTERM would leave the servers running.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with contextlib.ExitStack() as stack:

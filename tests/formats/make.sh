@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make.sh PROGRAMS COMMIT: archives data directories of a build in tests/formats/COMMIT, for tests/tests/operations/formats.rs.
+# make.sh PROGRAMS FORMAT/COMMIT: archives data directories of a build in that folder of tests/formats.
 # PROGRAMS is the directory with the miraft program of that commit. Needs redis-cli.
 set -euo pipefail
 programs=$(realpath "$1")
@@ -50,7 +50,9 @@ start() {
     directory="$work/$1"
     # Empty the output first, or the wait below could see the "ready" line of the previous cluster.
     : >"$work/said"
-    "$programs/miraft" dev --dir "$directory" --port 0 --plain-port 0 --meta "$2" --nodes "$2" --proxies "$2" \
+    local layout=(--meta "$2" --nodes "$2" --proxies "$2")
+    [[ $1 != servers* ]] || layout=(--servers "$2")
+    "$programs/miraft" dev --dir "$directory" --port 0 --plain-port 0 "${layout[@]}" \
         --groups "$3" "${@:4}" >"$work/said" &
     pid=$!
     until grep -q '^ready' "$work/said"; do kill -0 "$pid" && sleep 0.1; done
@@ -95,5 +97,6 @@ keep one 1 TERM 1
 keep one-killed 1 KILL 1
 keep three 3 TERM 3
 keep three-killed 3 KILL 3
+keep servers-killed 3 KILL 3
 keep_backup
 ls -l "$archives"

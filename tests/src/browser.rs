@@ -8,6 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_kit::tool;
 
 use crate::{hosts::text, http, wait};
 
@@ -37,10 +38,9 @@ impl Browser {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("driver.log");
-        let mut command = Command::new("chromedriver");
+        let mut command = tool("chromedriver");
         command.arg("--port=0").env("TMPDIR", dir.path()).env("HOME", dir.path()).process_group(0);
-        let driver = command.stdout(std::fs::File::create(&log).unwrap()).spawn();
-        let driver = driver.expect("no chromedriver: `./run test` installs it");
+        let driver = command.stdout(std::fs::File::create(&log).unwrap()).spawn().unwrap();
         let mut browser = Self { driver, address: String::new(), session: String::new(), dir };
         browser.address = wait::until("chromedriver listens", TIMEOUT, async || {
             let log = text(&log);

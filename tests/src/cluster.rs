@@ -1,7 +1,7 @@
 //! Runs a test cluster in a temporary directory, with each server as a child process.
 //!
-//! A test binary runs one full-size cluster or two small ones at a time: test machines are small, and other
-//! load would disturb the timing of fault tests.
+//! A cluster consists of `miraft server` processes, as the README recommends. Only a test that stops, wipes or reaches
+//! one role apart from the others starts the separate programs.
 
 pub mod metrics;
 
@@ -9,7 +9,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     ops::{Deref, DerefMut},
-    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -17,45 +16,31 @@ use anyhow::Context as _;
 use local_cluster::{Config, Listener, LocalCluster, MemberId, Mode, Role};
 use proto::v1::{GetStateRequest, MembersRequest};
 use tempfile::TempDir;
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use topology::{GroupId, StoreId};
 
 use crate::{resp::Connection, wait};
-
-/// The number of small clusters that may run concurrently.
-const ROOM: u32 = 2;
-static FREE: Semaphore = Semaphore::const_new(ROOM as usize);
 
 /// A running test cluster. Dropping it kills every server and deletes the data directory, unless the test
 /// failed: then the directory is kept for its logs.
 pub struct TestCluster {
     cluster: LocalCluster,
     dir: Option<TempDir>,
-    _room: Option<SemaphorePermit<'static>>,
 }
 
 impl TestCluster {
-    /// Starts three meta nodes, three storage nodes and three proxies, and waits until they are ready.
+    /// Starts three servers, and waits until they are ready.
     pub async fn start() -> Self {
         Self::start_with(|config| config).await
     }
 
-    /// Starts a cluster with the default configuration modified by `change`, and waits until it is ready.
+    /// Starts three servers, or what `change` makes of that configuration, and waits until they are ready.
     pub async fn start_with(change: impl FnOnce(Config) -> Config) -> Self {
         Self::start_prepared(change, |_| ()).await
     }
 
-    /// Starts one meta node, three storage nodes and one proxy, configured by `change`. Two such clusters may
-    /// run concurrently.
-    pub async fn start_small(change: impl FnOnce(Config) -> Config) -> Self {
-        let room = FREE.acquire().await.expect("nobody closes it");
-        Self::start_in(Some(room), |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
-    }
-
-    /// Starts a second small cluster for the test that owns this one. It waits for no room, because two tests
-    /// that each need two clusters would otherwise wait for each other.
-    pub async fn start_beside(&self, change: impl FnOnce(Config) -> Config) -> Self {
-        Self::start_in(None, |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
+    /// Starts one meta node, three storage nodes and one proxy as separate programs, configured by `change`.
+    pub async fn start_separate(change: impl FnOnce(Config) -> Config) -> Self {
+        Self::start_with(|config| change(Config { meta: 1, proxies: 1, ..separate(config) })).await
     }
 
     /// Starts a cluster configured by `change`, and calls `prepare` after launching it but before waiting for
@@ -64,19 +49,15 @@ impl TestCluster {
         change: impl FnOnce(Config) -> Config,
         prepare: impl FnOnce(&LocalCluster),
     ) -> Self {
-        let room = FREE.acquire_many(ROOM).await.expect("nobody closes it");
-        Self::start_in(Some(room), change, prepare).await
-    }
-
-    async fn start_in(
-        room: Option<SemaphorePermit<'static>>,
-        change: impl FnOnce(Config) -> Config,
-        prepare: impl FnOnce(&LocalCluster),
-    ) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let mode = Mode::Processes { binaries: crate::binary("miraft").with_file_name("") };
         let config = Config { mode, ..Config::on_free_ports(dir.path().join("cluster")) };
-        let config = Config { start_timeout: Duration::from_secs(60), ..change(config) };
+        let config = Config { start_timeout: Duration::from_secs(60), ..change(config.with_servers(3)) };
+        let has_equal_roles = config.meta == config.nodes && config.nodes == config.proxies;
+        assert!(
+            !config.servers || has_equal_roles,
+            "each server has all roles: use `with_servers` or `separate`"
+        );
         let kept = dir.path().to_owned();
         let ready = async {
             let mut cluster = LocalCluster::launch(config).await?;
@@ -85,7 +66,7 @@ impl TestCluster {
             anyhow::Ok(cluster)
         };
         match ready.await {
-            Ok(cluster) => Self { cluster, dir: Some(dir), _room: room },
+            Ok(cluster) => Self { cluster, dir: Some(dir) },
             Err(error) => {
                 let _kept_for_its_logs = dir.keep();
                 panic!("the cluster does not start: {error:#}; see {}", kept.display())
@@ -125,6 +106,21 @@ impl TestCluster {
         wait::until("the leader of a key", Duration::from_secs(10), ask).await
     }
 
+    /// Returns the leader of the group of `key`, and the plain listeners of the two servers that outlive it.
+    pub async fn leader_and_others(&self, key: &str) -> (MemberId, [String; 2]) {
+        let leader = self.leader_of(key).await;
+        let mut others = self.plain_addresses();
+        others.remove(leader.number as usize - 1);
+        (leader, others.try_into().expect("there are three servers"))
+    }
+
+    /// Kills all processes with SIGKILL, and then starts them again.
+    pub fn crash_and_restart(&mut self) {
+        let processes = self.processes();
+        processes.iter().for_each(|&id| self.kill(id).unwrap());
+        processes.iter().for_each(|&id| self.restart(id).unwrap());
+    }
+
     async fn state_and_leaders(&self) -> anyhow::Result<(topology::ClusterState, Vec<(GroupId, MemberId)>)> {
         let answer =
             self.meta_client().admin(async |mut admin| admin.get_state(GetStateRequest {}).await).await?;
@@ -151,7 +147,7 @@ impl TestCluster {
         wait::until("a leader of a group", Duration::from_secs(10), ask).await
     }
 
-    /// Returns the meta node that is the Raft leader.
+    /// Returns the meta node that is the Raft leader, in a cluster of [`separate`] programs.
     pub async fn meta_leader(&self) -> MemberId {
         let ask = || async {
             let client = self.meta_client();
@@ -214,6 +210,7 @@ impl DerefMut for TestCluster {
 impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking()
+            && !test_kit::is_abandoned()
             && let Some(dir) = self.dir.take()
         {
             eprintln!("data and logs stay in {}", dir.keep().display());
@@ -226,27 +223,19 @@ pub fn three_groups(config: Config) -> Config {
     config.option(Role::Meta, "groups", 3)
 }
 
-/// Returns the cluster shared by the non-destructive tests of the calling file. The cluster stops when the last of
-/// them ends.
-#[track_caller]
-pub fn shared() -> impl Future<Output = Arc<TestCluster>> {
-    shared_with(|config| config)
+/// Configures a cluster to announce every proxy as a master with a share of the slots, instead of one with all.
+pub fn all_masters(config: Config) -> Config {
+    config.option(Role::Meta, "announce", "all-masters")
 }
 
-/// Returns the shared cluster, configured by `change`. All tests of the file must pass the same `change`.
-#[track_caller]
-pub fn shared_with(change: fn(Config) -> Config) -> impl Future<Output = Arc<TestCluster>> {
-    static SHARED: Mutex<BTreeMap<&str, Weak<TestCluster>>> = Mutex::const_new(BTreeMap::new());
-    let file = std::panic::Location::caller().file();
-    async move {
-        let mut shared = SHARED.lock().await;
-        if let Some(running) = shared.get(file).and_then(Weak::upgrade) {
-            return running;
-        }
-        let started = Arc::new(TestCluster::start_with(change).await);
-        shared.insert(file, Arc::downgrade(&started));
-        started
-    }
+/// Configures a cluster of one server.
+pub fn one_server(config: Config) -> Config {
+    config.with_servers(1)
+}
+
+/// Configures a cluster to run each role as a program of its own: `miraft-meta`, `miraft-storage` and `miraft-proxy`.
+pub fn separate(config: Config) -> Config {
+    Config { servers: false, ..config }
 }
 
 /// Runs `INFO` or `CLUSTER INFO` and returns the value of the field `name`.

@@ -1,5 +1,5 @@
 //! Mounts small file systems that can fill up, fail and lose power. That needs root; without it, the tests that
-//! use them are skipped with a message.
+//! use them are skipped.
 
 use std::{
     fs,
@@ -127,7 +127,7 @@ fn prepare(command: &[&str]) -> Option<()> {
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
-    eprintln!("skipped: no small file system can be mounted here: {}: {reason}", command[0]);
+    test_kit::skip(format_args!("no small file system can be mounted here: {}: {reason}", command[0]));
     None
 }
 

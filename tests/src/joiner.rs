@@ -1,9 +1,6 @@
 //! Starts an extra meta node that waits to be added to a test cluster's meta group.
 
-use std::{
-    net::TcpListener,
-    process::{Child, Command, Stdio},
-};
+use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
@@ -19,7 +16,7 @@ pub struct Joiner {
 
 impl Joiner {
     pub fn start(id: u64) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = crate::free_port();
         let address = format!("127.0.0.1:{port}");
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(binary("miraft-meta"));

@@ -7,6 +7,7 @@
 //! - [`history`]: recorded client operations and the linearizability check.
 //! - [`hosts`]: simulated hosts that each run `miraft server`.
 //! - [`http`]: a minimal HTTP client.
+//! - [`interpreter`]: Python, Node, PHP and Ruby with their Redis clients.
 //! - [`joiner`]: a meta node that waits to be added.
 //! - [`keys`]: keys that must survive faults.
 //! - [`load`]: clients that keep sending commands during faults.
@@ -15,6 +16,7 @@
 //! - [`real_redis`]: a real redis-server for comparisons.
 //! - [`relay`]: a slow or broken network link between two processes.
 //! - [`sim`]: the complete cluster in one deterministic process.
+//! - [`stall`]: a measure of how long the machine stood still.
 //! - [`cluster`]: a cluster in a temporary directory.
 //! - [`python`]: the Python interpreter that the tests use.
 //! - [`wait`]: waiting for a condition, with a timeout.
@@ -27,6 +29,7 @@ pub mod formats;
 pub mod history;
 pub mod hosts;
 pub mod http;
+pub mod interpreter;
 pub mod joiner;
 pub mod keys;
 pub mod load;
@@ -36,6 +39,7 @@ pub mod real_redis;
 pub mod relay;
 pub mod resp;
 pub mod sim;
+pub mod stall;
 pub mod wait;
 
 use std::{
@@ -44,13 +48,20 @@ use std::{
     process::Command,
 };
 
-/// Returns the path of one of this repository's binaries in the target directory. Panics if it has not been
-/// built.
+/// Returns the path of one of this repository's programs: in the directory that `MIRAFT_PROGRAMS` names, or else in the
+/// target directory. Panics if it has not been built.
 pub fn binary(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let binary = test.parent().and_then(Path::parent).unwrap().join(name);
-    assert!(binary.is_file(), "build it first: cargo build --release --workspace --bins");
+    let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    let binary = std::env::var_os("MIRAFT_PROGRAMS").map_or_else(beside_tests, PathBuf::from).join(name);
+    assert!(binary.is_file(), "{} is missing; `./run test` and `./run build` make it", binary.display());
     binary
+}
+
+/// Returns a loopback port that no other test takes while this process lives, and that the kernel gives to no
+/// outgoing connection.
+pub fn free_port() -> u16 {
+    let mut ports = std::mem::ManuallyDrop::new(local_cluster::Ports::default());
+    ports.free("127.0.0.1").unwrap()
 }
 
 /// Runs `miraft` with these arguments. Returns its standard output on success, and its exit status and all

@@ -1,5 +1,5 @@
 //! A private network whose hosts are network namespaces, and whose links can drop packets. That needs root, `ip`
-//! and `nft`; without them, the tests that use it are skipped with a message.
+//! and `nft`; without them, the tests that use it are skipped.
 //!
 //! The namespaces have no names and no link to the machine's own network, so tests cannot disturb each other
 //! and leave nothing behind.
@@ -26,8 +26,9 @@ impl Network {
     /// thread and what it starts reach the hosts, so the test needs a single-threaded runtime. Returns `None` if
     /// that is not possible on this machine.
     pub fn new(hosts: u8) -> Option<Self> {
-        let explain =
-            |error: &io::Error| eprintln!("skipped: no network namespaces can be made here: {error}");
+        let explain = |error: &io::Error| {
+            test_kit::skip(format_args!("no network namespaces can be made here: {error}"))
+        };
         Self::create(hosts).inspect_err(explain).ok()
     }
 

@@ -1,8 +1,6 @@
 //! Runs the simulation in CI: seeds that must pass, and planted bugs that must be detected. Reproduce a
 //! failing seed on any machine with `./run sim --from SEED --seeds 1`.
 
-use std::sync::{Mutex, PoisonError};
-
 use miraft_tests::sim::{
     InMemory, Layout,
     suite::{Suite, Verdict},
@@ -13,17 +11,15 @@ const SEEDS: u64 = 30;
 const TRIES: u64 = 30;
 const JOBS: usize = 2;
 
-/// Serializes the simulation suites, because test machines are small.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
 fn run(suite: &Suite) -> Vec<Verdict> {
-    let _only = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    // Simulated time does not suffer from a busy machine, so the runs give way to the tests with real clocks.
+    rustix::process::nice(19).unwrap();
     suite.run(|_| ()).expect("the runs start")
 }
 
 fn suite(seeds: u64, arguments: &[&str]) -> Suite {
     Suite {
-        binary: env!("CARGO_BIN_EXE_sim").into(),
+        binary: miraft_tests::binary("sim"),
         seeds: (1..=seeds).collect(),
         arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
         repeats: 2,

@@ -1,9 +1,7 @@
 //! `miraft cluster doctor`: prints the cluster's problems, their consequences, and how to fix them.
 
-use admin::{
-    doctor::{self, Finding, ProxyAccess, Report, Severity},
-    names,
-};
+use admin::names;
+use doctor::{Finding, ProxyAccess, Report, Severity};
 
 use super::{Outcome, Target};
 use crate::styles;

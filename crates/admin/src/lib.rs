@@ -1,15 +1,14 @@
-//! Administration of a cluster: its status, its activity, its diagnosis, and the checks before a change. Returns data, and prints nothing.
+//! Administration of a cluster: its status, its activity, and the checks before a change. Returns data, and prints nothing.
 //!
 //! [`Admin`] calls meta. [`Overview`] is everything that meta reports, and [`rows`] arranges it for tables and JSON.
 //! Only protobuf messages with plain figures leave this crate.
 
 pub mod activity;
 mod api;
-pub mod doctor;
 pub mod moves;
 pub mod names;
 mod overview;
-mod processes;
+pub mod processes;
 pub mod replicas;
 mod reports;
 pub mod roles;
@@ -23,6 +22,6 @@ pub use self::{
     overview::Overview,
     reports::{
         BehindFormat, ChangeReply, Coordinator, Health, Member, Members, MetaNodeReply, Process, ProcessInfo,
-        ProxyHealth, ReplicaReport, RunningCopy, StoreHealth,
+        ProxyHealth, ReplicaReport, RunningCopy, StoreHealth, best_view,
     },
 };

@@ -5,7 +5,7 @@ use topology::ClusterState;
 use crate::{Health, MetaNodeReply, ProcessInfo, names, reports::best_view};
 
 /// A meta node, storage node or live proxy.
-pub(crate) struct Process<'a> {
+pub struct Process<'a> {
     pub role: &'static str,
     pub name: String,
     pub is_up: bool,
@@ -14,7 +14,7 @@ pub(crate) struct Process<'a> {
 }
 
 /// Returns the meta nodes, then the storage nodes, then the proxies, each sorted by name.
-pub(crate) fn all<'a>(
+pub fn all<'a>(
     metas: &'a [MetaNodeReply],
     state: Option<&ClusterState>,
     health: Option<&'a Health>,

@@ -151,7 +151,7 @@ impl From<v1::MembersResponse> for Members {
 
 /// Returns the most authoritative view of meta's membership: a leader's if there is one, then that of the
 /// highest term, and then a member's own.
-pub(super) fn best_view(metas: &[MetaNodeReply]) -> Option<&Members> {
+pub fn best_view(metas: &[MetaNodeReply]) -> Option<&Members> {
     let views = metas.iter().filter_map(|node| Some((node, node.answer.as_ref().ok()?)));
     let best = views
         .max_by_key(|(node, view)| (view.are_led_from(&node.address), view.term, view.are_from_member()));

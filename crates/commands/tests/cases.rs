@@ -1,14 +1,12 @@
 //! Runs the case scripts in `tests/cases` on the in-memory store and checks that they cover every table row.
 
-mod support;
-
 use std::collections::BTreeSet;
 
+use command_kit::script::{self, Scenario, Step};
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use commands::keyspec::key_flag;
 use commands::{Id, Kind, Spec, resolve, table};
-use support::script::{self, Scenario, Step};
-use support::shard::Shard;
-use support::text::show;
 
 #[test]
 fn every_reply_is_the_expected_one() {

@@ -1,19 +1,12 @@
 //! Checks that random arguments never cause a panic or leave the store inconsistent, and fuzzes the parsers
 //! that commands reach ([`fuzz`]).
 
-mod fuzz;
-#[path = "../../../tests/fuzzer/mod.rs"]
-mod fuzzer;
-#[path = "../../resp/tests/noise/mod.rs"]
-mod noise;
-mod support;
-
+use command_kit::shard::Shard;
 use commands::{CommandError, table, wire};
 use datatypes::collection::ListpackLimits;
-use noise::noise;
 use proptest::prelude::*;
 use resp::Reply;
-use support::shard::Shard;
+use test_kit::noise;
 
 /// Returns true if the command can run without a group's evaluator and is not just a container of
 /// subcommands.

@@ -1,17 +1,15 @@
 //! Compares the case scripts and the command table with real servers.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use command_kit::script::{self, Oracle, Scenario, Step};
+use command_kit::server::{Server, VALKEY};
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use commands::{Args, Spec, introspect, table};
 use datatypes::rdb;
 use resp::Reply;
-use support::script::{self, Oracle, Scenario, Step};
-use support::server::{Server, VALKEY};
-use support::shard::Shard;
-use support::text::show;
 
 const ORACLES: [Oracle; 3] = [Oracle::Any, Oracle::Recent, Oracle::Valkey];
 
@@ -399,7 +397,7 @@ const OTHER_DOCS: [&str; 13] = [
 #[test]
 fn rows_agree_with_command_info() {
     let Some(mut server) = Server::start_recent() else { return };
-    let Some(mut valkey) = Server::start_named(VALKEY, "the rows of the command table") else { return };
+    let Some(mut valkey) = Server::start_named(VALKEY) else { return };
     let (real, of_valkey) = (rows(server.run(&[b"COMMAND"])), rows(valkey.run(&[b"COMMAND"])));
     let (all, mut failures) = (rows(introspect::all_info()), Vec::new());
     for (name, ours) in &all {

@@ -1,11 +1,9 @@
 //! Checks that SORT and GEORADIUS store their result only at the key that their key specs report.
 
-mod support;
-
+use command_kit::shard::Shard;
 use commands::{Args, CommandError, Handler, resolve};
 use proptest::prelude::*;
 use resp::Reply;
-use support::shard::Shard;
 
 /// The option names that the tests also use as keys and hash tags, to confuse the option parser.
 const TAGS: [&str; 8] = ["store", "storedist", "by", "get", "limit", "count", "asc", "alpha"];

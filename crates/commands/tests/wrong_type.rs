@@ -1,9 +1,7 @@
 //! Tests commands on a key that holds a value of another type.
 
-mod support;
-
-use support::shard::Shard;
-use support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 
 fn with_list() -> Shard {
     let mut shard = Shard::default();

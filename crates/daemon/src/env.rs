@@ -72,7 +72,7 @@ impl Env {
         });
         ProcessInfo {
             version: build::VERSION.to_owned(),
-            commit: build::commit().to_owned(),
+            commit: build::current().commit.to_owned(),
             certificates: certificates.collect(),
         }
     }

@@ -8,6 +8,7 @@ extern crate self as daemon;
 pub mod backoff;
 pub mod build;
 pub mod config;
+pub mod console;
 pub mod cores;
 pub mod env;
 pub mod files;

@@ -1,15 +1,12 @@
 //! Fuzzes append-only files and their manifests, through all steps of an import that come before the first write.
 
-#[path = "../../../tests/fuzzer/mod.rs"]
-mod fuzzer;
-
 use std::{collections::BTreeSet, fs, io::Write as _, path::Path};
 
 use datatypes::rdb::{self, file::Key};
 use flate2::{Compression, write::GzEncoder};
 use resp::encode::{put_bulk, put_head};
+use test_kit::fuzzer::{Fuzzer, Part, allocator::Watched, concat, part};
 
-use self::fuzzer::{Fuzzer, Part, allocator::Watched, concat, part};
 use crate::{files, manifest::Manifest, replay::Replay, source::Source, survey::Survey};
 
 #[global_allocator]

@@ -68,16 +68,20 @@ impl LocalCluster {
         let running = layout.members.iter().map(|_| Running::Stopped).collect();
         let env = Env::real().secured(&config.operator, tls::Role::Admin)?;
         let mut cluster = Self { config, dir, layout, env, running, ports, _lock: lock };
-        for at in 0..cluster.running.len() {
-            if cluster.position(cluster.layout.members[at].id)? == at {
-                cluster.start_at(at)?;
-            }
+        for id in cluster.processes() {
+            cluster.start_at(cluster.position(id)?)?;
         }
         Ok(cluster)
     }
 
     pub fn members(&self) -> &[Member] {
         &self.layout.members
+    }
+
+    /// Returns one member for each thread or process. A server is represented by its storage node.
+    pub fn processes(&self) -> Vec<MemberId> {
+        let all = self.layout.members.iter().map(|member| member.id);
+        all.filter(|id| !self.config.servers || id.role == Role::Storage).collect()
     }
 
     /// Returns the absolute path of the directory that holds the cluster's data and logs.
@@ -422,7 +426,7 @@ async fn reserve_layout(config: &Config, dir: &Path) -> anyhow::Result<(Layout, 
     let time_limit = if known.members.is_empty() { Duration::ZERO } else { PORT_TIMEOUT };
     let deadline = Instant::now() + time_limit;
     loop {
-        let (mut layout, mut ports) = (known.clone(), Ports::new());
+        let (mut layout, mut ports) = (known.clone(), Ports::default());
         match layout.grow(config, &mut ports) {
             Ok(()) => return Ok((layout, ports)),
             Err(error) if Instant::now() >= deadline => return Err(error),

@@ -255,7 +255,7 @@ mod tests {
 
     fn grown(config: &Config) -> anyhow::Result<Layout> {
         let mut layout = Layout::load(&config.dir)?;
-        layout.grow(config, &mut Ports::new())?;
+        layout.grow(config, &mut Ports::default())?;
         layout.save(&config.dir)?;
         Ok(layout)
     }
@@ -298,7 +298,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let remembering = Config { proxies: 1, ..Config::on_free_ports(dir.path()) };
         grown(&remembering).unwrap();
-        let other = Ports::new().free(LOOPBACK).unwrap();
+        let other = Ports::default().free(LOOPBACK).unwrap();
         let layout = grown(&Config { port: Some(other), ..remembering }).unwrap();
         let proxy = layout.of_role(Role::Proxy).next().unwrap();
         assert_eq!(proxy.address(Listener::Cluster), Some(format!("{LOOPBACK}:{other}")));

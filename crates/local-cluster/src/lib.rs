@@ -28,4 +28,5 @@ pub use cluster::LocalCluster;
 pub use config::{Bootstrap, Config, Mode};
 pub use layout::{Listener, Member, MemberId, Role};
 pub use manifest::{Manifest, ManifestNode};
+pub use ports::Ports;
 pub use readiness::Progress;

@@ -21,17 +21,20 @@ const FIRST: u16 = 10_000;
 const LAST: u16 = 32_000;
 const ATTEMPTS: usize = 1_000;
 
-pub(crate) struct Ports {
+/// The ports that are reserved until this is dropped.
+pub struct Ports {
     entropy: Arc<dyn Entropy>,
     /// The abstract sockets that reserve the claimed ports.
     held: Vec<UnixListener>,
 }
 
-impl Ports {
-    pub fn new() -> Self {
+impl Default for Ports {
+    fn default() -> Self {
         Self { entropy: Env::real().entropy, held: Vec::new() }
     }
+}
 
+impl Ports {
     /// Picks a random unused port and reserves it.
     pub fn free(&mut self, host: &str) -> anyhow::Result<u16> {
         for _ in 0..ATTEMPTS {

@@ -6,9 +6,6 @@
 
 pub mod config;
 mod early_election;
-#[cfg(test)]
-#[path = "../../../tests/fuzzer/mod.rs"]
-mod fuzzer;
 pub mod log;
 pub mod network;
 mod only_voter;

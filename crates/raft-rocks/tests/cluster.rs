@@ -1,8 +1,6 @@
 //! Tests Raft groups over loopback: elections, replication, snapshots, leadership transfers, and misbehaving
 //! peers.
 
-mod common;
-
 use std::{
     collections::BTreeMap,
     sync::{
@@ -13,7 +11,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, dial, slow_relay_to, small_log, timings, until};
 use futures::{StreamExt, stream};
 use openraft::{
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
@@ -27,6 +24,10 @@ use proto::{
 use raft_rocks::*;
 use tokio::time::Instant;
 use topology::GroupId;
+
+use crate::common::cluster::{
+    Cluster, GROUP, Gate, Node, WAIT, dial, slow_relay_to, small_log, timings, until,
+};
 
 #[tokio::test]
 async fn three_nodes_elect_write_and_survive_their_leader() {

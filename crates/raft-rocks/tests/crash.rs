@@ -1,13 +1,12 @@
 //! Tests log recovery after crashes, power losses, corruption and disk errors.
 
-mod common;
-
 use std::{io, sync::Arc};
 
-use common::{append, entry, id};
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use raft_rocks::*;
 use topology::GroupId;
+
+use crate::common::{append, entry, id};
 
 fn open_with(disk: &SimDisk, options: LogOptions) -> io::Result<LogStore> {
     LogStore::open_on(Arc::new(disk.clone()), options, InlineExecutor::immediate())

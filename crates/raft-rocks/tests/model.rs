@@ -1,14 +1,13 @@
 //! Compares the log with a model under random operations, restarts and power losses.
 
-mod common;
-
 use std::{collections::BTreeMap, sync::Arc};
 
-use common::{append, entry, id};
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use proptest::prelude::*;
 use raft_rocks::*;
 use topology::GroupId;
+
+use crate::common::{append, entry, id};
 
 const GROUPS: u64 = 3;
 

@@ -1,17 +1,16 @@
 //! Tests making one surviving replica the only member of its group.
 
-mod common;
-
 use std::{collections::BTreeSet, io, sync::Arc};
 
-use common::{
+use openraft::{Membership, RaftLogReader, storage::RaftLogStorage};
+use raft_rocks::*;
+use topology::GroupId;
+
+use crate::common::{
     append,
     cluster::{Cluster, GROUP},
     entry, id,
 };
-use openraft::{Membership, RaftLogReader, storage::RaftLogStorage};
-use raft_rocks::*;
-use topology::GroupId;
 
 #[tokio::test]
 async fn the_only_voter_keeps_all_its_entries() {

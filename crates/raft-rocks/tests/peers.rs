@@ -1,13 +1,12 @@
 //! Tests what nodes know about their peers besides Raft (addresses, clocks, disk states), and its effect on
 //! leadership.
 
-mod common;
-
 use std::{collections::BTreeMap, time::Duration};
 
-use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, small_log, timings, until};
 use raft_rocks::*;
 use topology::GroupId;
+
+use crate::common::cluster::{Cluster, GROUP, Gate, Node, WAIT, small_log, timings, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const HOUR_MS: i64 = 3_600_000;

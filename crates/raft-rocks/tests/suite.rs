@@ -1,10 +1,7 @@
 //! Runs openraft's storage test suite against the log, on a real disk and on a simulated one.
 
-mod common;
-
 use std::sync::Arc;
 
-use common::MemoryMachine;
 use openraft::{
     AsyncRuntime, StorageError,
     testing::log::{StoreBuilder, Suite},
@@ -12,6 +9,8 @@ use openraft::{
 use raft_rocks::*;
 use tempfile::TempDir;
 use topology::GroupId;
+
+use crate::common::MemoryMachine;
 
 struct OnDisk;
 

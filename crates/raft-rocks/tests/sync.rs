@@ -1,14 +1,13 @@
 //! Tests that the log syncs every operation before it acknowledges it.
 
-mod common;
-
 use std::{io, sync::Arc, time::Duration};
 
-use common::{append, cluster::until, entry};
 use openraft::{RaftLogReader, storage::RaftLogStorage, type_config::TypeConfigExt};
 use parking_lot::Mutex;
 use raft_rocks::*;
 use topology::GroupId;
+
+use crate::common::{append, cluster::until, entry};
 
 fn open(disk: &SimDisk) -> LogStore {
     let disk = Arc::new(disk.clone());

@@ -1,10 +1,7 @@
 //! Tests that replicas whose directory may be an older copy neither vote nor lead.
 
-mod common;
-
 use std::{fs, path::Path, time::Duration};
 
-use common::cluster::{Cluster, GROUP, Node, WAIT, dial, small_log};
 use openraft::{
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::VoteRequest,
@@ -12,6 +9,8 @@ use openraft::{
 use proto::OwnCluster;
 use raft_rocks::*;
 use topology::GroupId;
+
+use crate::common::cluster::{Cluster, GROUP, Node, WAIT, dial, small_log};
 
 /// Sends the node a pre-vote and a vote request, and returns for each whether the node replied.
 async fn answers_candidates(node: &Node) -> [bool; 2] {

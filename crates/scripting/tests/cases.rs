@@ -1,12 +1,11 @@
 //! Runs the script test cases against the in-memory store and against a real redis-server.
 
-mod support;
-
+use command_kit::script::{self, Oracle, Scenario, Step};
+use command_kit::server::Server;
+use command_kit::text::show;
 use resp::Reply;
-use support::memory::MemoryServer;
-use support::script::{self, Oracle, Scenario, Step};
-use support::server::Server;
-use support::text::show;
+
+use crate::memory::MemoryServer;
 
 #[test]
 fn every_reply_is_the_expected_one() {

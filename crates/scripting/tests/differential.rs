@@ -1,14 +1,13 @@
 //! Compares Redis's Lua libraries with a real redis-server on random arguments, and checks that arbitrary
 //! bytes do no harm.
 
-mod support;
-
 use std::cell::RefCell;
 
+use command_kit::server::Server;
+use command_kit::text::show;
 use proptest::prelude::*;
-use support::memory::MemoryServer;
-use support::server::Server;
-use support::text::show;
+
+use crate::memory::MemoryServer;
 
 fn config(cases: u32) -> ProptestConfig {
     let default = ProptestConfig::default();

@@ -1,14 +1,13 @@
 //! Tests of the limits on scripts' time, memory, stack and reply size, and of the isolation between runs.
 
-mod support;
-
 use std::cell::Cell;
 use std::rc::Rc;
 
+use command_kit::text::show;
 use resp::{Protocol, Reply};
 use scripting::{Limits, Supervisor};
-use support::memory::MemoryServer;
-use support::text::show;
+
+use crate::memory::MemoryServer;
 
 /// A supervisor that kills the script after a given number of polls.
 struct KillAfter(Cell<u32>);
@@ -56,7 +55,7 @@ fn a_script_that_is_stopped_leaves_nothing() {
         let reply = show(&local.eval(script, &["0"]));
         assert!(reply.starts_with(KILLED), "{script}: {reply}");
         assert_eq!(local.run(&[b"GET", b"k"]), Reply::Null, "{script}");
-        local.supervisor = Rc::new(support::memory::NeverStop);
+        local.supervisor = Rc::new(crate::memory::NeverStop);
         assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"");
     }
 }

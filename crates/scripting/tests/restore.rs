@@ -1,11 +1,10 @@
 //! Tests FUNCTION DUMP and RESTORE between this engine and a real redis-server, in both directions.
 
-mod support;
-
+use command_kit::server::Server;
+use command_kit::text::show;
 use resp::Reply;
-use support::memory::MemoryServer;
-use support::server::Server;
-use support::text::show;
+
+use crate::memory::MemoryServer;
 
 const CODE: &str = "#!lua name=lib\nredis.register_function{function_name = 'f', callback = function(keys, args) \
                     return 'some text that is long enough, long enough, long enough to be compressed' end, \

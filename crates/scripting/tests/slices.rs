@@ -1,19 +1,18 @@
 //! Tests of suspending and resuming scripts at every possible point.
 
-mod support;
-
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use command_kit::script::{self, Step};
+use command_kit::text::show;
 use commands::{Cx, Reach};
 use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 use scripting::{Engine, Limits, LogLevel, Request, ScriptContext, ScriptError, Supervisor, TableHost};
-use support::memory::MemoryServer;
-use support::script::{self, Step};
-use support::text::show;
+
+use crate::memory::MemoryServer;
 
 /// A supervisor that ends the time slice at every poll.
 #[derive(Default)]

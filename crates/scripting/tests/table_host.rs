@@ -1,17 +1,16 @@
 //! Tests of the commands that scripts run on a store: which are refused, and which effects are kept or rolled
 //! back.
 
-mod support;
-
 use std::rc::Rc;
 
+use command_kit::text::show;
 use commands::{Cx, Reach};
 use datatypes::mem::MemKv;
 use datatypes::{EncodingLimits, Slot, slot_of};
 use resp::{Protocol, Reply};
 use scripting::{Call, Engine, Host, Limits, LogLevel, Request, ScriptError, TableHost};
-use support::memory::{MemoryServer, NeverStop};
-use support::text::show;
+
+use crate::memory::{MemoryServer, NeverStop};
 
 fn cx() -> Cx {
     Cx {

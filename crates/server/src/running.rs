@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context as _, anyhow};
 use daemon::{
     config::Action,
+    console,
     env::Env,
     http::Site,
     meta_client::MetaClient,
@@ -95,7 +96,7 @@ async fn run(
     if let Some(addr) = &options.http_listen {
         let meta = MetaClient::new(secured.clone(), roles.meta_addresses.clone());
         let site =
-            Site::of_all(env.parts.clone(), roles.running()).with_pages(web_console::pages(&secured, &meta));
+            Site::of_all(env.parts.clone(), roles.running()).with_pages(console::pages(&secured, &meta));
         secured
             .serve(site, addr, ended)
             .await

@@ -137,9 +137,16 @@ proptest! {
                     if matches!(cmd, Command::Cluster { .. }) {
                         continue;
                     }
-                    // Only logs of earlier builds have SetFronts. A master that it leaves without slots may get a share.
-                    if matches!(cmd, Command::SetFronts { .. }) && state.format > 0 && !state.slots_by_hand {
-                        continue;
+                    // While meta shares the slots, a master to which SetFronts assigns none gets a share like any other.
+                    // A repetition takes that share away by hand, and only then has nothing left to change.
+                    if let Command::SetFronts { roles } = cmd && state.format > 0 && !state.slots_by_hand {
+                        let got_share = |(id, role): (&ProxyId, &Role)| {
+                            let assigned = SlotSet::union_of(role.fronts.iter().map(|group| &state.groups[group].slots));
+                            (&state.proxies[id].slots, &state.proxies[id].master_id) != (&assigned, &role.master)
+                        };
+                        if roles.iter().any(got_share) {
+                            state.apply(cmd).expect("what was accepted is accepted again");
+                        }
                     }
                     let after = state.clone();
                     if matches!(cmd, Command::ChangeUsers(_)) {

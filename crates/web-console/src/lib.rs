@@ -11,6 +11,7 @@
 
 mod access;
 mod chart;
+mod findings;
 mod format;
 mod source;
 mod views;
@@ -25,7 +26,12 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use daemon::{env::Env, http::Peer, meta_client::MetaClient};
+use daemon::{
+    console::{Console, FindingCounts},
+    env::Env,
+    http::Peer,
+    meta_client::MetaClient,
+};
 
 use self::{
     access::{Refusal, Viewer},
@@ -48,8 +54,20 @@ enum Form {
     Json,
 }
 
-/// Returns the routes of the console. It asks nobody until a request arrives.
-pub fn pages(env: &Env, meta: &MetaClient) -> Router {
+/// The console, which the program [installs](daemon::console::install) for its servers.
+pub struct WebConsole;
+
+impl Console for WebConsole {
+    fn pages(&self, env: &Env, meta: &MetaClient) -> Router {
+        routes(env, meta)
+    }
+
+    fn finding_counts(&self, env: &Env, meta: &MetaClient) -> FindingCounts {
+        findings::counts(env, meta)
+    }
+}
+
+fn routes(env: &Env, meta: &MetaClient) -> Router {
     let mut router = Router::new();
     for view in View::ALL {
         for (form, path) in [(Form::Page, view.path()), (Form::Json, format!("/api/{}", view.name()))] {

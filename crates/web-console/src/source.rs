@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use admin::{
     Admin,
     activity::{BackupList, Observation},
-    doctor::{Checkup, Report},
     rows::status::Summary,
 };
 use daemon::{env::Env, meta_client::MetaClient};
+use doctor::{Checkup, Report};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},

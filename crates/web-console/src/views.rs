@@ -4,13 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use admin::{
     activity::{BackupList, Cluster, Event, History, Keys, Observation, SlowCommand},
-    doctor::{Finding, Report, Severity},
     moves::MoveRow,
     names,
     rows::groups::GroupRow,
 };
 use askama::Template;
 use commands::Id;
+use doctor::{Finding, Report, Severity};
 use serde_json::json;
 use topology::{Backups, SLOT_COUNT};
 

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, path::absolute, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use daemon::{
+    console,
     env::Env,
     grpc,
     http::{Readiness, Site},
@@ -64,9 +65,8 @@ pub(super) async fn run(
     let shown = env.show(Role::Meta, Default::default(), &readiness);
     if let Some(addr) = &options.http_listen {
         let client = MetaClient::new(env.clone(), vec![identity.address.clone()]);
-        let serving = env
-            .serve(Site::of(&shown).with_pages(web_console::pages(&env, &client)), addr, stop.clone())
-            .await;
+        let serving =
+            env.serve(Site::of(&shown).with_pages(console::pages(&env, &client)), addr, stop.clone()).await;
         serving.with_context(|| format!("http_listen: {addr}"))?;
     }
     let router = referral::router(identity.id, peers.clone(), server.contacts.clone())?;

@@ -2,6 +2,7 @@
 //! operations.
 //!
 //! Invariants:
+//! - entries are applied in the order of the log, and no published version or counter of ids ever falls;
 //! - an entry's effect is published before its proposer gets the result;
 //! - the log is purged only up to a durable checkpoint, and a restart replays the entries after it;
 //! - an entry that cannot be decoded stops the node, because skipping it would let replicas diverge.
@@ -111,7 +112,24 @@ impl MetaMachine {
         Ok(serde_json::to_vec(&answer)?.into())
     }
 
+    /// Panics unless the document continues what was published. Processes ignore a version that is not newer than theirs,
+    /// and a reused replica id could elect itself.
+    fn assert_continues(&self) {
+        let Document { state, libraries, .. } = &self.document;
+        let published = self.published.borrow();
+        for (what, before, now) in [
+            ("version of the cluster state", published.state.version.0, state.version.0),
+            ("next id", published.state.next_id, state.next_id),
+            ("version of the libraries", self.libraries.borrow().version, libraries.version),
+        ] {
+            assert!(before <= now, "the {what} falls from {before} to {now}");
+        }
+        let cluster_id = &published.state.cluster_id;
+        assert!(cluster_id.is_empty() || *cluster_id == state.cluster_id, "the id of the cluster changes");
+    }
+
     fn publish(&self) {
+        self.assert_continues();
         let current = &self.document.libraries;
         self.libraries.send_if_modified(|published| {
             let newer = published.version != current.version;
@@ -168,6 +186,12 @@ impl RaftStateMachine<TypeConfig> for MetaMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            let applied = self.document.applied.map(|id| id.index);
+            assert!(
+                applied < Some(entry.log_id.index),
+                "entry {} is applied after {applied:?}",
+                entry.log_id
+            );
             let answer = match &entry.payload {
                 EntryPayload::Blank => Bytes::new(),
                 EntryPayload::Normal(payload) => self.apply_normal(payload)?,
@@ -290,4 +314,21 @@ fn decode(json: &[u8]) -> io::Result<Document> {
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the version of the cluster state falls from 2 to 1")]
+    fn an_older_version_is_never_published() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut machine, _watches) =
+            MetaMachine::open(dir.path().join("state"), OwnCluster::default()).unwrap();
+        for version in [2, 1] {
+            machine.document.state.version = topology::Version(version);
+            machine.publish();
+        }
+    }
 }

@@ -1,12 +1,10 @@
 //! The Prometheus metrics of the whole cluster, which only meta's leader has: the figures of the console, without the
 //! names of keys.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
-use admin::{
-    Health,
-    doctor::{Checkup, Severity},
-};
+use admin::Health;
+use daemon::console::FindingCounts;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -16,15 +14,12 @@ use proto::v1::{ClusterActivity, Sample, cluster_event::Kind, move_status::Phase
 
 use super::Service;
 
-/// The age at which a scrape has the doctor examine the cluster again, and that at which its findings are left out.
-const CHECKUP_EVERY: Duration = Duration::from_secs(60);
-const CHECKUP_AGE_MAX: Duration = Duration::from_secs(600);
 /// The number of keys and of prefixes that have a series.
 const RANKS: usize = 10;
 
 pub(crate) struct ClusterMetrics {
     pub service: Service,
-    pub checkup: Checkup,
+    pub finding_counts: FindingCounts,
 }
 
 impl fmt::Debug for ClusterMetrics {
@@ -148,17 +143,8 @@ impl ClusterMetrics {
     }
 
     fn encode_findings(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let Some((_, report)) = self.checkup.report(CHECKUP_EVERY).filter(|(age, _)| *age < CHECKUP_AGE_MAX)
-        else {
-            return Ok(());
-        };
-        let counts = [Severity::Error, Severity::Warning, Severity::Notice].map(|severity| {
-            labelled(
-                "severity",
-                severity.name(),
-                report.findings.iter().filter(|it| it.severity == severity).count() as f64,
-            )
-        });
+        let Some(counts) = (self.finding_counts)() else { return Ok(()) };
+        let counts = counts.into_iter().map(|(severity, count)| labelled("severity", severity, count as f64));
         gauge(
             encoder,
             "findings",

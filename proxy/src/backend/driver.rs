@@ -16,7 +16,6 @@ use daemon::env::Env;
 use proto::v1::{Batch, BatchReply, Changed, DataReply, DataRequest, LeaderHint};
 use tokio::{
     sync::Notify,
-    task::spawn_local,
     time::{Instant, sleep},
 };
 use topology::{GroupId, StoreId};
@@ -26,6 +25,7 @@ use super::{
     node::Node,
     one_shot::{Lost, OneShots},
     router::{BatchId, BatchRouter, Effects, Limits},
+    vital::spawn_vital,
 };
 use crate::{
     backend_api::{Delay, Sink, deliver},
@@ -115,8 +115,8 @@ impl Driver {
             stream_broke: Notify::new(),
             timer_changed: Notify::new(),
         });
-        spawn_local(driver.clone().run_timers());
-        spawn_local(driver.clone().follow_topology(topologies));
+        spawn_vital(driver.clone().run_timers());
+        spawn_vital(driver.clone().follow_topology(topologies));
         driver
     }
 
@@ -287,7 +287,7 @@ impl Driver {
         let mut nodes = self.nodes.borrow_mut();
         let node = nodes.entry(store).or_insert_with(|| {
             let node = Node::new(store);
-            spawn_local(node.clone().run(self.clone()));
+            spawn_vital(node.clone().run(self.clone()));
             node
         });
         node.clone()

@@ -18,6 +18,7 @@ mod prober;
 mod router;
 #[cfg(test)]
 mod tests;
+mod vital;
 
 use std::{rc::Rc, sync::Arc};
 

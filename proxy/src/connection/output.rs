@@ -200,6 +200,11 @@ impl Output {
             return;
         }
         let Some(token) = anchor else { return self.buffer.extend_from_slice(message) };
+        let earliest = self.messages.back().map_or(self.first, |(last, _)| *last);
+        assert!(
+            earliest <= token,
+            "a message would follow reply {token}, but must not precede reply {earliest}"
+        );
         self.held += message.len();
         match self.messages.back_mut().filter(|(last, _)| *last == token) {
             Some((_, messages)) => messages.extend_from_slice(message),
@@ -242,6 +247,8 @@ impl Output {
         let bytes = if pending.silent { Bytes::new() } else { bytes };
         self.window.record(bytes.len());
         if token > self.first {
+            let is_behind_pending = matches!(self.queue.front(), Some(Entry::Pending(_)));
+            assert!(is_behind_pending, "reply {token} waits for a reply that has already arrived");
             self.held += bytes.len();
             self.queue[(token - self.first) as usize] = Entry::Ready(bytes);
             return Some(completed);
@@ -266,8 +273,11 @@ impl Output {
             self.held -= messages.len();
             self.buffer.extend_from_slice(&messages);
         }
-        if self.queue.is_empty() && self.queue.capacity() > ENTRIES_KEPT {
-            self.queue = VecDeque::new();
+        if self.queue.is_empty() {
+            assert_eq!(self.held, 0, "replies or messages are held back behind no command");
+            if self.queue.capacity() > ENTRIES_KEPT {
+                self.queue = VecDeque::new();
+            }
         }
     }
 
@@ -363,6 +373,15 @@ mod tests {
         }
         assert_eq!(output.buffer, b":0\r\n:1\r\n:2\r\n:3\r\n:5\r\n");
         assert_eq!((output.queue_len(), output.held), (0, 0));
+    }
+
+    #[test]
+    #[should_panic(expected = "must not precede")]
+    fn a_message_that_would_overtake_another_fails_an_assertion() {
+        let mut output = Output::default();
+        let [first, second] = [(); 2].map(|()| open(&mut output));
+        output.push_message(Some(second), b"earlier");
+        output.push_message(Some(first), b"later");
     }
 
     fn message(output: &mut Output, text: &str) {

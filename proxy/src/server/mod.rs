@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, net::SocketAddr, rc::Rc, sync::Arc, time::Durat
 
 use anyhow::Context as _;
 use daemon::{
+    console,
     env::Env,
     http::{Readiness, Site},
     meta_client::MetaClient,
@@ -112,7 +113,7 @@ async fn run_until_stopped(
     registry.register_collector(Box::new(ProxyMetrics::new(shared.clone())));
     let shown = env.show(daemon::tls::Role::Proxy, registry, &readiness);
     if let Some(addr) = &options.http_listen {
-        let site = Site::of(&shown).with_pages(web_console::pages(&env, &meta));
+        let site = Site::of(&shown).with_pages(console::pages(&env, &meta));
         let bound = env.serve(site, addr, closing.clone()).await;
         addresses.http = Some(bound.with_context(|| format!("http_listen: cannot bind {addr}"))?);
     }

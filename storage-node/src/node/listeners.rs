@@ -5,6 +5,7 @@ use std::{io, sync::Arc};
 
 use anyhow::anyhow;
 use daemon::{
+    console,
     env::{Env, Listener},
     grpc,
     http::{Part, Readiness, Site},
@@ -57,7 +58,7 @@ impl Listeners {
             env.show(Role::Storage, super::metrics::registry(state, options.data_dir.clone()), readiness);
         let http = match &options.http_listen {
             Some(addr) => {
-                let site = Site::of(&shown).with_pages(web_console::pages(env, meta));
+                let site = Site::of(&shown).with_pages(console::pages(env, meta));
                 let bound = env.serve(site, addr, end.clone()).await;
                 Some(bound.map_err(|error| bind_error("http_listen", addr, &error))?)
             }

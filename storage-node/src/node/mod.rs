@@ -34,12 +34,12 @@ use daemon::{
     meta_client::MetaClient,
     service::{Service, Serving, Started},
 };
+use planted::Planted;
 use raft_rocks::{HeartbeatWatchdog, LogStore};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup,
-    faults::Faults,
     group::{Blocking, ReplicaConfig},
     options::Options,
     replicas::Replicas,
@@ -64,7 +64,7 @@ pub struct Addresses {
 
 /// Settings that only tests and the simulation change.
 pub struct TestSwitches {
-    pub faults: Faults,
+    pub planted: Planted,
     pub blocking: Blocking,
     /// A simulated disk for the log, written on the caller's runtime. `None` selects the real disk.
     pub log_disk: Option<(raft_rocks::SimDisk, raft_rocks::InlineExecutor)>,
@@ -72,7 +72,7 @@ pub struct TestSwitches {
 
 impl Default for TestSwitches {
     fn default() -> Self {
-        Self { faults: Faults::default(), blocking: Blocking::Threads, log_disk: None }
+        Self { planted: Planted::default(), blocking: Blocking::Threads, log_disk: None }
     }
 }
 
@@ -111,7 +111,7 @@ async fn run_node(
     started(listeners.addresses.clone());
 
     let cluster = state.registry.cluster().clone();
-    let admission = Admission::new(&options, &env, meta, cluster, &listeners.advertise, switches.faults)?;
+    let admission = Admission::new(&options, &env, meta, cluster, &listeners.advertise, switches.planted)?;
     let is_simulated = switches.log_disk.is_some();
     let mut simulated_log = None::<LogStore>;
     while !stop.is_cancelled() {

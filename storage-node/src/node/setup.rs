@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use daemon::{env::Env, grpc, memory};
 use parking_lot::Mutex;
+use planted::Bug;
 use proto::v1::Latencies;
 use raft_rocks::{LogOptions, LogStore, NodeHealth, Peers, Registry, TimedExecutor};
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ impl NodeState {
         let registry = self.registry.clone();
         let peers =
             Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
-        let slack = if switches.faults.old_leases { Duration::MAX } else { options.slack() };
+        let slack = if switches.planted.has(Bug::OldLeases) { Duration::MAX } else { options.slack() };
         Ok(ReplicaConfig {
             delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
             scan_cache: Budget::new(memory.scan_cache),
@@ -87,7 +88,7 @@ impl NodeState {
             report: Arc::default(),
             events: self.events.clone(),
             archived: self.backups.archived.clone(),
-            faults: switches.faults,
+            planted: switches.planted,
         })
     }
 }
@@ -99,7 +100,7 @@ pub fn open_log(
     switches: &mut TestSwitches,
 ) -> anyhow::Result<LogStore> {
     let log_options = LogOptions {
-        durability: if switches.faults.fsync_lie { Durability::Os } else { options.durability },
+        durability: if switches.planted.has(Bug::FsyncLie) { Durability::Os } else { options.durability },
         segment_bytes: options.log_segment_bytes,
         ..LogOptions::default()
     };

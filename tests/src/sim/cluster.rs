@@ -9,10 +9,11 @@ use std::{
 };
 
 use daemon::{config::Options, service::Service as _};
+use planted::Planted;
 use raft_rocks::{InlineExecutor, SimDisk};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use storage_node::{Blocking, Faults, TestSwitches};
+use storage_node::{Blocking, TestSwitches};
 use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
@@ -205,7 +206,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 struct Common {
     seed: u64,
     trace: Trace,
-    faults: Faults,
+    planted: Planted,
     /// The host:port of each meta node.
     metas: Vec<String>,
     observer: Observer,
@@ -222,7 +223,7 @@ impl Cluster {
         sim: &mut Sim<'_>,
         seed: u64,
         layout: Layout,
-        faults: Faults,
+        planted: Planted,
         trace: &Trace,
         root: &Path,
     ) -> Self {
@@ -236,7 +237,7 @@ impl Cluster {
         let metas = processes.iter().filter(|process| process.has(Role::Meta));
         let metas = metas.map(|process| format!("{}:{META_PORT}", process.name)).collect();
         let observer = Observer { counts: Default::default(), trace: trace.clone() };
-        let common = Rc::new(Common { seed, trace: trace.clone(), faults, metas, observer });
+        let common = Rc::new(Common { seed, trace: trace.clone(), planted, metas, observer });
         for process in processes.iter().cloned() {
             let common = common.clone();
             sim.host(process.name.clone(), move || live(process.clone(), common.clone()));
@@ -274,7 +275,7 @@ async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
         Some((disk.clone(), InlineExecutor::new(move || disk_delays(&mut rng))))
     };
     let own_disk = log_disk(&process.disk.borrow(), "disk");
-    let storage = |log_disk| TestSwitches { faults: common.faults, blocking: Blocking::Inline, log_disk };
+    let storage = |log_disk| TestSwitches { planted: common.planted, blocking: Blocking::Inline, log_disk };
     let serving = match process.role {
         Role::Meta => meta_options(&process, &common).run(env, own_disk, Box::new(drop), stop.clone()),
         Role::Store => {

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use planted::Planted;
 use serde::{Deserialize, Serialize};
-use storage_node::Faults;
 use turmoil::Sim;
 
 use super::{
@@ -39,7 +39,7 @@ pub struct Plan {
     /// True if slots move between groups while the faults are injected.
     pub moves: bool,
     /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
-    pub faults: Faults,
+    pub planted: Planted,
     /// An optional file that gets one line per event, for comparing two runs that diverged.
     pub trace_file: Option<PathBuf>,
 }
@@ -129,7 +129,7 @@ impl World<'_> {
             .tcp_capacity(SOCKET_CAPACITY)
             .enable_random_order()
             .build();
-        let cluster = Cluster::start(&mut sim, plan.seed, plan.layout, plan.faults, &trace, root);
+        let cluster = Cluster::start(&mut sim, plan.seed, plan.layout, plan.planted, &trace, root);
         let shared = Shared::new(plan.seed, &cluster, trace.clone());
         sim.client("client-0", client::warden(shared.clone()));
         for id in 1..=CLIENTS {

@@ -1,6 +1,4 @@
 //! Backups in a real S3 server that fails, stalls, is slow or does not delete, and the choice of that server.
-//!
-//! The large and the long case only run with `MIRAFT_SLOW_TESTS=1`.
 
 use std::{
     process::Command,
@@ -26,10 +24,6 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time, in milliseconds, that a proxy gives a command with the largest value on a busy machine.
 const DEADLINE_MS: u64 = 60_000;
 
-fn is_slow_wanted() -> bool {
-    std::env::var_os("MIRAFT_SLOW_TESTS").is_some()
-}
-
 /// Stores and returns a value of `mib` MiB that cannot be compressed. In a hash it stays one record.
 async fn set_large(cluster: &TestCluster, mib: usize) -> Vec<u8> {
     let mut random = Rng::new(0, "large");
@@ -42,9 +36,8 @@ async fn set_large(cluster: &TestCluster, mib: usize) -> Vec<u8> {
 }
 
 /// Restores the newest moment into a new cluster, and panics unless it has the large value.
-async fn assert_restores_large(source: &TestCluster, setup: &Setup, value: &[u8]) {
-    let target =
-        Setup::without_archive().option(Role::Proxy, "deadline_ms", DEADLINE_MS).start_beside(source).await;
+async fn assert_restores_large(setup: &Setup, value: &[u8]) {
+    let target = Setup::without_archive().option(Role::Proxy, "deadline_ms", DEADLINE_MS).start().await;
     let restore = Running::start(Some(&target), &format!("restore --archive {}", setup.archive()));
     restore.end_within(SLOW_TIMEOUT).await.ok();
     assert!(target.connect().await.run("HGET large field").await.unwrap().bytes() == Some(value));
@@ -69,7 +62,7 @@ async fn errors_a_stall_and_lost_replies_cost_a_copy_and_a_restore_only_their_re
     assert_eq!(gateway.count(|line, _| line.contains("partNumber=1")), 1);
 
     gateway.script([("/settings", 8, SLOW_DOWN), ("/1-", 20, Fate::Cut(1 << 20))]);
-    assert_restores_large(&cluster, &setup, &value).await;
+    assert_restores_large(&setup, &value).await;
     assert!(gateway.count(|_, fate| fate == Fate::Cut(1 << 20)) > 10);
 
     // The same server through TLS.
@@ -159,8 +152,9 @@ async fn an_endpoint_gets_the_requests_but_never_the_role_of_the_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "sends 512 MiB through a slow link"]
 async fn a_value_of_512_mib_goes_through_a_slow_link_in_a_tail_and_in_a_copy() {
-    let Some(weed) = (if is_slow_wanted() { Weed::start().await } else { None }) else { return };
+    let Some(weed) = Weed::start().await else { return };
     let setup = Setup::s3(&weed.gateway.address, BUCKET).option(Role::Proxy, "deadline_ms", DEADLINE_MS);
     let cluster = setup.start().await;
     moments::begin(&cluster).await;
@@ -173,16 +167,17 @@ async fn a_value_of_512_mib_goes_through_a_slow_link_in_a_tail_and_in_a_copy() {
     weed.gateway.set(|_| Fate::Slow(12 << 20));
     moments::next(&cluster).await;
     assert_eq!(items(&backup_json(&cluster, "list").await, "copies").len(), 1);
-    assert_restores_large(&cluster, &setup, &value).await;
+    assert_restores_large(&setup, &value).await;
 
     weed.gateway.script([]);
     Running::start(Some(&cluster), "now").end_within(SLOW_TIMEOUT).await.ok();
-    assert_restores_large(&cluster, &setup, &value).await;
+    assert_restores_large(&setup, &value).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "lets the archive fail for minutes"]
 async fn a_copy_and_a_restore_outlast_minutes_of_errors_and_stalls() {
-    let Some(weed) = (if is_slow_wanted() { Weed::start().await } else { None }) else { return };
+    let Some(weed) = Weed::start().await else { return };
     let setup = Setup::s3(&weed.gateway.address, BUCKET).nodes(3).groups(3);
     let cluster = setup.start().await;
     send_all(&mut cluster.connect().await, filler("key", 1000, 1000)).await;
@@ -203,7 +198,7 @@ async fn a_copy_and_a_restore_outlast_minutes_of_errors_and_stalls() {
     moments::next(&cluster).await;
     assert!(items(&backup_json(&cluster, "list").await, "gaps").is_empty());
 
-    let target = Setup::without_archive().start_beside(&cluster).await;
+    let target = Setup::without_archive().start().await;
     fail_for_three_minutes();
     let restore = Running::start(Some(&target), &moments::restoring(setup.archive(), "outlasting"));
     restore.end_within(SLOW_TIMEOUT).await.ok();

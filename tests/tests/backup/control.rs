@@ -16,6 +16,7 @@ use miraft_tests::{
     wait,
 };
 use serde_json::{Value as Json, json};
+use test_kit::tool;
 
 use crate::support::{Running, Setup, TIMEOUT, backup, backup_alone, backup_json};
 
@@ -154,8 +155,9 @@ async fn the_policy_records_moments_and_deletes_old_copies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bgsave_is_one_copy_for_all_proxies() {
     let dir = tempfile::tempdir().unwrap();
-    let configure = |config| Config { proxies: 2, ..Setup::directory(dir.path()).configure(config) };
-    let mut cluster = with_archive(TestCluster::start_small(configure).await).await;
+    let configure =
+        |config| Config { proxies: 2, ..Setup::directory(dir.path()).separate().configure(config) };
+    let mut cluster = with_archive(TestCluster::start_with(configure).await).await;
     let mut one = cluster.connect().await;
     let mut other = Connection::open(&cluster.proxy_address(2, Listener::Plain)).await.unwrap();
     run(&mut one, "SET key value").await;
@@ -199,7 +201,7 @@ async fn bgsave_is_one_copy_for_all_proxies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_outlives_its_command_and_the_leaders() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = with_archive(Setup::directory(dir.path()).start().await).await;
+    let mut cluster = with_archive(Setup::directory(dir.path()).separate().start().await).await;
     let (meta, storage) = (MemberId::meta(1), MemberId::storage(1));
     cluster.kill(storage).unwrap();
     assert_eq!(backup_json(&cluster, "now --no-wait").await["complete"], false);
@@ -223,7 +225,7 @@ async fn a_request_outlives_its_command_and_the_leaders() {
 async fn failures_are_reported_until_the_archive_is_back_or_forgotten() {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("not-mounted");
-    let mut cluster = with_archive(Setup::directory(&archive).start().await).await;
+    let mut cluster = with_archive(Setup::directory(&archive).separate().start().await).await;
     let mut client = cluster.connect().await;
     let is_reported = async || findings(&cluster).contains("no copy can be made");
     wait::until_true("the doctor reports the missing directory", TIMEOUT, is_reported).await;
@@ -286,7 +288,7 @@ async fn miraft_dev_makes_encrypted_backups_with_tls_roles() {
         backup_alone(&format!("{words} --dir {}/miraft-data", dir.path().display())).await
     };
     assert_has(&of_dev("now").await.ok(), "complete");
-    let mut save = Command::new("redis-cli");
+    let mut save = tool("redis-cli");
     let saved = save.args(plain.split(' ')).arg("SAVE").current_dir(dir.path()).output().unwrap();
     assert_eq!(saved.stdout, b"OK\n", "{saved:?}");
     of_dev("policy --moment-every 1s").await.ok();

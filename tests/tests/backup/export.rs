@@ -11,7 +11,7 @@ use std::{
 
 use local_cluster::{Config, Listener, LocalCluster, MemberId, Role};
 use miraft_tests::{
-    cluster::{TestCluster, three_groups},
+    cluster::{TestCluster, all_masters, separate, three_groups},
     miraft,
     real_redis::RealRedis,
     relay::Relay,
@@ -19,6 +19,7 @@ use miraft_tests::{
     wait,
 };
 use tempfile::NamedTempFile;
+use test_kit::tool;
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +33,7 @@ const NAMESPACES: [(&str, usize); 3] = [("ns:", 1), ("ns:few", 3), ("ns:many", 3
 
 fn redis_cli(address: &str) -> Command {
     let (host, port) = address.rsplit_once(':').unwrap();
-    let mut command = Command::new("redis-cli");
+    let mut command = tool("redis-cli");
     command.args(["-h", host, "-p", port]);
     command
 }
@@ -151,17 +152,16 @@ fn assert_same(found: &[String], expected: &[String]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_backup_has_every_key_in_one_file() {
-    let cluster = TestCluster::start_with(|config| config.option(Role::Meta, "groups", 2)).await;
+    let cluster = TestCluster::start_with(|config| all_masters(config).option(Role::Meta, "groups", 2)).await;
     let (client, dir) = (&mut cluster.connect().await, tempfile::tempdir().unwrap());
     cluster.miraft("cluster namespaces add ns:*").unwrap();
     for db in DATABASES {
         fill(client, db).await;
     }
     let seed = cluster.proxy_address(1, Listener::Cluster);
-    let output = block_in_place(|| {
-        Command::new("redis-cli").args(["--cluster", "backup", &seed]).arg(dir.path()).output()
-    })
-    .unwrap();
+    let output =
+        block_in_place(|| tool("redis-cli").args(["--cluster", "backup", &seed]).arg(dir.path()).output())
+            .unwrap();
     assert!(output.status.success(), "{output:?}");
     let replica = &mut Connection::open(&seed).await.unwrap();
     play(replica, "REPLCONF capa eof => OK").await;
@@ -187,7 +187,7 @@ async fn a_cluster_backup_has_every_key_in_one_file() {
 // covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_type_arrives_in_redis_and_in_another_cluster() {
-    let source = TestCluster::start_small(three_groups).await;
+    let source = TestCluster::start_with(three_groups).await;
     let client = &mut source.connect().await;
     let (_redis, mut loaded) = load(&export(&source)).await;
     play(&mut loaded, "DBSIZE => 0").await;
@@ -224,7 +224,7 @@ async fn every_type_arrives_in_redis_and_in_another_cluster() {
     }
     drop(source);
 
-    let target = TestCluster::start_small(|config| config.option(Role::Meta, "groups", 2)).await;
+    let target = TestCluster::start_with(|config| config.option(Role::Meta, "groups", 2)).await;
     let client = &mut target.connect().await;
     // The namespaces arrive as ordinary hashes first, and then as namespaces.
     for (file, rule) in files.iter().zip(["other:*", "ns:*"]) {
@@ -290,7 +290,7 @@ async fn assert_instants(cluster: &TestCluster, count: usize) {
 async fn every_export_under_load_is_one_instant() {
     for reads in ["lease", "quorum"] {
         let cluster =
-            TestCluster::start_small(|config| three_groups(config).option(Role::Storage, "reads", reads))
+            TestCluster::start_with(|config| three_groups(config).option(Role::Storage, "reads", reads))
                 .await;
         assert_instants(&cluster, 10).await;
     }
@@ -305,7 +305,7 @@ async fn an_export_is_one_instant_although_the_groups_are_reached_at_different_t
         |number: u64| if IS_READY.load(SeqCst) && number.is_multiple_of(3) { 30..=30 } else { 0..=0 };
     let relay = Relay::start_with(delay_ms).await.unwrap();
     let behind_relay = |config| {
-        let config = three_groups(Config { meta: 1, nodes: 1, proxies: 1, ..config });
+        let config = three_groups(Config { meta: 1, nodes: 1, proxies: 1, ..separate(config) });
         config.option(Role::Storage, "advertise", relay.address()).option(Role::Storage, "durability", "os")
     };
     let connect =
@@ -357,7 +357,7 @@ fn frozen_copies(cluster: &TestCluster) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_that_cannot_finish_fails_and_frees_the_nodes() {
-    let mut cluster = TestCluster::start_small(|config| three_groups(config).with_tls().unwrap()).await;
+    let mut cluster = TestCluster::start_separate(|config| three_groups(config).with_tls().unwrap()).await;
     let client = &mut cluster.connect().await;
     // This is more than all buffers between a storage node and the reader of redis-cli's output.
     for number in 0..32 {
@@ -393,7 +393,7 @@ async fn an_export_that_cannot_finish_fails_and_frees_the_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_reader_of_all_keys_on_the_plain_listener_gets_a_file() {
-    let cluster = TestCluster::start_small(|config| config).await;
+    let cluster = TestCluster::start().await;
     let client = &mut cluster.connect().await;
     play(client, "SET secret 1 => OK").await;
     for (rules, refusal) in [

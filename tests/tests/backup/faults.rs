@@ -89,7 +89,7 @@ async fn assert_unbroken(cluster: &TestCluster, copies: usize) {
 pub async fn assert_restorable(cluster: &TestCluster, setup: &Setup) {
     let moment = moments::next(cluster).await;
     backup(cluster, "verify --read").await.ok();
-    let target = Setup::without_archive().start_beside(cluster).await;
+    let target = Setup::without_archive().start().await;
     moments::restore(&target, setup.archive(), &moment).await;
     assert_same_contents(&target, cluster).await;
 }
@@ -98,7 +98,7 @@ pub async fn assert_restorable(cluster: &TestCluster, setup: &Setup) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_is_an_instant_and_the_chain_survives_failovers() {
     let archive = tempfile::tempdir().unwrap();
-    let setup = Setup::directory(&archive).nodes(3).groups(3);
+    let setup = Setup::directory(&archive).nodes(3).groups(3).separate();
     let mut cluster = setup.start().await;
     let mut writers = Writers::start(&cluster).await;
     moments::begin(&cluster).await;
@@ -121,7 +121,7 @@ async fn every_moment_is_an_instant_and_the_chain_survives_failovers() {
     writers.stop().await;
     assert_unbroken(&cluster, 1).await;
 
-    let target = Setup::without_archive().groups(2).start_beside(&cluster).await;
+    let target = Setup::without_archive().groups(2).start().await;
     let list = backup_json(&cluster, "list --moments").await;
     for moment in items(&list, "moments").iter().map(|id| id.as_str().unwrap()) {
         let known = bounds.iter().find(|(id, ..)| id == moment);
@@ -161,7 +161,7 @@ async fn an_archive_in_s3_catches_up_after_a_cut_and_after_503() {
     let elsewhere = Setup::s3(&s3.relay.address(), "absent");
     let said = backup_alone(&format!("list --archive {}", elsewhere.archive())).await.failed();
     assert!(said.contains("no such bucket") && !said.contains(SECRET_ACCESS_KEY), "{said}");
-    let other = elsewhere.start_beside(&cluster).await;
+    let other = elsewhere.start().await;
     moments::wait_for_archive(&other).await;
     assert_now_fails(&other, "no such bucket").await;
 }

@@ -48,7 +48,7 @@ impl Disks {
     /// Configures a cluster to live on these disks, and to come back quickly.
     fn carry(&self, setup: &Setup, config: Config) -> Config {
         NODES.into_iter().zip(&self.0).for_each(|(node, disk)| disk.give_to(node, &config));
-        let mut config = setup.clone().nodes(3).configure(config);
+        let mut config = setup.clone().nodes(3).separate().configure(config);
         for (key, ms) in [("heartbeat_ms", 50), ("election_min_ms", 200), ("election_max_ms", 350)] {
             config = config.option(Role::Storage, key, ms).option(Role::Meta, key, ms);
         }
@@ -108,7 +108,7 @@ impl Promised {
 async fn power_cuts_during_copies_and_tails_lose_nothing() {
     let Some(disks) = Disks::mount() else { return };
     let setup = Setup::directory(disks.archive()).groups(3).option(Role::Storage, "archive_rate", 1 << 20);
-    let mut cluster = TestCluster::start_small(|config| disks.carry(&setup, config)).await;
+    let mut cluster = TestCluster::start_with(|config| disks.carry(&setup, config)).await;
     let folder = disks.archive().join(cluster.state().await.unwrap().cluster_id);
     send_all(&mut cluster.connect().await, filler("key", 1000, 1000)).await;
     let (mut writers, mut promised) = (Writers::start(&cluster).await, Promised::default());
@@ -144,7 +144,7 @@ async fn power_cuts_during_copies_and_tails_lose_nothing() {
     let list = backup_json(&cluster, "list").await;
     assert_eq!(["ranges", "gaps"].map(|name| items(&list, name).len()), [1, 0], "{list}");
     backup(&cluster, "verify --read").await.ok();
-    let target = Setup::without_archive().groups(2).start_beside(&cluster).await;
+    let target = Setup::without_archive().groups(2).start().await;
     moments::restore(&target, setup.archive(), &last).await;
     assert_same_contents(&target, &cluster).await;
 }
@@ -184,7 +184,7 @@ async fn power_cuts_during_a_restore_open_no_part_of_it() {
     let expected = contents(&source).await;
 
     let mut target =
-        source.start_beside(|config| disks.carry(&Setup::without_archive().groups(2), config)).await;
+        TestCluster::start_with(|config| disks.carry(&Setup::without_archive().groups(2), config)).await;
     // The command loses power too, and leaves its scratch directory behind.
     let scratch = tempfile::tempdir().unwrap();
     let restore =

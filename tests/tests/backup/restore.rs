@@ -142,7 +142,7 @@ async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     without_json(&mut client).await;
 
     for groups in [1, 5] {
-        let target = setup.clone().groups(groups).start_beside(&source).await;
+        let target = setup.clone().groups(groups).start().await;
         play(&mut target.connect().await, "ACL SETUSER both on >new +ping => OK\nACL SETUSER own on => OK")
             .await;
         let report = backup_json(&target, &format!("restore --at {moment}")).await;
@@ -181,7 +181,7 @@ async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     assert_eq!(fs::read_dir(&files).unwrap().count(), 0);
     assert_says(&backup_alone(&words).await.ok(), &["RDB version 12"]);
     assert_says(&backup_alone(&words).await.failed(), &["exists"]);
-    let target = Setup::without_archive().start_beside(&source).await;
+    let target = Setup::without_archive().start().await;
     miraft(["import", &file, "--to", &target.plain()]).unwrap();
     let mut client = target.connect().await;
     play(&mut client, "HLEN wide => 200\nDEL wide => 1\nFCALL answer 0 => 42\nSELECT 9 => OK").await;
@@ -203,7 +203,7 @@ async fn the_moments_around_a_flushall_are_restored_and_verified() {
     let after = next_moment(&mut client, &archive).await;
     backup(&source, "policy --off").await.ok();
 
-    let target = Setup::without_archive().start_beside(&source).await;
+    let target = Setup::without_archive().start().await;
     let restore =
         async |at: &str| backup(&target, &format!("restore --archive {place} {scratch_flag} {at}")).await;
     // The id begins with its time: 20261225T215703.118Z.
@@ -249,7 +249,7 @@ async fn bad_input_is_refused_before_the_first_write() {
     let source = Setup::directory(&archive).recipients(&[public.trim()]).start().await;
     repeat(&mut source.connect().await, 100, "SET k# v#").await;
     backup(&source, "now --name first").await.ok();
-    let target = Setup::without_archive().groups(2).start_beside(&source).await;
+    let target = Setup::without_archive().groups(2).start().await;
     let (mut client, place) = (target.connect().await, archive.path().display());
     let good = format!("--archive {place} --identity {right}");
     let refuses = async |words: &str, parts: &[&str]| {
@@ -314,7 +314,7 @@ async fn an_unfinished_restore_keeps_the_cluster_closed_until_it_is_repeated_or_
     let objects = listed(&archive, &format!("copy-data/{}", listed(&archive, "copies")[0].0));
     let (name, damaged) = objects.iter().rfind(|(name, _)| name.ends_with("-0")).unwrap();
     flip(damaged);
-    let mut target = Setup::directory(&archive).nodes(3).start_beside(&source).await;
+    let mut target = Setup::directory(&archive).nodes(3).separate().start().await;
     let is_damaged = format!("{name} is damaged");
     assert_says(&backup(&target, "restore").await.failed(), &[&is_damaged, "LOADING", "--abort"]);
 
@@ -356,7 +356,7 @@ async fn an_unfinished_restore_keeps_the_cluster_closed_until_it_is_repeated_or_
 async fn a_killed_or_interrupted_restore_is_run_again_and_leaves_no_scratch_space() {
     let (archive, scratch) = (tempdir().unwrap(), tempdir().unwrap());
     let source = source_with_copy(&archive).await;
-    let target = Setup::directory(&archive).start_beside(&source).await;
+    let target = Setup::directory(&archive).start().await;
     let mut client = target.connect().await;
     let words = format!("restore --scratch {}", scratch.path().display());
     let has_files = |dir: &Path| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());

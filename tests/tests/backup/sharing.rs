@@ -38,7 +38,7 @@ impl Machines {
             config.variables.extend(variables);
             config
         };
-        let cluster = TestCluster::start_small(configure).await;
+        let cluster = TestCluster::start_with(configure).await;
         (machines, cluster)
     }
 
@@ -67,7 +67,7 @@ async fn leader_first(cluster: &TestCluster, nodes: u32) -> Vec<u32> {
 // covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_backup_is_complete_until_all_nodes_that_are_up_see_the_archive() {
-    let (machines, mut cluster) = Machines::start(Setup::without_archive(), 3).await;
+    let (machines, mut cluster) = Machines::start(Setup::without_archive().separate(), 3).await;
     assert_now_fails(&cluster, "give all storage nodes the same `archive`").await;
     backup(&cluster, "policy --moment-every 1s").await.ok();
     let is_reported =
@@ -101,8 +101,11 @@ async fn no_backup_is_complete_until_all_nodes_that_are_up_see_the_archive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_alone_only_backs_up_into_a_directory_that_another_has_seen() {
-    let setup =
-        Setup::without_archive().option(Role::Meta, "replication", 1).option(Role::Meta, "expected_nodes", 2);
+    let setup = Setup::without_archive().separate().option(Role::Meta, "replication", 1).option(
+        Role::Meta,
+        "expected_nodes",
+        2,
+    );
     let (machines, mut cluster) = Machines::start(setup, 2).await;
     let [leader, spare] = leader_first(&cluster, 2).await[..] else { unreachable!() };
     cluster.kill(MemberId::storage(spare)).unwrap();

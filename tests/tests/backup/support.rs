@@ -13,7 +13,7 @@ use std::{
 use local_cluster::{Config, MemberId, Mode, Role};
 use miraft_tests::{
     binary,
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     resp::{Connection, Value, encode, send_all},
 };
 use serde_json::Value as Json;
@@ -27,20 +27,28 @@ const NO_AUTHORITIES: [(&str, &str); 2] = [("SSL_CERT_FILE", "/dev/null"), ("SSL
 /// The highest number of a storage node that gets the credentials.
 const NODES_MAX: u32 = 9;
 
-/// The description of a cluster with one meta node and one proxy.
+/// The description of a cluster.
 #[derive(Debug, Clone)]
 pub struct Setup {
     archive: String,
     groups: u32,
     nodes: u32,
     threads: bool,
+    is_separate: bool,
     options: Vec<(Role, String, String)>,
 }
 
 impl Setup {
-    /// Describes one group on one storage node, in child processes, without an archive.
+    /// Describes one group on one server, in a child process, without an archive.
     pub fn without_archive() -> Self {
-        Self { archive: String::new(), groups: 1, nodes: 1, threads: false, options: Vec::new() }
+        Self {
+            archive: String::new(),
+            groups: 1,
+            nodes: 1,
+            threads: false,
+            is_separate: false,
+            options: Vec::new(),
+        }
     }
 
     /// Describes the same cluster with its archive in `directory`.
@@ -66,6 +74,11 @@ impl Setup {
         Self { nodes, ..self }
     }
 
+    /// Runs the storage nodes as separate programs, beside one meta node and one proxy that outlive them.
+    pub fn separate(self) -> Self {
+        Self { is_separate: true, ..self }
+    }
+
     /// Runs the servers as threads of the test, which cannot be killed.
     pub fn threads(self) -> Self {
         assert!(!self.archive.starts_with("s3:"), "only child processes get the dummy credentials");
@@ -87,19 +100,17 @@ impl Setup {
         &self.archive
     }
 
-    /// Starts the first cluster of a test, and waits until it is ready.
+    /// Starts the cluster, and waits until it is ready.
     pub async fn start(&self) -> TestCluster {
-        TestCluster::start_small(|config| self.configure(config)).await
-    }
-
-    /// Starts a further cluster while `first` runs. A second call of [`Setup::start`] could wait forever.
-    pub async fn start_beside(&self, first: &TestCluster) -> TestCluster {
-        first.start_beside(|config| self.configure(config)).await
+        TestCluster::start_with(|config| self.configure(config)).await
     }
 
     /// Applies the description to the configuration of a cluster that the caller starts.
     pub fn configure(&self, config: Config) -> Config {
-        let mut config = Config { nodes: self.nodes, ..config }.option(Role::Meta, "groups", self.groups);
+        let mut config = config.with_servers(self.nodes).option(Role::Meta, "groups", self.groups);
+        if self.is_separate {
+            config = Config { meta: 1, proxies: 1, ..separate(config) };
+        }
         if self.threads {
             config.mode = Mode::Threads;
         }

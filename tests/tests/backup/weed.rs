@@ -3,13 +3,14 @@
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    net::TcpListener,
     path::PathBuf,
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
+use miraft_tests::{free_port, hosts::text};
 use tempfile::TempDir;
+use test_kit::tool;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -24,7 +25,6 @@ use crate::{
 
 /// The parts of the server. Each has a port for HTTP and one for gRPC.
 const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
-const STARTS_MAX: usize = 3;
 
 /// A server with one bucket, which is killed when this is dropped.
 pub struct Weed {
@@ -41,35 +41,23 @@ pub struct Weed {
 }
 
 impl Weed {
-    /// Starts the program that `MIRAFT_WEED` names. Returns `None`, with a message, if it names none.
+    /// Starts the program that `MIRAFT_WEED` names. Reports a skip and returns `None` if it names none.
     pub async fn start() -> Option<Self> {
-        let Some(program) = std::env::var_os("MIRAFT_WEED").filter(|program| !program.is_empty()) else {
-            let test = std::thread::current().name().unwrap_or("a test").to_owned();
-            eprintln!("skipped: {test} needs SeaweedFS; name its program `weed` in MIRAFT_WEED");
-            return None;
-        };
-        // Another test may take a port between its choice and the server's start.
-        let mut log = String::new();
-        for _ in 0..STARTS_MAX {
-            let mut server = Self::spawn(&program).await;
-            if timeout(TIMEOUT, server.becomes_ready()).await == Ok(true) {
-                return Some(server);
-            }
-            log = fs::read_to_string(server.dir.path().join("log")).unwrap();
-        }
-        panic!("SeaweedFS does not start: {log}");
+        let mut server = Self::spawn(test_kit::named_program("MIRAFT_WEED")?.as_ref()).await;
+        let is_ready = timeout(TIMEOUT, server.becomes_ready()).await == Ok(true);
+        assert!(is_ready, "SeaweedFS does not start: {}", text(&server.dir.path().join("log")));
+        Some(server)
     }
 
     async fn spawn(program: &OsStr) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 -keyout key -out \
                        certificate -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
-        let made = Command::new("openssl").args(request.split(' ')).current_dir(&dir).output().unwrap();
+        let made = tool("openssl").args(request.split(' ')).current_dir(&dir).output().unwrap();
         assert!(made.status.success(), "{made:?}");
 
         // The server cannot choose its ports itself.
-        let free = [(); 9].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [tls, ports @ ..] = free.map(|listener| listener.local_addr().unwrap().port());
+        let [tls, ports @ ..] = [(); 9].map(|()| free_port());
         let [http_ports, grpc_ports] =
             [0, 4].map(|first| std::array::from_fn::<_, 4, _>(|at| ports[first + at]));
         let flags = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.raftHashicorp \

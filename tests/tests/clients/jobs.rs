@@ -8,7 +8,7 @@ use std::{
 };
 
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     python::{python, python_with_redis5},
     wait,
 };
@@ -44,7 +44,8 @@ const END_WITHIN: Duration = Duration::from_secs(90);
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_run_as_often_as_they_should_while_leaders_die() {
-    let mut cluster = TestCluster::start().await;
+    test_kit::tool("sidekiq");
+    let mut cluster = TestCluster::start_with(separate).await;
     let dir = tempfile::tempdir().unwrap();
     let programs: Vec<_> =
         MODULES.map(|(module, python)| (module, start(module, python, &cluster, dir.path()))).into();

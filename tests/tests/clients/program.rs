@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use miraft_tests::python::python;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     process::{Child, ChildStdin, Command},
@@ -16,9 +15,6 @@ use tokio::{
 };
 
 use super::{Client, Verdict};
-
-/// The directory in which Debian installs Node.js libraries.
-const NODE_PATH: &str = "/usr/share/nodejs";
 
 /// The interpreter and script of each client program. The script's file stem is the prefix of its keys.
 const SCRIPTS: [(&str, &str); 8] = [
@@ -44,11 +40,8 @@ pub(super) fn path(dir: &str, file: &str) -> PathBuf {
 
 /// Returns a command that runs the interpreter, which finds the client libraries.
 pub(super) fn command(interpreter: &str) -> Command {
-    let mut command = match interpreter {
-        "python" => Command::new(python()),
-        other => Command::new(other),
-    };
-    command.env("NODE_PATH", NODE_PATH).stdin(Stdio::null()).kill_on_drop(true);
+    let mut command = Command::from(miraft_tests::interpreter::interpreter(interpreter));
+    command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }
 

@@ -2,12 +2,15 @@
 
 use std::{path::Path, process::Command};
 
-use miraft_tests::{cluster, python::python};
+use miraft_tests::{
+    cluster::{TestCluster, all_masters},
+    python::python,
+};
 
 // covers: T16
 #[tokio::test]
 async fn redis_py_works_through_every_proxy() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/clients.py");
     let (resp_cluster, plain) = (cluster.cluster_addresses().join(","), cluster.plain_addresses().join(","));
     let mut command = Command::new(python());

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use local_cluster::Config;
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     resp::{Connection, Value, encode, run},
     wait,
 };
@@ -36,7 +35,7 @@ async fn settled(address: &str, key: &str) {
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_longest_blocked_client_is_served_first_through_any_proxy() {
-    let cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut pusher = Connection::open(&plain[0]).await.unwrap();
 
@@ -133,7 +132,7 @@ async fn ended(plain: &[String]) {
 // covers: R1, R2, D7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_command_outlives_its_leader_and_pops_once() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let address = cluster.plain();
     let mut popper = waiting(&address, "BLPOP {f}list 0").await;
     let mut reader = waiting(&address, "XREAD BLOCK 0 STREAMS {f}stream $").await;

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use miraft_tests::cluster;
+use miraft_tests::cluster::{TestCluster, all_masters};
 use redis::{AsyncCommands as _, AsyncConnectionConfig, aio::MultiplexedConnection};
 
 /// The reply timeout. The library's default of half a second is too short for a busy disk.
@@ -17,7 +17,7 @@ async fn multiplexed(client: &redis::Client) -> MultiplexedConnection {
 // covers: T16
 #[tokio::test]
 async fn plain_client_through_every_proxy() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     for (writer, address) in cluster.plain_addresses().into_iter().enumerate() {
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
         let mut connection = multiplexed(&client).await;
@@ -40,7 +40,7 @@ async fn plain_client_through_every_proxy() {
 // covers: T16
 #[tokio::test]
 async fn cluster_client_from_any_seed() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for (turn, seed) in cluster.cluster_addresses().into_iter().enumerate() {
         let builder = redis::cluster::ClusterClientBuilder::new(vec![format!("redis://{seed}")]);
         let client = builder.response_timeout(TIMEOUT).connection_timeout(TIMEOUT).build().unwrap();
@@ -58,7 +58,7 @@ async fn cluster_client_from_any_seed() {
 
 #[tokio::test]
 async fn both_protocols() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     for address in cluster.plain_addresses() {
         for protocol in ["", "?protocol=resp3"] {
             let client = redis::Client::open(format!("redis://{address}/{protocol}")).unwrap();
@@ -75,7 +75,7 @@ async fn both_protocols() {
 
 #[tokio::test]
 async fn pipelines_of_a_client() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let client = redis::Client::open(format!("redis://{}", cluster.plain())).unwrap();
     let mut connection = multiplexed(&client).await;
     let mut pipeline = redis::pipe();

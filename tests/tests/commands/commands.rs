@@ -5,7 +5,7 @@
 //! case's keys in one slot where the command requires it.
 
 use miraft_tests::{
-    cluster::{self, TestCluster},
+    cluster::{TestCluster, all_masters},
     resp::{Connection, encode},
 };
 
@@ -57,7 +57,7 @@ async fn strings() {
         ("MSETNX {k}4 a {k}5 b", "0"),
         ("MGET {k}1 {k}3 {k}5", "[ohmytext a nil]"),
     ];
-    expect(&*cluster::shared().await, "strings", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "strings", &cases).await;
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn numbers() {
         ("DECRBY {k} -9223372036854775808", "-ERR decrement would overflow"),
         ("INCRBYFLOAT {k} abc", "-ERR value is not a valid float"),
     ];
-    expect(&*cluster::shared().await, "numbers", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "numbers", &cases).await;
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn keys() {
         ("DEL {k}", "1"),
         ("DEL {k}", "0"),
     ];
-    expect(&*cluster::shared().await, "keys", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "keys", &cases).await;
 }
 
 #[tokio::test]
@@ -122,7 +122,7 @@ async fn expiry() {
         ("PTTL {k}", "-2"),
         ("SET {k} v EX 0", "-ERR invalid expire time in 'set' command"),
     ];
-    expect(&*cluster::shared().await, "expiry", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "expiry", &cases).await;
 }
 
 #[tokio::test]
@@ -142,12 +142,12 @@ async fn connection_and_server() {
         ("RESET", "RESET"),
         ("CLIENT GETNAME", "nil"),
     ];
-    expect(&*cluster::shared().await, "server", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "server", &cases).await;
 }
 
 #[tokio::test]
 async fn answers_that_vary() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     connection.run("SET vary:k v").await.unwrap();
     for (command, expected) in [
@@ -172,7 +172,7 @@ async fn answers_that_vary() {
 // covers: D4
 #[tokio::test]
 async fn many_slots_at_once() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let keys: Vec<String> = (0..300).map(|number| format!("spread:{number}")).collect();
     let with = |name: &str, of: &[String]| encode(std::iter::once(name.to_owned()).chain(of.iter().cloned()));
     for address in crate::every_address(&cluster) {
@@ -215,12 +215,12 @@ async fn error_codes() {
         ("HELLO 9", "-NOPROTO unsupported protocol version"),
         ("EXPIRE {k} abc", "-ERR value is not an integer or out of range"),
     ];
-    expect(&*cluster::shared().await, "errors", &cases).await;
+    expect(&TestCluster::start_with(all_masters).await, "errors", &cases).await;
 }
 
 #[tokio::test]
 async fn pipelines_keep_order_across_groups() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in crate::every_address(&cluster) {
         let mut connection = Connection::open(&address).await.unwrap();
         let echoes: Vec<_> = (0..1500)

@@ -1,7 +1,7 @@
 //! Tests that concurrent increments by many clients add up exactly.
 
 use miraft_tests::{
-    cluster,
+    cluster::TestCluster,
     resp::{Connection, encode},
 };
 
@@ -9,7 +9,7 @@ use miraft_tests::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_concurrent_increments() {
     const COUNTING: [&str; 3] = ["INCR count:one", "HINCRBY count:hash field 1", "LPUSH count:list element"];
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let addresses = cluster.plain_addresses();
     let one = |number: usize| {
         let address = addresses[number % addresses.len()].clone();
@@ -40,7 +40,7 @@ async fn a_thousand_concurrent_increments() {
 async fn pipelined_increments_of_many_connections() {
     const CONNECTIONS: i64 = 20;
     const EACH: i64 = 500;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let addresses = cluster.plain_addresses();
     let one = |number: usize| {
         let address = addresses[number % addresses.len()].clone();
@@ -67,7 +67,7 @@ async fn pipelined_increments_of_many_connections() {
 
 #[tokio::test]
 async fn a_connection_sees_its_own_writes_in_order() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     let commands: Vec<_> = (0..2000)
         .flat_map(|number| {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use local_cluster::{Config, Listener, Role};
+use local_cluster::{Listener, Role};
 use miraft_tests::{
     cluster::{TestCluster, metrics},
     resp::{Connection, encode, play, run},
@@ -12,7 +12,7 @@ use miraft_tests::{
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn start() -> TestCluster {
-    TestCluster::start_with(|config| Config { proxies: 1, ..config }).await
+    TestCluster::start().await
 }
 
 /// Returns the value of an INFO field, or an empty string if the field is missing.

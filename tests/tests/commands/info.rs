@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use miraft_tests::{
-    cluster::{self, info_field},
+    cluster::{TestCluster, all_masters, info_field},
     real_redis::RealRedis,
     resp::Connection,
     wait,
@@ -58,7 +58,7 @@ fn is_one_of_many(name: &str) -> bool {
 #[tokio::test]
 async fn every_field_of_redis_is_there() {
     let redis = RealRedis::start(&[]).await;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let (titles, expected) = told(&redis.address).await;
     assert!(expected.len() > 150, "a real server tells more than {}", expected.len());
     for address in [cluster.plain(), cluster.cluster_addresses().remove(0)] {
@@ -85,7 +85,7 @@ async fn every_field_of_redis_is_there() {
 /// A backup script that requests a save and polls for its completion terminates.
 #[tokio::test]
 async fn a_backup_is_waited_for() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut client = cluster.connect().await;
     let before = client.run("LASTSAVE").await.unwrap().int().unwrap();
     for (command, reply) in [

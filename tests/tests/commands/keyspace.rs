@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use local_cluster::{Listener, Role};
 use miraft_tests::{
-    cluster::{self, info_field, metrics},
+    cluster::{TestCluster, all_masters, info_field, metrics},
     resp::{Connection, Value, encode},
     wait,
 };
@@ -37,7 +37,7 @@ async fn scan(connection: &mut Connection, arguments: &str) -> (BTreeSet<String>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_is_complete_while_others_write() {
     const KEYS: usize = 3000;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 5).await;
     set_all(&mut connection, "stays", KEYS).await;
     let mut noise = in_database(&cluster, 5).await;
@@ -63,7 +63,7 @@ async fn scan_is_complete_while_others_write() {
 
 #[tokio::test]
 async fn scan_names_a_key_once_when_nothing_changes() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 6).await;
     set_all(&mut connection, "still", 1000).await;
     let (keys, named) = scan(&mut connection, "COUNT 50").await;
@@ -74,7 +74,7 @@ async fn scan_names_a_key_once_when_nothing_changes() {
 
 #[tokio::test]
 async fn dbsize_is_exact() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 7).await;
     let mut size = async |what: &str| {
         let reply = connection.run(what).await.unwrap();
@@ -92,7 +92,7 @@ async fn dbsize_is_exact() {
 
 #[tokio::test]
 async fn databases_are_separate() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut first = in_database(&cluster, 8).await;
     let mut second = in_database(&cluster, 9).await;
     first.run("SET same first").await.unwrap();
@@ -110,7 +110,7 @@ async fn databases_are_separate() {
 
 #[tokio::test]
 async fn info_counts_keys_and_those_that_expire() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 12).await;
     for (command, keys, expires) in [
         ("MSET lasting:1 v lasting:2 v lasting:3 v", 3, 0),
@@ -140,7 +140,7 @@ async fn info_counts_keys_and_those_that_expire() {
 #[tokio::test]
 async fn expired_data_leaves_the_disk() {
     const KEYS: usize = 300;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 10).await;
     let sets: Vec<_> =
         (0..KEYS).map(|number| encode(["SET", &format!("short:{number}"), "v", "PX", "300"])).collect();
@@ -168,7 +168,7 @@ async fn expired_data_leaves_the_disk() {
 
 #[tokio::test]
 async fn expiry_is_the_same_through_every_proxy() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = in_database(&cluster, 11).await;
     connection.run("SET brief v PX 200").await.unwrap();
     for address in cluster.plain_addresses() {
@@ -185,7 +185,7 @@ async fn expiry_is_the_same_through_every_proxy() {
 
 #[tokio::test]
 async fn keys_in_a_slot_are_reported() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut connection = Connection::open(&cluster.cluster_addresses()[0]).await.unwrap();
     for number in 0..5 {
         connection.run(&format!("SET {{slot-told}}:{number} v")).await.unwrap();

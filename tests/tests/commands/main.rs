@@ -1,5 +1,4 @@
-//! End-to-end tests of commands, on a complete cluster with real clients. Tests that share a cluster use separate
-//! key names or databases.
+//! End-to-end tests of commands, on a complete cluster with real clients.
 
 mod blocking;
 mod clients;

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use miraft_tests::{
-    cluster,
+    cluster::{TestCluster, all_masters},
     real_redis::RealRedis,
     resp::{Connection, encode},
 };
@@ -32,7 +32,7 @@ async fn migrate(client: &mut Connection, to: &str, key: &str, options: &[&str])
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_go_to_another_server_with_their_expiry() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let target = cluster.plain_addresses()[0].clone();
     let mut there = Connection::open(&target).await.unwrap();
     run(&mut there, &["SELECT", ELSEWHERE]).await;
@@ -77,7 +77,7 @@ async fn keys_go_to_another_server_with_their_expiry() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_does_not_take_keys_loses_none() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let target = cluster.plain_addresses()[0].clone();
     let mut here = Connection::open(&target).await.unwrap();
     let real = RealRedis::start(&["--requirepass", "hush"]).await;
@@ -107,7 +107,7 @@ async fn a_server_that_does_not_take_keys_loses_none() {
 /// MIGRATE to a node of the same cluster sends nothing, because all nodes serve the same keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let target = cluster.cluster_addresses()[1].clone();
     let (host, port) = target.split_once(':').unwrap();
     for address in super::every_address(&cluster) {
@@ -130,7 +130,7 @@ async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
 /// Each increment made while a key is migrated ends up on exactly one side.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_while_a_key_moves_are_not_lost() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let target = cluster.plain_addresses()[0].clone();
     let mut here = Connection::open(&target).await.unwrap();
     let mut there = Connection::open(&target).await.unwrap();
@@ -193,7 +193,7 @@ async fn command(io: &mut BufReader<TcpStream>) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_is_deleted_while_it_moves_is_nowhere() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut here = Connection::open(&cluster.plain_addresses()[0]).await.unwrap();
     let mut other = Connection::open(&cluster.plain_addresses()[1]).await.unwrap();
     for name in ["{deleted}one", "{deleted}two"] {

@@ -10,18 +10,23 @@ use std::{
 use local_cluster::{Config, Listener, Role};
 use miraft_tests::{
     binary,
-    cluster::TestCluster,
+    cluster::{TestCluster, all_masters, separate},
     python::python,
     resp::{Connection, Value, run},
     wait,
 };
+use test_kit::tool;
 use topology::namespace::{shard_of, shards};
 
 const FIELDS: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start() -> TestCluster {
-    let cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
+    start_with(all_masters).await
+}
+
+async fn start_with(layout: fn(Config) -> Config) -> TestCluster {
+    let cluster = TestCluster::start_with(layout).await;
     cluster.write_manifest().await.unwrap();
     cluster
 }
@@ -290,7 +295,7 @@ async fn by_real_clients(cluster: &TestCluster) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (host, port) = addresses[0].rsplit_once(':').unwrap();
     let ask = |words: &str| {
-        let output = Command::new("redis-cli").args(["-h", host, "-p", port]).args(words.split(' ')).output();
+        let output = tool("redis-cli").args(["-h", host, "-p", port]).args(words.split(' ')).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
     assert_eq!(ask("HSET session:cli a 1 b 2 c 3"), "3\n");
@@ -375,7 +380,7 @@ async fn hscan_is_complete_under_writes() {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_are_exact_and_rules_survive() {
-    let mut cluster = start().await;
+    let mut cluster = start_with(separate).await;
     namespaces(&cluster, "add users").unwrap();
     let plain = cluster.plain_addresses();
     let counted: Vec<_> = (0..4).map(|n| tokio::spawn(count(plain[n % 2].clone(), n))).collect();

@@ -3,9 +3,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use local_cluster::Listener;
 use miraft_tests::{
-    cluster::{self, TestCluster},
+    cluster::{TestCluster, all_masters},
     resp::{Connection, Value},
     wait,
 };
@@ -64,14 +63,10 @@ impl Listeners {
     }
 }
 
-/// Serializes the tests that change the cluster-wide `notify-keyspace-events` setting.
-static SETTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keyspace_events_reach_every_proxy() {
-    let _turn = SETTING.lock().await;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     let mut writer = open(&plain[1]).await;
     announce(&mut writer, "KEAm").await;
@@ -124,8 +119,7 @@ async fn keyspace_events_reach_every_proxy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unknown_event_class_is_refused() {
-    let _turn = SETTING.lock().await;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut client = cluster.connect().await;
     let set = ["CONFIG", "SET", "timeout", "7", "notify-keyspace-events", "Kq"];
     let refused = client.call(set).await.unwrap();
@@ -140,9 +134,10 @@ async fn an_unknown_event_class_is_refused() {
 async fn no_uncommitted_event_is_published_when_a_leader_dies() {
     const KEY: &str = "counted";
     let mut cluster = TestCluster::start().await;
-    let mut writer = open(&cluster.proxy_address(1, Listener::Plain)).await;
+    let (leader, others) = cluster.leader_and_others(KEY).await;
+    let mut writer = open(&others[0]).await;
     announce(&mut writer, "K$").await;
-    let mut listener = listening(&cluster.proxy_address(2, Listener::Plain), "__keyspace@0__:*").await;
+    let mut listener = listening(&others[1], "__keyspace@0__:*").await;
     let ended = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let counter = tokio::spawn({
         let ended = ended.clone();
@@ -154,7 +149,6 @@ async fn no_uncommitted_event_is_published_when_a_leader_dies() {
             (writer, last)
         }
     });
-    let leader = cluster.leader_of(KEY).await;
     let told = format!("[pmessage __keyspace@0__:* __keyspace@0__:{KEY} incrby]");
     let mut heard = 0;
     while heard < 100 {

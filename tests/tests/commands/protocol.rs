@@ -1,7 +1,7 @@
 //! Tests the wire protocol byte by byte: RESP2 and RESP3, inline commands, errors, limits and large values.
 
 use miraft_tests::{
-    cluster,
+    cluster::{TestCluster, all_masters},
     resp::{Connection, Value, encode},
 };
 
@@ -9,7 +9,7 @@ use crate::every_address;
 
 #[tokio::test]
 async fn hello_switches_the_protocol() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in every_address(&cluster) {
         let mut connection = Connection::open(&address).await.unwrap();
         assert_eq!(connection.run("GET hello:none").await.unwrap(), Value::Nil);
@@ -30,7 +30,7 @@ async fn hello_switches_the_protocol() {
 
 #[tokio::test]
 async fn inline_commands() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in every_address(&cluster) {
         let mut connection = Connection::open(&address).await.unwrap();
         connection.write(b"\r\n\n  PING\r\nSET inline:k \"a b\\x41\\n\"\nget 'inline:k'\r\n").await.unwrap();
@@ -42,7 +42,7 @@ async fn inline_commands() {
 
 #[tokio::test]
 async fn one_byte_at_a_time() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     let mut bytes = encode(["SET", "bytes:k", "v"]);
     bytes.extend(encode(["GET", "bytes:k"]));
@@ -55,7 +55,7 @@ async fn one_byte_at_a_time() {
 
 #[tokio::test]
 async fn protocol_errors_close_only_their_sender() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in every_address(&cluster) {
         let mut bystander = Connection::open(&address).await.unwrap();
         for (bytes, expected) in MALFORMED {
@@ -81,7 +81,7 @@ const MALFORMED: &[(&[u8], &str)] = &[
 
 #[tokio::test]
 async fn commands_before_a_protocol_error_are_answered() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     let mut bytes = encode(["SET", "before:k", "v"]);
     bytes.extend_from_slice(b"*x\r\n");
@@ -93,7 +93,7 @@ async fn commands_before_a_protocol_error_are_answered() {
 
 #[tokio::test]
 async fn requests_of_other_protocols_close() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     for bytes in [b"POST / HTTP/1.1\r\nHost: x\r\n\r\n".as_slice(), b"Host: x\r\n"] {
         let mut connection = cluster.connect().await;
         connection.write(bytes).await.unwrap();
@@ -103,7 +103,7 @@ async fn requests_of_other_protocols_close() {
 
 #[tokio::test]
 async fn binary_keys_and_values() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     let all: Vec<u8> = (0..=255).collect();
     for key in [all.as_slice(), b"", b"binary\r\n$3\r\n", b"\0"] {
@@ -115,7 +115,7 @@ async fn binary_keys_and_values() {
 
 #[tokio::test]
 async fn quit_answers_and_closes() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     assert_eq!(connection.run("QUIT").await.unwrap().to_string(), "OK");
     connection.closed().await.unwrap();
@@ -123,7 +123,7 @@ async fn quit_answers_and_closes() {
 
 #[tokio::test]
 async fn replies_may_be_turned_off() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let mut connection = cluster.connect().await;
     for command in
         [["CLIENT", "REPLY", "OFF"].as_slice(), &["SET", "quiet:k", "v"], &["CLIENT", "REPLY", "ON"]]

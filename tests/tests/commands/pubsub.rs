@@ -3,12 +3,13 @@
 
 use std::{process::Stdio, time::Duration};
 
-use local_cluster::{Config, Listener, MemberId};
+use local_cluster::{Config, MemberId};
 use miraft_tests::{
-    cluster::{self, TestCluster, info_field},
+    cluster::{TestCluster, all_masters, info_field, separate},
     resp::{Connection, Value, encode},
     wait,
 };
+use test_kit::tool;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +52,7 @@ async fn hear(subscriber: &mut Connection, head: &str) {
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_reach_subscribers_of_every_proxy_in_order_and_once() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     for channel in ["news", "{tag}weather", "a channel", ""] {
         let mut listeners = Vec::new();
@@ -79,7 +80,7 @@ async fn messages_reach_subscribers_of_every_proxy_in_order_and_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storage_node_without_others_delivers_messages_and_invalidations() {
     let mut cluster =
-        TestCluster::start_with(|config| Config { meta: 1, nodes: 1, proxies: 2, ..config }).await;
+        TestCluster::start_with(|config| Config { meta: 1, nodes: 1, proxies: 2, ..separate(config) }).await;
     let plain = cluster.plain_addresses();
     let mut listener = subscribed(&plain[0], "SUBSCRIBE news").await;
     let mut publisher = open(&plain[1]).await;
@@ -107,7 +108,7 @@ async fn a_storage_node_without_others_delivers_messages_and_invalidations() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn patterns_match_channels_of_every_slot() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut listener = subscribed(&plain[0], "PSUBSCRIBE pattern:*").await;
     let mut publisher = open(&plain[2]).await;
@@ -122,7 +123,7 @@ async fn patterns_match_channels_of_every_slot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shard_channels_are_a_world_of_their_own() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let nodes = cluster.cluster_addresses();
     let mut shard = subscribed(&nodes[0], "SSUBSCRIBE shard").await;
     let mut listener = subscribed(&nodes[1], "SUBSCRIBE shard").await;
@@ -153,7 +154,7 @@ async fn audience(address: &str) -> anyhow::Result<[i64; 3]> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pubsub_reports_the_subscribers_of_every_proxy() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
+    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     let mut listeners = Vec::new();
     for address in [&plain[0], &plain[1], &nodes[1]] {
@@ -202,15 +203,14 @@ async fn pubsub_reports_the_subscribers_of_every_proxy() {
 async fn a_leader_that_dies_is_replaced() {
     const CHANNEL: &str = "failover";
     let mut cluster = TestCluster::start().await;
-    let listening = cluster.proxy_address(1, Listener::Plain);
-    let mut listener = subscribed(&listening, &format!("SUBSCRIBE {CHANNEL}")).await;
-    let mut patterns = subscribed(&listening, "PSUBSCRIBE fail*").await;
-    let mut publisher = open(&cluster.proxy_address(2, Listener::Plain)).await;
+    let (leader, others) = cluster.leader_and_others(CHANNEL).await;
+    let mut listener = subscribed(&others[0], &format!("SUBSCRIBE {CHANNEL}")).await;
+    let mut patterns = subscribed(&others[0], "PSUBSCRIBE fail*").await;
+    let mut publisher = open(&others[1]).await;
     publish(&mut publisher, "PUBLISH", CHANNEL, 2).await;
     hear(&mut listener, &format!("message {CHANNEL}")).await;
     hear(&mut patterns, &format!("pmessage fail* {CHANNEL}")).await;
 
-    let leader = cluster.leader_of(CHANNEL).await;
     cluster.kill(leader).unwrap();
     // Messages published during the failover may be lost, but the publisher only sees a slow reply, not an
     // error.
@@ -237,7 +237,7 @@ async fn a_leader_that_dies_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscriber_that_does_not_read_is_closed_and_others_continue() {
     const FIELD: &str = "client_output_buffer_limit_disconnections";
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut boss = open(&plain[0]).await;
     let limit = ["CONFIG", "SET", "client-output-buffer-limit"];
@@ -270,11 +270,11 @@ async fn a_subscriber_that_does_not_read_is_closed_and_others_continue() {
 // covers: T16
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_cli_listens() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     // The first subscriber may still be counted when the second has started, so each has its own channel.
     for (address, channel) in [(cluster.plain(), "cli:1"), (cluster.cluster_addresses().remove(1), "cli:2")] {
         let (host, port) = address.rsplit_once(':').unwrap();
-        let mut command = tokio::process::Command::new("redis-cli");
+        let mut command = tokio::process::Command::from(tool("redis-cli"));
         command.args(["-h", host, "-p", port, "SUBSCRIBE", channel]).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -293,7 +293,7 @@ async fn redis_cli_listens() {
 
 #[tokio::test]
 async fn subscriptions_are_bounded_by_maxmemory() {
-    let cluster = TestCluster::start_small(|config| config).await;
+    let cluster = TestCluster::start().await;
     let (mut client, name) = (cluster.connect().await, "c".repeat(600_000));
     assert_eq!(client.run("CONFIG SET maxmemory 1mb").await.unwrap().to_string(), "OK");
     let mut first = subscribed(&cluster.plain(), &format!("SUBSCRIBE {name}")).await;
@@ -307,7 +307,7 @@ async fn subscriptions_are_bounded_by_maxmemory() {
 
 #[tokio::test]
 async fn a_subscriber_gets_its_own_message_after_the_reply() {
-    let cluster = TestCluster::start_with(|config| Config { proxies: 1, ..config }).await;
+    let cluster = TestCluster::start().await;
     let mut client = cluster.connect().await;
     client.run("HELLO 3").await.unwrap();
     client.run("SUBSCRIBE news").await.unwrap();

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_has_the_additions() {
     let cluster =
-        TestCluster::start_small(|config| config.option(Role::Proxy, "announce_version", "7.4.1")).await;
+        TestCluster::start_with(|config| config.option(Role::Proxy, "announce_version", "7.4.1")).await;
     let (client, other) = (&mut cluster.connect().await, &mut cluster.connect().await);
     assert_eq!(info_field(client, "INFO server", "redis_version").await.unwrap(), "7.4.1");
     assert!(run(client, "HELLO").await.contains("version 7.4.1"));

@@ -7,10 +7,11 @@ use std::{
 };
 
 use miraft_tests::{
-    cluster,
+    cluster::{TestCluster, all_masters},
     real_redis::RealRedis,
     resp::{Connection, encode},
 };
+use test_kit::tool;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 /// Runs `redis-cli` against `address` with `input` on stdin, and returns its output.
@@ -20,14 +21,14 @@ async fn redis_cli(address: &str, arguments: &[&str], input: &[u8]) -> String {
 
 fn client(program: &str, address: &str, arguments: &[&str]) -> Command {
     let (host, port) = address.rsplit_once(':').unwrap();
-    let mut command = Command::new(program);
+    let mut command = tool(program);
     command.args(["-h", host, "-p", port]).args(arguments);
     command
 }
 
 /// Runs `redis-cli --cluster …` and returns its output.
 async fn manage(arguments: &[&str]) -> String {
-    let mut command = Command::new("redis-cli");
+    let mut command = tool("redis-cli");
     command.arg("--cluster").args(arguments);
     run(command, Vec::new()).await
 }
@@ -50,7 +51,7 @@ async fn run(mut command: Command, input: Vec<u8>) -> String {
 // covers: T16
 #[tokio::test]
 async fn sessions() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in cluster.cluster_addresses() {
         let commands = b"SET cli:a 1\nSET cli:b 2\nGET cli:a\nGET cli:b\nMGET cli:a cli:b\nDEL cli:a cli:b\n";
         let output = redis_cli(&address, &["-c"], commands).await;
@@ -70,7 +71,7 @@ async fn sessions() {
 
 #[tokio::test]
 async fn cluster_check() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in cluster.cluster_addresses() {
         let output = manage(&["check", &address]).await;
         assert!(output.contains("[OK] All nodes agree about slots configuration."), "{output}");
@@ -82,7 +83,7 @@ async fn cluster_check() {
 #[tokio::test]
 async fn pipe_and_scan() {
     const KEYS: usize = 2000;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let sets: Vec<u8> =
         (0..KEYS).flat_map(|number| encode(["SET", &format!("cli-scan:{number}"), "v"])).collect();
     let output = redis_cli(&cluster.plain(), &["--pipe"], &sets).await;
@@ -104,7 +105,7 @@ async fn pipe_and_scan() {
 /// `redis-cli --stat` keeps printing statistics until it is killed.
 #[tokio::test]
 async fn stat() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in [cluster.plain(), cluster.cluster_addresses().remove(0)] {
         let mut command: tokio::process::Command =
             client("redis-cli", &address, &["--stat", "-i", "0.01"]).into();
@@ -122,7 +123,7 @@ async fn stat() {
 
 #[tokio::test]
 async fn latency() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in [cluster.plain(), cluster.cluster_addresses().remove(0)] {
         let output = redis_cli(&address, &["--latency", "-i", "0.2", "--raw"], b"").await;
         // The output is the minimum, maximum and average latency in milliseconds, and the number of samples.
@@ -134,7 +135,7 @@ async fn latency() {
 // covers: T16
 #[tokio::test]
 async fn benchmark() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let arguments = ["--cluster", "-n", "600", "-c", "6", "-P", "4", "-t", "set,get,mset", "-q"];
     for address in cluster.cluster_addresses() {
         let output = run(client("redis-benchmark", &address, &arguments), Vec::new()).await;
@@ -152,7 +153,7 @@ async fn benchmark() {
 #[tokio::test]
 async fn cluster_import() {
     const KEYS: usize = 300;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let source = RealRedis::start(&[]).await;
     let mut original = Connection::open(&source.address).await.unwrap();
     let value = |number: usize| match number % 3 {
@@ -184,7 +185,7 @@ async fn cluster_import() {
 
 #[tokio::test]
 async fn cluster_set_timeout() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let addresses = cluster.cluster_addresses();
     let output = manage(&["set-timeout", &addresses[0], "4000"]).await;
     assert!(output.contains("New node timeout set. 3 OK, 0 ERR."), "{output}");
@@ -197,7 +198,7 @@ async fn cluster_set_timeout() {
 
 #[tokio::test]
 async fn info_for_stat() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     redis_cli(&cluster.plain(), &["SET", "cli:stat", "v"], b"").await;
     let info = redis_cli(&cluster.plain(), &["INFO"], b"").await;
     let at = |name: &str| info.find(&format!("\n{name}:")).unwrap_or_else(|| panic!("INFO has no {name}"));

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use local_cluster::{Config, MemberId};
-use miraft_tests::{cluster::TestCluster, resp::Connection, wait};
+use local_cluster::MemberId;
+use miraft_tests::{
+    cluster::{TestCluster, one_server},
+    resp::Connection,
+    wait,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn rewritten_settings_survive_a_kill() {
-    let mut cluster =
-        TestCluster::start_with(|config| Config { meta: 1, nodes: 1, proxies: 1, ..config }).await;
+    let mut cluster = TestCluster::start_with(one_server).await;
     let mut client = cluster.connect().await;
     let settings =
         [("slowlog-max-len", "77"), ("cluster-node-timeout", "4000"), ("lazyfree-lazy-expire", "yes")];

@@ -2,7 +2,7 @@
 
 use local_cluster::Listener;
 use miraft_tests::{
-    cluster::{TestCluster, three_groups},
+    cluster::{TestCluster, all_masters, three_groups},
     resp::{Connection, Value, encode, play, run},
 };
 
@@ -23,7 +23,7 @@ async fn scan(nodes: &mut [Connection], options: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_are_scanned_counted_and_flushed() {
-    let cluster = TestCluster::start_with(three_groups).await;
+    let cluster = TestCluster::start_with(|config| three_groups(all_masters(config))).await;
     let (mut plain, mut nodes) = (cluster.connect().await, Vec::new());
     for number in 1..=3 {
         nodes.push(Connection::open(&cluster.proxy_address(number, Listener::Cluster)).await.unwrap());

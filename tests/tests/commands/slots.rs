@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use local_cluster::{Config, Role};
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, all_masters, one_server},
     resp::{Connection, Value, encode, play, run},
     wait,
 };
@@ -93,8 +93,7 @@ const COMMANDS: &str = "
 // covers: D4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_there_is_one_group_plain_clients_need_no_hash_tags() {
-    let one = |config| Config { meta: 1, nodes: 1, proxies: 1, ..config };
-    let cluster = TestCluster::start_with(one).await;
+    let cluster = TestCluster::start_with(|config| all_masters(one_server(config))).await;
     let mut client = cluster.connect().await;
     play(&mut client, COMMANDS).await;
     play(
@@ -117,7 +116,7 @@ async fn where_there_is_one_group_plain_clients_need_no_hash_tags() {
 // covers: D4
 #[tokio::test]
 async fn keys_of_several_groups_are_refused() {
-    let three = |config: Config| Config { meta: 1, proxies: 1, ..config }.option(Role::Meta, "groups", 3);
+    let three = |config: Config| all_masters(config).option(Role::Meta, "groups", 3);
     let cluster = TestCluster::start_with(three).await;
     all_are_refused(&mut cluster.connect().await).await;
 }

@@ -1,16 +1,12 @@
 //! Runs the scripted and random command tests of `crates/commands`, which normally use an in-memory store,
 //! against a real cluster.
 
-use miraft_tests::cluster::{self, TestCluster};
-
-use self::support::{
+use command_kit::{
     families,
     script::{self, Scenario, Step},
     server::Client,
 };
-
-#[path = "../../../crates/commands/tests/support/mod.rs"]
-mod support;
+use miraft_tests::cluster::{self, TestCluster};
 
 /// The scenarios that cannot run on a real cluster, because they depend on the in-memory store's clock, on
 /// memory usage, or on a refusal specific to the cluster listener.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use miraft_tests::{
-    cluster::{self, info_field},
+    cluster::{TestCluster, all_masters, info_field},
     resp::{Connection, Value},
 };
 use tokio::net::TcpStream;
@@ -15,7 +15,7 @@ async fn text_at(address: &str, command: &str) -> String {
 // covers: T2
 #[tokio::test]
 async fn a_started_cluster_is_whole() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in cluster.cluster_addresses() {
         let mut connection = Connection::open(&address).await.unwrap();
         for (field, expected) in [
@@ -37,7 +37,7 @@ async fn a_started_cluster_is_whole() {
 // covers: T3
 #[tokio::test]
 async fn cluster_nodes_is_the_same_everywhere() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut views = BTreeSet::new();
     for address in cluster.cluster_addresses() {
         let nodes = text_at(&address, "CLUSTER NODES").await;
@@ -69,7 +69,7 @@ fn check_line(line: &str) {
 // covers: T3
 #[tokio::test]
 async fn nothing_listens_on_the_bus_port() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     for address in cluster.cluster_addresses() {
         let (host, port) = address.rsplit_once(':').unwrap();
         let bus = port.parse::<u16>().unwrap() + 10_000;
@@ -79,7 +79,7 @@ async fn nothing_listens_on_the_bus_port() {
 
 #[tokio::test]
 async fn slots_shards_and_nodes_agree() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut connection = Connection::open(&cluster.cluster_addresses()[0]).await.unwrap();
     let nodes = slots_of_nodes(&connection.run("CLUSTER NODES").await.unwrap().text());
     assert_eq!(nodes.len(), 16384, "each slot has one master");
@@ -126,7 +126,7 @@ fn slots_of_nodes(nodes: &str) -> BTreeMap<i64, String> {
 
 #[tokio::test]
 async fn small_answers() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut connection = Connection::open(&cluster.cluster_addresses()[0]).await.unwrap();
     let id = connection.run("CLUSTER MYID").await.unwrap().text();
     assert_eq!(id.len(), 40);

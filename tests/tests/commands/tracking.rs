@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use local_cluster::Listener;
 use miraft_tests::{
-    cluster::{self, TestCluster, info_field},
+    cluster::{TestCluster, info_field},
     resp::{Connection, run},
 };
 
@@ -32,8 +31,8 @@ async fn hears_nothing(connection: &mut Connection) {
     assert_eq!(run(connection, "PING").await, "PONG");
 }
 
-async fn two_proxies() -> (std::sync::Arc<TestCluster>, String, Connection) {
-    let cluster = cluster::shared().await;
+async fn two_proxies() -> (TestCluster, String, Connection) {
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let writer = open(&plain[1]).await;
     (cluster, plain[0].clone(), writer)
@@ -203,13 +202,13 @@ async fn invalidations_may_be_redirected_to_another_client() {
 async fn the_death_of_a_leader_invalidates_caches() {
     const KEY: &str = "d:a";
     let mut cluster = TestCluster::start().await;
-    let mut reader = tracking(&cluster.proxy_address(1, Listener::Plain), "").await;
-    let mut prefixes = tracking(&cluster.proxy_address(1, Listener::Plain), "BCAST PREFIX d:").await;
-    let mut writer = open(&cluster.proxy_address(2, Listener::Plain)).await;
+    let (leader, others) = cluster.leader_and_others(KEY).await;
+    let mut reader = tracking(&others[0], "").await;
+    let mut prefixes = tracking(&others[0], "BCAST PREFIX d:").await;
+    let mut writer = open(&others[1]).await;
     run(&mut writer, &format!("SET {KEY} 1")).await;
     assert_eq!(heard(&mut prefixes).await, format!("[invalidate [{KEY}]]"));
     assert_eq!(run(&mut reader, &format!("GET {KEY}")).await, "1");
-    let leader = cluster.leader_of(KEY).await;
     cluster.kill(leader).unwrap();
     assert_eq!(heard(&mut reader).await, "[invalidate nil]");
     run(&mut writer, &format!("SET {KEY} 2")).await;

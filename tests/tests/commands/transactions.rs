@@ -1,6 +1,5 @@
 //! Tests MULTI, EXEC and WATCH on a real cluster.
 
-use local_cluster::Config;
 use miraft_tests::{
     cluster::{self, TestCluster},
     resp::{Connection, Value, play, run},
@@ -9,8 +8,7 @@ use miraft_tests::{
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_are_atomic() {
-    let cluster =
-        TestCluster::start_with(|config| cluster::three_groups(Config { proxies: 2, ..config })).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let plain = cluster.plain_addresses();
     let mut client = Connection::open(&plain[0]).await.unwrap();
     let mut other = Connection::open(&plain[1]).await.unwrap();
@@ -190,13 +188,13 @@ async fn no_increment_is_lost(addresses: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_outlives_its_leader_whole_and_a_watch_does_not() {
     let mut cluster = TestCluster::start().await;
-    let mut client = cluster.connect().await;
+    let (leader, others) = cluster.leader_and_others("{k}a").await;
+    let mut client = Connection::open(&others[0]).await.unwrap();
     play(&mut client, "SET {k}a 0 => OK\nWATCH {k}a => OK").await;
-    let leader = cluster.leader_of("{k}a").await;
     cluster.kill(leader).unwrap();
     // The transaction must fail because the new leader does not know the watch, even though another client
     // watches the same key there.
-    let mut other = cluster.connect().await;
+    let mut other = Connection::open(&others[0]).await.unwrap();
     play(&mut other, "SET {k}a 7 => OK\nWATCH {k}a => OK").await;
     play(&mut client, "MULTI => OK\nINCR {k}a => QUEUED\nEXEC => nil").await;
     play(&mut client, "MULTI => OK\nINCR {k}a => QUEUED\nINCR {k}b => QUEUED\nEXEC => [8 1]").await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     disk::Disk,
     keys::Keys,
     resp::{Connection, Value},
@@ -72,7 +72,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
     if disks.len() < 3 {
         return;
     }
-    let mut cluster = TestCluster::start_with(|config| on(&disks, config)).await;
+    let mut cluster = TestCluster::start_with(|config| on(&disks, separate(config))).await;
     let mut connection = cluster.connect().await;
     let (acknowledged, error) = fill(&mut connection, &["SET"], 0).await;
     eprintln!("refused after {acknowledged} writes: {error}");
@@ -135,7 +135,7 @@ async fn a_leader_whose_disk_is_full_lets_another_lead() {
     if disks.len() < 3 {
         return;
     }
-    let mut cluster = TestCluster::start_small(|config| on(&disks, config)).await;
+    let mut cluster = TestCluster::start_separate(|config| on(&disks, config)).await;
     let mut keys = Keys::default();
     keys.write(&cluster.plain()).await;
     let leader = cluster.a_leader().await;
@@ -172,7 +172,7 @@ async fn a_leader_whose_disk_is_read_only_lets_another_lead() {
     if disks.len() < 3 {
         return;
     }
-    let mut cluster = TestCluster::start_small(|config| on(&disks, config)).await;
+    let mut cluster = TestCluster::start_separate(|config| on(&disks, config)).await;
     let mut keys = Keys::default();
     keys.write(&cluster.plain()).await;
     let leader = cluster.a_leader().await;

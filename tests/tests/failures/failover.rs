@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::{
-    cluster::{TestCluster, metrics},
+    cluster::{TestCluster, metrics, separate},
     load::{Load, Plan, Report},
     resp::{Connection, encode},
+    stall::StallMeter,
     wait,
 };
 use proto::v1::GetStateRequest;
@@ -19,6 +20,8 @@ use redis::AsyncCommands as _;
 const WRITE_GAP_MAX: Duration = Duration::from_secs(5);
 /// The duration of a command that keeps the leader busy for longer than the election timeout of 1.1 to 1.4 s.
 const BUSY: Duration = Duration::from_millis(2500);
+/// The shortest stall of the whole machine that can cause an election by itself.
+const STALL: Duration = Duration::from_millis(300);
 /// The number of successful writes that shows that the load is making progress.
 const FLOWING: u64 = 600;
 
@@ -40,7 +43,7 @@ fn assert_gap(what: &str, gap: Duration) {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_of_data() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -59,7 +62,7 @@ async fn killed_leader_of_data() {
 /// On a graceful stop, a storage node transfers the leadership of its groups before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_leader_of_data() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -89,7 +92,7 @@ async fn stopped_leader_of_data() {
 // covers: R1, T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_proxy() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let seeds: Vec<String> = cluster.cluster_addresses().iter().map(|at| format!("redis://{at}")).collect();
@@ -169,8 +172,8 @@ async fn busy_leader_of_data() {
     let mut transaction = vec![encode(["MULTI"]), encode(["INCR", "{busy}:runs"])];
     transaction.extend(vec![encode(compare); comparisons]);
     transaction.push(encode(["EXEC"]));
-    // A machine that stalls for a second causes an election too, but not in every run.
     for runs in 1..=3 {
+        let meter = StallMeter::start();
         let (before, begun) = (terms(&cluster).await, Instant::now());
         let replies = connection.pipeline(&transaction).await.unwrap();
         eprintln!("a node was busy for {} ms", begun.elapsed().as_millis());
@@ -179,8 +182,10 @@ async fn busy_leader_of_data() {
         if terms(&cluster).await == before {
             return;
         }
+        let stall = meter.longest();
+        assert!(stall >= STALL, "another node was elected, and the machine stalled for only {stall:?}");
     }
-    panic!("another node was elected in every run");
+    panic!("the machine stalled in every run");
 }
 
 /// Waits until every group has a leader, and returns the leader and term of each.
@@ -199,7 +204,7 @@ async fn terms(cluster: &TestCluster) -> Vec<(u64, u64, u64)> {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_of_meta() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.meta_leader().await;
@@ -228,7 +233,7 @@ async fn everything_killed_at_once() {
     let load = load(&cluster);
     load.more_writes(2 * FLOWING).await;
     let before = node_ids(&cluster).await;
-    let members: Vec<MemberId> = cluster.members().iter().map(|member| member.id).collect();
+    let members = cluster.processes();
     for &member in &members {
         cluster.kill(member).unwrap();
     }
@@ -253,7 +258,7 @@ async fn node_ids(cluster: &TestCluster) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_leader_serves_nothing_stale() {
     const FROZEN: Duration = Duration::from_secs(5);
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -276,9 +281,9 @@ async fn frozen_leader_serves_nothing_stale() {
 async fn a_write_waits_for_followers_that_are_late() {
     const FROZEN: Duration = Duration::from_secs(3);
     let mut cluster = TestCluster::start().await;
-    let mut client = cluster.connect().await;
-    assert_eq!(client.run("INCR late").await.unwrap().int(), Some(1));
     let leader = cluster.leader_of("late").await;
+    let mut client = Connection::open(&cluster.proxy_address(leader.number, Listener::Plain)).await.unwrap();
+    assert_eq!(client.run("INCR late").await.unwrap().int(), Some(1));
     let followers: Vec<_> = (1..=3).map(MemberId::storage).filter(|id| *id != leader).collect();
     followers.iter().for_each(|id| cluster.pause(*id).unwrap());
     let resume = async {
@@ -295,7 +300,7 @@ async fn a_write_waits_for_followers_that_are_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_rebuilds_from_its_peers() {
     const KEYS: usize = 20_000;
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     fill(&mut cluster.connect().await, KEYS).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;

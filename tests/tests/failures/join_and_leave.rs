@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::{
-    cluster::{TestCluster, metrics},
+    cluster::{TestCluster, metrics, separate},
     hosts::text,
     keys::Keys,
     load::{Load, Plan},
@@ -41,7 +41,7 @@ async fn until_placed(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
     let mut cluster =
-        TestCluster::start_small(|config| config.option(Role::Meta, "rebuild_after_s", 3)).await;
+        TestCluster::start_separate(|config| config.option(Role::Meta, "rebuild_after_s", 3)).await;
     let mut keys = Keys::default();
     keys.write(&cluster.plain()).await;
     assert_eq!(cluster.add_storage().unwrap(), FOURTH);
@@ -69,7 +69,8 @@ async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
 // covers: R5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_gets_its_share_and_another_is_removed_under_load() {
-    let mut cluster = TestCluster::start_with(|config| config.option(Role::Meta, "groups", 4)).await;
+    let mut cluster =
+        TestCluster::start_with(|config| separate(config).option(Role::Meta, "groups", 4)).await;
     let load = Load::start(Plan::new(cluster.plain_addresses()));
     load.more_writes(FLOWING).await;
     cluster.add_storage().unwrap();

@@ -186,7 +186,7 @@ struct Site {
 impl Site {
     async fn start() -> Self {
         let mut clocks = None;
-        let cluster = TestCluster::start_small(|config| {
+        let cluster = TestCluster::start_separate(|config| {
             let dir = config.dir.with_extension("clocks");
             fs::create_dir_all(&dir).unwrap();
             let clocks = clocks.insert(STORAGE.map(|id| Clock::new(&dir, &id.to_string())));
@@ -369,7 +369,7 @@ impl Site {
         }
         let other_cluster = self.cluster.dir().join("other");
         if found == Found::OtherCluster {
-            formats::unpack("0c22d61/three", &other_cluster);
+            formats::unpack("0/0c22d61/three", &other_cluster);
         }
         for (at, &id) in nodes.iter().enumerate() {
             let place = self.place(id);
@@ -550,7 +550,7 @@ async fn a_cluster_of_one_outlives_its_guests() {
             3,
         )
     };
-    let mut cluster = TestCluster::start_small(alone).await;
+    let mut cluster = TestCluster::start_separate(alone).await;
     let mut keys = Keys::default();
     for stays_until_it_has_all in [false, true] {
         named(("guest", stays_until_it_has_all), async {

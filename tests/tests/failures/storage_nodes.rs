@@ -3,7 +3,12 @@
 use std::time::Duration;
 
 use local_cluster::MemberId;
-use miraft_tests::{cluster::TestCluster, copy_directory, resp::encode, wait};
+use miraft_tests::{
+    cluster::{TestCluster, separate},
+    copy_directory,
+    resp::encode,
+    wait,
+};
 use proto::v1::{GetHealthRequest, Heartbeat, RegisterStorageRequest, heartbeat::Node};
 use tokio_stream::StreamExt as _;
 use topology::StoreId;
@@ -19,7 +24,7 @@ async fn write(cluster: &TestCluster, keys: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_directory_is_brought_up_to_date() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     write(&cluster, 100).await;
     let leader = cluster.a_leader().await;
     let follower = (1..=3).map(MemberId::storage).find(|id| *id != leader).unwrap();
@@ -45,7 +50,7 @@ async fn an_older_directory_is_brought_up_to_date() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_lost_while_it_is_rebuilt_is_rebuilt() {
     const STAND_IN: u64 = 4711;
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     write(&cluster, 100).await;
     let lost = MemberId::storage(3);
     cluster.kill(lost).unwrap();

@@ -2,7 +2,7 @@
 //! machine:
 //!
 //! ```text
-//! ./run cargo test --release -p miraft-tests --test machines failover_times -- --ignored --nocapture
+//! ./run test failover_times -- --run-ignored=all --profile=slow --no-capture
 //! ```
 
 use std::time::{Duration, Instant};

@@ -1,12 +1,13 @@
 //! Checks that ten minutes of full load cause no election. Run it on an idle machine:
 //!
 //! ```text
-//! ./run cargo test --release -p miraft-tests --test machines full_load -- --ignored --nocapture
+//! ./run test full_load -- --run-ignored=all --profile=slow --no-capture
 //! ```
 
 use std::{process::Stdio, time::Duration};
 
 use miraft_tests::network::PREFIX;
+use test_kit::tool;
 use tokio::{process::Command, time::timeout};
 
 use crate::machines::{ALL, Machines, Setup, address};
@@ -35,7 +36,7 @@ async fn full_load_causes_no_election() {
     let before = (elections(), meta_term());
     assert!(before.0 > 0, "the logs name no leader");
     let loads = ALL.into_iter().zip(LOADS).map(|(host, load)| {
-        let mut benchmark = Command::new("redis-benchmark");
+        let mut benchmark = Command::from(tool("redis-benchmark"));
         benchmark.args(["-h", &format!("{PREFIX}{host}"), "-p", "6380", "-l", "-q", "-r", "1000000"]);
         benchmark.args(load.split(' ')).stdout(Stdio::null()).kill_on_drop(true).status()
     });

@@ -77,7 +77,7 @@ impl Machines {
         if self.setup.has_planted_bug {
             server.args(["--roles", "meta,proxy"]);
             let mut storage = Command::new(std::env::current_exe().unwrap());
-            storage.args(["--exact", "storm::planted_storage_node", "--ignored", "--nocapture"]);
+            storage.args(["--exact", "storm::a_planted_bug_is_found", "--nocapture"]);
             storage.env(PLANTED_DIR, self.hosts.data_dir(host));
             self.spawn(host, storage);
         }

@@ -1,14 +1,15 @@
 //! Sends transactions over several keys through all machines while one machine after another fails.
 //!
 //! A run prints its seed. `MIRAFT_STORM_SEED` repeats that run's faults and each client's transactions, but not
-//! their timing. `MIRAFT_SLOW_TESTS=1` runs fifteen rounds of faults instead of one.
+//! their timing. The slow tier runs fifteen rounds of faults instead of one.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use daemon::{env::Env, process, service::Service as _};
 use futures::future::join_all;
 use miraft_tests::{sim::rng::Rng, wait};
-use storage_node::{Faults, TestSwitches};
+use planted::{Bug, Planted};
+use storage_node::TestSwitches;
 
 use crate::{
     machines::{ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, connect, others},
@@ -61,7 +62,7 @@ async fn transactions_survive_the_faults_of_one_machine_after_another() {
     let Some(mut machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else {
         return;
     };
-    let (seed, rounds) = (seed(), if std::env::var_os("MIRAFT_SLOW_TESTS").is_some() { 15 } else { 1 });
+    let (seed, rounds) = (seed(), if test_kit::is_slow_tier() { 15 } else { 1 });
     let mut rng = Rng::new(seed, "faults");
     let checked = storm(seed, async |workload| {
         for _ in 0..rounds {
@@ -79,8 +80,15 @@ async fn transactions_survive_the_faults_of_one_machine_after_another() {
 }
 
 /// A leader that replies before its entry is committed loses those writes when it is cut off.
-#[tokio::test]
-async fn a_planted_bug_is_found() {
+#[test]
+fn a_planted_bug_is_found() {
+    match std::env::var_os(PLANTED_DIR) {
+        Some(dir) => run_planted_storage_node(dir.as_ref()),
+        None => process::block_on(find_planted_bug()).unwrap(),
+    }
+}
+
+async fn find_planted_bug() {
     let Some(machines) = Machines::start(Setup { has_planted_bug: true, ..Setup::default() }).await else {
         return;
     };
@@ -101,10 +109,7 @@ async fn a_planted_bug_is_found() {
 
 /// Runs the storage node of a machine with a planted bug. No program of the product can switch a bug on, so this
 /// test program starts itself as that node.
-#[test]
-#[ignore = "a process of `a_planted_bug_is_found`"]
-fn planted_storage_node() {
-    let Some(dir) = std::env::var_os(PLANTED_DIR).map(PathBuf::from) else { return };
+fn run_planted_storage_node(dir: &Path) {
     let host = dir.file_name().unwrap().to_str().unwrap().parse().unwrap();
     let options = storage_node::Options {
         data_dir: dir.join("storage"),
@@ -113,8 +118,7 @@ fn planted_storage_node() {
         http_listen: Some(address(host, STORAGE_HTTP_PORT)),
         ..storage_node::Options::default()
     };
-    let switches =
-        TestSwitches { faults: Faults { early_reply: true, ..Faults::default() }, ..TestSwitches::default() };
+    let switches = TestSwitches { planted: Planted::new(Bug::EarlyReply), ..TestSwitches::default() };
     let node = options.run(Env::real(), switches, Box::new(drop), Default::default());
     process::block_on(node).unwrap().unwrap();
 }

@@ -2,17 +2,17 @@
 //! alerts.
 //!
 //! The scripts in `deploy/tests` do the work and report their steps on standard error. If a script
-//! lacks an external tool, it says so and the test passes as skipped.
+//! lacks an external tool, it says so and the test counts as skipped.
 
 use std::{
     collections::BTreeSet,
     fs,
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-use miraft_tests::binary;
+use miraft_tests::{binary, python::python};
 
 /// The exit status with which a test script reports that a required tool is missing.
 const STATUS_SKIPPED: i32 = 77;
@@ -26,22 +26,32 @@ fn binaries() -> PathBuf {
     binary("miraft").parent().unwrap().to_owned()
 }
 
-/// Returns the Python that `./run test` prepares, or else the system's Python.
-fn python() -> PathBuf {
-    std::env::var_os("MIRAFT_PYTHON").map_or_else(|| "python3".into(), PathBuf::from)
-}
-
-/// Runs a test script, which must pass or be skipped. Its last line of errors tells why it failed.
+/// Runs a test script, which must pass or be skipped. Its last line of errors gives the reason for a failure or a skip,
+/// and a line that begins with `skipped:` names a part that it has left out.
 #[track_caller]
 fn run_script(command: &mut Command) {
     let mut script = command.stderr(Stdio::piped()).spawn().unwrap();
-    let mut last_line = Vec::new();
-    for line in BufReader::new(script.stderr.take().unwrap()).split(b'\n') {
-        last_line = line.unwrap();
-        io::stderr().write_all(&[&last_line, &b"\n"[..]].concat()).unwrap();
+    let lines = BufReader::new(script.stderr.take().unwrap()).split(b'\n');
+    let lines = lines.map(|line| String::from_utf8_lossy(&line.unwrap()).into_owned());
+    let lines: Vec<String> = lines.inspect(|line| eprintln!("{line}")).collect();
+    let status = script.wait().unwrap();
+    let reason = lines.last().map_or("", String::as_str);
+    if status.code() == Some(STATUS_SKIPPED) {
+        return test_kit::skip(reason.trim_start_matches("skipped: "));
     }
-    let (status, reason) = (script.wait().unwrap(), String::from_utf8_lossy(&last_line));
-    assert!(status.success() || status.code() == Some(STATUS_SKIPPED), "{status}: {reason}");
+    assert!(status.success(), "{status}: {reason}");
+    lines.iter().filter_map(|line| line.strip_prefix("skipped: ")).for_each(test_kit::skip);
+}
+
+/// Runs a test script that packs the built program, with these further arguments.
+#[track_caller]
+fn run_packing_script(name: &str, arguments: &[&str]) {
+    if miraft_tests::miraft(["build-kind"]).unwrap().trim() == "quick" {
+        return test_kit::skip("a quick build is never packed; use `./run test`");
+    }
+    run_script(
+        Command::new(deploy().join("tests").join(name)).arg("--prebuilt").arg(binaries()).args(arguments),
+    );
 }
 
 #[test]
@@ -89,18 +99,30 @@ fn every_setting_of_the_compose_files_is_in_the_example() {
 
 // covers: O1, T18
 #[test]
-fn compose_layouts_work() {
-    // The layout `parts` is skipped by default, because the other two layouts cover all of its features.
-    let all = std::env::var_os("MIRAFT_SLOW_TESTS").is_some();
-    let layouts: &[&str] = if all { &["servers", "parts", "6node"] } else { &["servers", "6node"] };
-    let script = deploy().join("tests/compose.sh");
-    run_script(Command::new(script).arg("--prebuilt").arg(binaries()).args(layouts));
+fn the_compose_layout_of_servers_works() {
+    run_packing_script("compose.sh", &["servers"]);
+}
+
+// covers: O1, T18
+#[test]
+fn the_compose_layout_of_six_nodes_works() {
+    run_packing_script("compose.sh", &["6node"]);
+}
+
+#[test]
+#[ignore = "the other two layouts cover its features"]
+fn the_compose_layout_of_separate_programs_works() {
+    run_packing_script("compose.sh", &["parts"]);
 }
 
 #[test]
 fn the_debian_package_works() {
-    let script = deploy().join("tests/package.sh");
-    run_script(Command::new(script).arg("--prebuilt").arg(binaries()));
+    run_packing_script("package.sh", &[]);
+}
+
+#[test]
+fn a_release_is_made_and_starts() {
+    run_packing_script("release.sh", &[]);
 }
 
 #[test]

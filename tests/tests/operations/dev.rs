@@ -10,12 +10,8 @@ use std::{
 
 use local_cluster::{Config, Listener, Manifest, MemberId, Mode, Role};
 use miraft_tests::{binary, cluster::TestCluster, resp::Connection, wait};
-use tokio::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Serializes the tests, because two dev clusters at once would starve each other on a small machine.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 fn miraft() -> Command {
     Command::new(binary("miraft"))
@@ -87,7 +83,6 @@ async fn ask(address: &str, command: &str) -> String {
 // covers: O1
 #[tokio::test]
 async fn one_process_from_start_to_restart() {
-    let _only = ONE_AT_A_TIME.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(dir.path(), &[]);
     let line = dev.line();
@@ -187,7 +182,6 @@ async fn child_processes_die_with_their_parent(dir: &Path) {
 
 #[tokio::test]
 async fn servers_in_processes_survive_the_death_of_one() {
-    let _only = ONE_AT_A_TIME.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(dir.path(), &["--servers", "--processes"]);
     assert!(dev.line().starts_with("ready: redis-cli -c "));
@@ -221,7 +215,6 @@ async fn servers_in_processes_survive_the_death_of_one() {
 
 #[tokio::test]
 async fn a_server_in_threads_stops_and_returns_with_all_its_roles() {
-    let _only = ONE_AT_A_TIME.lock().await;
     let in_threads = |config| Config { mode: Mode::Threads, ..config }.with_servers(3);
     let mut cluster = TestCluster::start_with(in_threads).await;
     let plain = cluster.plain_addresses();

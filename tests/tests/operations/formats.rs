@@ -1,21 +1,21 @@
 //! Tests that data directories written by earlier builds open without loss and are upgraded to the current
 //! format.
 //!
-//! `tests/formats/<commit>` contains archives of `miraft dev` directories, created by `make.sh` with the
-//! programs of that commit. `one` has one meta node, storage node and proxy. `three` has three of each, three
-//! groups and the namespace `users*`. The processes of the archives named `killed` were stopped by SIGKILL.
-//! `backup` is a backup archive of a cluster like `three`. `one.json` and `three.json` list reads with their expected replies.
+//! `tests/formats/<format>/<commit>` contains archives of `miraft dev` directories, written by the programs of that
+//! commit. `one` has one meta node, storage node and proxy. `three` has three of each and three groups, and `servers`
+//! has those in three servers. The processes of the archives named `killed` were stopped by SIGKILL. `three-archive` is
+//! a backup of `three`, and `backup` an encrypted one.
+//!
+//! `one.json` and `three.json` list reads with their expected replies. Those at the top are for the data of `make.sh`,
+//! and a commit with other data in `one` and `three` has its own. `releases.txt` lists the format and commit of each
+//! release.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, time::Duration};
 
-use local_cluster::{Config, LocalCluster, Mode, Role};
+use local_cluster::{Config, LocalCluster};
 use miraft_tests::{
-    cluster::TestCluster,
-    formats::{stored, unpack},
+    cluster::{TestCluster, separate, three_groups},
+    formats::{Installation, stored, unpack},
     load::{Load, Plan},
     resp::{Connection, Value},
     wait,
@@ -32,27 +32,37 @@ struct Row {
     reply: serde_json::Value,
 }
 
-/// Returns the names of all archives, such as `0c22d61/three`: either those of backups, or those of clusters.
-fn archives(of_backups: bool) -> Vec<String> {
-    let names = |dir: &Path| {
-        let entries = fs::read_dir(dir).into_iter().flatten();
-        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>()
-    };
-    let mut archives = Vec::new();
-    for commit in names(&stored("")) {
-        let files = names(&stored(&commit)).into_iter();
-        archives.extend(files.filter_map(|file| Some(format!("{commit}/{}", file.strip_suffix(".tar.xz")?))));
+/// Returns the names of the archives below `folder`, such as `0/0c22d61/three`.
+fn archives(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(stored(folder)).into_iter().flatten() {
+        let name = format!("{folder}/{}", entry.unwrap().file_name().display());
+        found.extend(
+            name.strip_suffix(".tar.xz").map_or_else(|| archives(&name), |name| vec![name.to_owned()]),
+        );
     }
-    archives.retain(|name| name.ends_with("/backup") == of_backups);
-    assert!(!archives.is_empty());
-    archives.sort_unstable();
-    archives
+    found.sort_unstable();
+    found
 }
 
-async fn opened(archive: &str, size: u32) -> TestCluster {
+fn is_backup(archive: &str) -> bool {
+    archive.ends_with("/backup") || archive.ends_with("-archive")
+}
+
+/// Returns the reads that show the contents of an archive.
+fn rows_of(archive: &str) -> Vec<Row> {
+    let (folder, name) = archive.rsplit_once('/').unwrap();
+    let kind = name.split('-').next().unwrap();
+    let common = if kind == "one" { "one.json" } else { "three.json" };
+    let json = fs::read(stored(&format!("{folder}/{kind}.json"))).or_else(|_| fs::read(stored(common)));
+    serde_json::from_slice(&json.unwrap()).unwrap()
+}
+
+async fn opened(archive: &str) -> TestCluster {
     TestCluster::start_with(|config| {
         unpack(archive, &config.dir);
-        Config { meta: size, nodes: size, proxies: size, ..config }
+        let size = if archive.contains("/one") { 1 } else { 3 };
+        Config { servers: archive.contains("/servers"), ..config.with_servers(size) }
     })
     .await
 }
@@ -72,8 +82,8 @@ fn as_json(reply: &Value) -> serde_json::Value {
     }
 }
 
-async fn assert_as_it_was(cluster: &TestCluster, rows: &str) {
-    let rows: Vec<Row> = serde_json::from_slice(&fs::read(stored(rows)).unwrap()).unwrap();
+async fn assert_as_it_was(cluster: &TestCluster, archive: &str) {
+    let rows = rows_of(archive);
     assert!(rows.len() > 20);
     let mut client = cluster.connect().await;
     for Row { command, reply } in rows {
@@ -95,50 +105,70 @@ async fn until_raised(cluster: &LocalCluster) {
 async fn sizes(cluster: &TestCluster) -> (i64, i64) {
     let mut sum = 0;
     for address in cluster.cluster_addresses() {
-        sum += Connection::open(&address).await.unwrap().run("DBSIZE").await.unwrap().int().unwrap();
+        let mut client = Connection::open(&address).await.unwrap();
+        sum += client.run("DBSIZE").await.unwrap().int().unwrap();
+        if cluster.state().await.unwrap().announces_one_master() {
+            // Every listener then serves all keys.
+            break;
+        }
     }
     (sum, cluster.connect().await.run("DBSIZE").await.unwrap().int().unwrap())
+}
+
+#[test]
+fn every_release_has_left_data() {
+    /// The first format that has backups.
+    const WITH_BACKUPS: u32 = 3;
+    let releases = fs::read_to_string(stored("releases.txt")).unwrap();
+    assert!(releases.lines().count() >= 3, "{releases}");
+    for (format, commit) in releases.lines().map(|line| line.split_once(' ').unwrap()) {
+        let archives = archives(&format!("{format}/{commit}"));
+        let has = |name: &str| archives.iter().any(|archive| archive.ends_with(name));
+        assert!(has("/one") && has("/three-killed"), "{commit}: {archives:?}");
+        let has_backup = archives.iter().any(|archive| is_backup(archive));
+        assert_eq!(has_backup, format.parse::<u32>().unwrap() >= WITH_BACKUPS, "{commit}: {archives:?}");
+    }
 }
 
 /// Each archive is read in its stored format, after an upgrade to the current format, and again after a
 /// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_clusters_open_and_serve_everything() {
-    for archive in archives(false) {
+    for archive in archives(".").into_iter().filter(|archive| !is_backup(archive)) {
         eprintln!("{archive}");
-        let (rows, size) = if archive.contains("three") { ("three.json", 3) } else { ("one.json", 1) };
-        let mut cluster = opened(&archive, size).await;
-        assert_as_it_was(&cluster, rows).await;
+        let mut cluster = opened(&archive).await;
+        assert_as_it_was(&cluster, &archive).await;
         until_raised(&cluster).await;
         let state = cluster.state().await.unwrap();
         assert_eq!(SlotSet::union_of(state.groups.values().map(|group| &group.slots)), SlotSet::all());
-        assert_as_it_was(&cluster, rows).await;
+        assert_as_it_was(&cluster, &archive).await;
         let (sum, all) = sizes(&cluster).await;
         assert!(sum == all && all > 0, "{sum} at the masters, {all} in all");
 
-        let members: Vec<_> = cluster.members().iter().map(|member| member.id).collect();
-        members.iter().for_each(|&id| cluster.kill(id).unwrap());
-        members.iter().for_each(|&id| cluster.restart(id).unwrap());
+        cluster.crash_and_restart();
         cluster.wait_ready(|_| ()).await.unwrap();
-        assert_as_it_was(&cluster, rows).await;
+        assert_as_it_was(&cluster, &archive).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_backups_restore_everything() {
-    for archive in archives(true) {
+    for archive in archives(".").into_iter().filter(|archive| is_backup(archive)) {
+        eprintln!("{archive}");
         let (backup, cluster) = (tempfile::tempdir().unwrap(), TestCluster::start().await);
         unpack(&archive, backup.path());
         let at = backup.path().display();
-        cluster.miraft(&format!("backup restore --archive {at}/archive --identity {at}/key")).unwrap();
-        assert_as_it_was(&cluster, "three.json").await;
+        let is_encrypted = archive.ends_with("/backup");
+        let source = if is_encrypted { format!("{at}/archive --identity {at}/key") } else { at.to_string() };
+        cluster.miraft(&format!("backup restore --archive {source}")).unwrap();
+        assert_as_it_was(&cluster, &archive).await;
     }
 }
 
 /// Upgrading the format under load causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_do_not_notice_a_new_format() {
-    let cluster = opened("0c22d61/three", 3).await;
+    let cluster = opened("0/0c22d61/three").await;
     let load = Load::start(Plan::new(cluster.plain_addresses()));
     until_raised(&cluster).await;
     load.more_writes(WRITES).await;
@@ -148,36 +178,37 @@ async fn clients_do_not_notice_a_new_format() {
     report.assert_consistent(&cluster.plain()).await;
 }
 
-/// A rolling upgrade in the order of the operator's guide causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the programs of an earlier build, in the directory that MIRAFT_EARLIER_PROGRAMS names"]
+#[ignore = "needs a build of the last release"]
+async fn running_servers_are_upgraded_one_at_a_time() {
+    upgrade_under_load(three_groups).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the last release"]
 async fn a_running_cluster_is_upgraded_one_process_at_a_time() {
-    let earlier = PathBuf::from(std::env::var_os("MIRAFT_EARLIER_PROGRAMS").expect("set it"));
-    let programs = tempfile::tempdir().unwrap();
-    let install = |role: Role, from: &Path| {
-        let link = programs.path().join(role.binary());
-        let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink(from.join(role.binary()), link).unwrap();
-    };
-    Role::ALL.iter().for_each(|&role| install(role, &earlier));
-    let binaries = programs.path().to_owned();
-    let mut cluster =
-        TestCluster::start_with(|config| Config { mode: Mode::Processes { binaries }, ..config }).await;
+    upgrade_under_load(separate).await;
+}
+
+/// Upgrades a cluster in the order of the operator's guide, which must cause no client errors.
+async fn upgrade_under_load(layout: fn(Config) -> Config) {
+    let Some(programs) = Installation::of_last_release() else { return };
+    let mut cluster = TestCluster::start_with(|config| programs.configure(layout(config))).await;
     eprintln!("the earlier build uses format {}", cluster.state().await.unwrap().format);
+    let present = miraft_tests::binary("miraft").canonicalize().unwrap();
+    let is_upgraded =
+        |pid: Option<u32>| fs::read_link(format!("/proc/{}/exe", pid.unwrap())).unwrap() == present;
 
     let load = Load::start(Plan::new(cluster.plain_addresses()));
-    let present = miraft_tests::binary(Role::Meta.binary());
-    for role in Role::ALL {
-        install(role, present.parent().unwrap());
-        let members: Vec<_> = cluster.members().iter().map(|member| member.id).collect();
-        for id in members.into_iter().filter(|id| id.role == role) {
-            load.more_writes(WRITES).await;
-            cluster.terminate(id).await.unwrap();
-            load.more_writes(WRITES).await;
-            cluster.restart(id).unwrap();
-            cluster.wait_ready(|_| ()).await.unwrap();
-            eprintln!("{id} is replaced");
-        }
+    programs.upgrade();
+    for id in cluster.processes() {
+        load.more_writes(WRITES).await;
+        assert!(!is_upgraded(cluster.pid(id)), "{id} does not run the earlier build");
+        cluster.terminate(id).await.unwrap();
+        load.more_writes(WRITES).await;
+        cluster.restart(id).unwrap();
+        cluster.wait_ready(|_| ()).await.unwrap();
+        assert!(is_upgraded(cluster.pid(id)), "{id} still runs the earlier build");
     }
     until_raised(&cluster).await;
     load.more_writes(WRITES).await;

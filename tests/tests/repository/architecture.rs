@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-/// The workspace crates on which each crate may depend. The test crate may depend on all of them.
+/// The workspace crates on which each crate may depend. The crates for tests may depend on all of them.
 const MAY_USE: &[(&str, &str)] = &[
     ("resp", ""),
     ("topology", ""),
@@ -17,30 +17,34 @@ const MAY_USE: &[(&str, &str)] = &[
     ("commands", "datatypes resp topology"),
     ("acl", "commands resp"),
     ("scripting", "commands datatypes resp"),
+    ("planted", ""),
     ("proto", ""),
     ("raft-rocks", "proto topology"),
     ("daemon", "proto"),
     ("archive", "topology"),
     ("client", "daemon resp topology"),
     ("moment", "client daemon proto topology"),
-    ("admin", "client daemon proto topology"),
-    ("web-console", "acl admin commands daemon topology"),
-    ("proxy", "acl client commands daemon moment proto resp topology web-console"),
+    ("admin", "daemon proto topology"),
+    ("doctor", "admin client daemon topology"),
+    ("web-console", "acl admin commands daemon doctor topology"),
+    ("proxy", "acl client commands daemon moment proto resp topology"),
     (
         "storage-node",
-        "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology web-console",
+        "acl archive commands daemon datatypes moment planted proto raft-rocks resp scripting topology",
     ),
-    ("meta", "acl admin daemon proto raft-rocks scripting topology web-console"),
+    ("meta", "acl admin daemon proto raft-rocks scripting topology"),
     ("restore", "admin archive client daemon proto storage-node topology"),
     ("import", "client commands daemon datatypes resp"),
-    ("server", "client commands daemon meta proto proxy resp storage-node topology web-console"),
+    ("server", "client commands daemon meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "admin archive daemon datatypes import local-cluster meta proxy restore server storage-node topology",
+        "admin archive daemon datatypes doctor import local-cluster meta planted proxy restore server storage-node \
+         topology web-console",
     ),
 ];
-const TESTS: &str = "miraft-tests";
+/// The crates that only tests use.
+pub const FOR_TESTS: &[&str] = &["miraft-tests", "test-kit", "command-kit", "workspace-hack"];
 
 /// The crates that must not depend, even indirectly, on I/O, a runtime, consensus, storage or randomness.
 const PURE: &[&str] = &["resp", "datatypes", "commands", "acl", "scripting", "topology"];
@@ -137,7 +141,7 @@ const BANNED_OPENINGS: &[&str] = &[
 const LINES_MAX: usize = 800;
 const ARCHITECTURE_LINES_MAX: usize = 300;
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
@@ -148,15 +152,22 @@ fn host() -> String {
     text.lines().find_map(|line| line.strip_prefix("host: ")).unwrap().to_owned()
 }
 
-fn metadata() -> Value {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["metadata", "--format-version", "1", "--offline", "--locked", "--filter-platform", &host()])
+/// Runs cargo in the repository with these space-separated arguments, and returns its output.
+pub fn cargo(arguments: &str) -> String {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let output = cargo
+        .args(arguments.split(' '))
+        .args(["--offline", "--locked"])
         .current_dir(root())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).unwrap()
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn metadata() -> Value {
+    serde_json::from_str(&cargo(&format!("metadata --format-version 1 --filter-platform {}", host())))
+        .unwrap()
 }
 
 /// Returns the normal dependencies (not those of tests or build scripts) of every package, by name.
@@ -197,7 +208,7 @@ fn paths_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Returns every Rust source file of the repository as (path from the root, content).
-fn all_sources() -> Vec<(String, String)> {
+pub fn all_sources() -> Vec<(String, String)> {
     all_files("rs")
 }
 
@@ -211,7 +222,7 @@ fn all_files(extension: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-fn expect_none(rule: &str, offenders: Vec<String>) {
+pub fn expect_none(rule: &str, offenders: Vec<String>) {
     assert!(offenders.is_empty(), "{rule}:\n  {}", offenders.join("\n  "));
 }
 
@@ -241,7 +252,7 @@ fn every_member_has_its_rule_and_the_common_lints() {
             continue;
         }
         let name = package["name"].as_str().unwrap();
-        if name != TESTS && !MAY_USE.iter().any(|(known, _)| *known == name) {
+        if !FOR_TESTS.contains(&name) && !MAY_USE.iter().any(|(known, _)| *known == name) {
             offenders.push(format!("{name}: no rule in this file"));
         }
         let manifest = fs::read_to_string(package["manifest_path"].as_str().unwrap()).unwrap();
@@ -556,16 +567,16 @@ fn the_documents_keep_up() {
     if architecture.lines().count() >= ARCHITECTURE_LINES_MAX {
         offenders.push(format!("ARCHITECTURE.md has {ARCHITECTURE_LINES_MAX} lines or more"));
     }
-    let [passed, all] = suite_of_redis(&read("docs/COMPATIBILITY.md"));
+    let [passed, all] = suite_of_redis(&read("docs/test-suites.md"));
     if !read("README.md").replace(',', "").contains(&format!(" {passed} of {all} pass ")) {
         offenders.push(format!("README.md does not say that {passed} of {all} of Redis's tests pass"));
     }
     expect_none("documents", offenders);
 }
 
-/// Returns the numbers of passed and of applicable tests in Redis's own suite, from the table in COMPATIBILITY.md.
-fn suite_of_redis(compatibility: &str) -> [u32; 2] {
-    let row = compatibility.lines().find(|line| line.starts_with("| Redis 8.8 |")).unwrap();
+/// Returns the numbers of passed and of applicable tests in Redis's own suite, from the table in test-suites.md.
+fn suite_of_redis(page: &str) -> [u32; 2] {
+    let row = page.lines().find(|line| line.starts_with("| Redis 8.8 |")).unwrap();
     [2, 3].map(|column| row.split('|').nth(column).unwrap().trim().parse().unwrap())
 }
 

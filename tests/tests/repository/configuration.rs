@@ -7,7 +7,7 @@ use daemon::config::reference;
 const HEAD: &str = "\
 # Configuration
 
-Generated from the code (`REGENERATE=1 ./run cargo test --release -p miraft-tests --test repository configuration`).
+Generated from the code (`REGENERATE=1 ./run test quick --test repository configuration`).
 
 Each option is a key of the TOML file given with `--config`, an environment variable, and a flag: `data_dir`,
 `MIRAFT_STORAGE_DATA_DIR`, `--data-dir`. Flags override the environment, which overrides the file. Lists are written

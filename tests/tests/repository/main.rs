@@ -1,4 +1,6 @@
 //! Checks of the repository itself: its structure, and its documents.
 
 mod architecture;
+mod builds;
 mod configuration;
+mod runner;

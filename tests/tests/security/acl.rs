@@ -9,7 +9,7 @@ use std::{
 
 use local_cluster::{Config, Listener, MemberId, Role};
 use miraft_tests::{
-    cluster::{self, TestCluster, info_field},
+    cluster::{TestCluster, all_masters, info_field, separate},
     python::python,
     resp::{Connection, Value, encode, play, run},
     wait,
@@ -42,7 +42,7 @@ async fn expect_error(connection: &mut Connection, command: &str, error: &str) {
 // covers: O6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_holds_at_every_proxy_at_once() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     let everywhere: Vec<&String> = plain.iter().chain(&nodes).collect();
     let mut admin = open(&plain[0]).await;
@@ -75,7 +75,7 @@ async fn a_user_holds_at_every_proxy_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_are_changed_by_several_proxies_at_a_time() {
     const CHANGES: usize = 25;
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let change = |number: usize, address: String| async move {
         let mut client = open(&address).await;
@@ -104,7 +104,7 @@ async fn users_are_changed_by_several_proxies_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_transactions_and_waiting_commands_lose_rights() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut admin = open(&plain[0]).await;
     expect(&mut admin, "ACL SETUSER loser on nopass ~* &news:* +@all", "OK").await;
@@ -156,7 +156,7 @@ async fn subscribers_transactions_and_waiting_commands_lose_rights() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denial_is_logged_on_the_proxy_that_denied() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let address = cluster.plain_addresses().swap_remove(1);
     let mut admin = open(&address).await;
     expect(&mut admin, "ACL LOG RESET", "OK").await;
@@ -207,7 +207,7 @@ async fn a_denial_is_logged_on_the_proxy_that_denied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_run_with_the_rights_of_their_user() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut admin = open(&plain[0]).await;
     expect(&mut admin, "ACL SETUSER scripter on >x ~{s}* +@all -incr", "OK").await;
@@ -248,7 +248,7 @@ async fn scripts_run_with_the_rights_of_their_user() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_py_logs_in() {
-    let cluster = cluster::shared().await;
+    let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut admin = open(&plain[0]).await;
     expect(&mut admin, "ACL SETUSER snake on >bite ~python:* +@all", "OK").await;
@@ -262,7 +262,7 @@ async fn redis_py_logs_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_outlive_a_leader_of_meta_and_everything_else() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     let mut admin = cluster.connect().await;
     for number in 0..10 {
         if number == 5 {
@@ -319,7 +319,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_meta_users_stay_as_they_are() {
-    let one = |config| Config { meta: 1, nodes: 1, proxies: 1, ..config };
+    let one = |config| Config { meta: 1, nodes: 1, proxies: 1, ..separate(config) };
     let mut cluster = TestCluster::start_with(one).await;
     let mut admin = cluster.connect().await;
     expect(&mut admin, "ACL SETUSER steady on >x ~* +@all", "OK").await;
@@ -346,7 +346,7 @@ async fn without_meta_users_stay_as_they_are() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rules_of_redis_8_and_valkey_carry_over() {
-    let cluster = TestCluster::start_small(|config| config).await;
+    let cluster = TestCluster::start().await;
     let (admin, client) = (&mut cluster.connect().await, &mut cluster.connect().await);
     play(admin, "ACL SETUSER app on >pw sanitize-payload ~* &* alldbs +@all -@array -@search -vadd -ft.dropindex db=0,3 => OK
 ACL SETUSER app +nonsense => -ERR Error in ACL SETUSER modifier '+nonsense': Unknown command or category name in ACL").await;

@@ -2,7 +2,7 @@
 
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, all_masters, one_server},
     relay::Relay,
     resp::{Connection, Value},
 };
@@ -15,10 +15,8 @@ const HOSTNAME: &str = "cache.example";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announced_addresses_differ_from_bound_ones() {
     let mut cluster = TestCluster::start_with(|mut config| {
-        config.meta = 1;
-        config.nodes = 1;
         config.announce = ANNOUNCED_HOST.to_owned();
-        config.option(Role::Proxy, "announce_hostname", HOSTNAME)
+        all_masters(config).option(Role::Proxy, "announce_hostname", HOSTNAME)
     })
     .await;
     let before = announced(&cluster).await;
@@ -50,11 +48,8 @@ async fn an_announced_port_is_where_cluster_clients_go() {
     let relay = Relay::start(0..=0).await.unwrap();
     let address = relay.address();
     let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
-    let cluster = TestCluster::start_with(|mut config| {
-        (config.meta, config.nodes, config.proxies) = (1, 1, 1);
-        config.option(Role::Proxy, "announce_port", port)
-    })
-    .await;
+    let cluster =
+        TestCluster::start_with(|config| one_server(config).option(Role::Proxy, "announce_port", port)).await;
     let bound = cluster.proxy_address(1, Listener::Cluster);
     relay.lead_to(bound.clone());
 

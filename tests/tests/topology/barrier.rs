@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use local_cluster::{Bootstrap, Config, MemberId, Role};
-use miraft_tests::{relay::Relay, wait};
+use miraft_tests::{cluster::separate, relay::Relay, wait};
 use tokio::time::timeout;
 
 use super::*;
@@ -19,7 +19,7 @@ async fn a_change_is_seen_by_every_proxy_when_it_is_confirmed() {
     let address = relay.address();
     let cluster = TestCluster::start_prepared(
         |config| {
-            let config = Config { bootstrap: Bootstrap::Manual, meta: 1, ..config };
+            let config = Config { bootstrap: Bootstrap::Manual, meta: 1, ..separate(config) };
             config.option(Role::Proxy, "meta", address)
         },
         |cluster| relay.lead_to(cluster.meta_addresses().swap_remove(0)),
@@ -85,7 +85,7 @@ async fn roles_change(addresses: &[String], rounds: usize) {
 // covers: T5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_of_meta_changes_fail_and_data_is_served() {
-    let mut cluster = manual(3).await;
+    let mut cluster = manual_and_separate().await;
     let addresses = cluster.cluster_addresses();
     by_hand(&addresses).await;
     must(&addresses[0], "SET before 1").await;

@@ -1,6 +1,6 @@
 //! Tests topology changes by CLUSTER commands, with real proxies and the real redis-cli.
 //!
-//! Slow tests run only a few rounds unless `MIRAFT_SLOW_TESTS=1` is set.
+//! Slow tests run only a few rounds outside the slow tier.
 
 mod announce;
 mod barrier;
@@ -21,21 +21,24 @@ use std::{
 
 use local_cluster::{Bootstrap, Config};
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     resp::{Connection, Value},
 };
 
-/// Returns the number of rounds: `often` with `MIRAFT_SLOW_TESTS=1`, otherwise `seldom`.
+/// Returns the number of rounds: `often` in the slow tier, otherwise `seldom`.
 fn times(seldom: usize, often: usize) -> usize {
-    match std::env::var_os("MIRAFT_SLOW_TESTS") {
-        Some(_) => often,
-        None => seldom,
-    }
+    if test_kit::is_slow_tier() { often } else { seldom }
 }
 
 /// Starts a cluster in manual mode, whose proxies do not know each other and have no slots.
-async fn manual(proxies: u32) -> TestCluster {
-    TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, proxies, ..config }).await
+async fn manual(servers: u32) -> TestCluster {
+    TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, ..config.with_servers(servers) })
+        .await
+}
+
+/// Starts three of each separate program in manual mode, for a test that stops meta nodes alone.
+async fn manual_and_separate() -> TestCluster {
+    TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, ..separate(config) }).await
 }
 
 /// Sends one command to one node and returns the reply as text.
@@ -79,7 +82,7 @@ async fn by_hand(addresses: &[String]) {
 }
 
 async fn redis_cli(arguments: &[&str]) -> (bool, String) {
-    run_tool("redis-cli".as_ref(), arguments).await
+    run_tool(test_kit::tool("redis-cli").get_program().as_ref(), arguments).await
 }
 
 /// Runs a program and answers its prompt with yes. Returns whether it exited with 0, and its output.

@@ -21,7 +21,7 @@ fn are(roles: &[(u64, &str)]) -> Vec<(String, String)> {
 // covers: T12, R6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn meta_nodes_join_and_leave() {
-    let mut cluster = manual(3).await;
+    let mut cluster = manual_and_separate().await;
     let addresses = cluster.cluster_addresses();
     let at = addresses[0].as_str();
     by_hand(&addresses).await;

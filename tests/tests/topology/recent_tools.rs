@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use miraft_tests::{
-    real_redis::{RealRedis, named_program},
+    real_redis::RealRedis,
     resp::{Connection, send_all},
 };
+use test_kit::named_program;
 
 use crate::{ask, manual, my_id, nodes, run_tool, slots_in};
 

@@ -10,9 +10,9 @@ use super::{writers::Writers, *};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a cluster in manual mode with `groups` groups, and writes `keys` keys before any slot is assigned.
-async fn with_keys(groups: u32, proxies: u32, keys: usize) -> TestCluster {
+async fn with_keys(groups: u32, servers: u32, keys: usize) -> TestCluster {
     let cluster = TestCluster::start_with(|config| {
-        let config = Config { bootstrap: Bootstrap::Manual, proxies, ..config };
+        let config = Config { bootstrap: Bootstrap::Manual, ..config.with_servers(servers) };
         config.option(Role::Meta, "groups", groups)
     })
     .await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use local_cluster::{Listener, MemberId, Role};
+use miraft_tests::cluster::all_masters;
 use miraft_tests::wait;
 
 use super::*;
@@ -44,7 +45,7 @@ async fn a_replica_stands_in_for_a_dead_master() {
 // covers: T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_stands_in_for_a_dead_one() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(all_masters).await;
     let addresses = cluster.cluster_addresses();
     let dead = my_id(&addresses[1]).await;
     let slots = nodes(&addresses[0]).await[&dead].split(' ').next_back().unwrap().to_owned();
@@ -65,7 +66,8 @@ async fn a_master_stands_in_for_a_dead_one() {
 /// Proxies with `moved = "always"` redirect clients with MOVED as Redis does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_moved_always_every_node_serves_its_own_slots() {
-    let cluster = TestCluster::start_with(|config| config.option(Role::Proxy, "moved", "always")).await;
+    let cluster =
+        TestCluster::start_with(|config| all_masters(config).option(Role::Proxy, "moved", "always")).await;
     let addresses = cluster.cluster_addresses();
     let mut slots = Connection::open(&addresses[0]).await.unwrap().run("CLUSTER SLOTS").await.unwrap();
     let owner = loop {

@@ -1,11 +1,7 @@
 //! Fuzzes ACL rules and ACL files.
 
-#[path = "../../../../tests/fuzzer/mod.rs"]
-mod fuzzer;
-
 use acl::{Channels, User};
-
-use self::fuzzer::{Fuzzer, allocator::Watched, words};
+use test_kit::fuzzer::{Fuzzer, allocator::Watched, words};
 
 #[global_allocator]
 static ALLOCATOR: Watched = Watched;

@@ -12,7 +12,7 @@ pub fn markdown() -> String {
     let mut out = String::from(
         "# Commands\n\n\
          Generated from the command table (`crates/commands/src/table`); \
-         `REGENERATE=1 ./run cargo test --release -p commands --test docs` writes it anew.\n\n\
+         `REGENERATE=1 ./run test quick -p commands docs::` writes it anew.\n\n\
          *Where*: `slot` = by the group that serves the keys' slot; `split` = by every group that \
          serves one of the keys, the answers merged; `all` = by every group in the listener's view; \
          `proxy` = by the proxy itself.\n",

@@ -1,6 +1,6 @@
 //! Compares random commands of all families, mixed together, with a real redis-server.
 
-use crate::support::{
+use command_kit::{
     families::{compare, compare_with, is_alike_in_another_version},
     server::{Server, VALKEY},
     shard::Shard,
@@ -14,6 +14,6 @@ fn all_families_answer_alike() {
 
 #[test]
 fn valkey_answers_alike() {
-    let Some(server) = Server::start_named(VALKEY, "random commands") else { return };
+    let Some(server) = Server::start_named(VALKEY) else { return };
     compare_with(server, &mut Shard::default(), 20_000, is_alike_in_another_version);
 }

@@ -1,8 +1,8 @@
 //! Compares random bitmap and HyperLogLog commands with a real redis-server.
 
-use crate::support::differential::compare;
-use crate::support::server::Server;
-use crate::support::shard::Shard;
+use command_kit::differential::compare;
+use command_kit::server::Server;
+use command_kit::shard::Shard;
 use proptest::prelude::*;
 use proptest::sample::select;
 use resp::Reply;

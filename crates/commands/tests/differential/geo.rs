@@ -1,12 +1,12 @@
 //! Compares random geospatial commands with a real redis-server, ignoring order where it is unspecified.
 
+use command_kit::differential::{argv, at_least};
+use command_kit::server::Server;
+use command_kit::shard::Shard;
+use command_kit::text::{show, with_uniform_numbers};
 use proptest::prelude::*;
 use std::cell::RefCell;
 
-use crate::support::differential::{argv, at_least};
-use crate::support::server::Server;
-use crate::support::shard::Shard;
-use crate::support::text::{show, with_uniform_numbers};
 use resp::Reply;
 
 type Words = Vec<String>;

@@ -1,8 +1,8 @@
 //! Compares random changes of JSON documents with a model built on serde_json and an RFC 9535 JSONPath
 //! library, because no RedisJSON server is available.
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use proptest::prelude::*;
 use resp::Reply;
 use serde_json::{Value, json};

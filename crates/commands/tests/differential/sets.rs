@@ -4,10 +4,10 @@
 
 use std::cell::RefCell;
 
-use crate::support::differential::{argv, at_least};
-use crate::support::server::Server;
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::differential::{argv, at_least};
+use command_kit::server::Server;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use datatypes::collection::ListpackLimits;
 use proptest::prelude::*;
 use resp::Reply;

@@ -1,6 +1,6 @@
 //! Compares random SORT commands with a real redis-server.
 
-use crate::support::differential::compare;
+use command_kit::differential::compare;
 use proptest::prelude::*;
 use proptest::sample::select;
 

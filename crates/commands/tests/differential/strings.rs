@@ -1,6 +1,6 @@
 //! Compares random string and keyspace commands with a real redis-server.
 
-use crate::support::differential::compare;
+use command_kit::differential::compare;
 use proptest::prelude::*;
 
 /// The commands to test, whose replies are deterministic. DBSIZE is excluded because Redis counts expired

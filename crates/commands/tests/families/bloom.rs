@@ -1,8 +1,7 @@
 //! Tests the false positives of Bloom filters, and their transfer.
 
+use command_kit::shard::Shard;
 use resp::Reply;
-
-use crate::support::shard::Shard;
 
 /// Sends the items with these numbers, and returns for how many the reply is 1.
 fn ones(shard: &mut Shard, command: &str, key: &str, numbers: std::ops::Range<u32>) -> usize {

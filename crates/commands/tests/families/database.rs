@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use commands::{CommandError, Id, by_id};
 use datatypes::slot_of;
 use proptest::prelude::*;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
 use bytes::Bytes;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use datatypes::collection::ListpackLimits;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -1,7 +1,7 @@
 //! Tests of JSON commands that case scripts cannot express: RESP3 replies and size limits.
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use resp::{Protocol, Reply};
 
 fn run(shard: &mut Shard, argv: &[&str]) -> Reply {

@@ -1,8 +1,8 @@
 //! Tests of lists that case scripts cannot express: large lists, their encoding, and their DUMP payloads.
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
 use bytes::Bytes;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use datatypes::ListLimit;
 use resp::Reply;
 

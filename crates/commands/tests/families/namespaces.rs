@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use command_kit::shard::{Shard, expand_bulks};
 use commands::{
     Cx, lookup,
     namespace::{Spread, Task, encode_shards, join_replies},
@@ -10,8 +11,6 @@ use commands::{
 use datatypes::{Slot, database};
 use resp::Reply;
 use topology::namespace::{shard_key, shard_of, shards};
-
-use crate::support::shard::{Shard, expand_bulks};
 
 /// An in-memory store that holds all shards of one namespace.
 struct Namespace {

@@ -1,11 +1,10 @@
 //! Tests values that are stored in parts, and renamed ones. A store of format 3, which keeps strings and documents
 //! whole and copies what it renames, is the model.
 
+use command_kit::{shard::Shard, text::show};
 use datatypes::Random;
 use resp::Reply;
 use topology::{Format, SlotSet};
-
-use crate::support::{shard::Shard, text::show};
 
 /// Two stores with the same data: one in the newest format, and one in format 3.
 struct Pair([Shard; 2], Random);
@@ -40,7 +39,7 @@ fn run(shard: &mut Shard, line: &str) -> Reply {
         commands::Handler::Read(read) => read(&mut shard.kv, &args, &cx),
         commands::Handler::Write(write) => shard.kv.transact(|kv| write(kv, &args, &cx)),
     };
-    result.map_or_else(Reply::from, crate::support::shard::expand_bulks)
+    result.map_or_else(Reply::from, command_kit::shard::expand_bulks)
 }
 
 /// Returns the bytes of the pairs that a command changes, without deleted ones.

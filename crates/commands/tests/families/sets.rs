@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use resp::Reply;
 
 fn filled(count: usize) -> Shard {

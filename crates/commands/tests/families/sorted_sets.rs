@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use resp::{Protocol, Reply};
 
 fn filled(count: usize) -> Shard {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::shard::Shard;
-use crate::support::text::show;
+use command_kit::shard::Shard;
+use command_kit::text::show;
 use commands::handler::stream::resolve_last_ids;
 use commands::{Args, CommandError, resolve, table};
 use datatypes::active_expire;

@@ -1,8 +1,8 @@
 //! Checks that every change of a value is visible to WATCH and to blocked clients. A command must write the
 //! key's head record or call [`Observer::signal_modified`], even if it changes only part of a large value.
 
-use crate::support::shard::Shard;
 use bytes::Bytes;
+use command_kit::shard::Shard;
 use commands::{Args, Handler, resolve};
 use datatypes::collection::ListpackLimits;
 use datatypes::kv::{StoreError, Visit};

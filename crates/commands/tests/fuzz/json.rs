@@ -1,12 +1,10 @@
 //! Fuzzes JSON paths, by reading and changing a document with them.
 
+use command_kit::shard::Shard;
 use resp::Reply;
+use test_kit::fuzzer::{Fuzzer, concat, words};
 
 use super::run;
-use crate::{
-    fuzzer::{Fuzzer, concat, words},
-    support::shard::Shard,
-};
 
 const DOCUMENT: &str =
     r#"{"a":[1,-2.5,{"a":[true,null],"b":"x"},[]],"b":{"c":"é","d":{"a":7}},"k y":"a.*","e":{}}"#;

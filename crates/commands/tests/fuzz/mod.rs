@@ -6,10 +6,8 @@ mod rdb;
 
 use std::{hint::black_box, panic};
 
-use crate::{
-    fuzzer::{Fuzzer, Part, allocator::Watched, concat, part},
-    support::shard::Shard,
-};
+use command_kit::shard::Shard;
+use test_kit::fuzzer::{Fuzzer, Part, allocator::Watched, concat, part};
 
 #[global_allocator]
 static ALLOCATOR: Watched = Watched;

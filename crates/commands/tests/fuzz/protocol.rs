@@ -5,8 +5,7 @@ use resp::{
     Decoded, Decoder, Protocol, ProtocolError, Reply,
     encode::{put_bulk, put_head},
 };
-
-use crate::fuzzer::{Fuzzer, Part, concat, part};
+use test_kit::fuzzer::{Fuzzer, Part, concat, part};
 
 const DICTIONARY: &[&[u8]] = &[
     b"\r\n", b"\r", b"\n", b"\0", b"*", b"$", b"%", b"~", b">", b"|", b"-", b"?", b" ", b"\"", b"'", b"\\",

@@ -4,17 +4,15 @@
 //! becomes a listpack or a ziplist.
 
 use bytes::BytesMut;
+use command_kit::shard::Shard;
 use datatypes::rdb::{
     self,
     file::{FileError, HEADER_BYTES, Item, Reader},
 };
 use resp::Reply;
+use test_kit::fuzzer::{Fuzzer, Part, concat, part, words};
 
 use super::run;
-use crate::{
-    fuzzer::{Fuzzer, Part, concat, part, words},
-    support::shard::Shard,
-};
 
 const FILES: [&[u8]; 3] = [
     include_bytes!("../../../../tests/import/redis-6.2.rdb"),

@@ -6,6 +6,7 @@
 use std::{io, sync::Arc};
 
 use openraft::{RaftLogReader as _, storage::RaftLogStorage as _};
+use test_kit::fuzzer::{Fuzzer, Part, part};
 use topology::GroupId;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     segments::file_name,
     store::SEGMENT_BYTES_MIN,
 };
-use crate::fuzzer::{Fuzzer, Part, part};
 
 const SALT: u64 = 0x0123_4567_89ab_cdef;
 

@@ -6,14 +6,12 @@ use bytes::Bytes;
 use openraft::raft::{
     StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use test_kit::fuzzer::{Fuzzer, allocator::Watched, concat, part};
 
 use super::codec::*;
-use crate::{
-    fuzzer::{Fuzzer, allocator::Watched, concat, part},
-    types::{
-        Entry, EntryPayload, LogId, Member, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
-        committed_leader_id,
-    },
+use crate::types::{
+    Entry, EntryPayload, LogId, Member, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
+    committed_leader_id,
 };
 
 #[global_allocator]

@@ -239,6 +239,7 @@ impl<S: Recipient> Queue<S> {
         }
         self.activity.sending(message.now_ms, self.leader.target(), self.phase != Phase::Open);
         self.phase = Phase::Open;
+        self.assert_numbers_ascend();
         let acked_seq = self.acked_seq();
         for at in 0..self.unanswered.len() {
             if self.unanswered[at].needs_sending() {
@@ -258,6 +259,21 @@ impl<S: Recipient> Queue<S> {
         }
     }
 
+    /// Panics unless the sequence numbers of the unanswered write batches ascend, up to the last one given out.
+    fn assert_numbers_ascend(&self) {
+        let mut previous = 0;
+        for seq in self.unanswered.iter().map(|batch| batch.seq).filter(|&seq| seq > 0) {
+            assert!(previous < seq, "group {}: batch {seq} is queued behind batch {previous}", self.group);
+            previous = seq;
+        }
+        let last = self.session.last_seq;
+        assert!(
+            previous <= last,
+            "group {}: batch {previous} is beyond the session's last, {last}",
+            self.group
+        );
+    }
+
     /// Appends a batch from the backlog to the unanswered ones.
     fn close(&mut self, commands: OpenBatch<S>) {
         let seq = if commands.has_write { self.session.next_seq() } else { 0 };
@@ -267,6 +283,12 @@ impl<S: Recipient> Queue<S> {
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
     fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
         let batch = self.unanswered.mark_sent(at);
+        // The leader forgets the replies up to `acked_seq`, and could not answer such a batch again.
+        assert!(
+            batch.seq == 0 || batch.seq > acked_seq,
+            "batch {} is sent after its acknowledgement",
+            batch.seq
+        );
         let id = message.next_id();
         batch.attempt = Attempt { id, active_at_ms: message.now_ms, ..Attempt::default() };
         let commands = match batch.withdrawal {

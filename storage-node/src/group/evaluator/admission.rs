@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use planted::Bug;
 use proto::v1::{Batch, BatchReply, Refusal};
 use raft_rocks::Member;
 
@@ -66,7 +67,7 @@ impl Evaluator {
             let expired = last == 0 && incoming.batch.acked_seq > 0;
             let refusal = if expired { Refusal::SessionExpired } else { Refusal::OutOfOrder };
             incoming.refuse(self.as_leader(refusal), 0, 0);
-        } else if self.shared.settings.faults.lost_session {
+        } else if self.shared.settings.planted.has(Bug::LostSession) {
             self.evaluate(state, incoming);
         } else if seq <= last_committed {
             match committed.and_then(|s| s.replies_of(seq)) {

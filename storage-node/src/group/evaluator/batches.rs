@@ -4,6 +4,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use commands::wire;
+use planted::Bug;
 use proto::v1::{Aside, Batch, Refusal};
 use tokio::time::Instant;
 
@@ -126,7 +127,7 @@ impl Evaluator {
         if batch.seq > 0 {
             assert!(
                 self.session_seqs.get(batch.session) == Some(batch.seq)
-                    || self.shared.settings.faults.lost_session,
+                    || self.shared.settings.planted.has(Bug::LostSession),
                 "batch {} of session {} was executed out of turn",
                 batch.seq,
                 batch.session
@@ -165,7 +166,7 @@ impl Evaluator {
         if more {
             self.backlog.push_front(Incoming { batch, sink, done: commands, due, stopwatch });
         }
-        if self.shared.settings.faults.early_reply {
+        if self.shared.settings.planted.has(Bug::EarlyReply) {
             return reply.send();
         }
         self.proposals.send_after(due, reply);

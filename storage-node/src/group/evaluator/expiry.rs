@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::{expiry::Round, kv::Savepoints as _};
+use planted::Bug;
 use proto::v1::Batch;
 
 use super::Evaluator;
@@ -84,7 +85,8 @@ impl Evaluator {
     /// Locks the state and adds the deletion of expired keys to the pending entry.
     pub(super) fn expire_keys(&mut self) {
         let shared = self.shared.clone();
-        let ignored = self.pending.settings().hidden.take_if(|_| shared.settings.faults.hidden_expiry);
+        let ignored =
+            self.pending.settings().hidden.take_if(|_| shared.settings.planted.has(Bug::HiddenExpiry));
         self.expire(&shared.state.lock());
         if ignored.is_some() {
             self.pending.settings().hidden = ignored;

@@ -1,5 +1,6 @@
 //! Starting and ending a leadership, and checking that this replica still leads.
 
+use planted::Bug;
 use proto::v1::Refusal;
 use raft_rocks::{Raft, ReadPolicy};
 use tokio::time::Instant;
@@ -91,7 +92,7 @@ impl Evaluator {
     /// Returns true if this replica is known to lead right now, by its lease or by asking a quorum.
     pub(super) async fn leads_now(&mut self) -> bool {
         let holds_lease = self.shared.settings.reads == Reads::Lease && self.holds_lease();
-        holds_lease || self.shared.settings.faults.stale_read || self.confirm().await
+        holds_lease || self.shared.settings.planted.has(Bug::StaleRead) || self.confirm().await
     }
 
     /// Asks a quorum whether this replica still leads. Returns false after a timeout.

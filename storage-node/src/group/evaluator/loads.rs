@@ -3,6 +3,7 @@
 //! Invariant: the states of the slots, and the hidden ones, are those that the records at the end of the log give.
 
 use datatypes::kv::Savepoints as _;
+use planted::Bug;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -77,7 +78,7 @@ impl Evaluator {
             time_ms,
             listed,
             format,
-            faults: shared.settings.faults,
+            planted: shared.settings.planted,
             room_bytes,
         };
         let answer = step(&mut target);
@@ -118,7 +119,7 @@ impl Evaluator {
     /// Makes commands follow the record of the group's latest move.
     pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, .. }: MoveRecord) {
         self.move_stage = (started, stage);
-        self.assignment.has_moved = started > 0 && !self.shared.settings.faults.meta_decides_slots;
+        self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
         self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
     }
 

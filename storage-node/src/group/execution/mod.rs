@@ -162,7 +162,7 @@ impl Executor {
             observers,
             time_ms,
             slot_states: &self.slot_states,
-            routing: Routing::new(assignment, &desired, &incoming.batch, is_moving, shared.settings.faults),
+            routing: Routing::new(assignment, &desired, &incoming.batch, is_moving, shared.settings.planted),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
             settings: desired.settings,

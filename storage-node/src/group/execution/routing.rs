@@ -4,19 +4,17 @@ use commands::{
     GroupCommand, Id, Reach, ScriptCommand, Spec,
     wire::{self, FLAG_SHARD, WireCommand},
 };
+use planted::{Bug, Planted};
 use proto::v1::{Batch, Refusal, SlotRanges};
 use topology::{
     Namespaces, SlotSet,
     namespace::{Phase, name_of},
 };
 
-use crate::{
-    Faults,
-    group::{
-        assignment::{Desired, InForce},
-        slot_states::{SlotState, SlotStates},
-        view::{Scope, reach},
-    },
+use crate::group::{
+    assignment::{Desired, InForce},
+    slot_states::{SlotState, SlotStates},
+    view::{Scope, reach},
 };
 
 /// Returns true if the command is SWAPDB and the group is searching for keys that conflict with a namespace
@@ -53,7 +51,7 @@ pub struct Routing<'a> {
     /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
     /// checking.
     is_exact: bool,
-    faults: Faults,
+    planted: Planted,
 }
 
 impl<'a> Routing<'a> {
@@ -64,9 +62,9 @@ impl<'a> Routing<'a> {
         desired: &Desired,
         batch: &'a Batch,
         is_moving: bool,
-        faults: Faults,
+        planted: Planted,
     ) -> Self {
-        let is_exact = (!is_moving || faults.unchecked_slots)
+        let is_exact = (!is_moving || planted.has(Bug::UncheckedSlots))
             && desired.version > 0
             && batch.topology_version == desired.version
             && *group.slots == desired.slots
@@ -76,7 +74,7 @@ impl<'a> Routing<'a> {
             proxy_version: batch.topology_version,
             announced: batch.announced.as_ref(),
             is_exact,
-            faults,
+            planted,
         }
     }
 
@@ -140,7 +138,7 @@ impl<'a> Routing<'a> {
         let is_served = |at: usize| self.group.slots.contains(topology::slot_of(command.args[at]));
         spec.key_positions(&command.args).all(is_served)
             && (command.slots.is_empty()
-                || self.faults.missed_slots
+                || self.planted.has(Bug::MissedSlots)
                 || SlotSet::from_bytes(command.slots).is_subset(self.group.slots))
     }
 

@@ -53,7 +53,7 @@ pub struct LoadTarget<'a> {
     /// The group's move that meta has started, as far as this node knows.
     pub listed: Option<&'a Move>,
     pub format: Format,
-    pub faults: crate::Faults,
+    pub planted: planted::Planted,
     /// The bytes that the leader's disk has room for.
     pub room_bytes: u64,
 }

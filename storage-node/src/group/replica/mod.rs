@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use anyhow::Context;
 use daemon::env::Env;
 use futures::FutureExt as _;
+use planted::Planted;
 use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +33,6 @@ use super::{
 use crate::{
     engine::{Engine, Fetcher},
     events::Hub,
-    faults::Faults,
     options::{Options, Reads},
     paths::group_dir,
 };
@@ -67,7 +67,7 @@ pub struct ReplicaConfig {
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
     pub archived: Arc<ArchivedIndexes>,
-    pub faults: Faults,
+    pub planted: Planted,
 }
 
 impl ReplicaConfig {
@@ -109,7 +109,7 @@ impl Replica {
             config.blocking.run(move || engine.open(group)).await?.context("open the group's database")?;
         let state = GroupState::open(db)?;
         let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica.0)?;
-        let settings = Settings::new(options, config.faults);
+        let settings = Settings::new(options, config.planted);
         let shared = Arc::new(Shared::new(
             group,
             replica,

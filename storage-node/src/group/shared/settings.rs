@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use daemon::memory::Budget;
+use planted::Planted;
 
-use crate::{
-    faults::Faults,
-    options::{Durability, Options, Reads},
-};
+use crate::options::{Durability, Options, Reads};
 
 /// The settings of a replica, which do not change while it runs.
 pub struct Settings {
@@ -25,11 +23,11 @@ pub struct Settings {
     pub script_limit: Duration,
     /// The most memory, in bytes, that one command may allocate.
     pub command_bytes: u64,
-    pub faults: Faults,
+    pub planted: Planted,
 }
 
 impl Settings {
-    pub fn new(options: &Options, faults: Faults) -> Self {
+    pub fn new(options: &Options, planted: Planted) -> Self {
         Self {
             reads: options.reads,
             durable: options.durability == Durability::Fsync,
@@ -41,7 +39,7 @@ impl Settings {
                 0 => Budget::of_process().command as u64,
                 bytes => bytes as u64,
             },
-            faults,
+            planted,
         }
     }
 }

@@ -3,18 +3,15 @@
 //! The kind of a part names its section of the entry, which gets the correct length. Parts of kind `r` come first and
 //! are taken as they are.
 
-#[path = "../../../../tests/fuzzer/mod.rs"]
-mod fuzzer;
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use commands::wire::put_bytes;
 use raft_rocks::{LogId, committed_leader_id};
+use test_kit::fuzzer::{Fuzzer, Part, allocator, part};
 use tikv_jemalloc_ctl::thread::allocatedp;
 use topology::GroupId;
 
-use self::fuzzer::{Fuzzer, Part, allocator, part};
 use super::{
     effects::{Effects, Op},
     state::GroupState,

@@ -21,6 +21,7 @@ use daemon::{
     meta_client::{MetaClient, Refused},
     reminder::Reminder,
 };
+use planted::{Bug, Planted};
 use proto::{
     OwnCluster,
     v1::{RegisterStorageRequest, RegisterStorageResponse, StoreStanding},
@@ -31,7 +32,7 @@ use super::{
     data_dir::{self, DataDir, Inspection},
     identity::Identity,
 };
-use crate::{faults::Faults, options::Options};
+use crate::options::Options;
 
 /// The time after which a node with an existing data directory starts without meta's approval.
 const META_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 /// Registers one storage node and its data directory with meta.
 pub struct Admission {
     pub meta: MetaClient,
-    faults: Faults,
+    planted: Planted,
     entropy: Arc<dyn Entropy>,
     cluster: OwnCluster,
     dir: PathBuf,
@@ -89,12 +90,12 @@ impl Admission {
         meta: MetaClient,
         cluster: OwnCluster,
         advertise: &str,
-        faults: Faults,
+        planted: Planted,
     ) -> anyhow::Result<Self> {
         let name = if options.name.is_empty() { advertise } else { &options.name };
         Ok(Self {
             meta,
-            faults,
+            planted,
             entropy: env.entropy.clone(),
             cluster,
             dir: absolute(&options.data_dir).context("data_dir: name a directory")?,
@@ -218,7 +219,7 @@ impl Admission {
     async fn register_last_start(&self, data_dir: &mut DataDir) -> anyhow::Result<StoreStanding> {
         let response = self.register(data_dir.identity()).await?;
         let verdict = match response.standing() {
-            StoreStanding::StoreOutdated if self.faults.older_copy => StoreStanding::StoreAccepted,
+            StoreStanding::StoreOutdated if self.planted.has(Bug::OlderCopy) => StoreStanding::StoreAccepted,
             verdict => verdict,
         };
         if verdict == StoreStanding::StoreAccepted {

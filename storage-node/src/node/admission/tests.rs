@@ -110,7 +110,7 @@ impl Node {
         };
         let cluster = OwnCluster::default();
         let client = MetaClient::new(env.clone(), options.meta.clone()).belonging_to(cluster.clone());
-        let admission = Admission::new(&options, &env, client, cluster, "h:1", Faults::default());
+        let admission = Admission::new(&options, &env, client, cluster, "h:1", Planted::default());
         let node = Self { meta, admission: Arc::new(admission.expect("options")), place };
         assert_eq!(node.admitted().await.approval, Approval::New);
         fs::create_dir(node.dir().join(crate::paths::LOG)).expect("created");

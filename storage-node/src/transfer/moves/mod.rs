@@ -11,7 +11,7 @@
 mod link;
 pub mod mover;
 mod pieces;
-mod source;
+pub mod source;
 pub mod target;
 
 use std::collections::HashMap;

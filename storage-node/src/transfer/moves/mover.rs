@@ -6,6 +6,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use daemon::grpc;
 use datatypes::moving;
+use planted::{Bug, Planted};
 use proto::v1::{MoveBegin, MovePiece, MovePosition, MoveProgress, MoveState, MoveTake, move_request::Step};
 use tokio::{
     sync::oneshot,
@@ -20,9 +21,8 @@ use super::{
     pieces::{self, PIECE_BYTES, Pieces},
     source, unusable,
 };
-use crate::{
-    faults::Faults,
-    group::{HoldRequest, LoadTarget, Replica, ReplicaConfig, Request, Shared, StartedMove, stored_scripts},
+use crate::group::{
+    HoldRequest, LoadTarget, Replica, ReplicaConfig, Request, Shared, StartedMove, stored_scripts,
 };
 
 /// The pause after a step has failed, and between two pieces that have nothing to copy.
@@ -43,9 +43,9 @@ pub fn run(replica: &Replica, config: &ReplicaConfig, listed: Move) -> impl Futu
     let mover = Mover {
         shared: replica.shared().clone(),
         link: Link::new(config.env.clone(), config.registry.cluster().clone()),
-        pieces: Pieces::new(replica.log(), listed.slots, config.faults),
+        pieces: Pieces::new(replica.log(), listed.slots, config.planted),
         rate: config.options.move_rate,
-        faults: config.faults,
+        planted: config.planted,
         started: listed.started.0,
         began: Instant::now(),
         copied_bytes: 0,
@@ -63,7 +63,7 @@ struct Mover {
     pieces: Pieces,
     /// The most bytes per second to copy; 0 means no limit.
     rate: u64,
-    faults: Faults,
+    planted: Planted,
     /// The version at which the move started.
     started: u64,
     began: Instant,
@@ -259,7 +259,7 @@ impl Mover {
     }
 
     async fn give(&mut self, started: &StartedMove) -> Result<Option<Give>, Status> {
-        let take = match self.faults.early_take {
+        let take = match self.planted.has(Bug::EarlyTake) {
             true => Some(self.step(started, source::summarize).await?),
             false => self.step(started, source::give).await?,
         };
@@ -269,7 +269,7 @@ impl Mover {
     /// Leaves the slots at the source, unless the target has taken them.
     async fn cancel(&mut self, started: &StartedMove, reason: String) -> Result<(), Status> {
         // Before the give, the source needs no word from the target, which may be down for good.
-        let (own, has_aborted) = (reason.clone(), self.faults.early_reopen);
+        let (own, has_aborted) = (reason.clone(), self.planted.has(Bug::EarlyReopen));
         self.step(started, move |group, listed| source::cancel(group, listed, own, has_aborted)).await?;
         let state = self.link.send(started, Step::Abort(reason)).await?;
         self.conclude(started, state).await

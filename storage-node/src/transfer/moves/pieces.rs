@@ -12,16 +12,14 @@ use std::{
 use bytes::Bytes;
 use commands::wire::put_bytes;
 use datatypes::{key, size::pair_bytes};
+use planted::{Bug, Planted};
 use proto::v1::{MovePiece, MovePosition};
 use raft_rocks::{Entry, EntryPayload, GroupLog};
 use tokio::time::Instant;
 use topology::SlotSet;
 
 use super::END;
-use crate::{
-    faults::Faults,
-    group::{Effects, GroupState, Op},
-};
+use crate::group::{Effects, GroupState, Op};
 
 /// The bytes of changes at which a piece ends, and the most that it copies.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
@@ -39,7 +37,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// The reader of one move's pieces.
 pub(super) struct Pieces {
     log: GroupLog,
-    faults: Faults,
+    planted: Planted,
     slots: SlotSet,
     /// The index of the first entry that is kept from the last read, so that a long one is read only once.
     first: u64,
@@ -59,8 +57,8 @@ fn term(state: &GroupState) -> u64 {
 }
 
 impl Pieces {
-    pub fn new(log: GroupLog, slots: SlotSet, faults: Faults) -> Self {
-        Self { log, faults, slots, first: 0, entries: VecDeque::new(), busy_until: Instant::now() }
+    pub fn new(log: GroupLog, slots: SlotSet, planted: Planted) -> Self {
+        Self { log, planted, slots, first: 0, entries: VecDeque::new(), busy_until: Instant::now() }
     }
 
     /// Returns true if a copy was read from the history that `state` has. `miraft recover` may have set that back.
@@ -96,7 +94,9 @@ impl Pieces {
             None => {
                 let entries = self.log.read_some(index, end)?.into_iter().zip(index..);
                 let decode = |(entry, index): (Entry, u64)| match entry.payload {
-                    EntryPayload::Normal(payload) if !self.faults.skipped_entry || index % 4 != 0 => {
+                    EntryPayload::Normal(payload)
+                        if !self.planted.has(Bug::SkippedEntry) || index % 4 != 0 =>
+                    {
                         Effects::decode(&payload.0).map(Some)
                     }
                     _ => Ok(None),
@@ -132,7 +132,7 @@ impl Pieces {
             };
             at.offset = next as u64;
             match op {
-                Op::DeleteRange(..) if self.faults.skipped_range => {}
+                Op::DeleteRange(..) if self.planted.has(Bug::SkippedRange) => {}
                 Op::DeleteRange(from, to) => {
                     for range in key::slot_set(&self.slots) {
                         let (from, to) = (from.max(&range.from[..]), to.min(&range.to[..]));

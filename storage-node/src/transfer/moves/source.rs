@@ -23,7 +23,7 @@ pub(super) fn record(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveRe
 
 /// Gives up the slots, and returns what the target needs to take them. Returns `None` if the move is over, or while
 /// renamed values lie across the boundary, of which it then separates some.
-pub(super) fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake>, Status> {
+pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake>, Status> {
     let (record, slots) = (record(group, listed)?, &listed.slots);
     match record.stage_in(listed.started.0) {
         MoveStage::Given => {}

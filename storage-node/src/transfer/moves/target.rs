@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use commands::wire::take_bytes;
 use datatypes::{key, moving};
+use planted::Bug;
 use proto::v1::{MoveBegin, MovePiece, MoveRequest, MoveState, MoveTake, move_request::Step};
 use tonic::Status;
 use topology::{SlotSet, moves::MoveStage};
@@ -81,7 +82,7 @@ fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) ->
     if bytes as u64 >= group.room_bytes {
         return abort(group, record, "the disk of the target's leader is nearly full");
     }
-    for _ in 0..=u8::from(group.faults.repeated_piece) {
+    for _ in 0..=u8::from(group.planted.has(Bug::RepeatedPiece)) {
         apply(group, &record.slots, piece)?;
     }
     let record = MoveRecord { position: piece.to.clone().unwrap_or_default(), ..record };

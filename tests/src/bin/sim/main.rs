@@ -5,8 +5,7 @@
 //! sim suite [--seeds N] [--from N] [--jobs N] [--once] [the arguments of run]
 //! ```
 //!
-//! F is a planted bug: `stale-read`, `fsync-lie`, `lost-session`, `old-leases` or `older-copy`. Each selects
-//! the menu of faults that provokes it.
+//! F is a planted [`Bug`], such as `stale-read`. Each selects the menu of faults that provokes it.
 //!
 //! `run` prints a report as JSON. Set `RUST_LOG` to see the logs of the simulated servers on standard error.
 
@@ -27,7 +26,7 @@ use miraft_tests::sim::{
     self, Layout, Menu, Plan, determinism,
     suite::{Suite, Verdict},
 };
-use storage_node::Faults;
+use planted::{Bug, Planted};
 
 /// The environment variable that marks the re-executed process, which runs the simulation.
 const PREPARED: &str = "MIRAFT_SIM_PREPARED";
@@ -108,27 +107,27 @@ fn processor_time() -> Duration {
 
 fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     let seed = arguments.number("--seed")?.context("--seed is missing")?;
-    let mut faults = Faults::default();
+    let mut planted = Planted::default();
     let mut menu = Menu::Mixed;
     if let Some(fault) = arguments.value("--fault")? {
-        let (field, provoking) = match fault.as_str() {
-            "stale-read" => (&mut faults.stale_read, Menu::Partitions),
-            "fsync-lie" => (&mut faults.fsync_lie, Menu::PowerLoss),
-            "lost-session" => (&mut faults.lost_session, Menu::BrokenStreams),
-            "old-leases" => (&mut faults.old_leases, Menu::Stalls),
-            "older-copy" => (&mut faults.older_copy, Menu::OldDisks),
-            "meta-decides-slots" => (&mut faults.meta_decides_slots, Menu::Mixed),
-            "unchecked-slots" => (&mut faults.unchecked_slots, Menu::Mixed),
-            "early-take" => (&mut faults.early_take, Menu::Mixed),
-            "early-reopen" => (&mut faults.early_reopen, Menu::Mixed),
-            "skipped-entry" => (&mut faults.skipped_entry, Menu::Mixed),
-            "skipped-range" => (&mut faults.skipped_range, Menu::Mixed),
-            "repeated-piece" => (&mut faults.repeated_piece, Menu::Mixed),
-            "hidden-expiry" => (&mut faults.hidden_expiry, Menu::Mixed),
-            "missed-slots" => (&mut faults.missed_slots, Menu::Mixed),
+        let (bug, provoking) = match fault.as_str() {
+            "stale-read" => (Bug::StaleRead, Menu::Partitions),
+            "fsync-lie" => (Bug::FsyncLie, Menu::PowerLoss),
+            "lost-session" => (Bug::LostSession, Menu::BrokenStreams),
+            "old-leases" => (Bug::OldLeases, Menu::Stalls),
+            "older-copy" => (Bug::OlderCopy, Menu::OldDisks),
+            "meta-decides-slots" => (Bug::MetaDecidesSlots, Menu::Mixed),
+            "unchecked-slots" => (Bug::UncheckedSlots, Menu::Mixed),
+            "early-take" => (Bug::EarlyTake, Menu::Mixed),
+            "early-reopen" => (Bug::EarlyReopen, Menu::Mixed),
+            "skipped-entry" => (Bug::SkippedEntry, Menu::Mixed),
+            "skipped-range" => (Bug::SkippedRange, Menu::Mixed),
+            "repeated-piece" => (Bug::RepeatedPiece, Menu::Mixed),
+            "hidden-expiry" => (Bug::HiddenExpiry, Menu::Mixed),
+            "missed-slots" => (Bug::MissedSlots, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };
-        *field = true;
+        planted = Planted::new(bug);
         menu = provoking;
     }
     if let Some(name) = arguments.value("--menu")? {
@@ -153,7 +152,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     let trace_file = arguments.value("--trace")?.map(PathBuf::from);
     let moves = arguments.value("--moves")?.is_some_and(|word| word == "yes");
     arguments.end()?;
-    Ok(Plan { seed, storm_ms, layout, menu, moves, faults, trace_file })
+    Ok(Plan { seed, storm_ms, layout, menu, moves, planted, trace_file })
 }
 
 fn run_suite(arguments: Vec<String>) -> anyhow::Result<ExitCode> {

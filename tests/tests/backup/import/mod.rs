@@ -53,7 +53,7 @@ fn sample(name: &str) -> PathBuf {
 }
 
 async fn start() -> TestCluster {
-    TestCluster::start_small(three_groups).await
+    TestCluster::start_with(three_groups).await
 }
 
 fn import(cluster: &TestCluster, path: &Path, flags: &[&str]) -> Result<String, String> {

@@ -1,12 +1,13 @@
 //! The new commands and types of Redis 8.8 and Valkey 9.1 come in by append-only files, and leave by exports.
 
-use std::{path::PathBuf, process::Command};
+use std::path::PathBuf;
 
 use miraft_tests::{
     real_redis::RealRedis,
     resp::{Connection, play, run},
     wait,
 };
+use test_kit::tool;
 
 use super::{TIMEOUT, import, start};
 
@@ -53,7 +54,7 @@ async fn data_of_recent_servers_comes_in_and_goes_back() {
         import(&cluster, &dir.join("appendonlydir"), &[]).unwrap();
         assert_eq!(replies(client, reads).await, expected);
 
-        let exported = Command::new("redis-cli")
+        let exported = tool("redis-cli")
             .args(["-u", &format!("redis://{}", cluster.plain()), "--rdb"])
             .arg(dir.join("dump.rdb"))
             .output()

@@ -46,7 +46,7 @@ async fn keys_elsewhere(cluster: &TestCluster, key: &str) -> Vec<String> {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_script_keeps_nobody_but_its_group_waiting() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     let mut others = keys_elsewhere(&cluster, "long").await;
     assert!(!others.is_empty());
@@ -121,20 +121,19 @@ async fn refused_in_the_end(client: &mut Connection, refusal: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_whose_leader_dies_counts_once() {
     let mut cluster = TestCluster::start().await;
-    let addresses = cluster.plain_addresses();
-    let mut clients = open_all(&cluster).await;
+    let (leader, others) = cluster.leader_and_others("k").await;
+    let mut clients = [open(&others[0]).await, open(&others[1]).await];
     assert_eq!(call(&mut clients[0], &["SET", "k", "10"]).await, "OK");
-    let leader = cluster.leader_of("k").await;
-    let script = begin(addresses[0].clone(), &["EVAL", SCRIPT, "1", "k", "2"]);
+    let script = begin(others[0].clone(), &["EVAL", SCRIPT, "1", "k", "2"]);
     wait_until_it_runs(&mut clients[1]).await;
     cluster.kill(leader).unwrap();
     assert_eq!(script.await.unwrap(), "11");
-    assert_eq!(call(&mut clients[2], &["GET", "k"]).await, "11");
+    assert_eq!(call(&mut clients[1], &["GET", "k"]).await, "11");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_s_messages_are_delivered_once_it_is_committed() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     let (publisher, subscriber) = (0, 1);
     for channel in ["from:script", "elsewhere", "far"] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use local_cluster::{Config, Listener};
 use miraft_tests::{
-    cluster::{self, TestCluster},
+    cluster::{self, TestCluster, all_masters, separate},
     real_redis::RealRedis,
     resp::{Connection, Value, encode, play},
     wait,
@@ -71,7 +71,7 @@ async fn list(client: &mut Connection) -> Vec<String> {
 /// A client may send the same FUNCTION command to every master, as cluster client libraries do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_may_send_a_library_to_every_master() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start_with(all_masters).await;
     let mut masters = Vec::new();
     for address in cluster.cluster_addresses() {
         masters.push(open(&address).await);
@@ -107,7 +107,7 @@ async fn a_client_may_send_a_library_to_every_master() {
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_library_is_everywhere_once_it_is_loaded() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     for round in 0..20 {
         let text = format!("text {round}");
@@ -148,7 +148,7 @@ async fn a_library_is_everywhere_once_it_is_loaded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_who_load_a_library_one_succeeds() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let addresses = cluster.plain_addresses();
     let (mut one, mut two) = (open(&addresses[0]).await, open(&addresses[1]).await);
     for round in 0..20 {
@@ -217,7 +217,7 @@ async fn libraries_travel_to_a_real_redis_and_back() {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
+    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
     let mut clients = open_all(&cluster).await;
     assert_eq!(load(&mut clients[0], "lasting", "here").await, "lasting");
 
@@ -328,7 +328,7 @@ async fn a_script_that_is_known_anywhere_is_known_everywhere() {
 /// group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_keep_their_place_in_pipelines_and_transactions() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     for (round, key) in keys().enumerate() {
         let script = format!("return redis.call('APPEND', KEYS[1], 'script{round}')");
@@ -363,7 +363,7 @@ async fn scripts_keep_their_place_in_pipelines_and_transactions() {
 /// On the plain listener, a script without declared keys runs in the group of the first key that it accesses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_declares_no_keys_finds_its_first_one() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut client = open(&cluster.plain()).await;
     let append = "return redis.call('APPEND', ARGV[1], 'x')";
     let code = "#!lua name=undeclared\nredis.register_function('undeclared', \
@@ -387,7 +387,7 @@ async fn a_script_that_declares_no_keys_finds_its_first_one() {
 /// On the plain listener, a script may use keys in different slots as long as one group has them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_the_plain_listener_scripts_take_keys_of_several_slots() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(|config| cluster::three_groups(all_masters(config))).await;
     let state = cluster.state().await.unwrap();
     let group = |key: &str| state.groups.values().position(|g| g.slots.contains(slot_of(key.as_bytes())));
     let (near, far): (Vec<_>, Vec<_>) =
@@ -425,7 +425,7 @@ async fn on_the_plain_listener_scripts_take_keys_of_several_slots() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_loads_what_later_ones_call() {
-    let cluster = cluster::shared_with(cluster::three_groups).await;
+    let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     let code = library("queued", "from a transaction");
     for words in [&["MULTI"][..], &["SCRIPT", "LOAD", "return 7"], &["FUNCTION", "LOAD", &code]] {
@@ -452,11 +452,11 @@ async fn a_transaction_loads_what_later_ones_call() {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_outlive_the_leader_that_they_were_given_to() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
-    let mut clients = open_all(&cluster).await;
+    let mut cluster = TestCluster::start().await;
+    let (leader, others) = cluster.leader_and_others("k").await;
+    let mut clients = [open(&others[0]).await, open(&others[1]).await];
     let script = "return redis.call('INCR', KEYS[1])";
     assert_eq!(call(&mut clients[0], &["EVAL", script, "1", "k"]).await, "1");
-    let leader = cluster.leader_of("k").await;
     cluster.kill(leader).unwrap();
     assert_eq!(call(&mut clients[1], &["EVALSHA", &sha1(script), "1", "k"]).await, "2");
     for key in keys() {

@@ -63,7 +63,7 @@ async fn assert_ordered(cluster: &TestCluster, subscribe: &str, publish: &str, c
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_arrive_in_the_order_of_their_commits() {
     let mut cluster =
-        TestCluster::start_small(|config| cluster::three_groups(Config { proxies: 2, ..config })).await;
+        TestCluster::start_separate(|config| cluster::three_groups(Config { proxies: 2, ..config })).await;
     let state = cluster.state().await.unwrap();
     let mut groups = CHANNELS.map(|channel| state.owner(topology::slot_of(channel.as_bytes()))).to_vec();
     groups.dedup();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{
-    cluster::{self, TestCluster},
+    cluster::{self, TestCluster, one_server, separate},
     resp::{Connection, encode, play},
     wait,
 };
@@ -17,7 +17,7 @@ const STORAGE: MemberId = MemberId::storage(1);
 const TAKE: &str = "local job = redis.call('LPOP', 'from') redis.call('PUBLISH', 'news', job)";
 
 async fn lone_node(change: impl FnOnce(Config) -> Config) -> TestCluster {
-    TestCluster::start_small(|config| change(Config { nodes: 1, ..config })).await
+    TestCluster::start_with(|config| change(one_server(config))).await
 }
 
 /// A client with a queue of jobs, and a subscriber to all messages and keyspace events.
@@ -81,7 +81,7 @@ impl Jobs {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
     let mut cluster = lone_node(|config| {
-        config.option(Role::Storage, "command_memory_bytes", 32 << 20).option(
+        separate(config).option(Role::Storage, "command_memory_bytes", 32 << 20).option(
             Role::Storage,
             "script_limit_ms",
             500,
@@ -159,8 +159,10 @@ async fn a_script_outlasts_a_pause_of_its_node_but_cannot_hold_the_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_on_a_proxy_that_has_just_started_wait_for_the_topology() {
-    let mut cluster =
-        lone_node(|config| cluster::three_groups(config).option(Role::Proxy, "deadline_ms", 60_000)).await;
+    let mut cluster = lone_node(|config| {
+        cluster::three_groups(separate(config)).option(Role::Proxy, "deadline_ms", 60_000)
+    })
+    .await;
     let mut client = cluster.connect().await;
     let digest = call(&mut client, &["SCRIPT", "LOAD", "return 7"]).await;
     let (meta, proxy) = (MemberId::meta(1), MemberId::proxy(1));

@@ -6,7 +6,13 @@ mod rebuilt;
 use std::{ffi::OsStr, fs, path::PathBuf, time::Duration};
 
 use local_cluster::{Config, MemberId, Role};
-use miraft_tests::{cluster::TestCluster, hosts::Hosts, joiner::Joiner, keys::Keys, miraft, wait};
+use miraft_tests::{
+    cluster::{TestCluster, separate},
+    hosts::Hosts,
+    joiner::Joiner,
+    keys::Keys,
+    miraft, wait,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -63,7 +69,7 @@ async fn groups_recover_from_the_surviving_copy_and_grow_again() {
                 4 << 20,
             )
         };
-        let mut cluster = TestCluster::start_small(change).await;
+        let mut cluster = TestCluster::start_separate(change).await;
         let storage: Vec<MemberId> = (1..=nodes).map(MemberId::storage).collect();
         let (others, last) = (&storage[..storage.len() - 1], MemberId::storage(nodes));
         let mut keys = Keys::default();
@@ -94,7 +100,7 @@ async fn groups_recover_from_the_surviving_copy_and_grow_again() {
 async fn meta_recovers_from_the_surviving_node_and_grows_again() {
     for left in CASES {
         eprintln!("{left:?}");
-        let mut cluster = TestCluster::start_with(|config| Config { proxies: 1, ..config }).await;
+        let mut cluster = TestCluster::start_with(|config| Config { proxies: 1, ..separate(config) }).await;
         let mut keys = Keys::default();
         keys.write(&cluster.plain()).await;
         let mut metas = vec![MemberId::meta(1), MemberId::meta(2), MemberId::meta(3)];

@@ -114,7 +114,7 @@ async fn a_stale_meta_directory_beside_newer_data_gives_only_its_users() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn meta_is_rebuilt_from_groups_on_several_storage_nodes() {
     let change = |config: Config| config.option(Role::Meta, "groups", 3).option(Role::Meta, "replication", 2);
-    let mut cluster = TestCluster::start_small(change).await;
+    let mut cluster = TestCluster::start_separate(change).await;
     wait::until_true("meta has spread the replicas", TIMEOUT, async || {
         let Ok(state) = cluster.state().await else { return false };
         state.stores.keys().all(|id| state.groups.values().filter(|group| group.is_on(*id)).count() == 2)

@@ -132,7 +132,7 @@ async fn certificates_are_reported_a_month_before_they_expire() {
         authority.issue(name, &subject).unwrap()
     };
     let (inner, outer) = (issue("inner", 29), issue("outer", 20));
-    let cluster = TestCluster::start_small(|config| {
+    let cluster = TestCluster::start_separate(|config| {
         let roles = [(Role::Meta, &inner), (Role::Storage, &inner), (Role::Proxy, &outer)];
         roles.into_iter().fold(Config { nodes: 1, ..config }, |config, (role, files)| {
             let key = if role == Role::Proxy { "plain_listener_tls" } else { "tls_cluster" };

@@ -9,7 +9,13 @@ use std::{
 };
 
 use local_cluster::{Bootstrap, Config, MemberId};
-use miraft_tests::{binary, cluster::TestCluster, joiner::Joiner, resp::Connection, wait};
+use miraft_tests::{
+    binary,
+    cluster::{TestCluster, separate},
+    joiner::Joiner,
+    resp::Connection,
+    wait,
+};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +94,7 @@ async fn status_becomes(dir: &Path, state: &str, code: i32) {
 // covers: O4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_shown_and_its_faults_are_found() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_with(separate).await;
     cluster.write_manifest().await.unwrap();
     let dir = cluster.dir().to_owned();
     is_healthy(&dir).await;
@@ -193,7 +199,7 @@ fn exit_statuses_tell(dir: &Path) {
 // covers: O4, T12
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn islands_are_set_up_once() {
-    let change = |config| Config { bootstrap: Bootstrap::Manual, proxies: 4, ..config };
+    let change = |config| Config { bootstrap: Bootstrap::Manual, proxies: 4, ..separate(config) };
     let cluster = TestCluster::start_with(change).await;
     cluster.write_manifest().await.unwrap();
     let dir = cluster.dir();

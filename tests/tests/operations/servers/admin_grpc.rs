@@ -44,10 +44,7 @@ struct Shell {
 impl Shell {
     /// Starts `count` servers, of which at most three found the cluster.
     async fn start(connection: &'static str, count: u8) -> Option<Self> {
-        let Some(grpcurl) = env::var_os("MIRAFT_GRPCURL") else {
-            eprintln!("skipped: no grpcurl; `./run test` installs it where micromamba is");
-            return None;
-        };
+        let grpcurl = test_kit::named_program("MIRAFT_GRPCURL")?;
         let mut hosts = Hosts::new(count.min(3));
         let dir = hosts.dir().to_owned();
         fs::write(dir.join("miraft.secret"), "a secret of some length\n").unwrap();

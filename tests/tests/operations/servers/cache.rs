@@ -8,6 +8,7 @@ use miraft_tests::{
     resp::{Connection, encode, run},
     wait,
 };
+use test_kit::tool;
 
 use super::support::{TIMEOUT, expect, flat, leader};
 
@@ -171,10 +172,7 @@ async fn frequencies_show_under_lfu() {
     let dump = client.run("DUMP a").await.unwrap();
     client.call([b"RESTORE", &b"b"[..], b"0", dump.bytes().unwrap(), b"FREQ", b"20"]).await.unwrap();
     expect(&mut client, &[("OBJECT FREQ b", "20")]).await;
-    let shown = std::process::Command::new("redis-cli")
-        .args(["-h", &hosts.address(1), "--hotkeys"])
-        .output()
-        .unwrap();
+    let shown = tool("redis-cli").args(["-h", &hosts.address(1), "--hotkeys"]).output().unwrap();
     let shown = String::from_utf8_lossy(&shown.stdout);
     let first = shown.lines().find(|line| line.starts_with("hot key found"));
     assert!(first.is_some_and(|line| line.contains("counter: 25") && line.contains("key7")), "{shown}");

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    net::TcpListener,
     os::unix::fs::PermissionsExt as _,
     process::{Command, Output},
 };
@@ -12,6 +11,7 @@ use miraft_tests::{
     hosts::{Hosts, text},
     resp::Connection,
 };
+use test_kit::tool;
 
 use super::support::{expect, until_logged};
 
@@ -22,7 +22,7 @@ fn server(arguments: &[&str]) -> Command {
 }
 
 fn free_port() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()
+    miraft_tests::free_port().to_string()
 }
 
 fn said(output: Output) -> String {
@@ -92,7 +92,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
     let socket = format!("{dir}/redis.sock");
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o770);
     let words = ["-s", &socket, "-a", "two words", "--no-auth-warning", "-n", "63", "HLEN", "h"];
-    assert_eq!(said(Command::new("redis-cli").args(words).output().unwrap()), "3\n");
+    assert_eq!(said(tool("redis-cli").args(words).output().unwrap()), "3\n");
     hosts.stop(1).await;
     assert!(!fs::exists(socket).unwrap());
 }

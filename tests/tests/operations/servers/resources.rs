@@ -152,7 +152,7 @@ impl Drop for MemoryLimit {
 #[tokio::test]
 async fn a_server_with_default_options_lives_in_512_megabytes() {
     let Some(limit) = MemoryLimit::new(512 << 20) else {
-        return eprintln!("skipped: cannot create a control group");
+        return test_kit::skip("cannot create a control group");
     };
     let mut hosts = Hosts::new(1);
     hosts.spawn(1, limit.around(&hosts.server(1)));

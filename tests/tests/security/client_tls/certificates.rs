@@ -1,13 +1,13 @@
 //! Tests the forms of certificates that Redis takes, their renewal, and what happens when they expire.
 
 use miraft_tests::miraft;
+use test_kit::tool;
 
 use super::*;
 
 impl Certificates {
     fn openssl(&self, arguments: &str) {
-        let output =
-            Command::new("openssl").args(arguments.split(' ')).current_dir(&self.0).output().unwrap();
+        let output = tool("openssl").args(arguments.split(' ')).current_dir(&self.0).output().unwrap();
         assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
@@ -35,7 +35,7 @@ impl Certificates {
     fn who_is(&self, address: &str, name: &str, flags: &str) -> String {
         fs::write(self.path("request"), "ACL WHOAMI\r\nQUIT\r\n").unwrap();
         let words = format!("s_client -ign_eof -connect {address} -cert {name}.crt -key {name}.key {flags}");
-        let mut command = Command::new("openssl");
+        let mut command = tool("openssl");
         command
             .args(words.split(' '))
             .current_dir(&self.0)
@@ -124,7 +124,7 @@ async fn get(address: &str, path: &str) -> String {
 
 #[tokio::test]
 async fn every_role_shows_when_its_certificate_ends_and_is_not_ready_afterwards() {
-    let cluster = TestCluster::start_small(|config| config.with_tls().unwrap()).await;
+    let cluster = TestCluster::start_separate(|config| config.with_tls().unwrap()).await;
     let dir = cluster.certificates().unwrap();
     for (role, tls_role) in
         [(Role::Meta, tls::Role::Meta), (Role::Storage, tls::Role::Storage), (Role::Proxy, tls::Role::Proxy)]

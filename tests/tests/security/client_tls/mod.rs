@@ -3,7 +3,6 @@
 mod certificates;
 
 use std::{
-    ffi::OsStr,
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -19,13 +18,14 @@ use daemon::{
 };
 use local_cluster::{Config, Listener, MemberId, Role};
 use miraft_tests::{
-    cluster::{TestCluster, info_field},
+    cluster::{TestCluster, all_masters, info_field, one_server, separate},
     hosts::Hosts,
-    python::python,
+    interpreter::interpreter,
     resp::{Connection, play, run},
     wait,
 };
 use tempfile::TempDir;
+use test_kit::tool;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::oneshot,
@@ -71,12 +71,19 @@ impl Certificates {
     }
 
     /// Starts a cluster whose proxies have these certificates and the given options.
-    async fn start(&self, proxies: u32, options: &[(&str, &str)]) -> TestCluster {
+    async fn start(&self, servers: u32, options: &[(&str, &str)]) -> TestCluster {
+        self.start_with(|config| all_masters(config.with_servers(servers)), options).await
+    }
+
+    async fn start_with(
+        &self,
+        layout: impl FnOnce(Config) -> Config,
+        options: &[(&str, &str)],
+    ) -> TestCluster {
         let files = FILES.map(|(key, name)| (key, self.path(name)));
         let all = files.iter().map(|(key, path)| (*key, path.as_str())).chain(options.iter().copied());
-        TestCluster::start_small(|config| {
-            let config = Config { nodes: 1, proxies, ..config };
-            all.fold(config, |config, (key, value)| config.option(Role::Proxy, key, value))
+        TestCluster::start_with(|config| {
+            all.fold(layout(config), |config, (key, value)| config.option(Role::Proxy, key, value))
         })
         .await
     }
@@ -88,10 +95,10 @@ impl Certificates {
     }
 
     /// Runs a program of `tests/clients/tls` against `addresses`, and asserts that it reaches its end.
-    fn run_client(&self, interpreter: impl AsRef<OsStr>, script: &str, addresses: &[&str]) {
+    fn run_client(&self, language: &str, script: &str, addresses: &[&str]) {
         let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "clients/tls", script].iter().collect();
-        let mut command = Command::new(interpreter);
-        command.arg(&script).arg(self.0.path()).args(addresses).env("NODE_PATH", "/usr/share/nodejs");
+        let mut command = interpreter(language);
+        command.arg(&script).arg(self.0.path()).args(addresses);
         assert_eq!(output_of(&mut command), "done", "{}", script.display());
     }
 }
@@ -109,7 +116,7 @@ fn output_of(command: &mut Command) -> String {
 fn redis_cli(address: &str, flags: &str, command: &str) -> String {
     let (host, port) = address.rsplit_once(':').unwrap();
     let words = flags.split_whitespace().chain(command.split_whitespace());
-    output_of(Command::new("redis-cli").args(["-h", host, "-p", port]).args(words))
+    output_of(tool("redis-cli").args(["-h", host, "-p", port]).args(words))
 }
 
 /// Waits until the first proxy has logged `text`, and returns the lines that contain it.
@@ -148,7 +155,7 @@ async fn clients_follow_the_topology_over_tls() {
     assert!(report.contains("accepts only TLS"), "{report}");
     cluster.miraft("status").unwrap();
 
-    certificates.run_client(python(), "redis_py.py", &[&seed, &cluster.plain()]);
+    certificates.run_client("python", "redis_py.py", &[&seed, &cluster.plain()]);
     certificates.run_client("node", "node_redis.js", &[&seed]);
     certificates.run_client("php", "php_redis.php", &[&seed]);
 }
@@ -160,12 +167,12 @@ async fn the_doctor_asks_proxies_over_tls() {
     certificates.issue("server", &Subject { roles, ..Subject::new("server", now_s()) });
     let options = [("cluster_listener_tls", "yes"), ("requirepass", "secret")];
     let files = FILES.map(|(key, name)| (key, certificates.path(name)));
-    let cluster = TestCluster::start_small(|mut config| {
+    let cluster = TestCluster::start_with(|mut config| {
         for role in [Role::Meta, Role::Storage, Role::Proxy] {
             config = files.iter().fold(config, |config, (key, path)| config.option(role, key, path));
             config = config.option(role, "tls_cluster", "optional");
         }
-        let config = Config { nodes: 1, ..config };
+        let config = one_server(config);
         options.iter().fold(config, |config, (key, value)| config.option(Role::Proxy, key, value))
     })
     .await;
@@ -180,7 +187,7 @@ async fn the_doctor_asks_proxies_over_tls() {
 async fn no_reply_is_held_back() {
     let certificates = Certificates::new();
     let cluster = certificates.start(1, &[("plain_listener_tls", "yes")]).await;
-    certificates.run_client(python(), "streams.py", &[&cluster.plain()]);
+    certificates.run_client("python", "streams.py", &[&cluster.plain()]);
 }
 
 #[tokio::test]
@@ -233,7 +240,7 @@ async fn certificates_log_users_in() {
         ("tls_auth_clients", "optional"),
         ("tls_auth_clients_user", "CN"),
     ];
-    let mut cluster = certificates.start(1, &options).await;
+    let mut cluster = certificates.start_with(|config| separate(one_server(config)), &options).await;
     let (address, alice) = (cluster.plain(), certificates.of("alice"));
     let mut admin = cluster.connect().await;
     let users = "ACL SETUSER alice on ~alice:* +@all => OK
@@ -486,7 +493,7 @@ async fn with_remote_clients(
 #[tokio::test]
 async fn protected_mode_is_explained_over_tls_and_only_when_there_is_no_password() {
     let certificates = Certificates::new();
-    let mut cluster = certificates.start(1, &[]).await;
+    let mut cluster = certificates.start_with(|config| separate(one_server(config)), &[]).await;
     with_remote_clients(cluster.meta_addresses(), &certificates, async |address| {
         let reply = wait::until("the users are known", TIMEOUT, async || {
             let mut reply = String::new();

@@ -20,7 +20,7 @@ use daemon::{
 use local_cluster::{Config, Listener, Manifest, MemberId, Role};
 use miraft_tests::{
     binary,
-    cluster::TestCluster,
+    cluster::{TestCluster, separate},
     hosts::{Hosts, text},
     load::{Load, Plan},
     miraft,
@@ -31,6 +31,7 @@ use proto::v1::{
     ApplyRequest, Heartbeat, MembersRequest, heartbeat::Node, meta_admin_client::MetaAdminClient,
     meta_client::MetaClient,
 };
+use test_kit::tool;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Status, transport::Channel};
 
@@ -52,7 +53,7 @@ fn with_secret(mut config: Config) -> Config {
 
 /// Starts a cluster with TLS whose proxy has a separate certificate, without a role, for its clients.
 async fn cluster_with_tls() -> TestCluster {
-    TestCluster::start_small(|config| {
+    TestCluster::start_separate(|config| {
         let [inside, outside] =
             ["proxy", "client"].map(|name| Authority::files(&config.certificates(), name));
         let config = config.with_tls().unwrap();
@@ -239,7 +240,7 @@ async fn each_bad_certificate_is_explained() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_callers_with_the_secret_get_an_answer() {
     let mut cluster =
-        TestCluster::start_small(|config| everywhere(with_secret(config), "log_level", "debug")).await;
+        TestCluster::start_separate(|config| everywhere(with_secret(config), "log_level", "debug")).await;
     assert_eq!(cluster.connect().await.run("SET key value").await.unwrap().text(), "OK");
     let (meta, storage) = (&cluster.meta_addresses()[0], &cluster.addresses(Role::Storage, Listener::Rpc)[0]);
     assert!(!may_call(grpc::channel(&Env::real(), storage).unwrap(), "Data/Stream").await);
@@ -292,7 +293,7 @@ fn the_secret_is_never_printed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_cluster_is_pointed_out_except_on_loopback() {
     const WARNING: &str = "can read and change all data";
-    let cluster = TestCluster::start_small(|config| config).await;
+    let cluster = TestCluster::start_separate(|config| config).await;
     assert!(!cluster.miraft("doctor").unwrap().contains(WARNING));
     assert!(!text(&cluster.log(MemberId::meta(1))).contains(WARNING));
 
@@ -321,7 +322,7 @@ async fn restart_each(cluster: &mut TestCluster, load: &Load) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_and_the_secret_are_introduced_without_a_failed_command() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
+    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
     assert_says(
         cluster.miraft("status --timeout-s 2 --cluster-secret one-that-nobody-has"),
         "has no cluster_secret",
@@ -360,7 +361,7 @@ async fn tls_and_the_secret_are_introduced_without_a_failed_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_their_authority_are_replaced_without_a_restart() {
     let mut cluster =
-        TestCluster::start_small(|config| config.with_tls().unwrap().option(Role::Meta, "tls_http", true))
+        TestCluster::start_separate(|config| config.with_tls().unwrap().option(Role::Meta, "tls_http", true))
             .await;
     let (old, new) = (cluster.certificates().unwrap().to_owned(), cluster.dir().join("new"));
     let (meta, log) = (cluster.meta_addresses().swap_remove(0), cluster.log(MemberId::meta(1)));
@@ -426,7 +427,7 @@ async fn miraft_dev_serves_the_cli_and_redis_cli_with_tls() {
     let printed = text(&log);
     let (_, command) = printed.split_once("ready: redis-cli ").unwrap();
     let flags = command.split(' ').take_while(|word| *word != "(cluster)");
-    let reply = Command::new("redis-cli").args(flags).args(["SET", "key", "value"]).output().unwrap();
+    let reply = tool("redis-cli").args(flags).args(["SET", "key", "value"]).output().unwrap();
     assert!(command.contains("--tls") && reply.stdout == b"OK\n", "{command}: {reply:?}");
     miraft(["status", "--dir", data.to_str().unwrap()]).unwrap();
     let meta = &Manifest::read(&data).unwrap().nodes[0].addresses[&Listener::Rpc];

@@ -1,7 +1,10 @@
 //! Tests that no oversight opens a cluster: the commands of the README, and passwords in the configuration that
 //! differ from the cluster's.
 
+use miraft_tests::cluster::separate;
+use miraft_tests::formats::Installation;
 use miraft_tests::resp::{play, run};
+use test_kit::tool;
 
 use super::*;
 
@@ -20,7 +23,7 @@ fn on_own_machine(script: &str) -> Option<Command> {
     };
     let is_possible = command("true").status().is_ok_and(|status| status.success());
     if !is_possible {
-        eprintln!("skipped: no network namespace");
+        test_kit::skip("no network namespace");
     }
     is_possible.then(|| command(script))
 }
@@ -50,7 +53,7 @@ async fn a_server_without_a_secret_runs_and_warns_after_its_ready_line() {
 async fn servers_with_a_secret_file_refuse_strangers_and_keep_their_data_private() {
     let mut hosts = Hosts::new(3);
     let secret = hosts.dir().join("miraft.secret").display().to_string();
-    let made = Command::new("openssl").args(["rand", "-hex", "-out", &secret, "32"]).status();
+    let made = tool("openssl").args(["rand", "-hex", "-out", &secret, "32"]).status();
     assert!(made.unwrap().success());
     hosts.flags = vec!["--cluster-secret-file".to_owned(), secret.clone()];
     (1..=3).for_each(|host| hosts.start(host));
@@ -80,7 +83,7 @@ async fn restart_with(cluster: &mut TestCluster, number: u32, options: &[(&str, 
 
 #[tokio::test]
 async fn a_configured_password_closes_an_open_cluster_and_another_one_is_reported() {
-    let mut cluster = TestCluster::start_small(|config| Config { nodes: 1, proxies: 2, ..config }).await;
+    let mut cluster = TestCluster::start_separate(|config| Config { nodes: 1, proxies: 2, ..config }).await;
     play(&mut cluster.connect().await, "ACL SETUSER app on >app +@all => OK").await;
 
     // The file defines no default user, which must not switch the password off.
@@ -112,21 +115,13 @@ async fn a_configured_password_closes_an_open_cluster_and_another_one_is_reporte
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of an earlier build, in the directory that MIRAFT_EARLIER_PROGRAMS names"]
+#[ignore = "needs a build of the last release"]
 async fn a_cluster_with_a_secret_is_upgraded_one_process_at_a_time() {
-    let earlier = std::env::var("MIRAFT_EARLIER_PROGRAMS").expect("set it");
-    let programs = tempfile::tempdir().unwrap();
-    let install = |role: Role, program: &Path| {
-        let link = programs.path().join(role.binary());
-        let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink(program, link).unwrap();
-    };
-    Role::ALL.into_iter().for_each(|role| install(role, &Path::new(&earlier).join(role.binary())));
-    let mode = local_cluster::Mode::Processes { binaries: programs.path().to_owned() };
-    let mut cluster = TestCluster::start_with(|config| with_secret(Config { mode, ..config })).await;
-    let members: Vec<MemberId> = cluster.members().iter().map(|member| member.id).collect();
-    for (count, id) in (1..).zip(members) {
-        install(id.role, &binary(id.role.binary()));
+    let Some(programs) = Installation::of_last_release() else { return };
+    let mut cluster =
+        TestCluster::start_with(|config| with_secret(programs.configure(separate(config)))).await;
+    programs.upgrade();
+    for (count, id) in (1..).zip(cluster.processes()) {
         cluster.terminate(id).await.unwrap();
         cluster.restart(id).unwrap();
         cluster.wait_ready(|_| ()).await.unwrap();

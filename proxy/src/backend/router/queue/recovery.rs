@@ -181,6 +181,7 @@ impl<S: Recipient> Queue<S> {
     /// Starts a new session. Writes that may have been executed in the old one fail, and their errors are
     /// added to `replies`; the other batches get new sequence numbers.
     pub fn start_session(&mut self, id: SessionId, replies: &mut Replies<S>) {
+        assert_eq!(self.unanswered.in_flight(), 0, "a session is replaced while it has batches in flight");
         self.session = WriteSession::new(id);
         for mut batch in self.unanswered.take_all() {
             if batch.seq == 0 || batch.is_withdrawn() {

@@ -4,6 +4,7 @@ mod databases;
 mod direct;
 mod hold;
 mod loads;
+mod moves;
 mod parked;
 mod time;
 mod transactions;
@@ -24,6 +25,7 @@ use commands::{
     wire::{self, FLAG_BLOCK, FLAG_TRACKED, FLAG_TRY},
 };
 use daemon::env::{Clock, Env};
+use planted::Planted;
 use proto::v1::{Batch, BatchReply, DataReply, Refusal};
 use raft_rocks::{ChangeMembers, Member};
 use tempfile::TempDir;
@@ -31,7 +33,7 @@ use tokio::time::timeout;
 use topology::{ClusterState, Format, GroupId, Namespaces, ReplicaId, SlotSet};
 
 use crate::{
-    group::{Desired, Incoming, Replica, ReplyQueue},
+    group::{Desired, Incoming, Replica, ReplicaConfig, ReplyQueue},
     node::{TestSwitches, replica_config},
     options::Options,
 };
@@ -49,6 +51,7 @@ impl Clock for ManualClock {
 
 struct Leader {
     replica: Replica,
+    config: ReplicaConfig,
     clock: Arc<ManualClock>,
     dir: TempDir,
 }
@@ -63,11 +66,16 @@ impl Leader {
     }
 
     async fn start_in(format: u32, options: Options) -> Self {
+        Self::start_planted(format, options, Planted::default()).await
+    }
+
+    async fn start_planted(format: u32, options: Options, planted: Planted) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
         let options = Options { data_dir: dir.path().to_owned(), ..options };
         let env = Env { clock: clock.clone(), ..Env::real() };
-        let config = replica_config(options, &env, TestSwitches::default()).unwrap();
+        let config =
+            replica_config(options, &env, TestSwitches { planted, ..TestSwitches::default() }).unwrap();
         let heartbeat = config.options.timings().heartbeat;
         tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
         let replica = Replica::start(&config, GroupId(1), ReplicaId(1)).await.unwrap();
@@ -78,7 +86,7 @@ impl Leader {
             ..Desired::default()
         });
         replica.initialize(BTreeMap::from([(1, member(1))])).await.unwrap();
-        let leader = Self { replica, clock, dir };
+        let leader = Self { replica, config, clock, dir };
         until(|| leader.replica.is_serving()).await;
         leader
     }

@@ -15,6 +15,7 @@ use miraft_tests::{
     wait,
 };
 use serde_json::Value;
+use test_kit::tool;
 use topology::slot_of;
 
 use self::writers::Writers;
@@ -83,8 +84,7 @@ fn key(name: &str, moves: bool) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
-    let (keys, count) =
-        if std::env::var_os("MIRAFT_SLOW_TESTS").is_some() { (5_000_000, 50) } else { (30_000, 4) };
+    let (keys, count) = if test_kit::is_slow_tier() { (5_000_000, 50) } else { (30_000, 4) };
     let mut hosts = Hosts::new(3);
     (1..=3).for_each(|host| start(&mut hosts, host, 0));
     let mut client = plain(&hosts, 1).await;
@@ -143,7 +143,7 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
 // covers: R9
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_outlive_the_death_of_any_server() {
-    let rounds = if std::env::var_os("MIRAFT_SLOW_TESTS").is_some() { 20 } else { 4 };
+    let rounds = if test_kit::is_slow_tier() { 20 } else { 4 };
     let (mut hosts, rate) = (Hosts::new(3), 500_000);
     (1..=3).for_each(|host| start(&mut hosts, host, rate));
     until_members(&hosts, &[1, 2, 3], &[]).await;
@@ -320,9 +320,9 @@ async fn namespaces_exports_and_eviction_stay_right_during_a_move() {
     until_last_move(&hosts, 1, "it copies", |it| it["copied_bytes"].as_u64() > Some(100_000)).await;
 
     let file = hosts.dir().join("export.rdb");
-    let mut export = std::process::Command::new("redis-cli");
+    let mut export = tool("redis-cli");
     assert!(export.args(["-h", &hosts.address(1), "--rdb"]).arg(&file).output().unwrap().status.success());
-    let checked = std::process::Command::new("redis-check-rdb").arg(&file).output().unwrap();
+    let checked = tool("redis-check-rdb").arg(&file).output().unwrap();
     assert!(String::from_utf8_lossy(&checked.stdout).contains("10001 keys read"), "{checked:?}");
     play(&mut client, "HLEN users => 2000\nHSET users a 1 b 2 => 2\nHLEN users => 2002").await;
     assert_eq!(last_move(&hosts, 1).await["phase"], "copying");

@@ -23,11 +23,8 @@ async fn replicas_move_to_a_zone_that_has_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for meta, which records the loads once a minute"]
 async fn the_host_of_a_busy_group_gives_its_other_groups_away() {
-    if std::env::var_os("MIRAFT_SLOW_TESTS").is_none() {
-        eprintln!("skipped: meta records the loads once a minute; set MIRAFT_SLOW_TESTS");
-        return;
-    }
     let mut hosts = Hosts::new(3);
     for host in 1..=3 {
         let mut server = hosts.server(host);

@@ -1,9 +1,0 @@
-//! Test support: case scripts, an in-memory store to run commands on, and a real Redis to compare with.
-#![allow(dead_code, reason = "each test binary uses its part")]
-
-pub mod differential;
-pub mod families;
-pub mod script;
-pub mod server;
-pub mod shard;
-pub mod text;

@@ -1,0 +1,58 @@
+//! Deliberate bugs, which prove that the tests would catch real ones.
+//!
+//! Only a test that starts a node through the library can plant one. Without the cargo feature `planted-bugs`, as in
+//! every program that ships, [`Planted::has`] is constantly false, and the compiler removes the bugs.
+
+/// A deliberate bug. Each one breaks one guarantee of the storage node, and has a test that finds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bug {
+    /// Answers reads without checking that the replica still leads.
+    StaleRead,
+    /// Executes a resent batch a second time.
+    LostSession,
+    /// Sends replies before their log entry is committed.
+    EarlyReply,
+    /// Reports log writes as durable without syncing them.
+    FsyncLie,
+    /// Lets an old acknowledgement renew the leader's lease, as if it answered a much later request.
+    OldLeases,
+    /// Lets a node use a data directory that meta has rejected as an older copy.
+    OlderCopy,
+    /// Makes a group adopt meta's slots even after it has given or taken some.
+    MetaDecidesSlots,
+    /// Executes a batch without checking its slots during a move.
+    UncheckedSlots,
+    /// Sends the take of a move before the give.
+    EarlyTake,
+    /// Lets the source of a cancelled move serve the given slots again before the target has aborted.
+    EarlyReopen,
+    /// Leaves the changes of some log entries out of the pieces of a move.
+    SkippedEntry,
+    /// Leaves the deleted ranges out of the pieces of a move.
+    SkippedRange,
+    /// Makes the target of a move apply each piece twice.
+    RepeatedPiece,
+    /// Lets a group expire keys in slots that it does not serve.
+    HiddenExpiry,
+    /// Executes commands such as FLUSHALL although the group does not serve all slots that they name.
+    MissedSlots,
+}
+
+/// The bug that a node runs with. By default there is none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Planted(Option<Bug>);
+
+impl Planted {
+    /// True if this build contains the bugs.
+    pub const IS_POSSIBLE: bool = cfg!(feature = "planted-bugs");
+
+    #[cfg(feature = "planted-bugs")]
+    pub fn new(bug: Bug) -> Self {
+        Self(Some(bug))
+    }
+
+    #[inline(always)]
+    pub fn has(self, bug: Bug) -> bool {
+        Self::IS_POSSIBLE && self.0 == Some(bug)
+    }
+}

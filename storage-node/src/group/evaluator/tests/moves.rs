@@ -1,0 +1,135 @@
+//! Tests the rules of moves that only a rare order of events puts to use, which the simulation seldom reaches. Each
+//! scenario also runs with the planted bug that breaks its rule.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use commands::Id;
+use datatypes::key;
+use planted::{Bug, Planted};
+use proto::v1::{Batch, Refusal};
+use topology::{
+    FORMAT, Format, GroupId, SlotSet, Version,
+    moves::{Move, MovePhase},
+};
+
+use super::{Leader, encoded, reply, until};
+use crate::{
+    group::{Desired, Incoming, ReplyQueue, StartedMove},
+    options::Options,
+    transfer::moves::{mover, source},
+};
+
+/// A key in the one slot that moves.
+const MOVING: &str = "moving";
+/// The topology version at which the move starts.
+const STARTED: u64 = 2;
+
+fn listed() -> Move {
+    Move {
+        source: GroupId(1),
+        target: GroupId(2),
+        slots: SlotSet::from_slots([topology::slot_of(MOVING.as_bytes())]),
+        phase: MovePhase::Started,
+        since: Version(STARTED),
+        started: Version(STARTED),
+        cancel: None,
+    }
+}
+
+/// Asserts that the rule that `holds` checks is kept, and that `holds` finds `bug`.
+async fn assert_only_broken_by(bug: Bug, holds: impl AsyncFn(Leader) -> bool) {
+    let start = |planted| Leader::start_planted(FORMAT, Options::default(), planted);
+    assert!(holds(start(Planted::default()).await).await, "the rule is broken");
+    assert!(!holds(start(Planted::new(bug)).await).await, "{bug:?} is not found");
+}
+
+impl Leader {
+    /// Tells the group of a topology that assigns it `slots`, and lists a move whose target cannot be reached.
+    async fn hear_of(&self, version: u64, slots: SlotSet, listed: Move) {
+        self.replica.set_desired(Desired {
+            version,
+            format: Format(FORMAT),
+            slots,
+            has_moves: true,
+            started_move: Some(StartedMove { listed, target_nodes: Vec::new() }),
+            ..Desired::default()
+        });
+        // The evaluator handles its requests in order, so it has adopted the topology when this one is answered.
+        self.replica.shared().load(|_| Ok(())).await.unwrap().unwrap();
+    }
+
+    /// Starts the move, and commits the step in which the source gives up the slot.
+    async fn give(&self) {
+        self.hear_of(STARTED, SlotSet::all(), listed()).await;
+        let given = self.replica.shared().load(|group| source::give(group, &listed())).await;
+        assert!(given.unwrap().unwrap().is_some());
+    }
+
+    /// Returns true if the group refuses a write to the moving key from a proxy that has `topology_version`.
+    async fn refuses_moving_key(&self, topology_version: u64) -> bool {
+        let replies = Arc::<ReplyQueue>::default();
+        let commands = encoded(&[(Id::Set, 0, &[MOVING, "v"])]).into();
+        let batch = Batch { group: 1, topology_version, session: 9, seq: 1, commands, ..Batch::default() };
+        self.replica.submit(Incoming::new(batch, replies.clone()));
+        match reply(&replies).await.refusal() {
+            Refusal::WrongGroup => true,
+            Refusal::None => false,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_topology_that_has_not_recorded_the_move_does_not_bring_given_slots_back() {
+    assert_only_broken_by(Bug::MetaDecidesSlots, async |source| {
+        source.give().await;
+        source.hear_of(STARTED + 1, SlotSet::all(), listed()).await;
+        source.refuses_moving_key(STARTED + 1).await
+    })
+    .await;
+}
+
+/// A proxy tries both groups of a move, so its current topology does not prove that a key belongs here.
+#[tokio::test]
+async fn a_target_refuses_the_moving_slots_until_it_has_taken_them() {
+    assert_only_broken_by(Bug::UncheckedSlots, async |target| {
+        let incoming = Move { source: GroupId(2), target: GroupId(1), ..listed() };
+        target.hear_of(STARTED, SlotSet::all().difference(&incoming.slots), incoming).await;
+        target.refuses_moving_key(STARTED).await
+    })
+    .await;
+}
+
+/// A target that does not answer may have taken the slots.
+#[tokio::test]
+async fn a_cancelled_move_keeps_given_slots_closed_until_the_target_has_aborted() {
+    assert_only_broken_by(Bug::EarlyReopen, async |source| {
+        source.give().await;
+        let cancelled = Move { cancel: Some("an operator has cancelled it".to_owned()), ..listed() };
+        source.hear_of(STARTED + 1, SlotSet::all(), cancelled.clone()).await;
+        let has_called_target = || source.replica.shared().meta.move_progress.lock().obstacle.contains("target");
+        tokio::select! {
+            () = mover::run(&source.replica, &source.config, cancelled) => panic!("the move ends without its target"),
+            () = until(has_called_target) => {}
+        }
+        source.refuses_moving_key(STARTED + 1).await
+    })
+    .await;
+}
+
+/// The group that serves a key may prolong it, and the other group's records must stay equal to what was copied.
+#[tokio::test]
+async fn a_group_expires_no_key_in_slots_that_it_does_not_serve() {
+    assert_only_broken_by(Bug::HiddenExpiry, async |source| {
+        source.write(5, Id::Set, &[MOVING, "v", "EX", "100"]).await;
+        source.write(6, Id::Set, &["staying", "v", "EX", "200"]).await;
+        source.give().await;
+        source.clock.0.fetch_add(300_000, Ordering::Relaxed);
+        let is_stored = |name: &str| {
+            source.replica.shared().state.lock().get(&key::head(0, name.as_bytes())).unwrap().is_some()
+        };
+        until(|| !is_stored("staying")).await;
+        is_stored(MOVING)
+    })
+    .await;
+}

@@ -1,0 +1,98 @@
+//! Checks that all builds share their foreign crates, and that nothing of the tests ships (ADR 6).
+
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
+
+use crate::architecture::{FOR_TESTS, all_sources, cargo, expect_none, root};
+
+/// The crates that have no tests of their own.
+const WITHOUT_TESTS: &[&str] = &["planted", "test-kit", "command-kit", "workspace-hack"];
+
+/// Returns a line such as `tokio v1.0.0:fs,net` for each crate that cargo compiles for `selection`.
+fn compiled(selection: &str) -> BTreeSet<String> {
+    let tree = cargo(&format!("tree --prefix none --format {{p}}:{{f}} {selection}"));
+    tree.lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+fn name(line: &str) -> &str {
+    line.split(' ').next().unwrap()
+}
+
+fn members() -> Vec<String> {
+    compiled("--workspace --depth 0").iter().map(|line| name(line).to_owned()).collect()
+}
+
+#[test]
+fn one_crate_has_the_features_of_the_whole_workspace() {
+    let shared = compiled("--workspace");
+    let tested = members().into_iter().filter(|member| !WITHOUT_TESTS.contains(&member.as_str()));
+    let mut offenders = Vec::new();
+    for selection in tested.map(|member| format!("-p {member}")).chain(["--workspace -e no-dev".to_owned()]) {
+        offenders.extend(compiled(&selection).difference(&shared).map(|line| format!("{selection}: {line}")));
+    }
+    expect_none("crates that are compiled twice; add the new dependency to crates/workspace-hack", offenders);
+}
+
+#[test]
+fn the_quick_build_names_every_crate() {
+    let quick: toml::Table = fs::read_to_string(root().join(".cargo/quick.toml")).unwrap().parse().unwrap();
+    let named = quick["profile"]["release"]["package"].as_table().unwrap();
+    assert_eq!(named.keys().collect::<BTreeSet<_>>(), members().iter().collect());
+}
+
+#[test]
+fn the_product_has_nothing_of_the_tests() {
+    let is_of_tests = |line: &String| {
+        let features = line.rsplit_once(':').unwrap().1;
+        features.split(',').any(|feature| ["test-util", "planted-bugs"].contains(&feature))
+            || [FOR_TESTS, &["turmoil", "proptest", "redis"]].concat().contains(&name(line))
+    };
+    let found = |selection| compiled(selection).into_iter().filter(is_of_tests).collect::<Vec<_>>();
+    expect_none("parts of the tests in the product", found("-p miraft-cli -e no-dev"));
+    let in_tests = found("--workspace");
+    assert!(
+        ["tokio", "planted"].iter().all(|own| in_tests.iter().any(|line| name(line) == *own)),
+        "{in_tests:?}"
+    );
+    for file in ["deploy/Dockerfile", "tools/build.sh"] {
+        assert!(fs::read_to_string(root().join(file)).unwrap().contains("--locked -p miraft-cli"), "{file}");
+    }
+}
+
+#[test]
+fn every_planted_bug_has_a_test() {
+    let listed = fs::read_to_string(root().join("crates/planted/src/lib.rs")).unwrap();
+    let variants = listed.split_once("pub enum Bug {").unwrap().1.split_once('}').unwrap().0;
+    let bugs: Vec<&str> = variants.lines().filter_map(|line| line.trim().strip_suffix(',')).collect();
+    assert!(!bugs.is_empty());
+    let mut tests = all_sources();
+    tests.retain(|(path, _)| path.contains("/tests/"));
+    // The simulation's tests name a bug as its command line does: "stale-read".
+    let simulated = fs::read_to_string(root().join("tests/tests/sim.rs")).unwrap().replace('-', "");
+    let is_planted = |bug: &str| {
+        simulated.contains(&format!("\"{}\"", bug.to_lowercase()))
+            || tests.iter().any(|(_, text)| text.contains(&format!("Bug::{bug}")))
+    };
+    expect_none(
+        "bugs that no test plants",
+        bugs.into_iter().filter(|bug| !is_planted(bug)).map(Into::into).collect(),
+    );
+}
+
+#[test]
+fn benchmarks_refuse_a_quick_build() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("miraft");
+    daemon::build::record(daemon::build::Build { commit: "0", kind: daemon::build::Kind::Quick });
+    fs::write(&program, format!("#!/bin/sh\necho 'miraft {}'\n", daemon::build::version())).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    for (script, more) in [("compare.py", &[][..]), ("growth.py", &["--redis", "redis-server"])] {
+        let mut python = test_kit::tool("python3");
+        python.arg("-B").arg(root().join("tests/bench").join(script)).arg("--bin").arg(dir.path()).args(more);
+        let output = python.output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("is a quick build"), "{script}: {said}");
+    }
+}

@@ -1,0 +1,96 @@
+# shellcheck shell=bash
+# Builds the programs (ADR 6). All builds share the compiled crates of one target directory, and each puts its programs
+# into a directory of its own, so that none replaces another's.
+: "${cache:?install.sh must be loaded first}"
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-$cache/target}")
+export CARGO_TARGET_DIR="$target" CARGO_BUILD_BUILD_DIR="$target"
+# These arguments of cargo select the quick build.
+quick=(--release --config "$PWD/.cargo/quick.toml" --target-dir "$target/quick")
+
+# link_roles DIRECTORY: gives the program miraft the names under which it runs one role.
+link_roles() {
+    local role
+    mkdir -p "$1"
+    for role in meta storage proxy; do
+        [ -L "$1/miraft-$role" ] || ln -sf miraft "$1/miraft-$role"
+    done
+}
+
+prepare_cargo() {
+    need_build_tools
+    link_roles "$target/release"
+    choose_rocksdb "$target"
+}
+
+# announce WHAT CPU_MINUTES: says how long a build takes on this machine. Large crates keep only a few cores busy.
+announce() {
+    local cores minutes
+    cores=$(nproc)
+    minutes=$(($2 / (cores < 6 ? cores : 6) + 1))
+    say "$1 takes about $minutes to $((3 * minutes / 2)) minutes on these $cores cores"
+}
+
+# Each of the following functions sets `programs` to the directory of what it has built.
+
+# build ARGUMENT…: builds the optimised program. `--workspace` selects the features of the tests, and not what is built.
+build() {
+    programs="$target/release"
+    if [ ! -e "$programs/miraft" ]; then
+        if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then announce "the first build" 28; else announce "the first build" 42; fi
+    elif [ -n "$(find Cargo.lock cli crates meta proto proxy storage-node -name tests -prune -o \
+        -type f -newer "$programs/miraft" -print -quit)" ]; then
+        say "building what has changed, which takes from seconds to a few minutes"
+    fi
+    cargo build --release --workspace --bin miraft "$@"
+}
+
+build_quick() {
+    programs="$target/quick/release"
+    link_roles "$programs"
+    cargo build "${quick[@]}" --workspace --bin miraft "$@"
+}
+
+# Builds the program that ships: without the features of the tests, and with RocksDB from its source.
+build_product() {
+    local apart=()
+    programs="$target/product/release"
+    link_roles "$programs"
+    [ -e "$programs/miraft" ] || announce "the first build of the program that ships" 42
+    # A differing profile makes cargo keep this RocksDB beside the prebuilt one, instead of replacing it.
+    [ -z "${ROCKSDB_LIB_DIR:-}" ] || apart=(--config profile.release.package.librocksdb-sys.codegen-units=1)
+    env -u ROCKSDB_LIB_DIR cargo build --release --locked -p miraft-cli --target-dir "$target/product" "${apart[@]}"
+}
+
+# Builds the last commit of tests/formats/releases.txt, once. Fails if git does not have that commit.
+build_last_release() {
+    local commit source package apart=()
+    commit=$(sed -n '$s/.* //p' tests/formats/releases.txt)
+    programs="$target/$commit/release"
+    [ ! -e "$programs/miraft" ] || return 0
+    git cat-file -e "$commit^{commit}" 2>/dev/null ||
+        die "the upgrade tests need the released commit $commit: use a full clone, or run git fetch --unshallow"
+    announce "building the release $commit" 12
+    link_roles "$programs"
+    source=$(mktemp -d)
+    git archive "$commit" | tar -xm -C "$source"
+    # Cargo would take these crates for ours, were it not for the differing profile. It also compiles them sooner.
+    while read -r package; do
+        apart+=("--config=profile.release.package.$package."{opt-level=1,codegen-units=8,debug=false})
+    done < <(cd "$source" && cargo tree --workspace --depth 0 | sed -n 's/ v.*//p')
+    (
+        trap 'rm -rf "$source"' EXIT
+        cd "$source" || exit
+        install_rocksdb >/dev/null || unset ROCKSDB_LIB_DIR
+        MIRAFT_COMMIT=$commit cargo build --release --locked --workspace --bin miraft --target-dir "$target/$commit" "${apart[@]}"
+    )
+}
+
+# run_cargo ARGUMENT…: runs cargo. For single packages it also selects the crate that has the workspace's features, which
+# `cargo test` gets as a dev-dependency.
+run_cargo() {
+    if [[ ${1:-} =~ ^(build|check|clippy)$ && " $* " =~ \ (-p|--package)[\ =] ]]; then
+        set -- "$1" -p workspace-hack "${@:2}"
+    fi
+    exec cargo "$@"
+}
