@@ -29,7 +29,7 @@ import sys
 import tempfile
 import time
 
-from servers import refuse_quick_build
+from servers import optimised_programs
 
 COLUMNS = [(1, 1), (50, 1), (50, 16), (200, 1), (50, 64)]
 TESTS = ["SET", "GET", "INCR", "MSET"]
@@ -222,7 +222,7 @@ def measure(server, test, clients, pipeline, seconds):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bin", required=True, help="directory of the built binaries")
+    parser.add_argument("--bin", type=optimised_programs, required=True, help="directory of the built binaries")
     parser.add_argument("--quick", action="store_true", help="one round of one second a cell")
     parser.add_argument("--rounds", type=int, default=3, help="of two seconds each for a cell; medians are shown")
     parser.add_argument("--only", default=",".join(TESTS))
@@ -231,7 +231,6 @@ def main():
     parser.add_argument("--dev-args", default="", help="more arguments for miraft dev")
     parser.add_argument("--json", help="also write the figures here")
     args = parser.parse_args()
-    refuse_quick_build(args.bin)
     seconds, rounds = (1, 1) if args.quick else (2, args.rounds)
     columns = [tuple(map(int, c.split(":"))) for c in args.columns.split(",") if c] or COLUMNS
 

@@ -123,25 +123,27 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
+def optimised_programs(directory: str) -> Path:
+    """Parses the option --bin. Ends this process if the program in that directory is missing or not optimised."""
+    miraft = Path(directory).absolute() / "miraft"
+    if not miraft.is_file():
+        sys.exit(f"{miraft} does not exist; use ./run bench, which builds it")
+    if b"quick" in subprocess.check_output([miraft, "--version"]):
+        sys.exit(f"{miraft} is a quick build, whose speed means nothing; use ./run bench, which optimises it")
+    return miraft.parent
+
+
 def argument_parser(description: str | None) -> argparse.ArgumentParser:
     """Returns a parser with the options that `open_bench` and `redis_name` read."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bin", type=Path, required=True, help="directory of the built binaries")
+    parser.add_argument("--bin", type=optimised_programs, required=True, help="directory of the built binaries")
     parser.add_argument("--redis", type=Path, required=True, help="path of redis-server")
     parser.add_argument("--dir", type=Path, help="directory on the disk to measure; default: the temporary directory")
     return parser
 
 
-def refuse_quick_build(programs: Path | str) -> None:
-    """Ends this process if the program in `programs` is not optimised."""
-    miraft = Path(programs).absolute() / "miraft"
-    if b"quick" in subprocess.check_output([miraft, "--version"]):
-        sys.exit(f"{miraft} is a quick build, whose speed means nothing; use ./run bench, which optimises it")
-
-
 @contextlib.contextmanager
 def open_bench(args: argparse.Namespace) -> Iterator[Bench]:
-    refuse_quick_build(args.bin)
     # Without a handler, SIGTERM would leave the servers running.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with contextlib.ExitStack() as stack:

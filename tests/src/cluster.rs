@@ -13,12 +13,14 @@ use std::{
 };
 
 use anyhow::Context as _;
-use local_cluster::{Config, Listener, LocalCluster, MemberId, Mode, Role};
+use local_cluster::{Bootstrap, Config, Listener, LocalCluster, MemberId, Mode, Role};
 use proto::v1::{GetStateRequest, MembersRequest};
 use tempfile::TempDir;
 use topology::{GroupId, StoreId};
 
-use crate::{resp::Connection, wait};
+use crate::{hosts::text, resp::Connection, wait};
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running test cluster. Dropping it kills every server and deletes the data directory, unless the test
 /// failed: then the directory is kept for its logs.
@@ -52,17 +54,24 @@ impl TestCluster {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let mode = Mode::Processes { binaries: crate::binary("miraft").with_file_name("") };
         let config = Config { mode, ..Config::on_free_ports(dir.path().join("cluster")) };
-        let config = Config { start_timeout: Duration::from_secs(60), ..change(config.with_servers(3)) };
+        let config = Config { start_timeout: START_TIMEOUT, ..change(config.with_servers(3)) };
         let has_equal_roles = config.meta == config.nodes && config.nodes == config.proxies;
         assert!(
             !config.servers || has_equal_roles,
             "each server has all roles: use `with_servers` or `separate`"
         );
+        let prints_ready =
+            config.servers && config.bootstrap == Bootstrap::Auto && config.mode != Mode::Threads;
         let kept = dir.path().to_owned();
         let ready = async {
             let mut cluster = LocalCluster::launch(config).await?;
             prepare(&cluster);
             cluster.wait_ready(|_| ()).await?;
+            // Until a server has printed this line, it sends commands to its own proxy, which a test would see.
+            for id in cluster.processes().into_iter().filter(|_| prints_ready) {
+                let is_ready = async || text(&cluster.log(id)).contains("ready: redis-cli");
+                wait::until_true("the server says that it is ready", START_TIMEOUT, is_ready).await;
+            }
             anyhow::Ok(cluster)
         };
         match ready.await {

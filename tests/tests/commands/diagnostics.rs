@@ -233,6 +233,8 @@ async fn monitors_see_what_scripts_call() {
 async fn lookups_are_counted_where_they_happen() {
     let cluster = start().await;
     let client = &mut cluster.connect().await;
+    // Each server has read a key to find out that it is ready.
+    run(client, "CONFIG RESETSTAT").await;
     for command in ["SET a 1", "GET a", "GET b", "EXISTS a b c", "GETDEL a", "GETDEL a", "DEL b", "TYPE c"] {
         run(client, command).await;
     }

@@ -288,7 +288,7 @@ assert one.exists('session:py') == 0
 
 async fn by_real_clients(cluster: &TestCluster) {
     let mut addresses = cluster.plain_addresses();
-    addresses.push(cluster.cluster_addresses().swap_remove(0));
+    addresses[2] = cluster.cluster_addresses().swap_remove(0);
     let mut command = Command::new(python());
     command.arg("-c").arg(SCRIPT).args(&addresses);
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();

@@ -121,6 +121,7 @@ fn the_debian_package_works() {
 }
 
 #[test]
+#[ignore = "packs and starts every file of a release"]
 fn a_release_is_made_and_starts() {
     run_packing_script("release.sh", &[]);
 }

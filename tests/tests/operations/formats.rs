@@ -6,7 +6,7 @@
 //! has those in three servers. The processes of the archives named `killed` were stopped by SIGKILL. `three-archive` is
 //! a backup of `three`, and `backup` an encrypted one.
 //!
-//! `one.json` and `three.json` list reads with their expected replies. Those at the top are for the data of `make.sh`,
+//! `one.json` and `three.json` list commands with their expected replies. Those at the top are for the data of `make.sh`,
 //! and a commit with other data in `one` and `three` has its own. `releases.txt` lists the format and commit of each
 //! release.
 
@@ -30,6 +30,9 @@ const WRITES: u64 = 300;
 struct Row {
     command: Vec<serde_json::Value>,
     reply: serde_json::Value,
+    /// True if the command writes, or reads such a write, and so gets this reply only once.
+    #[serde(default)]
+    once: bool,
 }
 
 /// Returns the names of the archives below `folder`, such as `0/0c22d61/three`.
@@ -49,7 +52,7 @@ fn is_backup(archive: &str) -> bool {
     archive.ends_with("/backup") || archive.ends_with("-archive")
 }
 
-/// Returns the reads that show the contents of an archive.
+/// Returns the commands that show the contents of an archive.
 fn rows_of(archive: &str) -> Vec<Row> {
     let (folder, name) = archive.rsplit_once('/').unwrap();
     let kind = name.split('-').next().unwrap();
@@ -83,10 +86,13 @@ fn as_json(reply: &Value) -> serde_json::Value {
 }
 
 async fn assert_as_it_was(cluster: &TestCluster, archive: &str) {
-    let rows = rows_of(archive);
+    assert_replies(cluster, rows_of(archive).into_iter().filter(|row| !row.once).collect()).await;
+}
+
+async fn assert_replies(cluster: &TestCluster, rows: Vec<Row>) {
     assert!(rows.len() > 20);
     let mut client = cluster.connect().await;
-    for Row { command, reply } in rows {
+    for Row { command, reply, .. } in rows {
         let words: Vec<String> = command.iter().map(word).collect();
         assert_eq!(as_json(&client.call(&words).await.unwrap()), reply, "{words:?}");
     }
@@ -147,7 +153,7 @@ async fn stored_clusters_open_and_serve_everything() {
 
         cluster.crash_and_restart();
         cluster.wait_ready(|_| ()).await.unwrap();
-        assert_as_it_was(&cluster, &archive).await;
+        assert_replies(&cluster, rows_of(&archive)).await;
     }
 }
 
@@ -161,7 +167,7 @@ async fn stored_backups_restore_everything() {
         let is_encrypted = archive.ends_with("/backup");
         let source = if is_encrypted { format!("{at}/archive --identity {at}/key") } else { at.to_string() };
         cluster.miraft(&format!("backup restore --archive {source}")).unwrap();
-        assert_as_it_was(&cluster, &archive).await;
+        assert_replies(&cluster, rows_of(&archive)).await;
     }
 }
 

@@ -155,6 +155,8 @@ fn host() -> String {
 /// Runs cargo in the repository with these space-separated arguments, and returns its output.
 pub fn cargo(arguments: &str) -> String {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // This allows `--unit-graph`. Nothing is compiled.
+    cargo.env("RUSTC_BOOTSTRAP", "1");
     let output = cargo
         .args(arguments.split(' '))
         .args(["--offline", "--locked"])

@@ -4,9 +4,6 @@ use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 
 use crate::architecture::{FOR_TESTS, all_sources, cargo, expect_none, root};
 
-/// The crates that have no tests of their own.
-const WITHOUT_TESTS: &[&str] = &["planted", "test-kit", "command-kit", "workspace-hack"];
-
 /// Returns a line such as `tokio v1.0.0:fs,net` for each crate that cargo compiles for `selection`.
 fn compiled(selection: &str) -> BTreeSet<String> {
     let tree = cargo(&format!("tree --prefix none --format {{p}}:{{f}} {selection}"));
@@ -24,13 +21,26 @@ fn members() -> Vec<String> {
     compiled("--workspace --depth 0").iter().map(|line| name(line).to_owned()).collect()
 }
 
+/// Returns the crate and the features of each compilation that a command of cargo would run. Unlike `cargo tree`, this
+/// keeps the dependencies of build scripts apart from those of programs.
+fn units(command: &str) -> BTreeSet<String> {
+    let graph = cargo(&format!("{command} --release -Z unstable-options --unit-graph"));
+    let graph: serde_json::Value = serde_json::from_str(&graph).unwrap();
+    graph["units"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|unit| format!("{} {}", unit["pkg_id"], unit["features"]))
+        .collect()
+}
+
 #[test]
 fn one_crate_has_the_features_of_the_whole_workspace() {
-    let shared = compiled("--workspace");
-    let tested = members().into_iter().filter(|member| !WITHOUT_TESTS.contains(&member.as_str()));
+    let shared = units("test --workspace");
+    let tests = members().into_iter().map(|member| format!("test -p {member}"));
     let mut offenders = Vec::new();
-    for selection in tested.map(|member| format!("-p {member}")).chain(["--workspace -e no-dev".to_owned()]) {
-        offenders.extend(compiled(&selection).difference(&shared).map(|line| format!("{selection}: {line}")));
+    for command in tests.chain(["build --workspace --bin miraft".to_owned()]) {
+        offenders.extend(units(&command).difference(&shared).map(|unit| format!("{command}: {unit}")));
     }
     expect_none("crates that are compiled twice; add the new dependency to crates/workspace-hack", offenders);
 }
