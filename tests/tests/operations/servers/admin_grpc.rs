@@ -57,7 +57,7 @@ impl Shell {
                      --tls-ca-cert-file miraft-certs/ca.crt";
         }
         hosts.flags = flags.split(' ').map(str::to_owned).collect();
-        let mut shell = Self { hosts, grpcurl: grpcurl.into(), connection, called: 1 };
+        let mut shell = Self { hosts, grpcurl, connection, called: 1 };
         for host in 1..=count {
             shell.start_host(host);
             if host == count.min(3) {
