@@ -111,7 +111,7 @@ run_tests() {
         if $is_whole; then check; fi
     fi
     if [ "$tier" = slow ]; then export MIRAFT_SLOW_TESTS=1; fi
-    if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then selection+=(--profile=slow --run-ignored=all); fi
+    if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then options+=(--profile=slow --run-ignored=all); fi
     if [[ ${selection[*]} =~ --workspace|--package=miraft-tests ]]; then
         if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ] && [ -z "${MIRAFT_EARLIER_PROGRAMS:-}" ]; then
             build_last_release
