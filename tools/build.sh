@@ -58,7 +58,7 @@ build_product() {
     link_roles "$programs"
     [ -e "$programs/miraft" ] || announce "the first build of the program that ships" 42
     # A differing profile makes cargo keep this RocksDB beside the prebuilt one, instead of replacing it.
-    [ -z "${ROCKSDB_LIB_DIR:-}" ] || apart=(--config profile.release.package.librocksdb-sys.codegen-units=1)
+    [ -z "${ROCKSDB_LIB_DIR:-}" ] || apart=(--config profile.release.package.librocksdb-sys.codegen-units=2)
     env -u ROCKSDB_LIB_DIR cargo build --release --locked -p miraft-cli --target-dir "$target/product" "${apart[@]}"
 }
 
@@ -70,13 +70,17 @@ build_last_release() {
     [ ! -e "$programs/miraft" ] || return 0
     git cat-file -e "$commit^{commit}" 2>/dev/null ||
         die "the upgrade tests need the released commit $commit: use a full clone, or run git fetch --unshallow"
-    announce "building the release $commit" 12
+    announce "building the release $commit" 15
     link_roles "$programs"
     source=$(mktemp -d)
     git archive "$commit" | tar -xm -C "$source"
-    # Cargo would take these crates for ours, were it not for the differing profile. It also compiles them sooner.
+    # With our profile and variables, the release shares our foreign crates.
+    sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
+    sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
+    cp .cargo/config.toml "$source/.cargo/"
+    # Cargo would take the release's own crates for ours, were it not for a difference in their profile.
     while read -r package; do
-        apart+=("--config=profile.release.package.$package."{opt-level=1,codegen-units=8,debug=false})
+        apart+=("--config=profile.release.package.$package.debug=false")
     done < <(cd "$source" && cargo tree --workspace --depth 0 | sed -n 's/ v.*//p')
     (
         trap 'rm -rf "$source"' EXIT

@@ -59,7 +59,7 @@ done
 cat >"$documents/changelog" <<END
 miraft ($version) unstable; urgency=medium
 
-  * Upgrade notes are in docs/operating/upgrades.md of the sources.
+  * The changes and upgrade notes are in CHANGELOG.md of the sources.
 
  -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
 END

@@ -1,7 +1,7 @@
 //! Runs a real redis-server for tests that compare with Redis or exchange data with it.
 
 use std::{
-    process::{Child, Command, Stdio},
+    process::{Child, Command},
     time::Duration,
 };
 
@@ -34,10 +34,9 @@ impl RealRedis {
         let port = crate::free_port().to_string();
         let dir = tempfile::tempdir().unwrap();
         command
-            .args(["--port", &port, "--save", "", "--dir"])
+            .args(["--port", &port, "--save", "", "--loglevel", "warning", "--dir"])
             .arg(dir.path())
-            .args(options)
-            .stdout(Stdio::null());
+            .args(options);
         let child = command.spawn().unwrap();
         let address = format!("127.0.0.1:{port}");
         let server = Self { child, address, _dir: dir };

@@ -18,7 +18,8 @@ use anyhow::Context as _;
 use daemon::env::{Entropy, Env};
 
 const FIRST: u16 = 10_000;
-const LAST: u16 = 32_000;
+/// A Redis Cluster node's bus port is 10,000 above its client port, and so lies outside of this range.
+const LAST: u16 = 20_000;
 const ATTEMPTS: usize = 1_000;
 
 /// The ports that are reserved until this is dropped.

@@ -2,6 +2,7 @@
 //! slow.
 
 use std::{
+    cell::Cell,
     io,
     path::Path,
     sync::{
@@ -106,25 +107,28 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
     let store = open(dir.path(), &watch);
     let mut log = store.group(GroupId(1));
     let mut term = 0;
+    // The executor follows an average, which must have settled after this many fast writes in a row.
+    const SETTLED: u32 = 100;
+    let fast_in_a_row = Cell::new(0);
     let mut syncs_of = async |votes| {
         taken(&watch);
         for _ in 0..votes {
             term += 1;
+            let began = tokio::time::Instant::now();
             vote(&mut log, term).await;
+            fast_in_a_row.update(|count| if began.elapsed().as_millis() < 1 { count + 1 } else { 0 });
         }
         taken(&watch)
     };
-    // On a busy machine any write can be slow, so fast ones get many tries.
-    let mut tries = 0..20_000;
     while syncs_of(5).await != (0, 5) {
-        assert!(tries.next().is_some(), "fast: on the runtime");
+        assert!(fast_in_a_row.get() < SETTLED, "fast: on the runtime");
     }
     watch.slow.store(true, Ordering::Relaxed);
     syncs_of(1).await;
     assert_eq!(syncs_of(4).await, (4, 4), "slow: on a thread");
     watch.slow.store(false, Ordering::Relaxed);
     while syncs_of(1).await != (0, 1) {
-        assert!(tries.next().is_some(), "fast again: back on the runtime");
+        assert!(fast_in_a_row.get() < SETTLED, "fast again: back on the runtime");
     }
     drop((log, store));
     let mut again = LogStore::open(dir.path(), LogOptions::default(), AdaptiveExecutor)

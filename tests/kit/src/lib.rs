@@ -6,7 +6,7 @@ mod skips;
 
 pub use self::{
     noise::noise,
-    skips::{is_abandoned, named_program, require, skip, tool},
+    skips::{is_abandoned, is_on_path, named_program, require, skip, tool},
 };
 
 /// Returns true in the slow tier, where tests take more rounds and more data.

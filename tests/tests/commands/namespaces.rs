@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use local_cluster::{Config, Listener, Role};
+use local_cluster::{Config, Listener};
 use miraft_tests::{
     binary,
     cluster::{TestCluster, all_masters, separate},
@@ -399,17 +399,7 @@ async fn counters_are_exact_and_rules_survive() {
     assert_eq!(values.iter().map(|value| value.parse::<i64>().unwrap()).sum::<i64>(), total);
     assert_eq!(values.len(), 50);
 
-    // Kill all processes at once and restart them.
-    let all: Vec<_> = cluster.members().iter().map(|member| member.id).collect();
-    for &member in &all {
-        cluster.kill(member).unwrap();
-    }
-    for &member in all.iter().filter(|member| member.role != Role::Proxy) {
-        cluster.restart(member).unwrap();
-    }
-    for &member in all.iter().filter(|member| member.role == Role::Proxy) {
-        cluster.restart(member).unwrap();
-    }
+    cluster.crash_and_restart();
     let address = cluster.proxy_address(1, Listener::Plain);
     wait::until("the namespace is back", TIMEOUT, || async {
         let mut client = Connection::open(&address).await?;

@@ -46,9 +46,6 @@ fn run_script(command: &mut Command) {
 /// Runs a test script that packs the built program, with these further arguments.
 #[track_caller]
 fn run_packing_script(name: &str, arguments: &[&str]) {
-    if miraft_tests::miraft(["build-kind"]).unwrap().trim() == "quick" {
-        return test_kit::skip("a quick build is never packed; use `./run test`");
-    }
     run_script(
         Command::new(deploy().join("tests").join(name)).arg("--prebuilt").arg(binaries()).args(arguments),
     );

@@ -250,13 +250,7 @@ async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
     all_say(&mut clients, "lasting", "at last").await;
 
     drop(clients);
-    let members: Vec<_> = cluster.members().iter().map(|member| member.id).collect();
-    for &member in &members {
-        cluster.kill(member).unwrap();
-    }
-    for &member in &members {
-        cluster.restart(member).unwrap();
-    }
+    cluster.crash_and_restart();
     wait::until("a function of before", TIMEOUT, async || {
         let mut client = Connection::open(&cluster.plain()).await?;
         let said = client.call(["FCALL", "lasting_say", "1", "k"]).await?.to_string();

@@ -60,6 +60,9 @@ async fn groups_and_clients_use_further_threads_only_under_load() {
     let mut has_clients_elsewhere = async || run(&mut observer, "INFO").await.contains("io_threads_active:1");
     assert!(groups_elsewhere().await == 0 && !has_clients_elsewhere().await);
     let has_cores = daemon::env::Env::real().cores > 1;
+    if !has_cores {
+        test_kit::skip("clients are only spread over threads on a machine with several cores");
+    }
     for _ in 0..2 {
         play(&mut Connection::open(&hosts.plain(1)).await.unwrap(), "FLUSHALL => OK").await;
         let is_over = Cell::new(false);
