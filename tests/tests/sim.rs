@@ -5,8 +5,8 @@ use miraft_tests::sim::{
     InMemory, Layout,
     suite::{Suite, Verdict},
 };
+use test_kit::by_tier;
 
-const SEEDS: u64 = 30;
 /// The number of seeds within which a planted bug must be detected.
 const TRIES: u64 = 30;
 const JOBS: usize = 2;
@@ -22,18 +22,20 @@ fn suite(seeds: u64, arguments: &[&str]) -> Suite {
         binary: miraft_tests::binary("sim"),
         seeds: (1..=seeds).collect(),
         arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
-        repeats: 2,
+        repeats: 1,
         jobs: JOBS,
         enough: |verdict| !verdict.is_fine(),
     }
 }
 
-/// Every seed gives a linearizable history, exact counters and identical replicas, and a second run gives the
-/// same trace.
+/// Every seed gives a linearizable history, exact counters and identical replicas.
 // covers: O7
 #[test]
 fn seeds_are_fine_and_repeat_themselves() {
-    let verdicts = run(&suite(SEEDS, &[]));
+    // The first seeds run twice, and must give the same trace.
+    let (repeated, seeds) = by_tier((4, 18), (30, 100));
+    let mut verdicts = run(&Suite { repeats: 2, ..suite(repeated, &[]) });
+    verdicts.extend(run(&Suite { seeds: (repeated + 1..=seeds).collect(), ..suite(0, &[]) }));
     let bad: Vec<&Verdict> = verdicts.iter().filter(|verdict| !verdict.is_fine()).collect();
     assert!(bad.is_empty(), "{bad:#?}");
     let answered = |verdict: &Verdict| match verdict {
@@ -41,12 +43,12 @@ fn seeds_are_fine_and_repeat_themselves() {
         _ => 0,
     };
     let answered: usize = verdicts.iter().map(answered).sum();
-    assert!(answered > 1_000 * SEEDS as usize, "only {answered} operations had an answer");
+    assert!(answered > 1_000 * seeds as usize, "only {answered} operations had an answer");
 }
 
 #[test]
 fn only_the_seeds_with_servers_take_the_in_memory_path() {
-    let verdicts = run(&Suite { seeds: vec![2, 3], repeats: 1, jobs: 1, ..suite(0, &["--seconds", "2"]) });
+    let verdicts = run(&Suite { seeds: vec![2, 3], jobs: 1, ..suite(0, &["--seconds", "2"]) });
     let [Verdict::Fine(parts), Verdict::Fine(servers)] = &verdicts[..] else { panic!("{verdicts:#?}") };
     assert_eq!((parts.layout, parts.in_memory), (Layout::Parts, InMemory::default()));
     assert_eq!(servers.layout, Layout::Servers);
@@ -56,18 +58,19 @@ fn only_the_seeds_with_servers_take_the_in_memory_path() {
 
 #[test]
 fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
-    let verdicts = run(&Suite { repeats: 1, ..suite(6, &["--menu", "clocks"]) });
+    let verdicts = run(&suite(by_tier(3, 12), &["--menu", "clocks"]));
     assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
 }
 
 #[test]
 fn slots_move_under_all_faults() {
-    let verdicts = run(&Suite { repeats: 1, ..suite(10, &["--moves", "yes"]) });
+    let seeds = by_tier(6, 30);
+    let verdicts = run(&suite(seeds, &["--moves", "yes"]));
     let moves = |verdict: &Verdict| match verdict {
         Verdict::Fine(report) => report.moves,
         bad => panic!("{bad:#?}"),
     };
-    assert!(verdicts.iter().map(moves).sum::<usize>() >= 10, "{verdicts:#?}");
+    assert!(verdicts.iter().map(moves).sum::<usize>() >= seeds as usize, "{verdicts:#?}");
 }
 
 #[test]
@@ -93,7 +96,8 @@ fn is_caught(fault: &str) {
 
 fn is_caught_with(fault: &str, more: &[&str]) {
     let hunt = Suite {
-        repeats: 1,
+        // A second job would mostly run a seed that is not needed.
+        jobs: 1,
         enough: shows_wrong_data,
         ..suite(TRIES, &[&["--layout", "parts", "--fault", fault], more].concat())
     };

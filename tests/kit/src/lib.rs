@@ -9,7 +9,7 @@ pub use self::{
     skips::{is_abandoned, is_on_path, named_program, require, skip, tool},
 };
 
-/// Returns true in the slow tier, where tests take more rounds and more data.
-pub fn is_slow_tier() -> bool {
-    std::env::var_os("MIRAFT_SLOW_TESTS").is_some_and(|value| value != "0")
+/// Returns a test's number of rounds or amount of data: `slow` in the slow tier, and otherwise `normal`.
+pub fn by_tier<T>(normal: T, slow: T) -> T {
+    if std::env::var_os("MIRAFT_SLOW_TESTS").is_some_and(|value| value != "0") { slow } else { normal }
 }

@@ -62,7 +62,7 @@ async fn transactions_survive_the_faults_of_one_machine_after_another() {
     let Some(mut machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else {
         return;
     };
-    let (seed, rounds) = (seed(), if test_kit::is_slow_tier() { 15 } else { 1 });
+    let (seed, rounds) = (seed(), test_kit::by_tier(1, 15));
     let mut rng = Rng::new(seed, "faults");
     let checked = storm(seed, async |workload| {
         for _ in 0..rounds {

@@ -30,10 +30,10 @@ async fn a_change_is_seen_by_every_proxy_when_it_is_confirmed() {
     for address in &addresses {
         assert_eq!(nodes(address).await.len(), 3, "met");
     }
-    let trials = times(8, 1000usize.div_ceil(CLIENTS * 2));
+    let trials = by_tier(8, 1000usize.div_ceil(CLIENTS * 2));
     let clients = (0..CLIENTS).map(|number| slot_comes_and_goes(&addresses, number, trials));
     join_all(clients).await;
-    roles_change(&addresses, times(2, 20)).await;
+    roles_change(&addresses, by_tier(2, 20)).await;
 }
 
 /// Repeats DELSLOTS and ADDSLOTS of one slot, and checks every proxy after each command.
@@ -131,7 +131,7 @@ async fn of_three_claims_to_a_slot_one_is_granted() {
             must(&addresses[1], &format!("CLUSTER MEET {host} {port}")).await;
             must(&addresses[2], &format!("CLUSTER MEET {host} {port}")).await;
         }
-        for slot in (0..times(10, 100)).map(|n| 2 * n + usize::from(met)) {
+        for slot in (0..by_tier(10, 100)).map(|n| 2 * n + usize::from(met)) {
             let command = format!("CLUSTER ADDSLOTS {slot}");
             let answers = join_all(addresses.iter().map(|address| ask(address, &command))).await;
             let busy = format!("-ERR Slot {slot} is already busy");
@@ -160,7 +160,7 @@ async fn many_slots_are_one_change() {
     assert!(changes < 100, "{changes} changes");
 
     // Now assign slots one per command, in a pipeline.
-    let last = times(11_500, 16_384);
+    let last = by_tier(11_500, 16_384);
     let one_by_one: Vec<Vec<u8>> = (10_923..last)
         .map(|slot| miraft_tests::resp::encode(["CLUSTER", "ADDSLOTS", &slot.to_string()]))
         .collect();

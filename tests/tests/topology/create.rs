@@ -20,7 +20,7 @@ async fn create_check_reset_and_create_again() {
         assert_eq!(info(address, "cluster_known_nodes").await, "1");
         assert_eq!(info(address, "cluster_state").await, "fail");
     }
-    for round in 0..times(5, 50) {
+    for round in 0..by_tier(5, 50) {
         create(&addresses).await;
         for address in &addresses {
             let output = redis_cli_ok(&["--cluster", "check", address]).await;

@@ -24,11 +24,7 @@ use miraft_tests::{
     cluster::{TestCluster, separate},
     resp::{Connection, Value},
 };
-
-/// Returns the number of rounds: `often` in the slow tier, otherwise `seldom`.
-fn times(seldom: usize, often: usize) -> usize {
-    if test_kit::is_slow_tier() { often } else { seldom }
-}
+use test_kit::by_tier;
 
 /// Starts a cluster in manual mode, whose proxies do not know each other and have no slots.
 async fn manual(servers: u32) -> TestCluster {

@@ -53,7 +53,7 @@ async fn slots_of(address: &str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_come_and_go_while_clients_write() {
     for groups in [1, 3] {
-        let cluster = with_keys(groups, 5, times(2000, 1_000_000)).await;
+        let cluster = with_keys(groups, 5, by_tier(2000, 1_000_000)).await;
         let addresses = cluster.cluster_addresses();
         let [one, two, three, four, five] = &addresses[..] else { panic!("five proxies") };
         assert_eq!(ask(one, "DBSIZE").await, "0", "keys that nobody announces");
@@ -62,7 +62,7 @@ async fn nodes_come_and_go_while_clients_write() {
         let writers = Writers::start(cluster.plain_addresses().into_iter().chain(addresses.clone()));
 
         manage("add-node", four, &[one]).await;
-        let moved = times(100, 1000).to_string();
+        let moved = by_tier(100, 1000).to_string();
         let (from, to) = (my_id(one).await, my_id(four).await);
         let options = ["--cluster-from", &from, "--cluster-to", &to, "--cluster-slots", &moved];
         manage("reshard", two, &[&options[..], &["--cluster-yes"]].concat()).await;
@@ -117,7 +117,7 @@ async fn assert_all_counted_soon(cluster: &TestCluster, nodes: &[String]) {
 async fn every_key_is_there(cluster: &TestCluster) {
     let mut plain = Connection::open(&cluster.proxy_address(1, Listener::Plain)).await.unwrap();
     let keys = plain.run("KEYS key:*").await.unwrap();
-    assert_eq!(keys.items().len(), times(2000, 1_000_000));
+    assert_eq!(keys.items().len(), by_tier(2000, 1_000_000));
     for some in keys.items().chunks(1000) {
         let gets: Vec<_> = some.iter().map(|key| encode(["GET", &key.text()])).collect();
         for (key, value) in some.iter().zip(plain.pipeline(&gets).await.unwrap()) {

@@ -14,7 +14,7 @@ use tokio::{task::JoinHandle, time::sleep};
 /// The number of counters per client, spread over different slots.
 const COUNTERS: u64 = 200;
 /// The pause between two commands of one client, which keeps the load light on small machines.
-const PACE: Duration = Duration::from_millis(2);
+const PACE: Duration = Duration::from_millis(5);
 
 /// Background clients, one per address. Each verifies after every increment that none of its writes was lost
 /// or applied twice.

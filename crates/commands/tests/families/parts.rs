@@ -143,7 +143,7 @@ fn documents_in_parts_behave_as_whole_ones() {
         "$.new",
         "$[",
     ];
-    for seed in 0..12 {
+    for seed in 0..test_kit::by_tier(3, 24) {
         let mut pair = Pair::new(seed);
         for step in 0..150 {
             if step % 50 == 0 || pair.run("EXISTS d") == Reply::Int(0) {

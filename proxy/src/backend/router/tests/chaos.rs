@@ -21,7 +21,6 @@ const ORIGINS: u64 = 3;
 const STORES: [u64; 4] = [1, 2, 3, 4];
 /// The number of random steps in the run for one seed.
 const STEPS: usize = 3000;
-const SEEDS: u64 = 300;
 /// A command deadline, in milliseconds, that no run reaches, so that any failed command is a bug.
 const DEADLINE_MS: u64 = 100_000_000;
 /// The command deadline, in milliseconds, for runs in which commands should time out: a few steps of the
@@ -421,7 +420,7 @@ fn run(seed: u64, faults: Faults) {
 }
 
 fn run_all(faults: Faults) {
-    for seed in 0..SEEDS {
+    for seed in 0..test_kit::by_tier(60, 1000) {
         assert!(std::panic::catch_unwind(|| run(seed, faults)).is_ok(), "seed {seed}, {faults:?}");
     }
 }

@@ -84,7 +84,7 @@ fn key(name: &str, moves: bool) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
-    let (keys, count) = if test_kit::is_slow_tier() { (5_000_000, 50) } else { (30_000, 4) };
+    let (keys, count) = test_kit::by_tier((30_000, 4), (5_000_000, 50));
     let mut hosts = Hosts::new(3);
     (1..=3).for_each(|host| start(&mut hosts, host, 0));
     let mut client = plain(&hosts, 1).await;
@@ -143,7 +143,7 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
 // covers: R9
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_outlive_the_death_of_any_server() {
-    let rounds = if test_kit::is_slow_tier() { 20 } else { 4 };
+    let rounds = test_kit::by_tier(4, 20);
     let (mut hosts, rate) = (Hosts::new(3), 500_000);
     (1..=3).for_each(|host| start(&mut hosts, host, rate));
     until_members(&hosts, &[1, 2, 3], &[]).await;
