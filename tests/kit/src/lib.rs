@@ -6,7 +6,7 @@ mod skips;
 
 pub use self::{
     noise::noise,
-    skips::{is_abandoned, is_on_path, named_program, require, skip, tool},
+    skips::{is_abandoned, named_program, require, skip, tool},
 };
 
 /// Returns a test's number of rounds or amount of data: `slow` in the slow tier, and otherwise `normal`.

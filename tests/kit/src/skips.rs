@@ -50,13 +50,9 @@ pub fn named_program(variable: &str) -> Option<PathBuf> {
 /// Returns the command for a program on the `PATH`, which the test [requires](require).
 #[track_caller]
 pub fn tool(name: &str) -> Command {
-    require(is_on_path(name), name);
+    let path = env::var_os("PATH").unwrap_or_default();
+    require(env::split_paths(&path).any(|dir| dir.join(name).is_file()), name);
     Command::new(name)
-}
-
-/// Returns true if the `PATH` has a program of that name.
-pub fn is_on_path(name: &str) -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(name).is_file())
 }
 
 /// Ends the running test at any depth of calls, unless something that it needs `is_installed`. Under `./run test` that

@@ -44,7 +44,7 @@ const END_WITHIN: Duration = Duration::from_secs(90);
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_run_as_often_as_they_should_while_leaders_die() {
-    test_kit::require(test_kit::is_on_path("sidekiq"), "Sidekiq");
+    test_kit::tool("sidekiq");
     let mut cluster = TestCluster::start_with(separate).await;
     let dir = tempfile::tempdir().unwrap();
     let programs: Vec<_> =

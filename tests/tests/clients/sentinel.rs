@@ -32,7 +32,7 @@ const EXAMPLES: [(&str, &str); 4] =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sentinel_clients_outlive_each_machine() {
-    test_kit::require(test_kit::is_on_path("sidekiq"), "Sidekiq");
+    test_kit::tool("sidekiq");
     let mut hosts = Hosts::new(3);
     HOSTS.into_iter().for_each(|host| start(&mut hosts, host));
     for host in HOSTS {
