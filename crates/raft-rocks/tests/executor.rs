@@ -114,6 +114,7 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
         taken(&watch);
         for _ in 0..votes {
             term += 1;
+            assert!(term < 20_000, "the syncs stay on their thread, or this machine keeps stalling");
             let began = tokio::time::Instant::now();
             vote(&mut log, term).await;
             fast_in_a_row.update(|count| if began.elapsed().as_millis() < 1 { count + 1 } else { 0 });

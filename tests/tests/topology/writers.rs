@@ -13,8 +13,6 @@ use tokio::{task::JoinHandle, time::sleep};
 
 /// The number of counters per client, spread over different slots.
 const COUNTERS: u64 = 200;
-/// The pause between two commands of one client, which keeps the load light on small machines.
-const PACE: Duration = Duration::from_millis(5);
 
 /// Background clients, one per address. Each verifies after every increment that none of its writes was lost
 /// or applied twice.
@@ -48,6 +46,8 @@ impl Writers {
 /// Increments counters until stopped, following redirections like a cluster client.
 async fn count(address: String, number: usize, stop: Arc<AtomicBool>) -> u64 {
     let mut connection = Connection::open(&address).await.unwrap();
+    // A pause between two commands keeps the load light on small machines.
+    let pause = Duration::from_millis(test_kit::by_tier(5, 2));
     let mut counted = 0;
     while !stop.load(Relaxed) {
         let key = format!("writer:{number}:{}", counted % COUNTERS);
@@ -62,7 +62,7 @@ async fn count(address: String, number: usize, stop: Arc<AtomicBool>) -> u64 {
             }
             other => panic!("{key} at {address}: {other}"),
         }
-        sleep(PACE).await;
+        sleep(pause).await;
     }
     counted
 }
