@@ -149,22 +149,17 @@ async fn concurrent_operations_share_a_sync_on_a_slow_disk() {
     vote(&mut log, 1).await;
     vote(&mut log, 2).await;
     taken(&watch);
-    // The writer's thread may still be looking for work when the first vote arrives, and then syncs it alone.
-    let mut shared = 0;
-    for term in 1..=100 {
-        let voting = (2..=5).map(|group| {
-            let mut log = store.group(GroupId(group));
-            tokio::spawn(async move { vote(&mut log, term).await })
-        });
-        for voted in voting.collect::<Vec<_>>() {
-            voted.await.expect("voted");
-        }
-        shared = if taken(&watch) == (1, 1) { shared + 1 } else { 0 };
-        if shared == 3 {
-            return;
-        }
+    // One sync holds the writer while four more votes arrive.
+    watch.stuck.store(true, Ordering::Relaxed);
+    let first = tokio::spawn(async move { vote(&mut log, 3).await });
+    while watch.syncs.lock().is_empty() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    panic!("four groups do not share one sync");
+    let [mut a, mut b, mut c, mut d] = [2, 3, 4, 5].map(|group| store.group(GroupId(group)));
+    let release = async { watch.stuck.store(false, Ordering::Relaxed) };
+    tokio::join!(biased; vote(&mut a, 1), vote(&mut b, 1), vote(&mut c, 1), vote(&mut d, 1), release);
+    first.await.expect("voted");
+    assert_eq!(taken(&watch), (2, 2), "the four groups share the second sync");
 }
 
 #[tokio::test]
