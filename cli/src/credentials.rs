@@ -27,15 +27,32 @@ pub(crate) struct Credentials {
     /// File that holds the secret of the cluster.
     #[arg(long, env = "MIRAFT_CLUSTER_SECRET_FILE", conflicts_with = "cluster_secret")]
     cluster_secret_file: Option<PathBuf>,
+    #[arg(skip)]
+    configured: Box<ConfiguredSecrets>,
+}
+
+/// The secrets in a server's configuration file, which apply unless a flag gives one.
+#[derive(Debug, Clone, Default, serde::Deserialize)]
+pub(crate) struct ConfiguredSecrets {
+    cluster_secret: Option<String>,
+    cluster_secret_file: Option<PathBuf>,
+    old_cluster_secret: Option<String>,
+    old_cluster_secret_file: Option<PathBuf>,
+    cluster_secret_required: Option<bool>,
 }
 
 impl Credentials {
     /// Returns these credentials with the secret of a configuration file, unless a flag gives one.
-    pub fn or_secret(&self, secret: Option<String>, file: Option<PathBuf>) -> Self {
+    pub fn or_secret(&self, configured: &ConfiguredSecrets) -> Self {
         let is_given = self.cluster_secret.as_ref().is_some_and(|text| !text.is_empty());
         match is_given || self.cluster_secret_file.is_some() {
             true => self.clone(),
-            false => Self { cluster_secret: secret, cluster_secret_file: file, ..self.clone() },
+            false => Self {
+                cluster_secret: configured.cluster_secret.clone(),
+                cluster_secret_file: configured.cluster_secret_file.clone(),
+                configured: configured.clone().into(),
+                ..self.clone()
+            },
         }
     }
 
@@ -49,10 +66,18 @@ impl Credentials {
     pub fn env(&self, found: Option<Files>) -> anyhow::Result<Env> {
         let files = self.files(found);
         // Clap's error for an invalid value would quote the secret.
-        let secret =
-            self.cluster_secret.as_deref().filter(|text| !text.is_empty()).map(Secret::new).transpose();
+        let secret = |text: &Option<String>| {
+            text.as_deref()
+                .filter(|text| !text.is_empty())
+                .map(Secret::new)
+                .transpose()
+                .map_err(|problem| anyhow!(problem))
+        };
         let options = security::Options {
-            cluster_secret: secret.map_err(|problem| anyhow!(problem))?,
+            cluster_secret: secret(&self.cluster_secret)?,
+            old_cluster_secret: secret(&self.configured.old_cluster_secret)?,
+            old_cluster_secret_file: self.configured.old_cluster_secret_file.clone(),
+            cluster_secret_required: self.configured.cluster_secret_required.unwrap_or(true),
             cluster_secret_file: self.cluster_secret_file.clone(),
             ..files.map(security::Options::with_tls).unwrap_or_default()
         };

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
 
-use crate::credentials::Credentials;
+use crate::credentials::{ConfiguredSecrets, Credentials};
 
 pub(crate) const NAME: &str = "miraft.toml";
 /// The usual configuration files and data directories of a `miraft server`, in the order in which they are tried.
@@ -28,9 +28,8 @@ pub(crate) struct ServerFile {
     data_dir: Option<PathBuf>,
     /// A list of addresses for a storage node or proxy, and a table for a server.
     meta: Option<toml::Value>,
-    cluster_secret: Option<String>,
-    cluster_secret_file: Option<PathBuf>,
-    cluster_secret_required: Option<bool>,
+    #[serde(flatten)]
+    secrets: ConfiguredSecrets,
     requirepass: Option<String>,
     storage: Option<Box<Self>>,
     proxy: Option<Box<Self>>,
@@ -63,13 +62,9 @@ impl ServerFile {
         hosts.map(meta_address).chain(remembered).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Returns `given` with the file's secret, unless it has one. A secret that is still optional is left out,
-    /// because some nodes may lack it.
+    /// Returns `given` with the file's secrets, unless it has one.
     pub fn credentials(&self, given: &Credentials) -> Credentials {
-        match self.cluster_secret_required {
-            Some(false) => given.clone(),
-            _ => given.or_secret(self.cluster_secret.clone(), self.cluster_secret_file.clone()),
-        }
+        given.or_secret(&self.secrets)
     }
 
     pub fn password(&self) -> Option<String> {

@@ -128,6 +128,30 @@ groups:
           summary: "The groups survive the loss of a machine, but meta, with {{ $value }} voters, does not"
           action: "`miraft doctor` says how to add voters"
 
+      - alert: MiraftReplicaDamaged
+        expr: max by (job) (miraft_cluster_damaged_replicas) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica is damaged, and has no healthy majority to be rebuilt from"
+          action: "`miraft doctor` names the file and the next step"
+
+      - alert: MiraftReplicaRebuilt
+        expr: delta(miraft_cluster_rebuilt_replicas[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A damaged replica was replaced"
+          action: "Check the disk that `miraft doctor` names"
+
+      - alert: MiraftReplicasUnverified
+        expr: max by (job) (miraft_cluster_unverified_checks) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last {{ $value }} checks have not found all replicas equal"
+          action: "Run `miraft cluster verify`"
+
       - alert: MiraftProcessDown
         expr: up{job=~".*miraft.*"} == 0
         for: 2m

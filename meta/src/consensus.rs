@@ -69,6 +69,10 @@ pub(crate) struct Consensus {
     /// The sorted addresses of the peers with which this node forms a group, if they were configured without
     /// ids.
     pub peers: Vec<String>,
+    pub log: raft_rocks::LogStore,
+    /// This node's part in the last check, and the damage that it has found in its files.
+    pub check: std::sync::Arc<parking_lot::Mutex<Option<proto::v1::CheckProgress>>>,
+    pub damage: std::sync::OnceLock<String>,
 }
 
 /// The reason why a proposal to meta's Raft group returned no result.
@@ -154,6 +158,8 @@ impl Consensus {
             format: FORMAT,
             own_id: self.id,
             peers: self.peers.clone(),
+            check: *self.check.lock(),
+            damage: self.damage.get().cloned().unwrap_or_default(),
             ..MembersResponse::default()
         }
     }

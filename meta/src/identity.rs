@@ -2,8 +2,8 @@
 
 use std::{io, path::Path};
 
-use anyhow::{Context as _, bail};
-use daemon::files;
+use anyhow::{Context as _, anyhow, bail};
+use daemon::{checked_file, files};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE: &str = "node.json";
@@ -35,13 +35,12 @@ impl Identity {
     /// configured id.
     pub fn load(directory: &Path) -> anyhow::Result<Option<Self>> {
         let file = directory.join(FILE);
-        match std::fs::read(&file) {
-            Ok(json) => serde_json::from_slice(&json)
-                .map(Some)
-                .with_context(|| format!("{} is damaged: restore that file", file.display())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
-        }
+        checked_file::load(&file).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => {
+                anyhow!("{} is damaged ({error}): restore that file", file.display())
+            }
+            _ => anyhow!("cannot read {} ({error}): let this process read it", file.display()),
+        })
     }
 
     /// Writes the identity file durably, creating the directory if necessary.
@@ -49,8 +48,7 @@ impl Identity {
         let file = directory.join(FILE);
         files::create_private_dir(directory)
             .with_context(|| format!("cannot create the directory {}", directory.display()))?;
-        files::replace(&file, files::DEFAULT_MODE, &serde_json::to_vec(self)?)
-            .with_context(|| format!("cannot write {}", file.display()))
+        checked_file::save(&file, self).with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// Loads or creates the identity of a node with the configured `id`. Fails if the directory belongs to

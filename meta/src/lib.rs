@@ -24,6 +24,7 @@ mod core;
 mod formation;
 mod formats;
 
+mod damage;
 mod discovery;
 mod history;
 mod identity;

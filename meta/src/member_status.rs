@@ -100,7 +100,12 @@ impl StatusMonitor {
     pub async fn watch(mut self, readiness: &Readiness) -> anyhow::Result<Infallible> {
         let mut known = None;
         loop {
-            let status = self.check(readiness.get()).await?;
+            let status = match self.check(readiness.get()).await? {
+                MemberStatus::Member if !readiness.get() && !self.can_be_counted_on() => {
+                    MemberStatus::CatchingUp
+                }
+                status => status,
+            };
             readiness.set(status == MemberStatus::Member);
             if known.replace(status) != Some(status) {
                 self.log_status(status);
@@ -112,6 +117,14 @@ impl StatusMonitor {
                 MemberStatus::Waiting | MemberStatus::CatchingUp => sleep(CHECK_INTERVAL_SHORT).await,
             }
         }
+    }
+
+    /// Returns true if this node leads, or has its leader's entries and answers candidates.
+    fn can_be_counted_on(&self) -> bool {
+        let consensus = &self.core.consensus;
+        consensus.leading_term().is_some()
+            || raft_rocks::lag(&raft_rocks::metrics(&consensus.raft)) == 0
+                && self.registry.may_vote(crate::consensus::META_GROUP)
     }
 
     fn log_status(&self, status: MemberStatus) {
@@ -145,8 +158,6 @@ impl StatusMonitor {
         let follows = raft_rocks::follows(&consensus.raft, consensus.silence_max).await?;
         // This is according to the node's own log, which may end before the entry that removed the node.
         let is_listed = is_listed(own.own_id, &own);
-        // Raft counts its own start as contact with the leader, so following alone does not prove membership
-        // at first.
         let is_member = leads || is_listed && follows && was_member;
         let votes = self.participation == Participation::Voting;
         let is_healthy = is_member && votes && (!leads || consensus.reaches_all_members());

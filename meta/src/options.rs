@@ -92,6 +92,9 @@ daemon::server_options! {
         /// Time for which a group that a merge has emptied still answers resent commands before it is removed, seconds.
         #[advanced]
         pub retired_group_s: u64 = 60,
+        /// Time between two comparisons of all replicas in the background, seconds; 0 means never.
+        #[advanced]
+        pub verify_interval_s: u64 = 86_400,
         /// Longest wait for a change to be committed and to take effect everywhere, ms, unless the caller
         /// sets a timeout.
         #[advanced]

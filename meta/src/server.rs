@@ -30,6 +30,7 @@ use crate::{
     auto_split::AutoSplit,
     consensus::{Consensus, META_GROUP},
     core::Core,
+    damage::{self, Damaged},
     discovery::Discovery,
     formation::{self, Formation, Stale, Startup},
     formats,
@@ -73,8 +74,39 @@ impl daemon::service::Service for Options {
         started: Started<Self>,
         stop: CancellationToken,
     ) -> Serving {
-        Box::pin(run_node(self, env, log_disk, None, started, stop))
+        Box::pin(async move {
+            let ended = run_node(self.clone(), env.clone(), log_disk, None, started, stop).await;
+            if let Some(damaged) = ended.as_ref().err().and_then(|error| error.downcast_ref::<Damaged>())
+                && self.id == 0
+                && has_other_leader(&self, env).await?
+            {
+                tracing::error!("{damaged}");
+                formation::set_aside(&self.data_dir)?;
+                return Err(Stale.into());
+            }
+            ended
+        })
     }
+}
+
+/// Returns true if one of the configured peers leads meta and reaches a majority, after this node has ended.
+async fn has_other_leader(options: &Options, env: Env) -> anyhow::Result<bool> {
+    let env = env.secured(&options.security(), Role::Meta)?;
+    let identity = identity::Identity::load(&options.data_dir)?.unwrap_or_default();
+    let cluster =
+        OwnCluster::of(HistoryId::parse(&identity.history_id).as_ref().map_or("", HistoryId::cluster_id));
+    // A leader counts this node as reached for so long.
+    tokio::time::sleep(options.silence_max()).await;
+    for addr in options.peer_addresses() {
+        let reply = crate::peers::query(&env, &addr, &cluster).await.ok();
+        if let Some(leader) = reply.filter(|reply| reply.is_from_leader() && reply.view.own_id != identity.id)
+        {
+            let voters = || leader.view.members.iter().filter(|member| member.voter);
+            return Ok(2 * voters().filter(|voter| !voter.unreached && voter.id != identity.id).count()
+                > voters().count());
+        }
+    }
+    Ok(false)
 }
 
 /// Runs the meta node of a `miraft server` until `stop` is cancelled.
@@ -179,6 +211,7 @@ async fn run_node(
         () = stop.cancelled() => Ok(()),
         result = form_and_checkpoint(&core, &env, &options, formation) => result,
         observed = monitor.watch(&readiness) => observed.map(|never| match never {}),
+        damaged = damage::watch(&core, &options) => Err(damaged.into()),
         kept = keep_seat => kept.map(|never| match never {}),
         served = &mut serving => anyhow::bail!("the gRPC listener ended: {served:?}"),
     };
@@ -187,7 +220,7 @@ async fn run_node(
             core.consensus.raft.shutdown().await?;
             formation::set_aside(&options.data_dir)?;
         }
-        return Err(error);
+        return Err(core.consensus.log.damage().map_or(error, |damage| Damaged(damage.to_owned()).into()));
     }
     readiness.set(false);
     core.consensus.step_down().await;
@@ -239,14 +272,25 @@ async fn start_raft(
     daemon::files::create_private_dir(directory)
         .with_context(|| format!("data_dir: {}", directory.display()))?;
     let log_options = log_options(options.durability);
-    let log = match log_disk {
+    let log_dir = directory.join(LOG);
+    let log_store = match log_disk {
         Some((disk, executor)) => LogStore::open_on(Arc::new(disk), log_options, executor)?,
-        None => LogStore::open(directory.join(LOG), log_options, AdaptiveExecutor)?,
+        None if stored_history_id.is_some() && log_dir.exists() && raft_rocks::log::is_lost(&log_dir) => {
+            return Err(Damaged(format!("the log in {} is empty", log_dir.display())).into());
+        }
+        None => {
+            LogStore::open(&log_dir, log_options, AdaptiveExecutor).map_err(Damaged::or_other(&log_dir))?
+        }
     };
     let cluster = OwnCluster::of(stored_history_id.as_ref().map_or("", HistoryId::cluster_id));
-    let (machine, watches) = MetaMachine::open(directory.join(CHECKPOINT), cluster.clone())?;
+    let (machine, watches) = MetaMachine::open(directory.join(CHECKPOINT), cluster.clone())
+        .map_err(Damaged::or_other(directory))?;
+    let check = machine.check.clone();
     let config = raft_rocks::raft_config(options.timings());
-    let log = log.group(META_GROUP);
+    let log = log_store.group(META_GROUP);
+    if log.purged_index() > 0 && !directory.join(CHECKPOINT).exists() {
+        return Err(Damaged(format!("{} is missing", directory.join(CHECKPOINT).display())).into());
+    }
     let is_new = !log.has_history();
     let raft = Raft::new(options.id, config, network.network(META_GROUP), log, machine).await?;
     let recovered = raft.with_raft_state(|state| {
@@ -267,6 +311,9 @@ async fn start_raft(
         stored_history_id,
         recovered,
         peers,
+        log: log_store,
+        check,
+        damage: Default::default(),
     };
     Ok((consensus, watches))
 }

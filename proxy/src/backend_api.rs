@@ -55,7 +55,7 @@ pub struct Sink {
     /// Identifies the command to the reply target, which chose the value. The backend only passes it back.
     pub token: u64,
     /// The id of the client connection that sent the command, even if `to` merges several replies. Commands
-    /// of one connection for one slot are executed in the order of submission. Commands of different
+    /// of one connection for one group are executed in the order of submission. Commands of different
     /// connections may overtake each other: reads do not wait for other clients' writes to be durable.
     pub origin: ClientId,
 }

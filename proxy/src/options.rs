@@ -118,14 +118,18 @@ daemon::server_options! {
         /// Load of a thread, in percent of a core, from which on clients leave it for another, unless `workers` is set.
         #[advanced]
         pub worker_busy_percent: u32 = 80,
-        /// Password of the default user. It applies if the cluster has no password yet, and never replaces one.
-        /// Empty: none is set.
+        /// Password of the default user; empty: none is set. Users are cluster-wide: a start applies what was edited in
+        /// this option and the next two since this proxy's last start.
         pub requirepass: String = String::new(),
-        /// Path of an ACL file in Redis's format. It provides the cluster's first users; ACL LOAD reads it
+        /// Path of an ACL file in Redis's format. It defines users; ACL LOAD reads it
         /// and ACL SAVE writes it. If unset, both commands are refused.
         pub aclfile: Option<String> = None,
-        /// Further first users, each as a name and its rules.
+        /// Users, each as a name and its rules.
         pub acl_users: Vec<String> = Vec::new(),
+        /// Look for edits since the last start of any proxy with this option, because all of them get one
+        /// configuration and may start at new addresses.
+        #[advanced]
+        pub shared_configuration: bool = false,
         /// Bound on the stored data of the whole cluster, in bytes; 0 means none. This option and the next three are
         /// cluster-wide: a start applies them if they differ from this proxy's last start.
         pub maxmemory: Option<u64> = None,

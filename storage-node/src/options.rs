@@ -116,6 +116,9 @@ daemon::server_options! {
         /// come on top.
         #[advanced]
         pub move_rate: u64 = 32 << 20,
+        /// Most data that this node reads in the background to find damage, bytes per second; 0 means no limit.
+        #[advanced]
+        pub scrub_rate: u64 = 4 << 20,
         /// Place for backups, the same on all storage nodes: an existing directory that they all see, or
         /// `s3://bucket/prefix`, optionally with `?endpoint=URL&region=NAME`. Empty means no backups.
         pub archive: String = String::new(),

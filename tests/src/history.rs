@@ -7,6 +7,8 @@
 //! - *done*: the reply arrived;
 //! - *refused*: the server replied with an error that guarantees that the operation has no effect;
 //! - *unknown*: neither. The operation may take effect at any later time, or never.
+//!
+//! The operations of one client with the same start time are a pipeline, and must take effect in the order of recording.
 
 mod check;
 mod model;
@@ -19,7 +21,7 @@ use crate::resp::Value;
 pub use check::{Summary, Violation};
 
 /// The error codes that guarantee that a command was not executed and never will be.
-const REFUSALS: [&str; 4] = ["CLUSTERDOWN", "OVERLOADED", "MISCONF", "OOM"];
+const REFUSALS: [&str; 5] = ["BUSY", "CLUSTERDOWN", "OVERLOADED", "MISCONF", "OOM"];
 
 /// A client's operation on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,6 +29,22 @@ pub enum Operation {
     Set(i64),
     Get,
     Incr,
+}
+
+impl Operation {
+    /// Returns the operations to send at once: this one, and with `is_piped` a read before and after it.
+    pub fn pipeline(self, is_piped: bool) -> Vec<Self> {
+        if is_piped { vec![Self::Get, self, Self::Get] } else { vec![self] }
+    }
+
+    /// Returns the words of the command.
+    pub fn command(self, key: &str) -> Vec<String> {
+        match self {
+            Self::Set(value) => vec!["SET".to_owned(), key.to_owned(), value.to_string()],
+            Self::Get => vec!["GET".to_owned(), key.to_owned()],
+            Self::Incr => vec!["INCR".to_owned(), key.to_owned()],
+        }
+    }
 }
 
 /// The result of an operation, as far as the client knows it.

@@ -112,6 +112,11 @@ impl Hosts {
         }
     }
 
+    /// Returns the id of the host's first process.
+    pub fn pid(&self, host: u8) -> u32 {
+        self.running.iter().find(|(of, _)| *of == host).unwrap().1.id()
+    }
+
     /// Sends the signal with this name, such as `STOP`, to all processes of the host.
     pub fn signal(&self, host: u8, name: &str) {
         for (_, child) in self.running.iter().filter(|(of, _)| *of == host) {

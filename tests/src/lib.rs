@@ -24,6 +24,7 @@
 pub mod browser;
 pub mod clock;
 pub mod cluster;
+pub mod damage;
 pub mod disk;
 pub mod formats;
 pub mod history;
@@ -33,6 +34,7 @@ pub mod interpreter;
 pub mod joiner;
 pub mod keys;
 pub mod load;
+pub mod memory_limit;
 pub mod network;
 pub mod python;
 pub mod real_redis;

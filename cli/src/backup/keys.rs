@@ -13,7 +13,7 @@ use daemon::env::Env;
 use datatypes::{glob, rdb::export::Version};
 use import::{
     Destination,
-    merge::{self, Merged, Preview},
+    merge::{self, Merged, Prefixed, Preview},
 };
 use serde::Serialize;
 use storage_node::rebuild::Plan;
@@ -39,6 +39,9 @@ const AHEAD_MS_MAX: u64 = 60_000;
 /// The most bytes of a key's name in the preview.
 const NAME_BYTES_MAX: usize = 100;
 
+/// The most kept keys that the text names.
+const KEPT_SHOWN: usize = 10;
+
 /// The flags that choose keys, and the proxy to which they are sent.
 #[derive(Debug, clap::Args)]
 pub(super) struct Choice {
@@ -51,6 +54,9 @@ pub(super) struct Choice {
     /// Overwrite keys that exist, which loses their present values [default: only missing keys come back].
     #[arg(long, requires = "keys")]
     replace: bool,
+    /// Put this text before the name of each key, so that it comes back beside its present version.
+    #[arg(long, value_name = "TEXT", requires = "keys")]
+    prefix: Option<OsString>,
     /// Show the preview, and write nothing.
     #[arg(long, requires = "keys", conflicts_with = "yes")]
     dry_run: bool,
@@ -76,6 +82,8 @@ struct Report {
     examples: Vec<String>,
     restored: u64,
     kept: u64,
+    /// The names of the first keys that are kept.
+    kept_keys: Vec<String>,
 }
 
 impl Choice {
@@ -172,34 +180,30 @@ pub(super) fn run(
     // The open file outlives its name, so that no decrypted key stays behind however the command ends.
     drop(scratch);
     reading::exit_on_signals();
+    let file = Prefixed { source: &file, prefix: choice.prefix.as_deref().unwrap_or_default().as_bytes() };
 
     let Preview { missing, present, expired, examples } =
         merge::preview(&file, &mut choice.connect(target, &state)?, now_ms())?;
-    ensure!(missing + present + expired > 0, "{}", no_match(&archive, &catalog, moment));
+    ensure!(missing + present.count + expired > 0, "{}", no_match(&archive, &catalog, moment));
     let name = |(db, name): &(u64, _)| shown_name(*db, AsRef::<[u8]>::as_ref(name));
     let mut report = Report {
         moment,
         missing,
-        present,
+        present: present.count,
         expired,
         examples: examples.iter().map(name).collect(),
         restored: 0,
-        kept: present,
+        kept: present.count,
+        kept_keys: present.first.iter().filter(|_| !choice.replace).map(name).collect(),
     };
     eprint!("{}", report.preview(choice.replace));
     if !choice.dry_run && !report.examples.is_empty() {
         ensure!(confirmed(choice.yes)?, "nothing was written");
         let Merged { restored, kept } = merge::merge(&file, &mut choice.connect(target, &state)?, now_ms())?;
-        (report.restored, report.kept) = (restored, kept);
+        (report.restored, report.kept) = (restored, kept.count);
+        report.kept_keys = kept.first.iter().map(name).collect();
     }
-    cluster::print(target, &report, || match report.restored {
-        0 => "nothing was written\n".to_owned(),
-        restored => format!(
-            "restored {}; kept {} that existed\n",
-            names::count(restored as usize, "key"),
-            report.kept
-        ),
-    })?;
+    cluster::print(target, &report, || report.result())?;
     Ok(Outcome::Fine)
 }
 
@@ -220,6 +224,30 @@ fn no_match(archive: &Archive, catalog: &Catalog, moment: MomentId) -> String {
 }
 
 impl Report {
+    fn result(&self) -> String {
+        let mut text = match self.restored {
+            0 => "nothing was written\n".to_owned(),
+            restored => format!(
+                "restored {}; kept {} that existed\n",
+                names::count(restored as usize, "key"),
+                self.kept
+            ),
+        };
+        if !self.kept_keys.is_empty() {
+            text +=
+                "these keys keep their present values; --prefix brings the earlier ones back beside them:\n";
+            text.extend(self.kept_keys.iter().take(KEPT_SHOWN).map(|name| format!("    {name}\n")));
+        }
+        if self.kept_keys.len() > KEPT_SHOWN {
+            text += &format!(
+                "    and {} more; --json names {}\n",
+                self.kept - KEPT_SHOWN as u64,
+                self.kept_keys.len()
+            );
+        }
+        text
+    }
+
     fn preview(&self, replaces: bool) -> String {
         let fate = if replaces {
             "exist and will be OVERWRITTEN"

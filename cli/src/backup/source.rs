@@ -2,7 +2,7 @@
 
 use admin::names;
 use anyhow::{Context as _, anyhow, bail};
-use archive::{Archive, Catalog, Error, Listing, Location, MomentId, Store};
+use archive::{Archive, Catalog, Error, Listing, Location, Loss, MomentId, Store};
 use chrono::Local;
 use topology::ClusterState;
 
@@ -17,7 +17,7 @@ pub(super) struct Source {
     #[arg(long, value_name = "PLACE")]
     archive: Option<String>,
     /// Id of the cluster that made the backups, or the start of that id [default: the running cluster, else the
-    /// only one in the archive; for a restore, the only other one].
+    /// only one in the archive; a restore of a cluster with backups of its own needs it if there are others].
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
 }
@@ -59,13 +59,21 @@ impl Source {
     }
 
     /// Opens the backups to restore into the cluster `own`: those of the cluster that `--from` names, or else of
-    /// the only other cluster in the archive, or else its own.
+    /// the only cluster that has any.
     pub fn open_for_restore(&self, target: &Target, own: &ClusterState) -> anyhow::Result<Archive> {
         let store = self.archive.as_deref().map_or_else(|| store_of(&cluster_state(target)?), store_at)?;
         let store = patient(store);
         let mut clusters = store.clusters()?;
         if self.from.is_none() && clusters.len() > 1 {
             clusters.retain(|id| *id != own.cluster_id);
+            if !Archive::new(store.clone(), &own.cluster_id).copies()?.is_empty() {
+                bail!(
+                    "{} contains backups of this cluster, {}, and of {}; name one with --from",
+                    store.location(),
+                    own.cluster_id,
+                    names::list(clusters)
+                );
+            }
         }
         self.choose(&store, &clusters)
     }
@@ -114,6 +122,21 @@ pub(super) fn named(archive: &Archive, catalog: &Catalog, name: &str) -> Result<
     Ok(records.rfind(|copy| !name.is_empty() && copy.name == name).map(|copy| copy.id))
 }
 
+/// Returns the moment before the last of the losses, and points out an earlier one that may have been larger.
+fn before_loss(mut losses: Vec<Loss>) -> anyhow::Result<MomentId> {
+    let last =
+        losses.pop().context("the backups show no flush and no loss of many keys; give a time with --at")?;
+    if let Some(earlier) = losses.iter().rfind(|loss| loss.keys_before > last.keys_before) {
+        eprintln!(
+            "note: keys also vanished after {}, when there were {}; --at {} selects that moment",
+            time::format(earlier.moment.time_ms),
+            earlier.keys_before,
+            earlier.moment
+        );
+    }
+    Ok(last.moment)
+}
+
 /// Returns the restorable moment that `at` means: the id of a moment, the name of a copy, or the newest moment at
 /// or before a time. Without `at`, or with `latest`, it is the newest of all, and with `before-loss`, the one after which
 /// many keys last vanished.
@@ -147,8 +170,7 @@ pub(super) fn resolve(archive: &Archive, catalog: &Catalog, at: Option<&str>) ->
         return Ok(newest);
     }
     if at == "before-loss" {
-        let last = Listing::of(archive, catalog)?.losses.pop().map(|loss| loss.moment);
-        return last.context("the backups show no flush and no loss of many keys; give a time with --at");
+        return before_loss(Listing::of(archive, catalog)?.losses);
     }
     let time_ms =
         time::parse(at, &Local::now()).map_err(|problem| anyhow!("`{}` {problem}", at.escape_debug()))?;

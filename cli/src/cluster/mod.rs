@@ -8,11 +8,13 @@ mod metaraft;
 mod moves;
 mod namespaces;
 mod nodes;
+mod password;
 mod retire;
 mod setup;
 mod slots;
 pub(crate) mod status;
 mod storage;
+mod verify;
 
 use admin::{Admin, Overview};
 use clap::Subcommand;
@@ -40,6 +42,10 @@ pub(crate) enum Command {
     Slots(slots::Args),
     /// Show or change whether one proxy or every proxy is announced as a master.
     Announce(announce::Args),
+    /// Read all files of all nodes for damage, and compare the replicas.
+    Verify(verify::Args),
+    /// Give a user a new password without knowing the present one, and turn the user on.
+    ResetPassword(password::Args),
     /// Spread the data over all servers: split groups until each host leads one. Safe to run again.
     Grow(moves::Grow),
     /// Move half of a group's slots, with their keys, into a new group.
@@ -77,6 +83,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Groups(target) => groups::run(&target).await,
         Command::Slots(args) => slots::run(&args).await,
         Command::Announce(args) => announce::run(&args).await,
+        Command::Verify(args) => verify::run(&args).await,
+        Command::ResetPassword(args) => password::run(&args).await,
         Command::Grow(args) => args.run().await,
         Command::Split(args) => args.run().await,
         Command::Merge(args) => args.run().await,

@@ -157,17 +157,44 @@ fn best_meta(found: &Found) -> Option<(&Path, &StoredMeta)> {
     Some((best.dir.as_path(), found.metas.get(&best.dir)?))
 }
 
-/// Returns the best copy of each group that has slots. A group without any never had a key.
+/// Returns the best copy of each group that serves slots, or has given some that no other copy has taken.
 fn best_copies(found: &Found) -> Vec<Best<'_>> {
     let stored = |(part, best): (Part, &StoredCopy)| {
         let node = found.nodes.get(&best.dir)?;
         let copy = node.groups.iter().find(|copy| part.group().is_some_and(|group| group.0 == copy.group))?;
-        (!copy.assigned.slots.is_empty()).then_some((StoreId(node.store), copy))
+        Some((StoreId(node.store), copy))
     };
-    chosen(found, &Default::default()).into_iter().filter_map(stored).collect()
+    let mut best: Vec<Best<'_>> = chosen(found, &Default::default()).into_iter().filter_map(stored).collect();
+    let served = SlotSet::union_of(best.iter().map(|(_, copy)| &copy.assigned.slots));
+    best.retain(|(_, copy)| !copy.assigned.slots.is_empty() || !copy.assigned.given.is_subset(&served));
+    best
 }
 
 /// Returns an id of nine digits, like those that the meta nodes of servers pick.
 fn new_id() -> u64 {
     100_000_000 + Env::real().entropy.next_u64() % 900_000_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::copies::tests::copy, *};
+
+    #[test]
+    fn a_group_that_has_given_all_its_slots_counts_until_another_has_taken_them() {
+        for (taken, holder) in [(SlotSet::default(), 1), (SlotSet::all(), 2)] {
+            let mut groups =
+                [1, 2].map(|group| storage_node::recover::StoredGroup { group, ..Default::default() });
+            (groups[0].assigned.given, groups[1].assigned.slots) = (SlotSet::all(), taken);
+            let node = storage_node::recover::StoredNode {
+                store: 1,
+                cluster_id: String::new(),
+                start_number: 1,
+                groups: groups.into(),
+            };
+            let parts = [1, 2].map(|group| (Part::Group(topology::GroupId(group)), vec![copy(1, 1, 1)]));
+            let found =
+                Found { nodes: [(copy(1, 1, 1).dir, node)].into(), parts: parts.into(), ..Found::default() };
+            assert_eq!(Vec::from_iter(best_copies(&found).iter().map(|(_, copy)| copy.group)), [holder]);
+        }
+    }
 }

@@ -88,6 +88,11 @@ impl User {
         }
     }
 
+    /// Returns this user with the passwords of `other`, or without the need for one if `other` has `nopass`.
+    pub fn with_passwords_of(self, other: &Self) -> Self {
+        Self { passwords: other.passwords.clone(), nopass: other.nopass, ..self }
+    }
+
     /// Applies the rules of ACL SETUSER atomically: if one rule is invalid, the user stays unchanged.
     pub fn set(&mut self, args: &[&[u8]], channels: Channels) -> Result<(), SetError> {
         let merged = text::merge_selectors(args).map_err(|at| SetError::Unmatched(args[at].to_vec()))?;

@@ -30,6 +30,9 @@ pub struct MetaNodeReply {
 /// The membership and Raft state of meta's own group, as one meta node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
+    /// The answering node's part in the last check, and the damage of its files.
+    pub check: v1::CheckProgress,
+    pub damage: String,
     pub members: Vec<Member>,
     pub leader: Option<u64>,
     pub term: u64,
@@ -142,6 +145,8 @@ impl From<v1::MembersResponse> for Members {
             last_index: answer.last_index,
             applied_index: answer.applied_index,
             peers: answer.peers,
+            check: answer.check.unwrap_or_default(),
+            damage: answer.damage,
             own_id: answer.own_id,
             history_id: String::new(),
             process: answer.process.map(Into::into),
@@ -250,6 +255,10 @@ impl From<v1::BackupStatus> for Coordinator {
 /// The health of all storage nodes and proxies, as meta's leader knows it from their heartbeats.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Health {
+    /// The damage that the storage nodes have found.
+    pub damage: Vec<(StoreId, v1::Damage)>,
+    /// The part of each connected replica in the last check that it has met.
+    pub checks: BTreeMap<ReplicaId, v1::CheckProgress>,
     pub stores: BTreeMap<StoreId, StoreHealth>,
     pub proxies: BTreeMap<ProxyId, ProxyHealth>,
     /// The processes that keep the cluster on an older data format than meta's leader could write.
@@ -395,6 +404,13 @@ impl Health {
 
 impl From<v1::GetHealthResponse> for Health {
     fn from(answer: v1::GetHealthResponse) -> Self {
+        let damage = answer
+            .stores
+            .iter()
+            .flat_map(|store| store.damage.iter().map(|it| (StoreId(store.store_id), it.clone())));
+        let replicas = answer.stores.iter().filter(|store| store.connected).flat_map(|store| &store.replicas);
+        let checks = replicas.map(|it| (ReplicaId(it.replica), it.check.unwrap_or_default()));
+        let (damage, checks) = (damage.collect(), checks.collect());
         let stores = answer.stores.into_iter().map(|store| (StoreId(store.store_id), store.into()));
         let proxies = answer.proxies.into_iter();
         let proxies = proxies.filter_map(|proxy| Some((ProxyId::parse(&proxy.proxy_id)?, proxy.into())));
@@ -402,6 +418,8 @@ impl From<v1::GetHealthResponse> for Health {
         let behind =
             behind.filter_map(|it| Some(BehindFormat { process: process(it.process?)?, reads: it.reads }));
         Self {
+            damage,
+            checks,
             stores: stores.collect(),
             proxies: proxies.collect(),
             behind_format: behind.collect(),

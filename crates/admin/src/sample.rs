@@ -136,6 +136,8 @@ fn health(state: &ClusterState) -> Health {
         (id.clone(), health)
     };
     Health {
+        checks: Default::default(),
+        damage: Default::default(),
         stores: state.stores.keys().map(store).collect(),
         proxies: state.proxies.keys().map(proxy).collect(),
         behind_format: Vec::new(),

@@ -182,7 +182,7 @@ impl From<Null> for Reply {
 
 impl From<StoreError> for CommandError {
     fn from(error: StoreError) -> Self {
-        Self::Store(error)
+        if matches!(error, StoreError::LimitExceeded) { Self::TooMuchAtOnce } else { Self::Store(error) }
     }
 }
 
@@ -254,6 +254,7 @@ impl CommandError {
                 | Self::TooMuchAtOnce
                 | Self::OverMemoryLimit(_)
                 | Self::TooMuchToSwap
+                | Self::SeveralGroups(_)
                 | Self::NeedsUpgrade(_)
                 | Self::Payload(RdbError::TooLarge)
                 | Self::Json(TooDeep | TooLarge | TooMuchMemory | TooMuchWork)

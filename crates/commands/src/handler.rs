@@ -32,10 +32,6 @@ use crate::{CommandError, Cx};
 /// The maximum length of a string value: the default of Redis's `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The maximum number of bytes that one command may reply or write. Handlers that can copy the same data many
-/// times check this limit before they copy.
-const RESULT_BYTES_MAX: usize = 1 << 30;
-
 type Outcome = Result<Reply, CommandError>;
 
 fn reader<'a>(kv: &'a mut dyn ReadView, cx: &Cx) -> Reader<'a> {

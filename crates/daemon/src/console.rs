@@ -28,9 +28,9 @@ pub fn install(console: &'static dyn Console) {
     INSTALLED.get_or_init(|| console);
 }
 
-/// Returns the [pages](Console::pages) of the installed console, or no routes.
+/// Returns the [pages](Console::pages) of the installed console, if there is one.
 pub fn pages(env: &Env, meta: &MetaClient) -> Router {
-    INSTALLED.get().map(|console| console.pages(env, meta)).unwrap_or_default()
+    INSTALLED.get().map_or_else(crate::http::without_console, |console| console.pages(env, meta))
 }
 
 /// Returns the [source of findings](Console::finding_counts) of the installed console, or one that never has a report.

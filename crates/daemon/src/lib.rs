@@ -7,6 +7,7 @@ extern crate self as daemon;
 
 pub mod backoff;
 pub mod build;
+pub mod checked_file;
 pub mod config;
 pub mod console;
 pub mod cores;

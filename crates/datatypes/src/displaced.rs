@@ -39,7 +39,7 @@ impl Displaced {
     }
 }
 
-fn key_of(parts: &Parts) -> Bytes {
+pub(crate) fn key_of(parts: &Parts) -> Bytes {
     [&System::Displaced.prefix()[..], &parts.from].concat().into()
 }
 

@@ -52,6 +52,8 @@ pub enum System {
     Move = 10,
     /// `FF 0B`: the slots whose keys were used together.
     Together = 11,
+    /// `FF 0C`: the last check in which the replicas were compared.
+    Check = 12,
 }
 
 impl System {

@@ -106,4 +106,9 @@ pub trait Savepoints: KvMut {
     fn is_overfull(&self) -> bool {
         false
     }
+
+    /// Returns the command's memory limit in bytes, if that is why the store is overfull.
+    fn exceeded_memory(&self) -> Option<u64> {
+        None
+    }
 }

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use topology::{SLOT_COUNT, SlotSet};
 
 use crate::{
-    Record, database,
-    displaced::{self, Displaced},
-    key,
+    Record, database, displaced, key,
     kv::{KvMut, StoreError},
     slots,
 };
@@ -143,36 +141,4 @@ pub fn forget_expiries(
     })?;
     entries.into_iter().for_each(|entry| kv.delete(entry));
     Ok(next)
-}
-
-/// Moves the parts of the displaced values that have only their key or only their parts in `slots` to the slots of
-/// their keys. Begins no value once it has written `bytes_max`. Returns true if no such value is left.
-pub fn separate(kv: &mut dyn KvMut, slots: &SlotSet, bytes_max: usize) -> Result<bool, StoreError> {
-    let is_inside = |stored: &[u8]| slots.contains(key::slot_of_head(stored));
-    let mut written = 0;
-    for value in
-        displaced::all(kv)?.iter().filter(|value| is_inside(&value.head) != is_inside(&value.parts.from))
-    {
-        if written >= bytes_max {
-            return Ok(false);
-        }
-        written += bring_home(kv, value)?;
-    }
-    Ok(true)
-}
-
-/// Moves the parts of a displaced value to the slot and database of its key. Returns their bytes.
-fn bring_home(kv: &mut dyn KvMut, value: &Displaced) -> Result<usize, StoreError> {
-    let record = Record::decode(kv.get(&value.head)?.ok_or(StoreError::Corrupt("list of renamed values"))?)?;
-    let (home, mut parts, mut bytes) = (key::place(&value.head), Vec::new(), 0);
-    kv.scan(&value.parts.from, &value.parts.to, &mut |part, contents| {
-        bytes += part.len() + contents.len();
-        parts.push((Bytes::from([&home, &part[home.len()..]].concat()), Bytes::copy_from_slice(contents)));
-        ControlFlow::Continue(())
-    })?;
-    kv.delete_range(Bytes::copy_from_slice(&value.parts.from), Bytes::copy_from_slice(&value.parts.to));
-    parts.into_iter().for_each(|(part, contents)| kv.put(part, contents));
-    kv.put(value.head.clone(), Record { place: None, ..record }.encode());
-    kv.delete(value.key());
-    Ok(bytes)
 }

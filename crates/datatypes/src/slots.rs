@@ -194,8 +194,8 @@ fn count_by_scanning(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Resu
 }
 
 /// Returns the first slot in `from..end` that has a key of `db`, expired or not. Skips the data of other
-/// databases without reading it.
-pub fn next_used_slot(kv: &mut dyn Kv, from: u16, end: u16, db: u8) -> Result<Option<Slot>, StoreError> {
+/// databases without reading it, but seeks once for each slot that has any: prefer [`used_slots`].
+fn next_used_slot(kv: &mut dyn Kv, from: u16, end: u16, db: u8) -> Result<Option<Slot>, StoreError> {
     let end = end.min(SLOT_COUNT);
     let mut next = from;
     while let Some(slot) = Slot::new(next).filter(|_| next < end) {
@@ -217,7 +217,7 @@ pub fn next_used_slot(kv: &mut dyn Kv, from: u16, end: u16, db: u8) -> Result<Op
 }
 
 /// Returns the first slot in `from..end` that is in `slots` and has a key of `db`, expired or not.
-pub fn next_used_slot_of(
+pub(crate) fn next_used_slot_of(
     kv: &mut dyn Kv,
     slots: &SlotSet,
     from: u16,
@@ -305,9 +305,9 @@ fn remove_pairs(
 ) -> Result<(), StoreError> {
     let others: Vec<u8> = database::all().filter(|db| !flushed.contains(db)).collect();
     for (first, last) in ranges {
-        let mut is_shared = false;
+        let (range, mut is_shared) = (SlotSet::from_ranges([(first, last)]), false);
         for &db in &others {
-            is_shared |= kv.key_count(db) > 0 && next_used_slot(kv, first, last + 1, db)?.is_some();
+            is_shared |= !used_slots(kv, &range, db)?.is_empty();
         }
         if !is_shared {
             let range = key::slots(first, last + 1);
@@ -315,7 +315,7 @@ fn remove_pairs(
             continue;
         }
         for &db in flushed {
-            for slot in used_slots(kv, (first, last), db)? {
+            for slot in used_slots(kv, &range, db)? {
                 let range = key::database_in_slot(slot, db);
                 displaced::delete_around(kv, &range.from, &range.to, kept);
             }
@@ -324,16 +324,16 @@ fn remove_pairs(
     Ok(())
 }
 
-/// Returns the slots of an inclusive range that have keys of `db`.
-fn used_slots(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<Vec<Slot>, StoreError> {
-    if let Some(counts) = kv.key_counts(db) {
-        return Ok((first..=last)
-            .filter(|&slot| counts[usize::from(slot)] > 0)
-            .filter_map(Slot::new)
-            .collect());
+/// Returns those of `slots` that have keys of `db`, expired or not.
+pub fn used_slots(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<Slot>, StoreError> {
+    if kv.key_count(db) == 0 {
+        return Ok(Vec::new());
     }
-    let (mut used, mut from) = (Vec::new(), first);
-    while let Some(slot) = next_used_slot(kv, from, last + 1, db)? {
+    if let Some(counts) = kv.key_counts(db) {
+        return Ok(slots.iter().filter(|slot| counts[usize::from(slot.number())] > 0).collect());
+    }
+    let (mut used, mut from) = (Vec::new(), 0);
+    while let Some(slot) = next_used_slot_of(kv, slots, from, SLOT_COUNT, db)? {
         used.push(slot);
         from = slot.number() + 1;
     }

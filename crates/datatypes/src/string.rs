@@ -73,7 +73,7 @@ impl Text {
         if let Self::Whole(bytes) = self {
             return Ok(bytes.slice(range));
         }
-        // The store sees this allocation at the first read, and refuses a command that takes too much.
+        crate::memory::check(range.len())?;
         let mut bytes = Vec::with_capacity(range.len());
         self.each(kv, range, &mut |_, piece| {
             bytes.extend_from_slice(piece);
@@ -190,6 +190,7 @@ impl TextEdit<'_, '_> {
             Text::Whole(whole) => {
                 // Only the first write copies the stored bytes.
                 let mut edited = Vec::from(std::mem::take(whole));
+                crate::memory::check(len)?;
                 edited.resize(len, 0);
                 edited[offset..offset + bytes.len()].copy_from_slice(bytes);
                 *whole = edited.into();

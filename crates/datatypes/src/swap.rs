@@ -11,8 +11,8 @@ use crate::displaced::{self, Displaced};
 use crate::key;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
-use crate::slots::next_used_slot_of;
-use topology::{SLOT_COUNT, Slot, SlotSet};
+use crate::slots::used_slots;
+use topology::{Slot, SlotSet};
 
 /// The maximum number of key-value pairs that SWAPDB moves out of one database; the next constant limits
 /// their bytes.
@@ -43,8 +43,7 @@ impl Contents {
         kept: &[Displaced],
     ) -> Result<Option<Self>, StoreError> {
         let mut contents = Self::default();
-        let mut from = 0;
-        while let Some(slot) = next_used_slot_of(kv, slots, from, SLOT_COUNT, db)? {
+        for slot in used_slots(kv, slots, db)? {
             let range = key::database_in_slot(slot, db);
             let (mut counted, mut failed) = (SlotCounts { slot, keys: 0, expiring: 0 }, None);
             let mut visit = |stored: &[u8], value: &[u8]| {
@@ -69,7 +68,6 @@ impl Contents {
                 return Ok(None);
             }
             contents.slots.push(counted);
-            from = slot.number() + 1;
         }
         Ok(Some(contents))
     }

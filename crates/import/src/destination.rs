@@ -35,8 +35,26 @@ pub struct Destination {
     /// The key of each command in the batch that has not been sent yet.
     batch_keys: Vec<Key>,
     restored: u64,
-    /// The number of keys that existed and were left alone; `None` if such a key is an error.
-    pub(crate) kept: Option<u64>,
+    /// The keys that existed and were left alone; `None` if such a key is an error.
+    pub(crate) kept: Option<Names>,
+}
+
+/// A number of keys, with the databases and names of the first ones.
+#[derive(Debug, Default)]
+pub struct Names {
+    pub count: u64,
+    pub first: Vec<(u64, Bytes)>,
+}
+
+impl Names {
+    const FIRST_MAX: usize = 1000;
+
+    pub(crate) fn add(&mut self, db: u64, name: &Bytes) {
+        self.count += 1;
+        if self.first.len() < Self::FIRST_MAX {
+            self.first.push((db, name.clone()));
+        }
+    }
 }
 
 impl Destination {
@@ -116,7 +134,7 @@ impl Destination {
             match self.reply() {
                 Ok(_) => self.restored += 1,
                 Err(error) if error.is::<OnNamespace>() => namespaces.push(key),
-                Err(error) if error.to_string().starts_with("BUSYKEY") && self.keep() => {}
+                Err(error) if error.to_string().starts_with("BUSYKEY") && self.keep(&key) => {}
                 Err(error) => return Err(error.context(context(&key))),
             }
         }
@@ -127,8 +145,8 @@ impl Destination {
     }
 
     /// Counts an existing key as kept. Returns false if it is an error instead.
-    fn keep(&mut self) -> bool {
-        self.kept.as_mut().map(|kept| *kept += 1).is_some()
+    fn keep(&mut self, key: &Key) -> bool {
+        self.kept.as_mut().map(|kept| kept.add(key.db, &key.name)).is_some()
     }
 
     /// Returns, for each of the names, whether such a key exists in the database.
@@ -151,7 +169,7 @@ impl Destination {
         };
         let existed = self.call(&[if self.replace { b"DEL" } else { b"EXISTS" }, &key.name])? != "0";
         if existed && !self.replace {
-            ensure!(self.keep(), "a namespace of this name exists");
+            ensure!(self.keep(key), "a namespace of this name exists");
             return Ok(());
         }
         for fields in fields.chunks(BATCH_KEYS_MAX) {

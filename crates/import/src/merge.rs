@@ -12,6 +12,8 @@ use crate::{
     has_expired,
 };
 
+pub use crate::destination::Names;
+
 /// The number of keys that a preview names.
 const EXAMPLES: usize = 10;
 
@@ -19,18 +21,39 @@ const EXAMPLES: usize = 10;
 #[derive(Debug, Default)]
 pub struct Preview {
     pub missing: u64,
-    pub present: u64,
+    pub present: Names,
     /// The number of keys whose time of expiry has passed.
     pub expired: u64,
     /// The databases and names of the first keys that would be written.
     pub examples: Vec<(u64, Bytes)>,
 }
 
-/// The numbers of keys that were written, and that existed and were kept.
+/// The number of keys that were written, and the keys that existed and were kept.
 #[derive(Debug, Default)]
 pub struct Merged {
     pub restored: u64,
-    pub kept: u64,
+    pub kept: Names,
+}
+
+/// The records of a source, with a prefix before the name of each key.
+pub struct Prefixed<'a> {
+    pub source: &'a dyn Records,
+    pub prefix: &'a [u8],
+}
+
+impl Records for Prefixed<'_> {
+    fn name(&self) -> &str {
+        self.source.name()
+    }
+
+    fn read(&self, activity: &'static str, visit: &mut crate::records::Visit<'_>) -> anyhow::Result<()> {
+        self.source.read(activity, &mut |record| match record {
+            Record::Key(key) => {
+                visit(Record::Key(Key { name: [self.prefix, &key.name].concat().into(), ..key }))
+            }
+            other => visit(other),
+        })
+    }
 }
 
 /// Finds out which keys of `source` the cluster has. Writes nothing.
@@ -38,7 +61,10 @@ pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64)
     let mut preview = Preview::default();
     let mut ask = |db: u64, names: Vec<Bytes>| {
         for (exists, name) in destination.exist(db, &names)?.into_iter().zip(names) {
-            *if exists { &mut preview.present } else { &mut preview.missing } += 1;
+            match exists {
+                true => preview.present.add(db, &name),
+                false => preview.missing += 1,
+            }
             if (destination.replace || !exists) && preview.examples.len() < EXAMPLES {
                 preview.examples.push((db, name));
             }
@@ -61,14 +87,14 @@ pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64)
 
 /// Writes the keys of `source` that have not expired.
 pub fn merge(source: &dyn Records, destination: &mut Destination, now_ms: u64) -> anyhow::Result<Merged> {
-    destination.kept = Some(0);
+    destination.kept = Some(Names::default());
     let written = each_live_key(source, "restoring", now_ms, |key| destination.restore(key))
         .and_then(|_| destination.flush());
     let restored = destination.restored();
     written.with_context(|| {
         format!("stopped after {restored} keys; remove the cause and run the command again")
     })?;
-    Ok(Merged { restored, kept: destination.kept.unwrap_or(0) })
+    Ok(Merged { restored, kept: destination.kept.take().unwrap_or_default() })
 }
 
 /// Visits the keys that have not expired, and returns the number of the others.

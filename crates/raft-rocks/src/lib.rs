@@ -29,7 +29,7 @@ pub use openraft::{
     ChangeMembers, Precondition, RaftSnapshotBuilder, ReadPolicy, errors, storage::RaftStateMachine,
 };
 pub use purge::purge_log;
-pub use status::{answering, follows, holds_lease, leader_member, leads_as, metrics};
+pub use status::{answering, follows, holds_lease, lag, leader_member, leads_as, metrics};
 pub use transfer::{has_majority_without_leader, successor, transfer_leadership};
 pub use types::*;
 

@@ -34,7 +34,15 @@ pub async fn follows<SM: RaftStateMachine<TypeConfig>>(
 ) -> Result<bool, openraft::errors::Fatal<TypeConfig>> {
     let heard = raft.with_raft_state(|state| state.vote_last_modified()).await?;
     let is_fresh = heard.is_some_and(|at| <TypeConfig as TypeConfigExt>::now() < at + within);
-    Ok(is_fresh && metrics(raft).current_leader.is_some())
+    // The replica's own start counts as a change of its vote, but only a leader can tell it the commit index.
+    let metrics = metrics(raft);
+    Ok(is_fresh && metrics.current_leader.is_some() && metrics.cluster_committed.is_some())
+}
+
+/// Returns the number of committed entries that the replica has not applied, or `u64::MAX` if no leader has told it.
+pub fn lag(metrics: &RaftMetrics) -> u64 {
+    let applied = metrics.last_applied.map_or(0, |id| id.index);
+    metrics.cluster_committed.map_or(u64::MAX, |committed| committed.index.saturating_sub(applied))
 }
 
 type Leading<SM> = openraft::raft::Leader<TypeConfig, SM>;

@@ -26,10 +26,10 @@ struct Watched {
 }
 
 #[derive(Default)]
-struct Watch {
-    slow: AtomicBool,
+pub struct Watch {
+    pub slow: AtomicBool,
     /// True while syncs must block.
-    stuck: AtomicBool,
+    pub stuck: AtomicBool,
     /// One flag per sync, which is true if the sync ran on the writer's own thread.
     syncs: Mutex<Vec<bool>>,
 }
@@ -84,7 +84,7 @@ impl DiskFile for WatchedFile {
     }
 }
 
-fn open(dir: &Path, watch: &Arc<Watch>) -> LogStore {
+pub fn open(dir: &Path, watch: &Arc<Watch>) -> LogStore {
     let disk = Watched { disk: RealDisk::open(dir).expect("opened"), watch: watch.clone() };
     LogStore::open_on(Arc::new(disk), LogOptions::default(), AdaptiveExecutor).expect("opened")
 }

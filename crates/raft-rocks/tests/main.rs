@@ -4,6 +4,7 @@ mod cluster;
 mod common;
 mod crash;
 mod executor;
+mod late_messages;
 mod model;
 mod only_voter;
 mod peers;

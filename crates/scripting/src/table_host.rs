@@ -15,10 +15,6 @@ use crate::call_stats::CallStats;
 use crate::host::{Call, Host, LogLevel, Rights};
 use crate::info::ServerInfo;
 
-/// The maximum total size in bytes of one command's arguments. A script can pass the same large string
-/// thousands of times.
-const ARGUMENTS_BYTES_MAX: usize = 1 << 30;
-
 const TOO_MANY_MESSAGES: &str = "ERR Script attempted to publish too much";
 
 /// A callback for MONITOR that receives the database and arguments of each command before it is executed.
@@ -105,7 +101,7 @@ impl ScriptContext {
     }
 }
 
-/// A mistake of the script for which its command is not executed. Earlier writes stay, as in Redis.
+/// The reason why a script's command is not executed. Earlier writes stay, as in Redis, except after `NotHere`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rejection {
     Unknown,
@@ -267,6 +263,10 @@ impl<'a> TableHost<'a> {
         error.into()
     }
 
+    fn too_much(&self) -> CommandError {
+        self.kv.exceeded_memory().map_or(CommandError::TooMuchAtOnce, CommandError::OverMemoryLimit)
+    }
+
     fn check_rights(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let Some(rights) = self.rights else { return Ok(()) };
         rights.check(self.cx.db, spec, args).map_err(|text| Reply::Error(text.into()))
@@ -328,13 +328,18 @@ impl<'a> TableHost<'a> {
         if !spec.completes_pairs(args.len()) {
             return Err(CommandError::WrongArity(spec.full_name).into());
         }
-        if args.iter().map(|arg| arg.len()).sum::<usize>() > ARGUMENTS_BYTES_MAX {
-            return Err(self.fail(CommandError::TooMuchAtOnce));
+        // One Lua string can be passed many times.
+        if datatypes::memory::check(args.iter().map(|arg| arg.len()).sum()).is_err() {
+            return Err(self.fail(self.too_much()));
         }
         // PUBLISH and SPUBLISH skip the slot check, because messages are routed to their channel's group
         // later.
-        if !publishes && let Err(refusal) = self.check_slots(spec, args, call.cross_slot) {
-            return Err(refusal.into());
+        if !publishes && let Err(rejection) = self.check_slots(spec, args, call.cross_slot) {
+            // The script cannot know which slots share a group, so this is no mistake of its own.
+            if let (Rejection::NotHere, Reply::Error(text)) = (rejection, rejection.into()) {
+                self.refusal = Some(text.to_vec());
+            }
+            return Err(rejection.into());
         }
         if !self.any_slots {
             spec.check_one_database(args)?;
@@ -363,8 +368,9 @@ impl<'a> TableHost<'a> {
         };
         match result {
             _ if self.kv.is_overfull() => {
+                let error = self.too_much();
                 self.kv.roll_back();
-                self.fail(CommandError::TooMuchAtOnce)
+                self.fail(error)
             }
             Ok(reply) => {
                 self.kv.release();

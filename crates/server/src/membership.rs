@@ -57,8 +57,8 @@ impl Membership {
                 .ok();
         }
         let has_file = options.data_dir.join(FILE).exists();
-        let remembered = std::fs::read(options.data_dir.join(FILE)).ok();
-        let remembered = remembered.and_then(|json| serde_json::from_slice::<Remembered>(&json).ok());
+        let remembered =
+            daemon::checked_file::load::<Remembered>(&options.data_dir.join(FILE)).ok().flatten();
         let fresh = || Remembered { join: options.join.clone(), meta: Vec::new() };
         let remembered = remembered.filter(|it| it.join == options.join).unwrap_or_else(fresh);
         // `miraft recover` may have made this host the only meta node.
@@ -122,9 +122,8 @@ impl Membership {
         }
         let (current, file) =
             (Remembered { join: self.remembered.join.clone(), meta }, self.data_dir.join(FILE));
-        let json = serde_json::to_vec_pretty(&current)?;
         files::create_private_dir(&self.data_dir)
-            .and_then(|()| files::replace(&file, files::DEFAULT_MODE, &json))
+            .and_then(|()| daemon::checked_file::save(&file, &current))
             .with_context(|| {
                 format!("cannot write {}: make room, or let this process write there", file.display())
             })?;

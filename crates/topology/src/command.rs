@@ -19,7 +19,9 @@ use crate::{
     BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, DATABASES_MAX, FORMAT, GroupId,
     InvariantViolation, LibraryChange, LibraryRefused, MoveId, ProxyDetails, ProxyId, ReplicaId, ReplyText,
     Setting, SlotSet, Start, StoreId, UsersChange, Version, check,
+    integrity::Check,
     moves::{MovePhase, MoveRefused, MovesRequest},
+    proxies::Configuration,
     version_for,
 };
 
@@ -79,6 +81,12 @@ pub enum Command {
         /// True if a new proxy starts in a realm of its own (manual setup). A forgotten proxy always does.
         #[serde(default)]
         apart: bool,
+    },
+    /// Records the configuration of a proxy, after its edits were applied.
+    RecordConfiguration {
+        proxy: ProxyId,
+        configuration: Configuration,
+        is_shared: bool,
     },
     /// Records the details of a proxy that has just registered.
     DescribeProxy {
@@ -231,6 +239,18 @@ pub enum Command {
     /// Records the load of groups, in percent of a core.
     SetLoads {
         loads: Vec<(GroupId, u32)>,
+    },
+    /// Begins a comparison of all replicas, unless the check with this number has begun.
+    BeginCheck(Check),
+    /// Records that the replicas of all groups were equal in this check.
+    CheckPassed {
+        number: u64,
+    },
+    /// Replaces a damaged replica by a new one on the same store.
+    RenewReplica {
+        group: GroupId,
+        old: ReplicaId,
+        reason: String,
     },
     /// Lists moves of slots, and creates the groups that they need.
     RequestMoves(MovesRequest),

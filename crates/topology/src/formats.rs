@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,6 +48,16 @@ pub enum Feature {
     Moves,
     /// The data, event classes and ACL rules of Redis 8.8 and Valkey 9.1, and Bloom filters.
     Redis8,
+    /// Proxies tell each group its part of `maxmemory`.
+    Allowances,
+    /// A move copies the parts of a large renamed value in steps.
+    StagedParts,
+    /// Replicas are compared, and damaged ones are rebuilt.
+    Integrity,
+    /// A leader without any room refuses write batches without logging them.
+    DiskFull,
+    /// Meta remembers the configuration of each proxy.
+    Configurations,
 }
 
 impl Feature {
@@ -61,13 +71,18 @@ impl Feature {
             Self::ValueParts | Self::DisplacedParts => 5,
             Self::Moves => 6,
             Self::Redis8 => 7,
+            Self::Allowances
+            | Self::StagedParts
+            | Self::Integrity
+            | Self::DiskFull
+            | Self::Configurations => 8,
         })
     }
 }
 
 /// The version that introduced each format, by the format's number.
 const INTRODUCED_BY: [&str; FORMAT as usize + 1] =
-    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0"];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
 const UNNUMBERED: &str = "0.1.0";

@@ -8,6 +8,7 @@ pub mod command;
 mod first_format;
 mod formats;
 pub mod id;
+pub mod integrity;
 mod invariant;
 mod libraries;
 pub mod moves;
@@ -35,7 +36,7 @@ pub use libraries::{
 };
 pub use namespace::Namespaces;
 pub use notifications::{Classes, UnknownClass};
-pub use proxies::{ProxyDetails, host_of};
+pub use proxies::{Configuration, ProxyDetails, UserChecksums, host_of};
 pub use settings::{DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, Setting, Settings};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
 pub use state::{ClusterState, Group, Proxy, Replica, Start, StorageNode, StorePhase};

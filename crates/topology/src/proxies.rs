@@ -20,6 +20,20 @@ pub struct ProxyDetails {
     pub settings: Vec<Setting>,
 }
 
+/// The checksums of a user in a configuration, by which the next start recognises an edit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserChecksums {
+    pub passwords: u32,
+    pub other_rules: u32,
+}
+
+/// The part of a proxy's configuration that concerns the whole cluster (ADR 67).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Configuration {
+    pub settings: Vec<Setting>,
+    pub users: std::collections::BTreeMap<String, UserChecksums>,
+}
+
 /// Returns the host of a `host:port` address, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
@@ -58,6 +72,19 @@ impl ClusterState {
         eligible.min_by_key(|(_, proxy)| {
             (distance(proxy), proxy.slots.is_empty(), &proxy.announce_host, proxy.announce_port)
         })
+    }
+
+    pub(crate) fn record_configuration(
+        &mut self,
+        id: &ProxyId,
+        configuration: &Configuration,
+        is_shared: bool,
+    ) -> Result<(), Refused> {
+        self.proxy_mut(id)?.configuration = Some(configuration.clone());
+        if is_shared {
+            self.shared_configuration = Some(configuration.clone());
+        }
+        Ok(())
     }
 
     /// Records a proxy's details, and applies those of its settings that its configuration has gained. A restart

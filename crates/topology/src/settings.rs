@@ -125,6 +125,21 @@ pub enum Setting {
     NotifyKeyspaceEvents(Classes),
 }
 
+impl Setting {
+    /// Returns the name of the setting's parameter, and its value as CONFIG GET shows it.
+    pub fn show(self) -> (&'static str, String) {
+        match self {
+            Self::Maxmemory(bytes) => ("maxmemory", bytes.to_string()),
+            Self::MaxmemoryPolicy(policy) => ("maxmemory-policy", policy.name().to_owned()),
+            Self::MaxmemorySamples(samples) => ("maxmemory-samples", samples.to_string()),
+            Self::LfuLogFactor(factor) => ("lfu-log-factor", factor.to_string()),
+            Self::LfuDecayTime(minutes) => ("lfu-decay-time", minutes.to_string()),
+            Self::Databases(count) => ("databases", count.to_string()),
+            Self::NotifyKeyspaceEvents(classes) => ("notify-keyspace-events", classes.to_string()),
+        }
+    }
+}
+
 impl ClusterState {
     /// Returns true if the cluster has this value of the setting.
     pub fn has_setting(&self, setting: Setting) -> bool {

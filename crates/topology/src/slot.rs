@@ -47,6 +47,14 @@ pub struct SlotSet {
 }
 
 impl SlotSet {
+    /// Returns a hash by which two processes tell whether they mean the same slots (FNV-1a over the ranges' bounds).
+    pub fn fingerprint(&self) -> u64 {
+        let bounds = self.ranges().iter().flat_map(|&(first, last)| [first, last]);
+        bounds.fold(0xCBF2_9CE4_8422_2325, |hash, bound| {
+            (hash ^ u64::from(bound)).wrapping_mul(0x100_0000_01B3)
+        })
+    }
+
     pub fn all() -> Self {
         Self { ranges: vec![(0, SLOT_COUNT - 1)] }
     }

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backups, Classes, FORMAT, Feature, Format, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId,
-    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots, moves::Moves,
+    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots, integrity::Integrity,
+    moves::Moves, proxies::Configuration,
 };
 
 /// The replicated state of the cluster.
@@ -72,12 +73,19 @@ pub struct ClusterState {
     pub settings: Settings,
     #[serde(default, skip_serializing_if = "Moves::is_unused")]
     pub moves: Moves,
+    #[serde(default, skip_serializing_if = "Integrity::is_unused")]
+    pub integrity: Integrity,
+    /// The newest configuration of the proxies that share one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_configuration: Option<Configuration>,
 }
 
 impl Default for ClusterState {
     /// Returns an empty state in the newest format.
     fn default() -> Self {
         Self {
+            integrity: Integrity::default(),
+            shared_configuration: None,
             version: Version::default(),
             cluster_id: String::new(),
             format: FORMAT,
@@ -292,6 +300,9 @@ pub struct Proxy {
     pub importing: BTreeMap<u16, ProxyId>,
     #[serde(default, skip_serializing_if = "has_no_details")]
     pub details: ProxyDetails,
+    /// The configuration at the proxy's last start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<Configuration>,
     /// True once the process has begun to stop, so that clients are sent elsewhere.
     #[serde(default, skip_serializing_if = "is_false")]
     pub stopping: bool,

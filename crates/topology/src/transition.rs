@@ -75,6 +75,9 @@ impl ClusterState {
                 self.slots_by_hand |= by_hand && !self.is_first_format();
                 Ok(())
             }
+            Command::RecordConfiguration { proxy, configuration, is_shared } => {
+                self.record_configuration(proxy, configuration, *is_shared)
+            }
             Command::DescribeProxy { proxy, details, is_new } => self.describe_proxy(proxy, details, *is_new),
             Command::ProxyStopping { proxy, incarnation } => {
                 self.process_mut(proxy, *incarnation)?.stopping = true;
@@ -151,6 +154,14 @@ impl ClusterState {
             Command::RequestBackup(request) => self.request_backup(request),
             Command::BackupEnded(end) => self.end_backup(end),
             Command::SetZone { store, zone } => self.store_mut(*store).map(|node| node.zone.clone_from(zone)),
+            Command::BeginCheck(check) => self.begin_check(*check),
+            Command::CheckPassed { number } => {
+                if self.integrity.check.number == *number {
+                    self.integrity.passed = self.integrity.check;
+                }
+                Ok(())
+            }
+            Command::RenewReplica { group, old, reason } => self.renew_replica(*group, *old, reason),
             Command::SetLoads { loads } => {
                 loads.iter().for_each(|&(id, load)| {
                     _ = self.groups.entry(id).and_modify(|it| it.load_percent = load)

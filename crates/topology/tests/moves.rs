@@ -130,3 +130,20 @@ fn large_and_long_busy_groups_are_split_automatically_but_never_the_only_one() {
     busy.groups.entry(hot).and_modify(|it| it.together = SlotSet::all());
     assert_eq!(source(&state, &busy, 10 * GIB), None, "its keys are used together");
 }
+
+#[test]
+fn a_plan_counts_the_bytes_of_the_slots_that_it_moves() {
+    let state = cluster(3, 2);
+    let (id, mut facts) = (ids(&state)[0], facts(&state));
+    facts.room.values_mut().for_each(|room| *room = 4 * GIB);
+    assert!(automatic(&state, &facts, GIB).is_some());
+    facts.groups.values_mut().for_each(|group| group.runs = vec![[8191, 0], [1, 6 * GIB]]);
+    let refused = plan(&state, &facts, &Wish::Split(id), false);
+    assert!(
+        matches!(refused, Err(MoveRefused::DiskTooSmall { needed, .. }) if needed == 6 * GIB),
+        "{refused:?}"
+    );
+    facts.groups.values_mut().for_each(|group| group.runs.reverse());
+    assert!(plan(&state, &facts, &Wish::Split(id), false).is_ok());
+    assert_eq!(automatic(&state, &facts, GIB), None, "no split makes these groups smaller");
+}

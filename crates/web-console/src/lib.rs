@@ -13,6 +13,7 @@ mod access;
 mod chart;
 mod findings;
 mod format;
+mod log_level;
 mod source;
 mod views;
 
@@ -24,7 +25,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     middleware::map_response,
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{get, put},
 };
 use daemon::{
     console::{Console, FindingCounts},
@@ -81,6 +82,14 @@ fn routes(env: &Env, meta: &MetaClient) -> Router {
     for (path, kind, content) in ASSETS {
         router = router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], content)));
     }
+    let own = env.clone();
+    let handler = async move |State(source): State<Arc<Source>>,
+                              ConnectInfo(peer),
+                              headers: HeaderMap,
+                              filter: String| {
+        log_level::change(&own, &source, (peer, &headers), &filter).await
+    };
+    router = router.route("/log-level", put(handler));
     router.route_layer(map_response(with_policy)).with_state(Arc::new(Source::new(env, meta)))
 }
 

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use crate::seat::{Contacts, Server, StoredCluster, spares};
 use crate::{
+    damage::Damaged,
     formation::Stale,
     history::HistoryId,
     identity::{self, Identity, LOG},
@@ -36,10 +37,11 @@ use crate::{
 /// Runs the meta role of a server on the calling thread, until `stop` is cancelled. `options` must have the id 0.
 /// Each phase has its own runtime, whose end closes all connections of that phase.
 pub fn run(options: &Options, server: &Server, env: &Env, stop: &CancellationToken) -> anyhow::Result<()> {
+    let mut damage = None;
     loop {
-        let entry = match has_directory(options) {
+        let entry = match has_directory(options) && damage.is_none() {
             true => Ok(Some(Entry::Resume)),
-            false => block_on(standby::run(options, server, env.clone(), stop))?,
+            false => block_on(standby::run(options, server, env.clone(), damage.take(), stop))?,
         };
         let entry = match entry {
             Ok(Some(entry)) => entry,
@@ -55,6 +57,10 @@ pub fn run(options: &Options, server: &Server, env: &Env, stop: &CancellationTok
         let seat = Seat { server: server.clone(), entry };
         match block_on(server::serve_seat(options.clone(), env.clone(), seat, stop.clone()))? {
             Err(error) if error.is::<Stale>() || error.is::<Superseded>() => {}
+            Err(error) if error.is::<Damaged>() && !server.is_alone => {
+                tracing::error!("{error:#}");
+                damage = Some(error);
+            }
             ended => return ended,
         }
     }

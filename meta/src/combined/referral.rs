@@ -100,6 +100,7 @@ refer! {
     remove_namespace(NamespaceRequest) -> ChangeDone;
     set_backup_policy(SetBackupPolicyRequest) -> ChangeDone;
     forget_archive(ForgetArchiveRequest) -> ChangeDone;
+    verify(VerifyRequest) -> ChangeDone;
     configure(ClusterSettings) -> ChangeDone;
     set_user(SetUserRequest) -> ChangeDone;
     restore_libraries(RestoreLibrariesRequest) -> ChangeDone;

@@ -1,5 +1,5 @@
 //! The meta role of a server that has no meta directory: a spare, a new host, or one whose disk is lost or not
-//! mounted.
+//! mounted. A damaged directory counts as none, and is moved aside once the leader has added the new node.
 //!
 //! It writes nothing. It sends callers on to meta's leader, offers itself to that leader, and looks for its
 //! directory. It founds a cluster only if it has found no sign of one.
@@ -39,6 +39,8 @@ struct Standby<'a> {
     server: &'a Server,
     /// The identity that the node will have if it becomes a member.
     identity: Identity,
+    /// The damage of the directory, if there is one.
+    damage: Option<anyhow::Error>,
     peers: Vec<String>,
     started: Instant,
     /// True if all hosts of `join` were without data at some time.
@@ -54,6 +56,7 @@ pub(super) async fn run(
     options: &Options,
     server: &Server,
     env: Env,
+    damage: Option<anyhow::Error>,
     stop: &CancellationToken,
 ) -> anyhow::Result<Option<Entry>> {
     let env = env.secured(&options.security(), Role::Meta)?;
@@ -75,6 +78,7 @@ pub(super) async fn run(
         options,
         server,
         identity,
+        damage,
         peers,
         started: Instant::now(),
         saw_no_cluster: false,
@@ -95,7 +99,7 @@ impl Standby<'_> {
     async fn wait(&mut self) -> anyhow::Result<Entry> {
         loop {
             let survey = self.server.contacts.next().await;
-            if has_directory(self.options) {
+            if self.has_directory() {
                 sleep(APPEARANCE_PAUSE).await;
                 return Ok(Entry::Resume);
             }
@@ -109,11 +113,18 @@ impl Standby<'_> {
                 None => self.without_leader(&survey),
             };
             // A disk may have been mounted during the last call.
-            if let Some(entry) = entry.filter(|_| !has_directory(self.options)) {
+            if let Some(entry) = entry.filter(|_| !self.has_directory()) {
+                if self.damage.is_some() {
+                    crate::formation::set_aside(&self.options.data_dir)?;
+                }
                 self.identity.save(&self.options.data_dir)?;
                 return Ok(entry);
             }
         }
+    }
+
+    fn has_directory(&self) -> bool {
+        self.damage.is_none() && has_directory(self.options)
     }
 
     /// Offers this node to the leader at `addr`, and returns an entry once the node is to be a member.
@@ -131,13 +142,20 @@ impl Standby<'_> {
         if self.server.storage_addr.is_some() && self.server.contacts.stored_cluster().is_none() {
             return None;
         }
-        self.readiness.set(true);
+        // While meta counts on an earlier node at this address, it has a voter less.
+        self.readiness.set(leader.view.members.iter().all(|member| member.addr != self.identity.address));
         let takes_offers = self.offer.send(addr).await;
         (!takes_offers && self.server.is_required).then_some(Entry::Join)
     }
 
     /// Returns an entry if this node is to found the cluster, and otherwise logs what it waits for.
     fn without_leader(&mut self, survey: &Survey) -> Option<Entry> {
+        if let Some(damage) = &self.damage {
+            if self.no_leader.is_due() {
+                tracing::warn!("waits because meta has no leader, and {damage:#}");
+            }
+            return None;
+        }
         if survey.group().is_some_and(|(_, group)| group.lists(self.identity.id)) {
             // A founder of an earlier build has made this node one of the first members.
             return Some(Entry::Join);

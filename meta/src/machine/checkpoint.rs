@@ -26,7 +26,11 @@ pub(crate) fn load(path: &Path) -> io::Result<Option<Bytes>> {
     let end = content.iter().position(|&b| b == b'\n').ok_or_else(|| damaged(path))?;
     let json = content.slice(end + 1..);
     let format = format_of(&content[..end]).ok_or_else(|| damaged(path))?;
-    if format > FORMAT {
+    // If the checksum is that of a known format, only the number is damaged.
+    let has_checksum_of = |known| {
+        header(known, &json).rsplit(' ').next().is_some_and(|sum| content[..end].ends_with(sum.as_bytes()))
+    };
+    if format > FORMAT && !(Feature::CheckedHeader.format().0..=FORMAT).any(has_checksum_of) {
         return Err(newer(path, format));
     }
     match content.slice(..end) == header(format, &json).as_bytes() {

@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
-use proto::OwnCluster;
+use proto::{OwnCluster, v1::CheckProgress};
 use raft_rocks::{
     ApplyItem, EntryPayload, LogId, Payload, RaftSnapshotBuilder, RaftStateMachine, Response, Snapshot,
     SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
@@ -74,6 +74,8 @@ pub(crate) struct Watches {
 }
 
 pub struct MetaMachine {
+    /// This node's part in the last check that it has applied.
+    pub(crate) check: Arc<Mutex<Option<CheckProgress>>>,
     document: Document,
     published: watch::Sender<Arc<Published>>,
     for_stores: watch::Sender<Arc<Published>>,
@@ -102,12 +104,34 @@ impl MetaMachine {
         let (roster, rosters) = watch::channel(Arc::new(Roster::of(&document)));
         let (libraries, library_watch) = watch::channel(Arc::new(document.libraries.clone()));
         let watches = Watches { states, store_states, rosters, libraries: library_watch };
-        Ok((Self { document, published, for_stores, roster, libraries, cluster, checkpoints }, watches))
+        Ok((
+            Self {
+                document,
+                published,
+                for_stores,
+                roster,
+                libraries,
+                cluster,
+                checkpoints,
+                check: Arc::default(),
+            },
+            watches,
+        ))
     }
 
     fn apply_normal(&mut self, payload: &Payload) -> io::Result<Bytes> {
         let proposal: Proposal = serde_json::from_slice(&payload.0).map_err(invalid)?;
+        let checked = self.document.state.integrity.check;
         let answer = self.document.answer(&proposal);
+        let Document { state, libraries, .. } = &self.document;
+        if state.integrity.check != checked {
+            let digest = Some(crc32fast::hash(&serde_json::to_vec(&(state, libraries))?).into());
+            *self.check.lock() = Some(CheckProgress {
+                number: state.integrity.check.number,
+                digest,
+                ..CheckProgress::default()
+            });
+        }
         self.publish();
         Ok(serde_json::to_vec(&answer)?.into())
     }
@@ -258,6 +282,8 @@ fn for_stores(state: &ClusterState) -> ClusterState {
         notifications: state.notifications,
         settings: state.settings,
         moves: state.moves.clone(),
+        integrity: state.integrity.clone(),
+        shared_configuration: state.shared_configuration.clone(),
         backups: state.backups.clone(),
         // Only the backup coordinator needs the users, which contain the hashes of passwords.
         users: if state.backups.archive.is_empty() { Default::default() } else { state.users.clone() },

@@ -91,6 +91,11 @@ impl MetaAdmin for Service {
         self.change(|_| Ok(commands)).await
     }
 
+    async fn verify(&self, _: Request<v1::VerifyRequest>) -> Changed {
+        let check = self.core.states.borrow().state.integrity.next_check(self.core.env.clock.now_ms(), true);
+        self.change(|_| Ok(vec![Command::BeginCheck(check)])).await
+    }
+
     async fn configure(&self, request: Request<v1::ClusterSettings>) -> Changed {
         self.change(|_| changes::configure(request.into_inner())).await
     }
@@ -345,6 +350,7 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         0..=2 if needs_third => Some(Refused::EarlierFormat),
         0..=3 if needs_fourth => Some(Refused::EarlierFormat),
         0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
+        0..=7 if matches!(command, Command::BeginCheck(_)) => Some(Refused::EarlierFormat),
         0..=6 if needs_seventh(command) => Some(Refused::EarlierFormat),
         _ => None,
     }
@@ -386,6 +392,7 @@ fn is_client_command(command: &Command) -> bool {
             | ProxyLeaseExpired { .. }
             | ProxyAlive { .. }
             | DescribeProxy { .. }
+            | RecordConfiguration { .. }
             | MoveMaster { .. }
             | GroupFormed { .. }
             | RenewGroup { .. }
@@ -397,6 +404,8 @@ fn is_client_command(command: &Command) -> bool {
             | ReplicaDeleted { .. }
             | SetZone { .. }
             | SetLoads { .. }
+            | CheckPassed { .. }
+            | RenewReplica { .. }
             | RequestMoves(_)
             | StartMove { .. }
             | RecordMove { .. }

@@ -175,6 +175,34 @@ impl Collector for ClusterMetrics {
         encode_sample(&mut encoder, activity.now.unwrap_or_default())?;
         encode_keys(&mut encoder, activity)?;
         self.encode_groups(&mut encoder, &published.state)?;
+        let (integrity, stores) = (
+            &published.state.integrity,
+            core.tracker.lock().store_health(&published.state, tokio::time::Instant::now()),
+        );
+        for (name, help, value) in [
+            (
+                "damaged_replicas",
+                "Replicas and logs that are damaged and not yet replaced",
+                stores.iter().map(|it| it.damage.len() as u64).sum(),
+            ),
+            (
+                "rebuilt_replicas",
+                "Replicas that were ever replaced because of damage",
+                integrity.repair_count,
+            ),
+            (
+                "verified_timestamp_seconds",
+                "Beginning of the last check in which all replicas were equal",
+                integrity.passed.time_ms / 1000,
+            ),
+            (
+                "unverified_checks",
+                "Checks since the last in which all replicas were equal",
+                integrity.check.number - integrity.passed.number,
+            ),
+        ] {
+            gauge(&mut encoder, name, help, [(Vec::new(), value as f64)])?;
+        }
         self.encode_findings(&mut encoder)
     }
 }

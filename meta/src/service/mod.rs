@@ -4,6 +4,7 @@ mod activity;
 mod admin;
 mod changes;
 mod cluster;
+mod configuration;
 mod health;
 mod membership;
 mod metrics;

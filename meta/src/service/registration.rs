@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use topology::{Command, Feature, ProxyDetails, ProxyId, Refused, Start, StorageNode, StoreId};
 
-use super::{Service, watch_session::WatchSession};
+use super::{Service, configuration::Edits, watch_session::WatchSession};
 use crate::{proposal::ProposalResult, tracker::Peer};
 
 /// The maximum length of a name, host or address in a request, in bytes.
@@ -42,6 +42,10 @@ impl Meta for Service {
         let start = Some(start).filter(|start| start.number > 0);
         let standing =
             self.register_store(Command::RegisterStore { store, name, rpc_addr }, store, start).await?;
+        let replaced = self.core.states.borrow().state.stores.get(&store).and_then(|node| node.waits_for);
+        if let Some(replaced) = replaced.filter(|_| !request.damage.is_empty()) {
+            self.core.tracker.lock().log_damaged(replaced, request.damage);
+        }
         let version = self.core.states.borrow().state.version.0;
         Ok(Response::new(RegisterStorageResponse { cluster_id, version, standing: standing.into() }))
     }
@@ -74,6 +78,11 @@ impl Meta for Service {
         let published = self.core.states.borrow().clone();
         let (is_forgotten, known) =
             (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
+        let Edits { commands, record, notices } = match details.as_ref().zip(request.configured.as_ref()) {
+            Some((details, users)) => Edits::of(&published.state, &proxy, &details.settings, users)
+                .ok_or_else(|| invalid("configured: the rules of a user are malformed"))?,
+            None => Edits::default(),
+        };
         let is_news = |details: &ProxyDetails| known.is_none_or(|known| known.details != *details);
         let details = details.filter(|details| published.state.allows(Feature::Settings) && is_news(details));
         let describe = details.map(|details| Command::DescribeProxy {
@@ -90,14 +99,15 @@ impl Meta for Service {
             apart: self.core.manual || is_forgotten,
         };
         let mut version = 0;
-        for command in std::iter::once(register).chain(describe) {
+        // The record comes last, so that a registration that is cut short finds the same edits again.
+        for command in commands.into_iter().chain([register]).chain(describe).chain(record) {
             let answer = self.proposed(command).await?;
             if !answer.error.is_empty() {
                 return Err(Status::permission_denied(answer.error));
             }
             version = answer.version.0;
         }
-        Ok(Response::new(RegisterProxyResponse { cluster_id, version }))
+        Ok(Response::new(RegisterProxyResponse { cluster_id, version, notices }))
     }
 
     type WatchStream = ReceiverStream<Result<WatchEvent, Status>>;

@@ -18,6 +18,7 @@ pub(super) struct HealthSample {
     disk_reserve_bytes: Option<u64>,
     pub replicas: Vec<ReplicaReport>,
     pub zone: String,
+    pub damage: Vec<proto::v1::Damage>,
     process: Option<ProcessInfo>,
     password_differs: bool,
 }
@@ -38,6 +39,7 @@ impl HealthSample {
             disk_used_bytes: heartbeat.disk_used_bytes,
             disk_reserve_bytes: heartbeat.disk_reserve_bytes,
             replicas: heartbeat.replicas.clone(),
+            damage: heartbeat.damage.clone(),
             zone: heartbeat.zone.clone(),
             process: heartbeat.process.clone(),
             password_differs: heartbeat.password_differs,
@@ -78,6 +80,7 @@ impl Tracker {
             disk_used_bytes: health.disk_used_bytes,
             disk_reserve_bytes: health.disk_reserve_bytes,
             replicas: health.replicas.clone(),
+            damage: health.damage.clone(),
             process: health.process.clone(),
             ..unheard
         }

@@ -12,6 +12,7 @@
 
 mod formats;
 mod health;
+mod integrity;
 mod loads;
 mod moves;
 
@@ -397,6 +398,7 @@ impl Tracker {
         seen.leaders.extend(leaders.map(|(&group, (leader, _))| (group, leader.clone())));
         let healthy = self.stores.iter().filter(|(_, track)| track.is_fresh(now, self.silence));
         seen.zones.extend(healthy.map(|(&id, track)| (id, track.health.zone.clone())));
+        self.observe_integrity(state, now, &mut seen);
         seen.loads = self.observe_loads(now);
         seen.long_retired = self.retired.observe(state, now);
         seen.proxies_version =

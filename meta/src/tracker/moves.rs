@@ -68,7 +68,9 @@ impl Tracker {
                 GroupFacts {
                     leader: leader.store,
                     bytes: slots.bytes,
+                    runs: slots.runs.as_chunks().0.to_vec(),
                     together,
+                    newly_together: slots.newly_together as usize,
                     is_loading: report.loading,
                     load_percent: report.load_percent.unwrap_or(0),
                     thread_percent: report.thread_percent,

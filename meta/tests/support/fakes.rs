@@ -149,6 +149,7 @@ impl FakeProxy {
 pub fn registration(id: &ProxyId, port: u16) -> RegisterProxyRequest {
     RegisterProxyRequest {
         details: Default::default(),
+        configured: None,
         proxy_id: id.to_string(),
         announce_host: "127.0.0.1".to_owned(),
         announce_port: port.into(),

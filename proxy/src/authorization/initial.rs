@@ -1,9 +1,14 @@
 //! Reads ACL users from the proxy's configuration and proposes them to meta as the cluster's initial users.
 //!
-//! Once the cluster has users, they win. The exception is a configured password, which a starting proxy gives to a
-//! default user that needs none. Every other difference is logged.
+//! Meta applies later edits when the proxy registers. A starting proxy also gives its password to a default user that
+//! needs none. Every other difference is logged.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use acl::{Channels, DEFAULT, User};
 use anyhow::{anyhow, ensure};
@@ -23,6 +28,8 @@ use crate::{
 
 /// The delay before the initial users are proposed to meta again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The most names of users in one warning.
+const NAMES_LOGGED: usize = 20;
 
 /// Returns the users defined by `aclfile`, `acl_users` and `requirepass` (an empty password is ignored). The
 /// password applies unless the others close the default user themselves.
@@ -81,7 +88,7 @@ pub async fn store_initial_users(shared: Arc<Shared>, cluster: Cluster) {
 /// password that is not stored yet, so that this proxy is never open meanwhile.
 pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users> {
     let is_first = shared.users.table().revision == 0;
-    if is_first && shared.settings.acl_file.is_some() {
+    if is_first {
         warn_of_other_users(shared, users);
     }
     let (name, hashes) = (acl::latin1(DEFAULT), shared.users.configured_passwords());
@@ -113,7 +120,7 @@ pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users>
             *fate = Differs;
             tracing::error!(
                 "the password in this proxy's configuration is NOT in force, because the cluster has another \
-                 or none: correct the configuration, or set it with CONFIG SET requirepass"
+                 or none: correct the configuration, or apply it with `miraft cluster reset-password`"
             );
         }
     }
@@ -124,12 +131,31 @@ fn warn_of_other_users(shared: &Shared, users: &Users) {
     let differs = |(name, user): &(&Bytes, &User)| {
         users.by_name.get(&acl::latin1(name)).is_none_or(|known| known.rules != acl::latin1(&user.stored()))
     };
-    let count = shared.users.configured().filter(differs).count();
-    if count > 0 {
-        tracing::warn!(
-            users = count,
-            "`aclfile` differs from the cluster's users, which stay in force: apply it with ACL LOAD, or \
-             overwrite it with ACL SAVE"
-        );
+    // The password alone has a message of its own.
+    let is_defined =
+        |(name, user): &(&Bytes, &User)| *name != DEFAULT || !user.enabled || !user.is_unrestricted();
+    let mut names: Vec<_> = shared
+        .users
+        .configured()
+        .filter(is_defined)
+        .filter(differs)
+        .map(|(name, _)| acl::latin1(name))
+        .collect();
+    let (source, remedy) = match shared.settings.acl_file {
+        Some(_) => {
+            let listed: BTreeSet<_> = shared.users.configured().map(|(name, _)| acl::latin1(name)).collect();
+            names.extend(
+                users
+                    .by_name
+                    .keys()
+                    .filter(|name| name.as_bytes() != DEFAULT && !listed.contains(*name))
+                    .cloned(),
+            );
+            ("`aclfile`", "apply it with ACL LOAD, or overwrite it with ACL SAVE")
+        }
+        None => ("the configuration", "correct it, or change them with ACL SETUSER"),
+    };
+    if !names.is_empty() {
+        tracing::warn!(users = ?&names[..names.len().min(NAMES_LOGGED)], "{source} differs from the cluster's users, which stay in force: {remedy}");
     }
 }

@@ -9,19 +9,20 @@
 //! of the two batches is executed first wins, and the other gets the same reply. So an element is popped at
 //! most once, and a client that times out has popped nothing. For the same reason the command follows a moved
 //! slot only after the old group has refused it: only that group knows whether it was already served. If the
-//! command's keys are then in different groups, it fails.
+//! command's keys are then in different groups, it fails. If that group is gone, or may have forgotten the session,
+//! the outcome is unknown.
 //!
 //! A read-only blocking command has no sequence number: it may be served twice, and leaves no state in the
 //! group. Urgent commands, such as SCRIPT KILL while a script blocks the group's queue, travel in the same way.
 
-use std::{rc::Rc, time::Duration};
+use std::{convert::Infallible, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use commands::{Id, wire};
-use proto::v1::Batch;
+use proto::v1::{Batch, Refusal};
 use tokio::{
     task::spawn_local,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use topology::{Format, GroupId, Slot, StoreId};
 
@@ -40,6 +41,9 @@ const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 500 };
 /// The time a client waits for its blocking command to be cancelled before it is told that the outcome is
 /// unknown. Extended while the group runs a script.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 1000 } else { 10_000 });
+/// The time after which an attempt without an answer is known to have been blocked at its beginning. A leader that had
+/// served it would have answered by then, or its stream would have failed a keepalive.
+const PROOF_OF_BLOCKING: Duration = Duration::from_secs(15);
 
 /// The timeout of an urgent command. It can be short, because a group without a leader runs no script.
 const URGENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,7 +58,7 @@ pub(super) async fn send_urgent(
         return Err(RouteError::CUT_OFF);
     }
     let mut urgent = LoneCommand::new(driver, Owner::Group(group), false);
-    timeout(URGENT_TIMEOUT, urgent.send_until_answered(&command)).await.unwrap_or(Err(RouteError::Timeout))
+    timeout(URGENT_TIMEOUT, urgent.follow_slot(&command)).await.unwrap_or(Err(RouteError::Timeout))
 }
 
 /// The group that executes a command.
@@ -87,7 +91,7 @@ enum Delivery {
     Unsent,
     /// The command was sent, so it must be cancelled at its group.
     Sent,
-    /// An attempt was lost with its stream or left at a silent store, and may still be executed at any later time.
+    /// An attempt has ended without an outcome. It may have been executed, or still be at any later time.
     InDoubt,
 }
 
@@ -103,6 +107,8 @@ pub(super) struct LoneCommand {
     /// True if the next attempt goes to the target of the slot's move, because the source has refused the last.
     tries_target: bool,
     delivery: Delivery,
+    /// The last time at which the command is known not to have been served.
+    unserved_at: Instant,
     backoff: Backoff,
 }
 
@@ -118,6 +124,7 @@ impl LoneCommand {
             target: None,
             tries_target: false,
             delivery: Delivery::Unsent,
+            unserved_at: Instant::now(),
             backoff,
         }
     }
@@ -125,14 +132,34 @@ impl LoneCommand {
     /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
     /// `cancel` resolves.
     pub async fn run(mut self, command: Bytes, cancel: CancelFuture) -> Result<BlockingOutcome, RouteError> {
-        let served = tokio::select! {
+        tokio::select! {
             biased;
-            served = self.send_until_answered(&command) => Some(served?),
-            () = cancel => None,
-        };
-        let Some(reply) = served else { return self.cancel_with_timeout().await };
-        self.finish_session();
-        Ok(BlockingOutcome::Served(reply))
+            served = self.follow_slot(&command) => return served.map(BlockingOutcome::Served),
+            () = cancel => {}
+        }
+        self.cancel_with_timeout().await
+    }
+
+    /// Sends the command until a group serves it, and returns its reply.
+    async fn follow_slot(&mut self, command: &Bytes) -> Result<Bytes, RouteError> {
+        loop {
+            if let Some(reply) = self.send_until_answered(command).await? {
+                self.finish_session();
+                return Ok(reply);
+            }
+            // A lost attempt could still be executed at this group, if the slot comes to it later.
+            if self.seq > 0 && self.delivery == Delivery::InDoubt {
+                if let BlockingOutcome::Served(reply) = self.cancel().await? {
+                    return Ok(reply);
+                }
+                self.session = self.driver.env.entropy.next_u64();
+            }
+            if self.is_scattered(command) {
+                return Err(RouteError::Scattered);
+            }
+            (self.target, self.tries_target, self.delivery) = (None, !self.tries_target, Delivery::Unsent);
+            self.pause().await?;
+        }
     }
 
     /// Queues the session id for reporting as finished, so that the group can forget the session. Skipped if
@@ -146,10 +173,10 @@ impl LoneCommand {
 
     /// Cancels the command. If that takes too long the client gets an error, but the cancellation continues
     /// in the background: otherwise the command could pop an element that no client receives.
-    async fn cancel_with_timeout(self) -> Result<BlockingOutcome, RouteError> {
+    async fn cancel_with_timeout(mut self) -> Result<BlockingOutcome, RouteError> {
         let error = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
         let time_is_up = cancel_timeout(self.driver.clone(), self.owner);
-        let mut cancelling = Box::pin(self.cancel());
+        let mut cancelling = Box::pin(async move { self.cancel().await });
         tokio::select! {
             outcome = &mut cancelling => outcome,
             () = time_is_up => {
@@ -160,7 +187,7 @@ impl LoneCommand {
     }
 
     /// Sends the cancellation until it is answered. Returns the command's reply if it was served first.
-    async fn cancel(mut self) -> Result<BlockingOutcome, RouteError> {
+    async fn cancel(&mut self) -> Result<BlockingOutcome, RouteError> {
         if self.delivery == Delivery::Unsent {
             return Ok(BlockingOutcome::Cancelled);
         }
@@ -173,7 +200,8 @@ impl LoneCommand {
             0,
             &[],
         );
-        let answer = self.send_until_answered(&command.into()).await?;
+        // A cancellation has no keys, so no group refuses it for its slots.
+        let answer = self.send_until_answered(&command.into()).await?.ok_or(RouteError::Unknown)?;
         let outcome = match wire::Outcome::decode(Id::StopWaiting.spec(), answer) {
             wire::Outcome::Reply(served) => BlockingOutcome::Served(served),
             _ => BlockingOutcome::Cancelled,
@@ -182,44 +210,43 @@ impl LoneCommand {
         Ok(outcome)
     }
 
-    /// Sends one encoded command under this session and sequence number, following the leader and the slot,
-    /// and returns its reply.
-    async fn send_until_answered(&mut self, command: &Bytes) -> Result<Bytes, RouteError> {
+    /// Sends one encoded command under this session and sequence number, following the leader. Returns its reply, or `None`
+    /// if the group does not serve its slots.
+    async fn send_until_answered(&mut self, command: &Bytes) -> Result<Option<Bytes>, RouteError> {
         loop {
             if let Some((group, store)) = self.choose_target() {
+                if self.driver.router.borrow().routes().group(group).is_none() {
+                    return Err(if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout });
+                }
                 let is_first = self.delivery == Delivery::Unsent;
                 if is_first {
-                    self.delivery = Delivery::Sent;
+                    (self.delivery, self.unserved_at) = (Delivery::Sent, Instant::now());
                 }
+                let batch = self.batch(group, command.clone());
                 let attempt = tokio::select! {
                     biased;
-                    attempt = self.driver.send_once(store, self.batch(group, command.clone())) => attempt,
+                    attempt = self.driver.send_once(store, batch) => attempt,
+                    never = keep_current(&mut self.unserved_at) => match never {},
                     // A leader that hangs or is cut off cannot report that it was replaced.
                     leader = self.driver.other_leader(group, Some(store)) => {
                         (self.delivery, self.target) = (Delivery::InDoubt, Some((group, leader)));
                         continue;
                     }
                 };
-                if attempt.is_err() {
+                if !attempt.as_ref().is_ok_and(|reply| reply.refusal() != Refusal::UnknownOutcome) {
                     self.delivery = Delivery::InDoubt;
                 }
                 match Outcome::of(attempt, store) {
-                    Outcome::Done(replies) => return first_reply(&replies?),
+                    Outcome::Done(replies) => return first_reply(&replies?).map(Some),
                     Outcome::Redirected(leader) => {
                         self.target = Some((group, leader));
                         continue;
                     }
                     Outcome::LeaderUnknown => {
                         let next = next_replica(self.driver.router.borrow().routes(), group, store);
-                        self.target = next.map(|next| (group, next));
+                        self.target = Some((group, next.unwrap_or(store)));
                     }
-                    Outcome::WrongGroup if self.is_scattered(command) => return Err(RouteError::Scattered),
-                    Outcome::WrongGroup => {
-                        (self.target, self.tries_target) = (None, !self.tries_target);
-                        if self.delivery == Delivery::Sent {
-                            self.delivery = Delivery::Unsent;
-                        }
-                    }
+                    Outcome::WrongGroup => return Ok(None),
                     Outcome::Overloaded if is_first => return Err(RouteError::Overloaded),
                     // An earlier attempt may have been served or may still be blocked there, so retry until a
                     // reply says which.
@@ -268,6 +295,11 @@ impl LoneCommand {
             session: self.session,
             seq: self.seq,
             commands,
+            in_doubt_ms: if self.delivery == Delivery::InDoubt {
+                self.unserved_at.elapsed().as_millis() as u64
+            } else {
+                0
+            },
             ..Batch::default()
         }
     }
@@ -276,6 +308,15 @@ impl LoneCommand {
     fn is_scattered(&self, command: &[u8]) -> bool {
         let group = self.owner.group(&self.driver);
         group.is_some_and(|group| !self.driver.router.borrow().has_keys(group, command))
+    }
+}
+
+/// Advances `unserved_at` for as long as an attempt stays without an answer.
+async fn keep_current(unserved_at: &mut Instant) -> Infallible {
+    loop {
+        let begun = Instant::now();
+        sleep(PROOF_OF_BLOCKING).await;
+        *unserved_at = begun;
     }
 }
 

@@ -159,6 +159,9 @@ impl Driver {
             batch.limits.clone_from(&limits);
             batch.shows_calls = shows_calls;
         }
+        if self.router.borrow().routes().shared_maxmemory().is_some() {
+            self.hooks.allowances.attach(&mut batches);
+        }
         Some(DataRequest { batches })
     }
 
@@ -166,6 +169,11 @@ impl Driver {
     pub fn received(self: &Rc<Self>, message: DataReply) {
         let now = Instant::now();
         let now_ms = self.clock.advance_to(now);
+        message
+            .replies
+            .iter()
+            .filter_map(|reply| reply.memory_use)
+            .for_each(|used| self.hooks.allowances.record(used));
         {
             let mut router = self.router.borrow_mut();
             let mut one_shots = self.one_shots.borrow_mut();
@@ -272,9 +280,10 @@ impl Driver {
                 let elsewhere = of_group.filter(|((_, store), _)| *store != Some(*leader));
                 elsewhere.for_each(|(_, signal)| signal.notify_waiters());
             }
-            Contact::Broken { .. } | Contact::Silent => {}
+            Contact::Broken { .. } | Contact::Silent | Contact::Busy => {}
             // TCP retransmits ever more rarely, so an old stream would stay stuck for seconds after the repair.
             Contact::CutOff { unreachable } => {
+                self.hooks.allowances.forget(group);
                 let nodes = self.nodes.borrow();
                 unreachable.iter().filter_map(|store| nodes.get(store)).for_each(|node| node.give_up());
             }
@@ -326,6 +335,7 @@ impl Driver {
 
     fn switch_topology(self: &Rc<Self>, Topology { routes, leaders, .. }: Topology) {
         self.invalidate_caches_on_new_leader(&leaders);
+        self.hooks.allowances.follow(&routes.state);
         {
             let mut router = self.router.borrow_mut();
             if !router.routes().is_known() {

@@ -38,7 +38,7 @@ use crate::{
         BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
         TrackingEvents,
     },
-    routing::{Announced, Topologies},
+    routing::{Allowances, Announced, Topologies},
     transport::Contacts,
 };
 
@@ -61,6 +61,7 @@ impl Recipient for Sink {
 
 /// The callbacks through which a backend reaches the rest of the proxy.
 pub struct Hooks {
+    pub allowances: Arc<Allowances>,
     /// Returns the size limits of the compact encoding of collections, which are sent with each batch; empty
     /// if they are the defaults.
     pub encoding_limits: Box<dyn Fn() -> Vec<i64>>,

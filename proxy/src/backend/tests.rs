@@ -185,7 +185,12 @@ fn backend_with(
     tracking: Option<Rc<dyn TrackingEvents>>,
 ) -> (Backend, tokio::sync::watch::Sender<Topology>) {
     let (writer, receiver) = tokio::sync::watch::channel(topology(state));
-    let hooks = Hooks { encoding_limits: Box::new(Vec::new), tracking, script_events: Rc::new(()) };
+    let hooks = Hooks {
+        allowances: Arc::default(),
+        encoding_limits: Box::new(Vec::new),
+        tracking,
+        script_events: Rc::new(()),
+    };
     (Backend::start(Env::real(), Topologies::new(receiver), Limits::default(), hooks), writer)
 }
 
@@ -357,7 +362,7 @@ async fn a_blocking_write_follows_its_slot_only_after_the_old_group_refused_it()
             state.groups.insert(GroupId(2), after);
             state.version = Version(4);
             changes.send(topology(state)).expect("it is followed");
-            while groups().len() < 5 {
+            while groups().len() < 6 {
                 tokio::task::yield_now().await;
             }
         };
@@ -367,14 +372,47 @@ async fn a_blocking_write_follows_its_slot_only_after_the_old_group_refused_it()
         }
     };
     LocalSet::new().run_until(test).await;
-    assert_eq!(groups(), [1, 1, 1, 1, 2]);
+    assert_eq!(groups(), [1, 1, 1, 1, 1, 2]);
     let received = store.received.lock().expect("not poisoned");
-    let claims = received.iter().filter(|batch| batch.group == 1 && batch.topology_version == 4);
+    assert_eq!(wire::first_id(&received[4].commands), Some(commands::Id::StopWaiting as u16));
+    assert_ne!(received[4].session, received[5].session, "the cancelled session is not used again");
+    let claims = received[..4].iter().filter(|batch| batch.topology_version == 4);
     assert_eq!(
         claims.count(),
         0,
         "the old group must not get the new version, or it would skip its slot check"
     );
+}
+
+#[tokio::test]
+async fn a_blocking_write_in_doubt_is_not_repeated_when_its_group_is_gone() {
+    for is_cancelled in [false, true] {
+        let store = Store::default();
+        let (address, _stop) = serve(grpc::server().add_service(DataServer::new(store.clone()))).await;
+        store.refusals.lock().expect("not poisoned").extend([Refusal::UnknownOutcome; 1000]);
+        let mut state = state([&address, &address]);
+        let batches = store.batches.clone();
+        let test = async {
+            let (backend, changes) = backend(state.clone());
+            let merge = async move {
+                while batches.load(SeqCst) < 2 {
+                    tokio::task::yield_now().await;
+                }
+                let group = state.groups.remove(&GroupId(1)).expect("it is there");
+                state.groups.insert(GroupId(2), group);
+                state.version = Version(4);
+                changes.send(topology(state)).expect("it is followed");
+                if !is_cancelled {
+                    std::future::pending::<()>().await;
+                }
+            };
+            backend.send_blocking(Slot::new(1).expect("valid"), blpop(), true, Box::pin(merge)).await
+        };
+        assert_eq!(LocalSet::new().run_until(test).await, Err(RouteError::Unknown));
+        let received = store.received.lock().expect("not poisoned");
+        assert!(received.iter().all(|batch| batch.group == 1));
+        assert!(received[0].in_doubt_ms == 0 && received[1].in_doubt_ms > 0);
+    }
 }
 
 #[tokio::test]
@@ -415,7 +453,12 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
         let (writer, reader) = tokio::sync::watch::channel(Topology::unknown());
         let script_events = Rc::new(script_reports::ScriptReports { shared: shared.clone(), number: 0 });
         let (topologies, limits) = (Topologies::new(reader), Limits::default());
-        let hooks = Hooks { encoding_limits: Box::new(Vec::new), tracking: None, script_events };
+        let hooks = Hooks {
+            allowances: Arc::default(),
+            encoding_limits: Box::new(Vec::new),
+            tracking: None,
+            script_events,
+        };
         let backend = Backend::start(Env::real(), topologies, limits, hooks);
         let (early, late) = (Rc::new(Client::default()), Rc::new(Client::default()));
         connect(2);

@@ -57,9 +57,9 @@ pub async fn watch(health: Health, contacts: Contacts, mut topologies: Topologie
         let (routes, contacts) = (topologies.newest().routes, changes.borrow_and_update().clone());
         let is_probed = routes.is_known() && routes.serving().all(|group| contacts.contains_key(&group.id));
         if is_probed || health.silent().is_some() {
-            let silent = contacts
-                .iter()
-                .filter(|(_, contact)| matches!(contact, Contact::Silent | Contact::CutOff { .. }));
+            let silent = contacts.iter().filter(|(_, contact)| {
+                matches!(contact, Contact::Silent | Contact::Busy | Contact::CutOff { .. })
+            });
             health.set(silent.map(|(group, _)| *group).collect());
         }
         tokio::select! {

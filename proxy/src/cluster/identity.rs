@@ -58,7 +58,7 @@ pub async fn warn_of_other_settings(identity: LinkOptions, mut topologies: Topol
         |setting| matches!(setting, Setting::Databases(count) if count < routes.state.settings.databases);
     for &setting in &identity.details.settings {
         if !routes.state.has_setting(setting) && !is_covered(setting) {
-            let (name, configured) = cluster_wide::show(setting);
+            let (name, configured) = setting.show();
             let actual = cluster_wide::value(&routes.state, name).unwrap_or_default();
             tracing::warn!(
                 "the cluster keeps `{name}` at \"{actual}\", although this proxy is configured with \"{configured}\": \

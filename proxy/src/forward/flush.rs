@@ -44,27 +44,40 @@ pub fn await_flush_moment(ctx: &mut ClientContext, spec: &Spec) -> Option<Execut
     if !topologies.newest().routes.state.backups.records_moments() {
         return None;
     }
+    let databases = flushed_databases(ctx, spec);
     let (conn, env) = (ctx.conn.clone(), ctx.worker.shared.env.clone());
     ctx.conn.pause_for(async move {
         // The moment has to contain the client's own earlier writes.
         while conn.has_pending_replies() {
             sleep(POLL_INTERVAL).await;
         }
-        if let Err(error) = take(&env, &topologies).await {
+        if let Err(error) = take(&env, &topologies, databases).await {
             tracing::warn!("a flush has no moment of its own in the backups: {error:#}");
         }
     });
     Some(Execution::Paused { until_ms: 0 })
 }
 
-/// Takes a moment, and hands it to each storage node that is or can become the backup coordinator.
-async fn take(env: &Env, topologies: &Topologies) -> anyhow::Result<()> {
+/// Returns a bit for each database whose present keys the command or its transaction may delete.
+fn flushed_databases(ctx: &ClientContext, spec: &Spec) -> u64 {
+    let reaches_others = |spec: &Spec| matches!(spec.id, Id::Flushall | Id::Select | Id::Swapdb);
+    let mut queued = ctx.session.transaction.iter().flat_map(|transaction| &transaction.queued);
+    let is_wide = |queued: &Queued| matches!(queued, Queued::Keyed(spec) | Queued::Async { spec, .. } | Queued::Local { spec, .. } if reaches_others(spec));
+    if reaches_others(spec) || queued.any(is_wide) { u64::MAX } else { 1 << ctx.session.db }
+}
+
+/// Takes a moment, and hands it to each storage node that is or can become the backup coordinator, unless the
+/// `databases` have no keys to lose.
+async fn take(env: &Env, topologies: &Topologies, databases: u64) -> anyhow::Result<()> {
     let groups = || {
         let topology = topologies.newest();
         Groups::new(&topology.routes.state, &topology.leaders)
     };
     let moment = timeout(TAKE_TIMEOUT, Moment::take(env, groups, ExportPurpose::ForTail));
     let Moment { groups, holds, time_ms, .. } = moment.await.context("a group does not answer")??;
+    if holds.iter().all(|held| databases & !held.empty_databases == 0) {
+        return Ok(());
+    }
     let moment = FlushMoment {
         time_ms,
         groups: groups.into_iter().map(|stream| stream.group().0).zip(holds).collect(),

@@ -145,7 +145,7 @@ pub fn set_in_transaction(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let changed = change(ctx, args)?;
     if changed.is_cluster_wide() {
         changed.undo(&ctx.worker.shared.settings);
-        let name = changed.cluster.first().map_or(PASSWORD, |setting| cluster_wide::show(*setting).0);
+        let name = changed.cluster.first().map_or(PASSWORD, |setting| setting.show().0);
         return Err(refusal(name, SetError::Refused("not possible inside MULTI".to_owned())));
     }
     Ok(Reply::OK)

@@ -18,6 +18,14 @@ pub enum RouteError {
     /// The deadline passed after a write was sent. The write may or may not have been executed.
     #[error("UNKNOWN The outcome of the command is unknown: the write was sent but not acknowledged in time")]
     Unknown,
+    /// The deadline passed while the leader was alive and did not answer. The command was not executed.
+    #[error(
+        "BUSY The leader is busy with a long command: try again later, and find that command with SLOWLOG GET"
+    )]
+    Busy,
+    /// The leader cannot log anything. The command was not executed.
+    #[error("{}", String::from_utf8_lossy(&commands::CommandError::DiskFull.text()))]
+    DiskFull,
     /// The queues are full. The command was not executed.
     #[error("OVERLOADED Too many commands are waiting, try again later")]
     Overloaded,

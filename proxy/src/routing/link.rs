@@ -56,6 +56,7 @@ pub fn link(
     env: &Env,
     meta: MetaClient,
     options: LinkOptions,
+    configured: proto::v1::ConfiguredUsers,
     on_state: OnState,
 ) -> (impl Future<Output = ()> + Send + use<>, Topologies) {
     let (publish, receiver) = watch::channel(Topology::unknown());
@@ -64,6 +65,7 @@ pub fn link(
         me: options.proxy_id(),
         meta,
         options,
+        configured,
         on_state,
         password_differs: AtomicBool::new(false),
         publish,
@@ -74,6 +76,7 @@ pub fn link(
 struct Link {
     meta: MetaClient,
     options: LinkOptions,
+    configured: proto::v1::ConfiguredUsers,
     on_state: OnState,
     /// The last result of `on_state`.
     password_differs: AtomicBool,
@@ -86,7 +89,10 @@ impl Link {
     async fn run(self) {
         loop {
             match self.meta.register_proxy(self.registration()).await {
-                Ok(_) => self.watch().await,
+                Ok(registered) => {
+                    registered.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
+                    self.watch().await;
+                }
                 Err(refused) => tracing::error!(%refused, "meta refused to register this proxy; retrying"),
             }
             sleep(RETRY_DELAY).await;
@@ -152,8 +158,10 @@ impl Link {
     /// Returns true if the cluster state could have this proxy's details, and does not.
     fn lacks_details(&self) -> bool {
         let state = &self.publish.borrow().routes.state;
-        let differs = state.proxies.get(&self.me).is_some_and(|own| own.details != self.options.details);
-        differs && state.allows(Feature::Settings)
+        state.proxies.get(&self.me).is_some_and(|own| {
+            own.details != self.options.details && state.allows(Feature::Settings)
+                || own.configuration.is_none() && state.allows(Feature::Configurations)
+        })
     }
 
     fn version(&self) -> Version {
@@ -180,6 +188,7 @@ impl Link {
             cluster_id: self.publish.borrow().routes.state.cluster_id.clone(),
             incarnation: self.incarnation,
             format: FORMAT,
+            configured: Some(self.configured.clone()),
             details: serde_json::to_vec(&self.options.details).expect("the details serialize to JSON").into(),
         }
     }

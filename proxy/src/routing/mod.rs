@@ -8,6 +8,7 @@
 //!
 //! This module sends no command, and depends on no other module of the proxy.
 
+mod allowances;
 mod announced;
 mod error;
 mod link;
@@ -17,6 +18,7 @@ mod tests;
 mod topologies;
 
 pub use self::{
+    allowances::Allowances,
     announced::{Announced, Relation},
     error::RouteError,
     link::{LinkOptions, link},

@@ -98,6 +98,11 @@ impl Routes {
         &self.announced
     }
 
+    /// Returns `maxmemory` if it is set and several groups share it.
+    pub fn shared_maxmemory(&self) -> Option<u64> {
+        Some(self.state.settings.maxmemory).filter(|&bound| bound > 0 && self.state.groups.len() > 1)
+    }
+
     /// Returns true if the table was built from a topology that meta sent, false for the empty initial table.
     pub fn is_known(&self) -> bool {
         self.version > Version(0)

@@ -104,8 +104,13 @@ async fn the_link_finds_the_leader_of_meta_and_acknowledges_versions() {
         accepts_tls: false,
         details: Default::default(),
     };
-    let (run, topologies) =
-        link(&Env::real(), MetaClient::new(Env::real(), vec![follower]), options, Box::new(|_| false));
+    let (run, topologies) = link(
+        &Env::real(),
+        MetaClient::new(Env::real(), vec![follower]),
+        options,
+        Default::default(),
+        Box::new(|_| false),
+    );
     let running = tokio::spawn(run);
     let deadline = Instant::now() + Duration::from_secs(10);
     let routes = topologies.fresh_until(deadline).await.expect("a lease");

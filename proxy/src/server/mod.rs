@@ -84,6 +84,11 @@ async fn run_until_stopped(
     let shared = Arc::new(Shared::new(&options, env.clone()));
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
+        for name in shared.settings.overridden() {
+            tracing::warn!(
+                "the configured `{name}` is not in force, because CONFIG REWRITE saved another: delete its line in {path}"
+            );
+        }
     }
     let tls = ClientTls::load(&options, &env)?;
     let listeners = sockets::bind(&env, &options).await?;
@@ -99,12 +104,15 @@ async fn run_until_stopped(
         &shared.settings.initial_password(),
     )?;
     let has_users = !users.is_empty();
+    let rules = users.iter().map(|(name, user)| (acl::latin1(name), acl::latin1(&user.stored())));
+    let configured =
+        proto::v1::ConfiguredUsers { rules: rules.collect(), is_shared: options.shared_configuration };
     shared.users.install_initial(users);
     let on_state = {
         let shared = shared.clone();
         Box::new(move |state: &ClusterState| authorization::update(&shared, &state.users))
     };
-    let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), on_state);
+    let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), configured, on_state);
     spawn_local(keep_link);
     // Cancelling this token stops accepting clients.
     let closing = CancellationToken::new();
@@ -199,6 +207,7 @@ impl WorkerSetup {
         let caches = Rc::new(TrackingObserver { tracking: self.shared.tracking.clone(), worker: number });
         let encoding_limits = self.shared.settings.encoding_limits.clone();
         let hooks = Hooks {
+            allowances: self.shared.allowances.clone(),
             encoding_limits: Box::new(move || encoding_limits.numbers()),
             tracking: Some(caches),
             script_events: Rc::new(script_reports::ScriptReports { shared: self.shared.clone(), number }),

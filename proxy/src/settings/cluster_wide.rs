@@ -28,22 +28,9 @@ pub fn parse(name: &str, value: &[u8]) -> Option<Result<Setting, SetError>> {
     })
 }
 
-/// Returns the name of a setting's parameter, and its value as CONFIG GET shows it.
-pub fn show(setting: Setting) -> (&'static str, String) {
-    match setting {
-        Setting::Maxmemory(bytes) => ("maxmemory", bytes.to_string()),
-        Setting::MaxmemoryPolicy(policy) => ("maxmemory-policy", policy.name().to_owned()),
-        Setting::MaxmemorySamples(samples) => ("maxmemory-samples", samples.to_string()),
-        Setting::LfuLogFactor(factor) => ("lfu-log-factor", factor.to_string()),
-        Setting::LfuDecayTime(minutes) => ("lfu-decay-time", minutes.to_string()),
-        Setting::Databases(count) => ("databases", count.to_string()),
-        Setting::NotifyKeyspaceEvents(classes) => ("notify-keyspace-events", classes.to_string()),
-    }
-}
-
 /// Returns the value of the parameter `name` in the cluster state, or `None` if it is not cluster-wide.
 pub fn value(state: &ClusterState, name: &str) -> Option<String> {
     let all =
         state.settings.to_list().into_iter().chain([Setting::NotifyKeyspaceEvents(state.notifications)]);
-    all.map(show).find(|(known, _)| *known == name).map(|(_, value)| value)
+    all.map(Setting::show).find(|(known, _)| *known == name).map(|(_, value)| value)
 }

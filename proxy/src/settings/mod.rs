@@ -278,6 +278,14 @@ impl Settings {
         self.changed().into_iter().any(|(name, _)| !is_ignored(name))
     }
 
+    /// Returns the names of the parameters that the configuration sets, and that now have other values.
+    pub fn overridden(&self) -> Vec<&'static str> {
+        let defaults = Self::new(&Options::default()).initial;
+        let is_configured =
+            |name: &&str| self.initial.iter().any(|it| it.0 == *name && !defaults.contains(it));
+        self.changed().into_iter().map(|(name, _)| name).filter(is_configured).collect()
+    }
+
     /// Returns the names and values of the parameters that differ from their start-up values.
     pub fn changed(&self) -> Vec<(&'static str, Bytes)> {
         let now = self.get(|_| true).into_iter();

@@ -16,6 +16,8 @@ pub enum Contact {
     Broken { leader: StoreId },
     /// No leader has answered for longer than an election takes. Commands still wait for one.
     Silent,
+    /// The leader has been silent for as long, but it accepts connections and its followers hear it.
+    Busy,
     /// No leader is within reach, so commands are refused. `unreachable` lists the group's stores to which no
     /// connection can be opened.
     CutOff { unreachable: Vec<StoreId> },
@@ -39,7 +41,7 @@ impl Contacts {
     pub fn leader_of(&self, group: GroupId) -> Option<StoreId> {
         match self.0.borrow().get(&group)? {
             Contact::Led { leader, .. } | Contact::Broken { leader } => Some(*leader),
-            Contact::Silent | Contact::CutOff { .. } => None,
+            Contact::Silent | Contact::Busy | Contact::CutOff { .. } => None,
         }
     }
 

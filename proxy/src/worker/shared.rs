@@ -12,6 +12,7 @@ use crate::{
     cluster::{MigrationHistory, health::Health},
     options::Options,
     pubsub::Hub,
+    routing::Allowances,
     settings::Settings,
     stats::{Statistics, Uptime},
     tracking::Tracking,
@@ -37,6 +38,7 @@ pub struct Shared {
     pub health: Health,
     /// The contact with the leader of each group.
     pub contacts: Contacts,
+    pub allowances: Arc<Allowances>,
     /// The recent slot migrations that clients of this proxy have requested.
     pub migrations: Mutex<MigrationHistory>,
     /// True once a client has sent the command SENTINEL.
@@ -56,6 +58,7 @@ impl Shared {
         Self {
             env,
             uptime,
+            allowances: Arc::default(),
             run_id: Bytes::copy_from_slice(&digits.as_bytes()[..40]),
             settings,
             stats: Statistics::new(workers, options.report_activity),

@@ -7,6 +7,7 @@
 
 mod builder;
 mod checkpoint;
+mod damage;
 mod fetch;
 mod pages;
 mod reader;
@@ -21,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use daemon::files;
+use daemon::{checked_file, files};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, ReadTier,
     WriteBufferManager, WriteOptions,
@@ -32,12 +33,17 @@ use topology::{GroupId, ReplicaId};
 
 pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
+pub use damage::{Damage, is_damage};
 pub use fetch::{Fetch, Fetcher, Miss, has_read_disk};
 pub use pages::Pages;
 pub use reader::Reader;
 
 const CURRENT: &str = "CURRENT";
 const REPLICA: &str = "REPLICA";
+/// The file that has the id of `REPLICA` with a checksum. Earlier builds do not write it.
+const REPLICA_CHECKED: &str = "replica.json";
+/// The suffix of the directory of a damaged replica that was set aside.
+const DAMAGED: &str = ".damaged";
 /// The suffix of a group's directory name once the directory is marked for deletion.
 const RETIRED: &str = ".retired";
 /// The most memtables of one database.
@@ -57,6 +63,11 @@ pub fn passed_deletions() -> u64 {
     COUNTERS.with(|counters| passed.into_iter().map(|metric| counters.metric(metric)).sum())
 }
 
+#[derive(serde::Serialize, serde::Deserialize)]
+struct StoredReplica {
+    id: ReplicaId,
+}
+
 /// The root directory, block cache and settings that all RocksDB databases of a node share.
 #[derive(Clone)]
 pub struct Engine {
@@ -66,6 +77,8 @@ pub struct Engine {
     /// The limit of the memtables of all databases together.
     memtables: Option<WriteBufferManager>,
     compression: DBCompressionType,
+    /// The database that was last opened for writing in each group's directory.
+    opened: Arc<parking_lot::Mutex<std::collections::HashMap<PathBuf, std::sync::Weak<DB>>>>,
 }
 
 impl Engine {
@@ -88,8 +101,14 @@ impl Engine {
             cache: Cache::new_lru_cache(cache_bytes),
             memtable_bytes,
             memtables: None,
+            opened: Arc::default(),
             compression,
         })
+    }
+
+    /// Returns an engine whose checkpoints read every block from the files, because they share no cache.
+    pub fn uncached(&self) -> Self {
+        Self { cache: Cache::new_lru_cache(4 << 20), ..self.clone() }
     }
 
     /// Makes databases flush early once all their memtables together take `bytes`, or those of one full database.
@@ -133,8 +152,41 @@ impl Engine {
         fs::remove_dir_all(self.retired_dir(group))
     }
 
+    /// Returns true if the group has a directory.
+    pub fn has(&self, group: GroupId) -> bool {
+        self.group_dir(group).exists()
+    }
+
+    /// Returns true while a handle to the group's database exists, which may still write to its directory.
+    pub fn is_open(&self, group: GroupId) -> bool {
+        self.opened.lock().get(&self.group_dir(group)).is_some_and(|db| db.strong_count() > 0)
+    }
+
+    /// Durably renames the directory of a damaged replica, in place of an earlier one. Returns its new path.
+    pub fn set_aside(&self, group: GroupId) -> io::Result<PathBuf> {
+        self.remove_damaged(group)?;
+        fs::rename(self.group_dir(group), self.damaged_dir(group))?;
+        fs::File::open(&self.root)?.sync_all()?;
+        Ok(self.damaged_dir(group))
+    }
+
+    /// Deletes the directory that was [set aside](Self::set_aside), if there is one.
+    pub fn remove_damaged(&self, group: GroupId) -> io::Result<()> {
+        let dir = self.damaged_dir(group);
+        if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) }
+    }
+
+    fn damaged_dir(&self, group: GroupId) -> PathBuf {
+        self.root.join(format!("{group}{DAMAGED}"))
+    }
+
     /// Returns the replica id recorded in a group's directory, or `None` if none is recorded.
     pub fn replica_of(&self, group: GroupId) -> io::Result<Option<ReplicaId>> {
+        if let Ok(Some(StoredReplica { id })) =
+            checked_file::load(&self.group_dir(group).join(REPLICA_CHECKED))
+        {
+            return Ok(Some(id));
+        }
         let path = self.group_dir(group).join(REPLICA);
         match fs::read_to_string(&path) {
             Ok(text) => text
@@ -152,33 +204,43 @@ impl Engine {
     pub fn set_replica(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
-        replace_number(&dir.join(REPLICA), replica.0)
+        replace_number(&dir.join(REPLICA), replica.0)?;
+        checked_file::save(&dir.join(REPLICA_CHECKED), &StoredReplica { id: replica })
     }
 
-    /// Opens the current generation of a group's database, or creates an empty one. Deletes all other
-    /// generations.
+    /// Opens the current generation of a group's database, or creates an empty one. Then deletes all other
+    /// generations. RocksDB deletes the tables that its manifest does not name, so first [look](Self::open_to_read) whether that is whole.
     pub fn open(&self, group: GroupId) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
-        let generation = match fs::read_to_string(dir.join(CURRENT)) {
-            Ok(text) => text.trim().parse().map_err(|_| {
-                io::Error::other(format!("{}: not a generation number", dir.join(CURRENT).display()))
-            })?,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                set_current(&dir, 1)?;
-                1
-            }
-            Err(e) => return Err(e),
-        };
+        let generation = current_generation(&dir)?;
+        if named_generation(&dir) != Some(generation) {
+            set_current(&dir, generation)?;
+        }
+        let db = self.open_generation(&dir, generation)?;
         remove_other_generations(&dir, generation)?;
-        self.open_generation(&dir, generation)
+        Ok(db)
+    }
+
+    /// Returns true if the current generation of a group's database has any table.
+    pub fn has_tables(&self, group: GroupId) -> io::Result<bool> {
+        let dir = self.group_dir(group);
+        let files = if dir.exists() {
+            fs::read_dir(dir.join(current_generation(&dir)?.to_string())).ok()
+        } else {
+            None
+        };
+        Ok(files
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|file| file.path().extension().is_some_and(|it| it == "sst")))
     }
 
     /// Opens the current generation of a group's database read-only. Works on a read-only file system, too.
     pub fn open_to_read(&self, group: GroupId) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
-        let current = fs::read_to_string(dir.join(CURRENT))?;
-        let generation: u64 = current.trim().parse().map_err(io::Error::other)?;
+        let generation = current_generation(&dir)?;
         let options = self.options().map_err(io::Error::other)?;
         let db = DB::open_for_read_only(&options, dir.join(generation.to_string()), false)
             .map_err(io::Error::other)?;
@@ -202,9 +264,10 @@ impl Engine {
     fn open_generation(&self, dir: &Path, generation: u64) -> io::Result<GroupDb> {
         let path = dir.join(generation.to_string());
         let options = self.options().map_err(io::Error::other)?;
-        let db = DB::open(&options, &path).map_err(io::Error::other)?;
+        let db = Arc::new(DB::open(&options, &path).map_err(io::Error::other)?);
+        self.opened.lock().insert(dir.to_owned(), Arc::downgrade(&db));
         Ok(GroupDb {
-            db: Arc::new(db),
+            db,
             read_options: Arc::default(),
             fitted_to: Arc::default(),
             dir: dir.to_owned(),
@@ -360,6 +423,26 @@ impl GroupDb {
         )
     }
 
+    /// Fails unless the file that leads RocksDB to its manifest does so. A checkpoint does not read that file.
+    pub fn verify_pointer(&self) -> io::Result<()> {
+        let dir = self.dir.join(self.generation.to_string());
+        let is_whole = || {
+            let name = fs::read(dir.join(CURRENT))?;
+            let name = name.strip_suffix(b"\n").and_then(|name| str::from_utf8(name).ok());
+            io::Result::Ok(name.is_some_and(|name| dir.join(name).is_file()))
+        };
+        // RocksDB may have begun a new manifest during the first look.
+        match is_whole()? || is_whole()? {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("{} names no manifest", dir.join(CURRENT).display()))),
+        }
+    }
+
+    /// Returns true if both handles are of the same database.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.db, &other.db)
+    }
+
     /// Closes and deletes this database generation after a newer one has become current. All other handles to
     /// this generation must have been dropped.
     pub fn discard(self) -> io::Result<()> {
@@ -371,6 +454,25 @@ impl GroupDb {
     /// Returns a builder for the next generation of this database, to be filled with sorted key-value pairs.
     pub fn next_generation(&self, engine: &Engine) -> io::Result<DbBuilder> {
         DbBuilder::new(engine.clone(), self.dir.clone(), self.generation + 1)
+    }
+}
+
+fn named_generation(dir: &Path) -> Option<u64> {
+    fs::read_to_string(dir.join(CURRENT)).ok()?.trim().parse().ok()
+}
+
+/// Returns the current generation of the group directory `dir`. `CURRENT` is only needed to choose among several.
+fn current_generation(dir: &Path) -> io::Result<u64> {
+    let mut present = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        present.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
+    }
+    match present[..] {
+        [] => Ok(1),
+        [only] => Ok(only),
+        _ => named_generation(dir).filter(|named| present.contains(named)).ok_or_else(|| {
+            io::Error::other(format!("{} names none of the databases", dir.join(CURRENT).display()))
+        }),
     }
 }
 

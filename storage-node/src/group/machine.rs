@@ -25,7 +25,7 @@ use super::{
     store::{
         counts::recount::Recount,
         sizes::Measurement,
-        state::{Applied, GroupState},
+        state::{Applied, CHECK_KEY, GroupState},
     },
 };
 use crate::engine::{Checkpoint, Engine, EngineError, Pages};
@@ -61,6 +61,9 @@ type FrozenMeta = OnceLock<SnapshotMeta>;
 /// shows whether it is still in use.
 type Sending = Vec<(SnapshotMeta, Weak<FrozenMeta>)>;
 
+/// The record of a check, and the channel that delivers the state as of its entry.
+pub type BegunCheck = (Bytes, oneshot::Receiver<io::Result<Checkpoint>>);
+
 /// The Raft state machine of one replica. Clones are cheap and refer to the same state machine.
 #[derive(Clone)]
 pub struct StateMachine {
@@ -80,6 +83,8 @@ pub struct StateMachine {
     stop: CancellationToken,
     /// The number of consecutive failed writes to RocksDB.
     failures: Arc<AtomicU32>,
+    /// The last check whose entry was applied, until the scrub takes it.
+    begun_check: Arc<Mutex<Option<BegunCheck>>>,
 }
 
 impl StateMachine {
@@ -90,8 +95,19 @@ impl StateMachine {
         stop: CancellationToken,
     ) -> Self {
         let durable = Arc::new(Mutex::new(shared.state.lock().applied.clone()));
-        let (checkpointing, flushing, sending, failures) = Default::default();
-        Self { shared, engine, blocking, checkpointing, flushing, durable, sending, stop, failures }
+        let (checkpointing, flushing, sending, failures, begun_check) = Default::default();
+        Self {
+            shared,
+            engine,
+            blocking,
+            checkpointing,
+            flushing,
+            durable,
+            sending,
+            stop,
+            failures,
+            begun_check,
+        }
     }
 
     /// Writes the current state to RocksDB's files, so that it survives a crash without the log.
@@ -118,7 +134,8 @@ impl StateMachine {
     fn record_write(&self, outcome: Result<(), EngineError>) -> io::Result<()> {
         match &outcome {
             Ok(()) => self.failures.store(0, Relaxed),
-            Err(_) => {
+            Err(error) => {
+                self.shared.damage().note(error);
                 self.failures.fetch_add(1, Relaxed);
                 if self.shared.is_serving() && !self.shared.node.disk_space.is_used_up() {
                     self.shared.state.lock().note_disk_failure();
@@ -159,12 +176,41 @@ impl StateMachine {
         Ok(job.applied.clone())
     }
 
-    fn apply_and_respond(&self, (entry, responder): ApplyItem) -> io::Result<()> {
-        self.apply_one(entry)?;
+    /// Applies an entry. Returns true if it begins a check.
+    fn apply_and_respond(&self, (entry, responder): ApplyItem) -> io::Result<bool> {
+        let begins_check = self.apply_one(entry)?;
         if let Some(responder) = responder {
             responder.send(Response::default());
         }
-        Ok(())
+        Ok(begins_check)
+    }
+
+    /// Freezes the state for the check that the last entry has begun.
+    async fn freeze_for_check(&self) {
+        let record = self.shared.state.lock().get(CHECK_KEY).ok().flatten().unwrap_or_default();
+        let (result, frozen) = oneshot::channel();
+        *self.begun_check.lock() = Some((record, frozen));
+        if let Some(permit) = self.uncached().flush_permit().await {
+            let _ = permit.freeze().1.send(result);
+        }
+    }
+
+    pub fn take_begun_check(&self) -> Option<BegunCheck> {
+        self.begun_check.lock().take()
+    }
+
+    pub fn has_begun_check(&self) -> bool {
+        self.begun_check.lock().is_some()
+    }
+
+    /// Returns a copy of RocksDB's present files that reads all its blocks from the disk.
+    pub async fn copy_files(&self) -> io::Result<Checkpoint> {
+        let _no_snapshot = self.checkpointing.lock().await;
+        self.uncached().copy_database().await
+    }
+
+    fn uncached(&self) -> Self {
+        Self { engine: self.engine.uncached(), ..self.clone() }
     }
 
     async fn finish_applying(&self) -> io::Result<()> {
@@ -298,7 +344,7 @@ impl StateMachine {
         self.sending.lock().iter().any(|(_, data)| data.strong_count() > 0)
     }
 
-    fn apply_one(&self, entry: raft_rocks::Entry) -> io::Result<()> {
+    fn apply_one(&self, entry: raft_rocks::Entry) -> io::Result<bool> {
         let mut state = self.shared.state.lock();
         if let Some(last) = state.applied.log_id {
             let next = entry.log_id;
@@ -315,7 +361,7 @@ impl StateMachine {
             }
         }
         self.shared.status.publish(&state);
-        Ok(())
+        Ok(std::mem::take(&mut state.begins_check))
     }
 
     /// Flushes the state and returns the pages of a frozen copy of the database.
@@ -327,12 +373,15 @@ impl StateMachine {
         Ok(pages)
     }
 
-    /// Returns a read-only copy of what RocksDB holds. The caller holds `flushing`.
+    /// Returns a read-only copy of what RocksDB holds.
     async fn copy_database(&self) -> io::Result<Checkpoint> {
         let db = self.shared.state.lock().db().clone();
         let name = format!("{:016x}", self.shared.node.entropy.next_u64());
         let engine = self.engine.clone();
-        self.blocking.run(move || db.checkpoint(&engine, &name)).await?
+        self.blocking
+            .run(move || db.checkpoint(&engine, &name))
+            .await?
+            .inspect_err(|error| self.shared.damage().note(error))
     }
 
     /// Waits until no flush is running and returns the permit for the next one, or `None` if the last flush has
@@ -353,7 +402,11 @@ impl StateMachine {
             let next = move || pages.next_page().map(|page| page.map(|page| (page, pages)));
             blocking.run(next).await?
         };
-        stream::once(frozen).map_ok(move |pages| stream::try_unfold(pages, next)).try_flatten()
+        let (pages, damage) = (
+            stream::once(frozen).map_ok(move |pages| stream::try_unfold(pages, next)),
+            self.shared.damage().clone(),
+        );
+        pages.try_flatten().inspect_err(move |error| damage.note(error))
     }
 
     /// Returns the point up to which the log may be purged: the oldest snapshot being sent, or else the
@@ -439,15 +492,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let item = item?;
             is_finished = place.worker() > 0;
-            if is_finished {
+            let begins_check = if is_finished {
                 let machine = self.clone();
                 let on_worker = async move {
-                    machine.apply_and_respond(item)?;
-                    machine.finish_applying().await
+                    let begins_check = machine.apply_and_respond(item)?;
+                    machine.finish_applying().await.map(|()| begins_check)
                 };
-                place.clone().run(Box::pin(on_worker)).await?;
+                place.clone().run(Box::pin(on_worker)).await?
             } else {
-                place.timed(|| self.apply_and_respond(item))?;
+                place.timed(|| self.apply_and_respond(item))?
+            };
+            if begins_check {
+                self.freeze_for_check().await;
             }
         }
         if is_finished { Ok(()) } else { self.finish_applying().await }

@@ -33,7 +33,7 @@ pub use assignment::{AssignedLibraries, Desired, StartedMove, libraries as store
 pub use execution::scripts::{store_scripts, stored_scripts};
 pub use machine::{Blocking, FlushPermit, FreezeResult};
 pub use queues::{HoldRequest, Incoming, LoadTarget, ReplyQueue, Request};
-pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
+pub use replica::{ArchivedIndexes, CutOff, Damaged, Replica, ReplicaConfig, Scrubs};
 pub use shared::{CommitDelay, DiskSpace, DiskUsage, GroupStats, Load, Shared, Thread, Workers};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use commands::wire::{put_bytes, take_bytes};
-use datatypes::{Kv, KvMut, StoreError, System, database, moving};
+use datatypes::{Kv, KvMut, StoreError, System, database, moving, separation::Staged};
 use proto::v1::MovePosition;
 use serde::{Deserialize, Serialize};
 use topology::{SlotSet, moves::MoveStage};
@@ -32,6 +32,9 @@ pub struct MoveRecord {
     pub position: MovePosition,
     /// The reason why the move was aborted or cancelled.
     pub reason: String,
+    /// The renamed value that the source is copying to the slot of its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<Staged>,
 }
 
 /// The stored form of a position. The cursor is a key of any length, and so follows the JSON.
@@ -81,7 +84,7 @@ impl MoveRecord {
     /// Returns the record for a stage of another move, or of this one.
     pub fn at(self, started: u64, stage: MoveStage) -> Self {
         let slots = if started == self.started { self.slots } else { SlotSet::default() };
-        Self { started, stage, slots, hidden: self.hidden, ..Self::default() }
+        Self { started, stage, slots, hidden: self.hidden, staged: self.staged, ..Self::default() }
     }
 
     /// Returns the number of keys in the served slots of `state`, or `None` while that is not counted.
@@ -105,6 +108,7 @@ pub(super) fn repair(kv: &mut dyn KvMut, served: &mut SlotSet, assigned: &SlotSe
         moving::drop_slots(kv, &record.slots.intersection(assigned))?;
         record.stage = MoveStage::Aborted;
     }
+    record.staged.take().into_iter().for_each(|staged| staged.abandon(kv));
     record.hidden = record.hidden.union(served).difference(assigned);
     record.write(kv);
     served.clone_from(assigned);

@@ -18,6 +18,9 @@ const LITTLE_ROOM_BYTES: u64 = 512 << 20;
 /// moving back and forth.
 const ROOM_AGAIN_BYTES: u64 = 64 << 20;
 
+/// The bytes of the log that are kept for votes and the first entries of new leaders.
+const ELECTION_BYTES: u64 = 32 << 10;
+
 /// The number of unsynced log bytes above which the disk counts as lagging. A leader's log can lag because
 /// its followers commit entries without it.
 const BEHIND_MAX: u64 = 64 << 20;
@@ -49,6 +52,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
             tracing::warn!("the disk does not keep up with the log: transferring leadership");
             replicas.all().into_iter().for_each(hand_over);
         }
+        super::damage::stop_damaged(&config, &replicas);
         hand_over_unreadable(&replicas);
         tokio::time::sleep(if room < LITTLE_ROOM_BYTES { WATCH_CLOSELY } else { WATCH }).await;
     }
@@ -58,7 +62,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
 /// read the data.
 fn hand_over_unreadable(replicas: &Replicas) {
     for replica in replicas.all() {
-        if replica.take_disk_failure() {
+        if replica.take_disk_failure() && replica.shared().damage().get().is_none() {
             tracing::error!(
                 group = replica.shared().group.0,
                 "disk read or write failed: transferring leadership"
@@ -93,6 +97,12 @@ fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let reserve = config.options.disk_reserve_bytes;
     config.registry.set_room(left.saturating_sub(reserve / 2));
     let room = left.saturating_sub(reserve);
+    let log_room = config.log.room().saturating_sub(ELECTION_BYTES);
+    config.log.set_disk_full(room == 0);
+    config.registry.set_log_room(log_room);
+    config
+        .disk_space
+        .set_last_room((space.free < config.options.log_segment_bytes && room == 0).then_some(log_room));
     if config.disk_space.set(room) {
         tracing::warn!(
             free_bytes = space.free,

@@ -5,10 +5,10 @@
 //! accepted the last. However often an older copy is tried, it never reaches a start number that the newer
 //! directory has not registered yet.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use anyhow::anyhow;
-use daemon::{env::Entropy, files};
+use daemon::{checked_file, env::Entropy};
 use serde::{Deserialize, Serialize};
 use topology::Start;
 
@@ -39,18 +39,17 @@ impl Identity {
     /// Reads the identity file in `dir`. Returns `None` if there is no such file.
     pub fn load(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(FILE);
-        match fs::read(&path) {
-            Ok(json) => serde_json::from_slice(&json)
-                .map(Some)
-                .map_err(|error| anyhow!("{} is damaged ({error}): restore that file", path.display())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(anyhow!("cannot read {} ({error}): let this process read it", path.display())),
-        }
+        checked_file::load(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => {
+                anyhow!("{} is damaged ({error}): restore that file", path.display())
+            }
+            _ => anyhow!("cannot read {} ({error}): let this process read it", path.display()),
+        })
     }
 
     pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
-        let (path, json) = (dir.join(FILE), serde_json::to_vec_pretty(self)?);
-        files::replace(&path, files::DEFAULT_MODE, &json).map_err(|error| {
+        let path = dir.join(FILE);
+        checked_file::save(&path, self).map_err(|error| {
             let path = path.display();
             anyhow!("cannot write {path} ({error}): check that the disk has free space and that this process may write there")
         })
@@ -88,6 +87,8 @@ fn random_id(entropy: &dyn Entropy) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use daemon::env::Env;
 
     use super::*;

@@ -6,12 +6,13 @@
 //! - inspect the data directory ([`data_dir`]) and ask meta whether it may be used ([`admission`]);
 //! - open the log and RocksDB ([`setup`]) and start the replicas ([`running`]).
 //!
-//! If meta rejects the directory while the node runs, the node returns to the second step.
+//! If meta rejects the directory while the node runs, or its log is damaged, the node returns to the second step.
 
 mod activity;
 mod admission;
 mod allocator;
 mod balance;
+mod damage;
 mod data_dir;
 mod disk;
 mod hand_over;
@@ -40,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup,
-    group::{Blocking, ReplicaConfig},
+    group::{Blocking, Damaged, ReplicaConfig},
     options::Options,
     replicas::Replicas,
     services::watch_leadership,
@@ -114,12 +115,19 @@ async fn run_node(
     let admission = Admission::new(&options, &env, meta, cluster, &listeners.advertise, switches.planted)?;
     let is_simulated = switches.log_disk.is_some();
     let mut simulated_log = None::<LogStore>;
+    let mut damage = None;
     while !stop.is_cancelled() {
         let admitted = tokio::select! {
             () = stop.cancelled() => break,
-            admitted = admission.admit() => admitted?,
+            admitted = admission.admit(damage.take()) => admitted?,
         };
-        let log = simulated_log.map_or_else(|| open_log(&options, &state, &mut switches), Ok)?;
+        let log = match simulated_log.take().map_or_else(|| open_log(&options, &state, &mut switches), Ok) {
+            Ok(log) => log,
+            Err(error) => {
+                damage = Some(error.downcast::<Damaged>()?.0);
+                continue;
+            }
+        };
         simulated_log = is_simulated.then(|| log.clone());
         if admitted.approval == Approval::New {
             // A simulated disk lies outside the data directory, so the previous node's log must be cleared
@@ -145,7 +153,8 @@ async fn run_node(
         let rejected = node.run(&admission, admitted, &stop).await?;
         background.cancel();
         drop(watchdog);
-        if let Some(rejected) = rejected {
+        if let Some(mut rejected) = rejected {
+            damage = rejected.damage.take();
             rejected.closed().await?;
         }
     }

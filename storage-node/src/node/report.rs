@@ -27,6 +27,7 @@ impl Reporter {
         Heartbeat {
             node: Some(heartbeat::Node::StoreId(self.store)),
             replicas: self.replicas.all().iter().map(|replica| report_of(replica, log)).collect(),
+            damage: super::damage::report(&self.config, &self.replicas),
             disk_free_bytes: space.free,
             disk_total_bytes: space.total,
             disk_used_bytes: self.config.disk_space.usage.lock().used,
@@ -42,6 +43,7 @@ impl Reporter {
         let now = self.heartbeat();
         sender.update(|h| {
             h.replicas = now.replicas;
+            h.damage = now.damage;
             h.disk_used_bytes = now.disk_used_bytes;
             h.disk_free_bytes = now.disk_free_bytes;
             h.disk_total_bytes = now.disk_total_bytes;
@@ -78,6 +80,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         thread_percent: load.map_or(0, |load| load.thread_percent),
         slots_version: summary.slots_version,
         libraries_version: summary.libraries_version,
+        check: *shared.check.lock(),
         loading: summary.is_loading,
         failed: replica.has_failed(),
         namespaces_version: if leads { namespaces.version.0 } else { 0 },
@@ -93,6 +96,8 @@ fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsRepo
         served: served.to_bytes().into(),
         together: together.to_bytes().into(),
         bytes: state.sizes.of_slots(served),
+        runs: state.sizes.runs(served).into_flattened(),
+        newly_together: shared.new_marks.lock().ongoing(shared.clock_ms()) as u32,
         move_started: record.started,
         move_stage: record.stage as u32,
         move_reason: record.reason,

@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Replicas,
     admission::{Admission, Admitted, Approval},
+    damage,
     data_dir::DataDir,
     reconcile::{Reconciler, remove_retired},
     report::Reporter,
 };
 use crate::{
     backup::Backups,
-    group::{Replica, ReplicaConfig, Shared},
+    group::{ReplicaConfig, Shared},
 };
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,11 +96,15 @@ impl Node {
             }
             replicas.remove(replica.shared().group);
         }
-        Ok((!is_accepted).then_some(RejectedDir { data_dir, replicas: stopped }))
+        Ok((!is_accepted).then_some(RejectedDir {
+            data_dir,
+            replicas: stopped,
+            damage: damage::of_log(config),
+        }))
     }
 
     /// Applies meta's updates and sends heartbeats until `stop` is cancelled or meta no longer knows this
-    /// node. Returns false if meta has rejected the data directory.
+    /// node. Returns false if meta has rejected the data directory, or its log is damaged.
     async fn follow_meta(
         &self,
         admission: &Admission,
@@ -137,6 +142,11 @@ impl Node {
                 }
                 _ = tick.tick() => {
                     self.housekeeping(&mut reconciler, &heartbeat, last_update).await?;
+                    // An only voter goes on, because its memory has what its log has lost.
+                    let has_peers = || replicas.all().iter().all(|replica| replica.summary().has_several_voters);
+                    if config.log.damage().is_some() && has_peers() {
+                        return Ok(false);
+                    }
                 }
                 refused = &mut renewal => return refused.map(|()| false),
             }
@@ -170,6 +180,8 @@ impl Node {
 pub struct RejectedDir {
     data_dir: DataDir,
     replicas: Vec<Weak<Shared>>,
+    /// The damage of the log, if that is why the node has left the directory.
+    pub damage: Option<String>,
 }
 
 impl RejectedDir {
@@ -196,12 +208,11 @@ pub(super) async fn start_known_replicas(config: &ReplicaConfig, replicas: &Repl
     }
     for group in config.engine.groups()? {
         let Some(replica) = config.engine.replica_of(group)? else { continue };
-        match Replica::start(config, group, replica).await {
-            Ok(started) => replicas.insert(group, Arc::new(started)),
-            Err(error) => {
-                tracing::error!(group = group.0, error = format!("{error:#}"), "cannot start the replica");
-            }
+        // This mends a damaged copy of the id, and may fail on a full disk.
+        if let Err(error) = config.engine.set_replica(group, replica) {
+            tracing::warn!(group = group.0, %error, "cannot write the id of the replica again");
         }
+        damage::start(config, replicas, group, replica).await;
     }
     Ok(())
 }

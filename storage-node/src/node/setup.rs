@@ -8,7 +8,10 @@ use daemon::{env::Env, grpc, memory};
 use parking_lot::Mutex;
 use planted::Bug;
 use proto::v1::Latencies;
-use raft_rocks::{LogOptions, LogStore, NodeHealth, Peers, Registry, TimedExecutor};
+use raft_rocks::{
+    LogOptions, LogStore, NodeHealth, Peers, Registry, TimedExecutor,
+    log::{Corruption, is_lost},
+};
 use tokio::time::Instant;
 
 use super::{TestSwitches, allocator};
@@ -16,7 +19,7 @@ use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Budget, CommitDelay, DiskSpace, ReplicaConfig, Workers},
+    group::{Budget, CommitDelay, Damaged, DiskSpace, ReplicaConfig, Scrubs, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,
@@ -75,6 +78,8 @@ impl NodeState {
             delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
             scan_cache: Budget::new(memory.scan_cache),
             fetcher: self.fetcher.clone(),
+            scrubs: Arc::new(Scrubs::new(options.scrub_rate)),
+            damaged: Arc::default(),
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,
@@ -110,11 +115,20 @@ pub fn open_log(
         durations.record(took.as_micros() as u64, 1);
         *sum += took;
     }));
+    let dir = options.data_dir.join(LOG);
     let log = match switches.log_disk.take() {
         Some((disk, executor)) => LogStore::open_on(Arc::new(disk), log_options, executor),
-        None => LogStore::open(options.data_dir.join(LOG), log_options, executor),
+        None if is_lost(&dir)
+            && std::fs::read_dir(options.data_dir.join(GROUPS)).is_ok_and(|mut it| it.next().is_some()) =>
+        {
+            return Err(Damaged(format!("the log in {} is missing or empty", dir.display())).into());
+        }
+        None => LogStore::open(&dir, log_options, executor),
     };
-    log.context("cannot open the log")
+    log.map_err(|error| match Corruption::of(&error) {
+        Some(damage) => Damaged(format!("in {}, {damage}", dir.display())).into(),
+        None => anyhow::Error::from(error).context("cannot open the log"),
+    })
 }
 
 /// Opens the log and the storage engine, and returns the replica configuration for a test.

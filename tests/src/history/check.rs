@@ -61,6 +61,7 @@ pub(super) fn check(entries: &[Entry]) -> Result<Summary, Violation> {
 
 fn check_key(key: &str, entries: &[&Entry], start: Instant) -> Result<(), Violation> {
     let mut operations: Vec<Checked> = that_count(entries).map(|entry| checked(entry, start)).collect();
+    link_pipelines(&mut operations);
     operations.sort_by_key(|operation| operation.call_time);
     let verdict = check_operations_timeout(&operations, TIMEOUT);
     if verdict == CheckResult::Ok {
@@ -68,6 +69,19 @@ fn check_key(key: &str, entries: &[&Entry], start: Instant) -> Result<(), Violat
     }
     let gave_up = verdict == CheckResult::Unknown;
     Err(Violation { key: key.to_owned(), history: explain(&operations), gave_up })
+}
+
+/// Makes each answered operation follow the answered one before it in its pipeline.
+fn link_pipelines(operations: &mut [Checked]) {
+    let mut last = BTreeMap::new();
+    for at in 0..operations.len() {
+        let Checked { client_id, call_time, op, .. } = &operations[at];
+        if op.outcome != Outcome::Unknown
+            && let Some(earlier) = last.insert((*client_id, *call_time), at)
+        {
+            (operations[earlier].op.number, operations[at].op.follows) = (Some(earlier), Some(earlier));
+        }
+    }
 }
 
 /// Filters out the operations that cannot affect the check: refused operations, reads without a reply, and
@@ -101,7 +115,7 @@ fn checked(entry: &Entry, start: Instant) -> Checked {
         client_id: Some(entry.client),
         call_time: nanos(entry.called),
         return_time: returned,
-        op: model::Step { operation: entry.operation, outcome: entry.outcome },
+        op: model::Step { operation: entry.operation, outcome: entry.outcome, follows: None, number: None },
         metadata: None,
     }
 }
@@ -168,6 +182,14 @@ mod tests {
         let rows =
             [(1, Set(1), Done(None), 0, 1), (1, Set(2), Done(None), 2, 5), (2, Get, Done(Some(1)), 3, 4)];
         assert!(verdict(&rows).is_ok(), "the second write may come after the read");
+    }
+
+    #[test]
+    fn a_piped_read_that_sees_a_later_write_is_found() {
+        let (read, write) = ((1, Get, Done(Some(1)), 0, 1), (1, Incr, Done(Some(1)), 0, 1));
+        assert!(verdict(&[read, write]).is_err());
+        assert!(verdict(&[write, read]).is_ok());
+        assert!(verdict(&[write, (1, Get, Done(None), 0, 1)]).is_err());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::{ClientReport, Shared};
 use crate::{
     history::{History, Operation, Outcome},
-    resp::{Connection, Value},
+    resp::{Connection, Value, encode},
     sim::rng::Rng,
 };
 
@@ -98,19 +98,20 @@ impl Client {
     async fn operate(&mut self, number: u64) {
         let (key, operation) = self.choose(number);
         let called = Instant::now();
-        let outcome = match self.ask(&key, operation).await {
-            Ok(reply) => self.judge(&key, operation, &reply),
-            Err(_) => {
-                self.report.lost_replies += 1;
-                self.next_proxy();
-                Outcome::Unknown
-            }
+        let operations = operation.pipeline(self.random.one_in(8));
+        let Ok(replies) = self.ask(&key, &operations).await else {
+            self.report.lost_replies += 1;
+            self.next_proxy();
+            return self.report.history.record(self.number, &key, operation, called, Outcome::Unknown);
         };
-        self.report.history.record(self.number, &key, operation, called, outcome);
-        if operation != Operation::Get && matches!(outcome, Outcome::Done(_)) {
-            self.shared.written.fetch_add(1, Ordering::Relaxed);
-            self.report.write_gap = self.report.write_gap.max(self.last_write.elapsed());
-            self.last_write = Instant::now();
+        for (operation, reply) in operations.into_iter().zip(replies) {
+            let outcome = self.judge(&key, operation, &reply);
+            self.report.history.record(self.number, &key, operation, called, outcome);
+            if operation != Operation::Get && matches!(outcome, Outcome::Done(_)) {
+                self.shared.written.fetch_add(1, Ordering::Relaxed);
+                self.report.write_gap = self.report.write_gap.max(self.last_write.elapsed());
+                self.last_write = Instant::now();
+            }
         }
     }
 
@@ -132,17 +133,10 @@ impl Client {
         (name, operation)
     }
 
-    async fn ask(&mut self, key: &str, operation: Operation) -> io::Result<Value> {
+    async fn ask(&mut self, key: &str, operations: &[Operation]) -> io::Result<Vec<Value>> {
         let Some(connection) = &mut self.connection else { return Err(io::ErrorKind::NotConnected.into()) };
-        let patience = self.shared.plan.patience;
-        let reply = match operation {
-            Operation::Set(value) => {
-                timeout(patience, connection.call(["SET", key, &value.to_string()])).await
-            }
-            Operation::Get => timeout(patience, connection.call(["GET", key])).await,
-            Operation::Incr => timeout(patience, connection.call(["INCR", key])).await,
-        };
-        reply?
+        let commands: Vec<_> = operations.iter().map(|operation| encode(operation.command(key))).collect();
+        timeout(self.shared.plan.patience, connection.pipeline(&commands)).await?
     }
 
     fn judge(&mut self, key: &str, operation: Operation, reply: &Value) -> Outcome {

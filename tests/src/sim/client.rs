@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     history::{History, Operation, Outcome},
-    resp::Value,
+    resp::{Value, encode},
 };
 
 /// The client's timeout for a command. It exceeds the time for which a proxy retries.
@@ -135,8 +135,12 @@ impl Client {
         self.connection.is_some()
     }
 
-    /// Sends one command and returns its reply. An I/O error or a timeout closes the connection.
     pub async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
+        Ok(self.pipeline(&[encode(command)]).await?.remove(0))
+    }
+
+    /// Sends encoded commands at once and returns their replies. An I/O error or a timeout closes the connection.
+    async fn pipeline(&mut self, commands: &[Vec<u8>]) -> io::Result<Vec<Value>> {
         let asked = timeout(TIMEOUT, async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
@@ -145,7 +149,7 @@ impl Client {
                     Connection::open(&addr, &self.name, &self.shared.trace).await?
                 }
             };
-            let reply = connection.call(command).await?;
+            let reply = connection.pipeline(commands).await?;
             Ok((connection, reply))
         });
         match asked.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
@@ -160,17 +164,23 @@ impl Client {
         }
     }
 
-    /// Runs one operation and records its outcome. Returns true if the operation succeeded.
-    async fn ask(&mut self, key: &str, operation: Operation) -> bool {
+    /// Runs a pipeline of operations and records their outcomes. Returns true if all succeeded.
+    async fn ask(&mut self, key: &str, operations: &[Operation]) -> bool {
         let called = self.shared.moment();
-        let reply = match operation {
-            Operation::Set(value) => self.call(&["SET", key, &value.to_string(), "EX", LIFE_S]).await,
-            Operation::Get => self.call(&["GET", key]).await,
-            Operation::Incr => self.call(&["INCR", key]).await,
+        let encoded = |operation: &Operation| {
+            let life = ["EX", LIFE_S].into_iter().filter(|_| matches!(operation, Operation::Set(_)));
+            encode(operation.command(key).into_iter().chain(life.map(str::to_owned)))
         };
-        let outcome = outcome_of(operation, reply);
-        self.shared.record(self.id, key, operation, called, outcome);
-        matches!(outcome, Outcome::Done(_))
+        let replies = self.pipeline(&operations.iter().map(encoded).collect::<Vec<_>>()).await;
+        let mut are_done = true;
+        for (at, &operation) in operations.iter().enumerate() {
+            let reply =
+                replies.as_ref().map(|replies| replies[at].clone()).map_err(|error| error.kind().into());
+            let outcome = outcome_of(operation, reply);
+            self.shared.record(self.id, key, operation, called, outcome);
+            are_done &= matches!(outcome, Outcome::Done(_));
+        }
+        are_done
     }
 }
 
@@ -193,7 +203,7 @@ pub async fn storm(id: u32, shared: Rc<Shared>) -> turmoil::Result {
     }
     while shared.phase.get() == Phase::Storm {
         let (key, operation) = choose(id, &mut rng, &mut written);
-        let well = client.ask(&key, operation).await;
+        let well = client.ask(&key, &operation.pipeline(rng.one_in(6))).await;
         let pause = if well { Duration::from_millis(rng.range(0, 12)) } else { PAUSE_AFTER_ERROR };
         sleep(pause).await;
     }

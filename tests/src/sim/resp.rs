@@ -10,7 +10,7 @@ use super::{
     env::{Traced, elapsed_ms},
     trace::Trace,
 };
-use crate::resp::{Value, encode, next};
+use crate::resp::{Value, next};
 
 pub struct Connection {
     io: Traced,
@@ -24,9 +24,13 @@ impl Connection {
         Ok(Self { io: Traced { io, host: host.into(), trace: trace.clone() }, buffer: BytesMut::new() })
     }
 
-    /// Sends a command and waits for its reply.
-    pub async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
-        self.io.write_all(&encode(command)).await?;
-        next(&mut self.io, &mut self.buffer).await
+    /// Sends encoded commands at once and waits for their replies.
+    pub async fn pipeline(&mut self, commands: &[Vec<u8>]) -> io::Result<Vec<Value>> {
+        self.io.write_all(&commands.concat()).await?;
+        let mut replies = Vec::new();
+        for _ in commands {
+            replies.push(next(&mut self.io, &mut self.buffer).await?);
+        }
+        Ok(replies)
     }
 }

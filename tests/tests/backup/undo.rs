@@ -143,3 +143,42 @@ async fn the_second_of_two_deletions_is_undone_alone() {
     backup(&cluster, "restore --at before-loss --keys * --yes").await.ok();
     play(&mut client, "GET user:0 => new\nEXISTS trial:0 => 0\nDBSIZE => 200").await;
 }
+
+#[tokio::test]
+async fn undo_passes_over_a_flush_of_nothing_and_brings_a_busy_queue_back_beside_its_successor() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Setup::directory(&archive).groups(2).start().await;
+    begin_slowly(&cluster).await;
+    let mut client = cluster.connect().await;
+    let script = "SET user 1, RPUSH jobs a b, FLUSHALL, RPUSH jobs c, SELECT 5, FLUSHDB, MULTI, FLUSHDB, EXEC, SELECT 0";
+    send_all(&mut client, lines(script)).await;
+    let said = backup(&cluster, "restore --at before-loss --keys * --yes").await.ok();
+    assert!(
+        said.contains("restored 1 key") && said.contains("--prefix") && said.contains("    jobs\n"),
+        "{said}"
+    );
+    backup(&cluster, "restore --at before-loss --keys jobs --prefix old: --yes").await.ok();
+    play(&mut client, "GET user => 1\nLRANGE jobs 0 -1 => [c]\nLRANGE old:jobs 0 -1 => [a b]").await;
+
+    send_all(&mut client, lines("FLUSHALL, SET few 1, FLUSHALL")).await;
+    let preview = backup(&cluster, "restore --at before-loss --keys * --dry-run").await;
+    assert!(preview.stderr.contains("keys also vanished"), "{preview:?}");
+}
+
+#[tokio::test]
+async fn a_cluster_with_backups_takes_those_of_another_only_on_request() {
+    let archive = tempfile::tempdir().unwrap();
+    let setup = Setup::directory(&archive);
+    let (own, other) = tokio::join!(setup.start(), setup.start());
+    for (cluster, write) in [(&other, "SET owner other"), (&own, "SET owner own")] {
+        send_all(&mut cluster.connect().await, lines(write)).await;
+        moments::wait_for_archive(cluster).await;
+        backup(cluster, "now").await.ok();
+    }
+    let (mut client, id) = (own.connect().await, own.state().await.unwrap().cluster_id);
+    play(&mut client, "FLUSHALL => OK").await;
+    let refusal = backup(&own, "restore").await.failed();
+    assert!(refusal.contains(&format!("this cluster, {id}")) && refusal.contains("--from"), "{refusal}");
+    backup(&own, &format!("restore --from {id}")).await.ok();
+    play(&mut client, "GET owner => own").await;
+}

@@ -7,15 +7,19 @@ use miraft_tests::{
     cluster::metrics::{http_get, led_groups},
     disk::Disk,
     hosts::Hosts,
+    memory_limit::MemoryLimit,
     network::{Network, PREFIX},
     resp::Connection,
     wait,
 };
 
 pub const ALL: [u8; 3] = [1, 2, 3];
+/// A fourth machine, which runs only while it stands in for a retired one.
+pub const SPARE: u8 = 4;
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const DISK_BYTES: u64 = 1 << 30;
 pub const RESERVE_BYTES: u64 = 64 << 20;
+pub const META_HTTP_PORT: u16 = 9300;
 pub const STORAGE_HTTP_PORT: u16 = 9400;
 pub const PROXY_HTTP_PORT: u16 = 9379;
 /// The environment variable that makes this program a storage node with a planted bug, on the directory that it
@@ -27,6 +31,10 @@ pub const PLANTED_DIR: &str = "PLANTED_STORAGE_DIR";
 pub struct Setup {
     /// Further environment variables of every server.
     pub variables: Vec<(&'static str, &'static str)>,
+    /// The memory of each machine, which also holds its disk.
+    pub memory_bytes: Option<u64>,
+    /// The directory for backups.
+    pub archive: Option<tempfile::TempDir>,
     /// True if each machine has a small disk in memory, which can fill up.
     pub has_disks: bool,
     /// True if each machine runs a storage node with a planted bug instead of the server's own.
@@ -38,14 +46,15 @@ pub struct Machines {
     pub hosts: Hosts,
     pub network: Network,
     disks: Vec<Disk>,
-    clocks: [Clock; 3],
+    limits: Vec<MemoryLimit>,
+    clocks: [Clock; 4],
     setup: Setup,
 }
 
 impl Machines {
     /// Forms the cluster. Returns `None` if this machine does not allow namespaces or mounts.
     pub async fn start(setup: Setup) -> Option<Self> {
-        let network = Network::new(3)?;
+        let network = Network::new(SPARE)?;
         let hosts = Hosts::at(PREFIX, 3);
         let mut disks = Vec::new();
         for host in ALL.into_iter().filter(|_| setup.has_disks) {
@@ -53,8 +62,13 @@ impl Machines {
             std::os::unix::fs::symlink(&disk.place, hosts.data_dir(host)).unwrap();
             disks.push(disk);
         }
-        let clocks = ALL.map(|host| Clock::new(hosts.dir(), &format!("clock{host}")));
-        let mut machines = Self { hosts, network, disks, clocks, setup };
+        let clocks = [1, 2, 3, SPARE].map(|host| Clock::new(hosts.dir(), &format!("clock{host}")));
+        let limits = (1..=SPARE).filter_map(|_| setup.memory_bytes).map(MemoryLimit::new);
+        let Some(limits) = limits.collect() else {
+            test_kit::skip("cannot create a control group");
+            return None;
+        };
+        let mut machines = Self { limits, hosts, network, disks, clocks, setup };
         ALL.into_iter().for_each(|host| machines.boot(host));
         for host in ALL {
             machines.hosts.wait_for_vote(host).await;
@@ -67,8 +81,10 @@ impl Machines {
     pub fn boot(&mut self, host: u8) {
         let mut server = self.hosts.server(host);
         server.envs(self.setup.variables.iter().copied());
+        server.envs(self.setup.archive.iter().map(|dir| ("MIRAFT_STORAGE_ARCHIVE", dir.path())));
         server.env("MIRAFT_PROXY_PROTECTED_MODE", "false");
         server.env("MIRAFT_PROXY_HTTP_LISTEN", address(host, PROXY_HTTP_PORT));
+        server.env("MIRAFT_META_HTTP_LISTEN", address(host, META_HTTP_PORT));
         server.env("MIRAFT_STORAGE_HTTP_LISTEN", address(host, STORAGE_HTTP_PORT));
         if self.setup.has_disks {
             server.env("MIRAFT_STORAGE_DISK_RESERVE_BYTES", RESERVE_BYTES.to_string());
@@ -86,6 +102,9 @@ impl Machines {
 
     fn spawn(&mut self, host: u8, mut command: Command) {
         command.envs(self.clock(host).variables());
+        if let Some(limit) = self.limits.get(usize::from(host) - 1) {
+            command = limit.around(&command);
+        }
         self.network.place(host, &mut command);
         self.hosts.spawn(host, command);
     }
@@ -98,9 +117,9 @@ impl Machines {
         &self.disks[usize::from(host) - 1]
     }
 
-    /// Waits until every storage node has caught up and every proxy serves.
+    /// Waits until every meta node and storage node has caught up and every proxy serves.
     pub async fn wait_until_whole(&self) {
-        for port in [STORAGE_HTTP_PORT, PROXY_HTTP_PORT] {
+        for port in [META_HTTP_PORT, STORAGE_HTTP_PORT, PROXY_HTTP_PORT] {
             for at in ALL.map(|host| address(host, port)) {
                 let is_ready = async || http_get(&at, "/readyz").await.map_err(|error| self.with_logs(error));
                 wait::until(&format!("{at} is ready"), TIMEOUT, is_ready).await;
@@ -125,9 +144,22 @@ impl Machines {
         self.leader_among(&ALL).await
     }
 
+    /// Repeats a command of `miraft` until it succeeds, and returns its JSON.
+    pub async fn operate(&self, words: &str) -> serde_json::Value {
+        wait::until(words, TIMEOUT, async || try_to_operate(words).await.map_err(|said| self.with_logs(said)))
+            .await
+    }
+
     fn with_logs(&self, complaint: impl std::fmt::Display) -> String {
         format!("{complaint}\n{}", self.hosts.logs())
     }
+}
+
+/// Runs a command of `miraft` while the test's clients go on, and returns its JSON.
+pub async fn try_to_operate(words: &str) -> Result<serde_json::Value, String> {
+    let line = format!("{words} --json --meta {}", ALL.map(|host| address(host, 7300)).join(","));
+    let shown = tokio::task::spawn_blocking(move || miraft_tests::miraft(line.split(' '))).await.unwrap()?;
+    serde_json::from_str(&shown).map_err(|error| format!("{error}: {shown}"))
 }
 
 pub fn address(host: u8, port: u16) -> String {

@@ -1,11 +1,14 @@
 //! Runs three real `miraft server`, each in a network namespace with its own disk and clock, and breaks one
 //! machine at a time.
 
+mod chores;
 mod failover_times;
 mod full_load;
 mod half_dead;
+mod large_values;
 mod machines;
 mod model;
 mod nemesis;
+mod promises;
 mod storm;
 mod workload;

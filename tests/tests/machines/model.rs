@@ -39,6 +39,8 @@ pub enum Action {
     },
     /// Reads the accounts, the lengths of the lists, the lock, and a key that must not expire.
     Audit,
+    /// Reads the length of the log with a plain command.
+    Count,
     /// Waits for the oldest job of `jobs` and moves it to `worked`. A blocking command is not in the log.
     Work,
 }
@@ -55,6 +57,8 @@ pub enum Outcome {
 #[derive(Debug, Clone)]
 pub struct Record {
     pub id: u64,
+    /// The id of the first transaction in its pipeline.
+    pub pipeline: u64,
     pub action: Action,
     pub outcome: Outcome,
     pub called: Instant,
@@ -121,7 +125,7 @@ impl Model {
             Action::Unlock { client } => {
                 u8::from(self.lock.take_if(|holder| *holder == client).is_some()).to_string()
             }
-            Action::Audit | Action::Work => unreachable!("it does not write to the log"),
+            Action::Audit | Action::Count | Action::Work => unreachable!("it does not write to the log"),
         };
         self.logged += 1;
         format!("[{replies} {}]", self.logged)
@@ -167,10 +171,12 @@ pub fn check(records: &[Record], stored: &Stored) -> Result<(), String> {
         let Outcome::Done(reply) = &record.outcome else { continue };
         match record.action {
             Action::Work => {}
-            Action::Audit => {
+            Action::Audit | Action::Count => {
                 let length =
                     reply.trim_end_matches(']').rsplit(' ').next().and_then(|last| last.parse().ok());
-                let length = length.filter(|&length: &usize| audits.get(length) == Some(reply));
+                let length = length.filter(|&length: &usize| {
+                    audits.get(length).is_some_and(|audit| audit == reply || record.action == Action::Count)
+                });
                 places
                     .insert(record.id, 2 * length.ok_or(format!("read a state that never was: {record:?}"))?);
             }
@@ -187,6 +193,7 @@ pub fn check(records: &[Record], stored: &Stored) -> Result<(), String> {
         ));
     }
     check_real_time(records, &places)?;
+    check_pipelines(&by_id, &places)?;
     check_work(records, stored, &model.enqueued)
 }
 
@@ -202,6 +209,16 @@ fn check_real_time(records: &[Record], places: &BTreeMap<u64, usize>) -> Result<
             return Err(format!("stale: {earlier:?} did not see {record:?}"));
         }
         last_called = last_called.filter(|last| last.called > record.called).or(Some(record));
+    }
+    Ok(())
+}
+
+/// Checks that the transactions of each pipeline, whose ids are consecutive, took effect in their order.
+fn check_pipelines(by_id: &BTreeMap<u64, &Record>, places: &BTreeMap<u64, usize>) -> Result<(), String> {
+    for ((first, earlier), (second, later)) in places.iter().zip(places.iter().skip(1)) {
+        if by_id[first].pipeline == by_id[second].pipeline && earlier > later {
+            return Err(format!("out of order: {:?} overtook {:?}", by_id[second], by_id[first]));
+        }
     }
     Ok(())
 }
@@ -232,7 +249,7 @@ fn every_kind_of_violation_is_found() {
     let record = |(id, (action, reply)): (u64, (Action, &str))| {
         let called = start + std::time::Duration::from_secs(2 * id);
         let returned = called + std::time::Duration::from_secs(1);
-        Record { id, action, outcome: Outcome::Done(reply.to_owned()), called, returned }
+        Record { id, pipeline: id, action, outcome: Outcome::Done(reply.to_owned()), called, returned }
     };
     let audit = "[-5 5 nil nil 0 0 0 1 0 nil held 2]";
     let history = [
@@ -255,7 +272,10 @@ fn every_kind_of_violation_is_found() {
         Outcome::Done(reply.to_owned())
     }
     type Damage = fn(&mut Vec<Record>, &mut Stored);
-    let cases: [(&str, Damage); 10] = [
+    let cases: [(&str, Damage); 11] = [
+        ("out of order", |records, _| {
+            records[2] = Record { id: 3, action: Action::Count, outcome: done("1"), ..records[1].clone() }
+        }),
         ("executed twice", |_, stored| stored.log.push(2)),
         ("acknowledged but lost", |_, stored| stored.log.truncate(1)),
         ("refused but executed", |records, _| records[1].outcome = Outcome::Refused),

@@ -1,11 +1,16 @@
 //! The faults of one machine, and their random choice.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
-use miraft_tests::{network::PREFIX, sim::rng::Rng};
+use miraft_tests::{
+    cluster::metrics::led_groups,
+    damage::{self, Harm},
+    network::PREFIX,
+    sim::rng::Rng,
+};
 use tokio::time::sleep;
 
-use crate::machines::{DISK_BYTES, Machines, RESERVE_BYTES, others};
+use crate::machines::{ALL, DISK_BYTES, Machines, RESERVE_BYTES, SPARE, STORAGE_HTTP_PORT, address, others};
 
 /// The shortest and the longest duration of a fault, in milliseconds. The longer ones cut a proxy off.
 const DURATION_MS: (u64, u64) = (1500, 5500);
@@ -24,20 +29,28 @@ pub enum Fault {
     FullDisk,
     /// The machine's clock is wrong, and after its correction that of another machine.
     WrongClocks,
+    /// One of the machine's files gets a flipped bit, or is cut.
+    Damage,
+    /// The machine is retired in favour of the spare one, and comes back empty to take that one's place.
+    Retirement,
 }
 
 /// Returns every kind of fault once, in random order.
 pub fn shuffled(rng: &mut Rng) -> Vec<Fault> {
     use Fault::*;
-    let mut faults = vec![Kill, Pause, Isolation, OneWay, FullDisk, WrongClocks];
+    let mut faults = vec![Kill, Pause, Isolation, OneWay, FullDisk, WrongClocks, Damage, Retirement];
     (1..faults.len()).for_each(|last| faults.swap(last, rng.below(last + 1)));
     faults
 }
 
-/// Returns the machine for the next fault, which is mostly the leader.
-pub async fn victim(machines: &Machines, rng: &mut Rng) -> u8 {
-    let leader = machines.leader().await;
-    if rng.one_in(4) { *rng.pick(&others(leader)) } else { leader }
+/// Returns the machine for the next fault, which mostly leads a group.
+pub async fn victim(rng: &mut Rng) -> u8 {
+    let mut lots = ALL.to_vec();
+    for host in ALL {
+        let led = led_groups(&address(host, STORAGE_HTTP_PORT)).await.unwrap_or_default();
+        lots.extend(std::iter::repeat_n(host, 4 * led.len()));
+    }
+    *rng.pick(&lots)
 }
 
 /// Injects a fault on `host`, ends it after a while, and waits until the cluster is whole again.
@@ -85,10 +98,28 @@ pub async fn inflict(machines: &mut Machines, fault: Fault, host: u8, rng: &mut 
             machines.disk(host).leave(room);
             sleep(duration).await;
             machines.disk(host).resize(DISK_BYTES);
-            // A server may stop on a disk without any room. Its supervisor would start it again.
-            if room == 0 {
+        }
+        Fault::Damage => {
+            let kinds = Vec::from_iter(damage::kinds(&machines.hosts.data_dir(host)).into_values());
+            let files = rng.pick(&kinds);
+            let (file, harm, restarts) = (rng.pick(files), Harm::random(rng), rng.one_in(2));
+            eprintln!("  {harm:?} in {}, with a restart: {restarts}", file.display());
+            harm.inflict(file);
+            if restarts {
                 machines.hosts.kill(host);
                 machines.boot(host);
+            }
+            machines.operate("cluster verify").await;
+        }
+        Fault::Retirement => {
+            for (comes, goes) in [(SPARE, host), (host, SPARE)] {
+                machines.boot(comes);
+                machines.hosts.client(comes).await;
+                machines.operate(&format!("cluster retire {PREFIX}{goes} --yes")).await;
+                machines.hosts.kill(goes);
+                for entry in fs::read_dir(machines.hosts.data_dir(goes)).unwrap().flatten() {
+                    fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path())).unwrap();
+                }
             }
         }
         Fault::WrongClocks => {

@@ -1,6 +1,7 @@
-//! Sends transactions over several keys through all machines while one machine after another fails.
+//! The test with everything on: clients check their replies against a model, while slots move, backups are made, and one
+//! machine after another fails. Each new feature joins it, as a client, a chore or a fault.
 //!
-//! A run prints its seed. `MIRAFT_STORM_SEED` repeats that run's faults and each client's transactions, but not
+//! A run prints its seed. `MIRAFT_STORM_SEED` repeats that run's random numbers, but not
 //! their timing. The slow tier runs fifteen rounds of faults instead of one.
 
 use std::path::Path;
@@ -12,7 +13,10 @@ use planted::{Bug, Planted};
 use storage_node::TestSwitches;
 
 use crate::{
-    machines::{ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, connect, others},
+    chores, large_values,
+    machines::{
+        ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, ask, connect, others,
+    },
     model::{self, Outcome},
     nemesis,
     workload::{Workload, read_back},
@@ -21,6 +25,16 @@ use crate::{
 const CLIENTS_PER_HOST: u8 = 2;
 /// The number of transactions that must be acknowledged before each fault and after the last one.
 const FLOWING: usize = 100;
+/// The options that make the servers short of memory and of log, and moves last long enough to meet a fault.
+const TIGHT: [(&str, &str); 7] = [
+    ("MIRAFT_STORAGE_BLOCK_CACHE_BYTES", "1MiB"),
+    ("MIRAFT_STORAGE_DELTA_BYTES", "1MiB"),
+    ("MIRAFT_STORAGE_CHECKPOINT_LOG_BYTES", "4MiB"),
+    ("MIRAFT_STORAGE_LOG_KEEP_ENTRIES", "500"),
+    ("MIRAFT_STORAGE_MOVE_RATE", "1MiB"),
+    ("MIRAFT_PROXY_MAXMEMORY", "100MiB"),
+    ("MIRAFT_PROXY_MAXMEMORY_POLICY", "allkeys-lru"),
+];
 
 fn seed() -> u64 {
     let given = std::env::var("MIRAFT_STORM_SEED").ok().map(|seed| seed.parse().expect("a number"));
@@ -58,22 +72,37 @@ async fn flowing(workload: &Workload) {
 
 // covers: R1, R2
 #[tokio::test]
-async fn transactions_survive_the_faults_of_one_machine_after_another() {
-    let Some(mut machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else {
-        return;
+async fn the_guarantees_hold_with_everything_on() {
+    let setup = Setup {
+        has_disks: true,
+        memory_bytes: Some(512 << 20),
+        variables: TIGHT.into(),
+        archive: tempfile::tempdir().ok(),
+        ..Setup::default()
     };
+    let Some(mut machines) = Machines::start(setup).await else { return };
+    machines.operate("backup policy --moment-every 1s --yes").await;
     let (seed, rounds) = (seed(), test_kit::by_tier(1, 15));
     let mut rng = Rng::new(seed, "faults");
     let checked = storm(seed, async |workload| {
-        for _ in 0..rounds {
-            for fault in nemesis::shuffled(&mut rng) {
-                let host = nemesis::victim(&machines, &mut rng).await;
-                nemesis::inflict(&mut machines, fault, host, &mut rng).await;
-                flowing(workload).await;
+        let faults = async {
+            for _ in 0..rounds {
+                for fault in nemesis::shuffled(&mut rng) {
+                    chores::begin(&machines, &mut rng).await;
+                    nemesis::inflict(&mut machines, fault, nemesis::victim(&mut rng).await, &mut rng).await;
+                    flowing(workload).await;
+                }
             }
-        }
+            chores::finish(&machines).await;
+            workload.is_over.set(true);
+        };
+        let clients =
+            ALL.map(|host| large_values::client(workload, host, Rng::new(seed, &format!("large {host}"))));
+        let ((), seen) = tokio::join!(faults, join_all(clients));
+        assert!(seen.iter().all(|seen| seen.renamed > 0 && seen.expired > 0), "{seen:?}");
     })
     .await;
+    assert!(ask(1, "INFO stats").await.contains("evicted_keys:0"));
     if let Err(violation) = checked {
         panic!("{}\nseed {seed}: {violation}", machines.hosts.logs());
     }

@@ -1,4 +1,5 @@
-//! Clients that send the transactions of [`crate::model`] as MULTI blocks and as scripts, and record the outcomes.
+//! Clients that send the transactions of [`crate::model`] as MULTI blocks and as pipelines of scripts, and record the
+//! outcomes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,24 +26,28 @@ const TTL_S: &str = "86400";
 const REFUSALS: [&str; 8] =
     ["CLUSTERDOWN", "OVERLOADED", "MISCONF", "OOM", "BUSY", "LOADING", "TRYAGAIN", "EXECABORT"];
 
+/// The hash tag of all keys, which keeps them in one group through every move.
+pub const TAG: &str = "{storm}";
+
 /// The shared state of all clients.
 #[derive(Default)]
 pub struct Workload {
     pub records: RefCell<Vec<Record>>,
     pub is_over: Cell<bool>,
     last_id: Cell<u64>,
+    done: Cell<usize>,
 }
 
 impl Workload {
     pub async fn prepare(connection: &mut Connection) {
-        assert_eq!(run(connection, &format!("SET lease held EX {TTL_S}")).await, "OK");
+        assert_eq!(run(connection, &format!("SET {TAG}lease held EX {TTL_S}")).await, "OK");
     }
 
     /// Sends random transactions to `host` until the workload is over.
     pub async fn client(&self, host: u8, client: u8, mut rng: Rng) {
-        self.repeat(host, || {
+        let choose = |rng: &mut Rng| {
             let (from, step) = (rng.below(ACCOUNTS), 1 + rng.below(ACCOUNTS - 1));
-            let action = match rng.below(7) {
+            match rng.below(8) {
                 0 => Action::Append { first: from % LISTS, second: (from + 1) % LISTS },
                 1 => {
                     Action::Transfer { from, to: (from + step) % ACCOUNTS, amount: rng.range(1, 100) as i64 }
@@ -51,37 +56,55 @@ impl Workload {
                 3 => Action::Take,
                 4 => Action::Lock { client },
                 5 => Action::Unlock { client },
+                6 => Action::Count,
                 _ => Action::Audit,
-            };
-            (action, rng.one_in(2))
+            }
+        };
+        self.repeat(host, || {
+            let scripts = rng.below(2) * (1 + rng.below(6));
+            ((0..scripts.max(1)).map(|_| choose(&mut rng)).collect(), scripts > 0)
         })
         .await;
     }
 
     /// Takes jobs at `host` with a blocking command until the workload is over.
     pub async fn worker(&self, host: u8) {
-        self.repeat(host, || (Action::Work, false)).await;
+        self.repeat(host, || (vec![Action::Work], false)).await;
     }
 
-    /// Sends the actions that `choose` returns, each with true if it is to be a script.
-    async fn repeat(&self, host: u8, mut choose: impl FnMut() -> (Action, bool)) {
+    /// Sends the actions that `choose` returns, with true if they are to be a pipeline of scripts.
+    async fn repeat(&self, host: u8, mut choose: impl FnMut() -> (Vec<Action>, bool)) {
         while !self.is_over.get() {
             sleep(PAUSE).await;
             let Ok(mut connection) = connect(host).await else { continue };
             while !self.is_over.get() {
-                let (action, as_script) = choose();
-                let (id, called) = (self.last_id.get() + 1, Instant::now());
-                self.last_id.set(id);
-                let reply = send(&mut connection, id, action, as_script).await;
-                let outcome = reply.as_ref().map_or(Outcome::Unknown, outcome_of);
-                self.records.borrow_mut().push(Record {
-                    id,
-                    action,
-                    outcome,
-                    called,
-                    returned: Instant::now(),
-                });
-                if reply.is_err() {
+                let (actions, as_scripts) = choose();
+                let (pipeline, called) = (self.last_id.get() + 1, Instant::now());
+                self.last_id.update(|id| id + actions.len() as u64);
+                let replies = match as_scripts {
+                    true => {
+                        connection
+                            .pipeline(&Vec::from_iter(
+                                (pipeline..).zip(&actions).map(|(id, &action)| as_script(id, action)),
+                            ))
+                            .await
+                    }
+                    false => send(&mut connection, pipeline, actions[0]).await.map(|reply| vec![reply]),
+                };
+                for (at, action) in actions.into_iter().enumerate() {
+                    let outcome =
+                        replies.as_ref().map_or(Outcome::Unknown, |replies| outcome_of(&replies[at]));
+                    self.done.update(|done| done + usize::from(matches!(outcome, Outcome::Done(_))));
+                    self.records.borrow_mut().push(Record {
+                        id: pipeline + at as u64,
+                        pipeline,
+                        action,
+                        outcome,
+                        called,
+                        returned: Instant::now(),
+                    });
+                }
+                if replies.is_err() {
                     break;
                 }
                 sleep(PAUSE).await;
@@ -91,11 +114,11 @@ impl Workload {
 
     /// Returns the number of transactions that were acknowledged.
     pub fn done(&self) -> usize {
-        self.records.borrow().iter().filter(|record| matches!(record.outcome, Outcome::Done(_))).count()
+        self.done.get()
     }
 }
 
-fn outcome_of(reply: &Value) -> Outcome {
+pub fn outcome_of(reply: &Value) -> Outcome {
     match reply {
         Value::Error(text) if text.starts_with("UNKNOWN") => Outcome::Unknown,
         Value::Error(text) if REFUSALS.iter().any(|code| text.starts_with(code)) => Outcome::Refused,
@@ -110,26 +133,28 @@ fn outcome_of(reply: &Value) -> Outcome {
 fn commands(id: u64, action: Action) -> Vec<String> {
     let mut commands = match action {
         Action::Append { first, second } => {
-            vec![format!("RPUSH list{first} {id}"), format!("RPUSH list{second} {id}")]
+            vec![format!("RPUSH {TAG}list{first} {id}"), format!("RPUSH {TAG}list{second} {id}")]
         }
         Action::Transfer { from, to, amount } => {
-            vec![format!("DECRBY account{from} {amount}"), format!("INCRBY account{to} {amount}")]
+            vec![format!("DECRBY {TAG}account{from} {amount}"), format!("INCRBY {TAG}account{to} {amount}")]
         }
-        Action::Enqueue => vec![format!("RPUSH todo {id}"), format!("RPUSH jobs {id}")],
-        Action::Take => vec!["LMOVE todo taken LEFT RIGHT".to_owned()],
-        Action::Lock { client } => vec![format!("SET lock {client} NX EX {TTL_S}")],
-        Action::Unlock { .. } => vec!["DEL lock".to_owned()],
+        Action::Enqueue => vec![format!("RPUSH {TAG}todo {id}"), format!("RPUSH {TAG}jobs {id}")],
+        Action::Take => vec![format!("LMOVE {TAG}todo {TAG}taken LEFT RIGHT")],
+        Action::Lock { client } => vec![format!("SET {TAG}lock {client} NX EX {TTL_S}")],
+        Action::Unlock { .. } => vec![format!("DEL {TAG}lock")],
         Action::Audit => return audit(),
-        Action::Work => return vec!["BLMOVE jobs worked LEFT RIGHT 0.3".to_owned()],
+        Action::Count => return vec![format!("LLEN {TAG}log")],
+        Action::Work => return vec![format!("BLMOVE {TAG}jobs {TAG}worked LEFT RIGHT 0.3")],
     };
-    commands.push(format!("RPUSH log {id}"));
+    commands.push(format!("RPUSH {TAG}log {id}"));
     commands
 }
 
 fn audit() -> Vec<String> {
-    let accounts = (0..ACCOUNTS).map(|account| format!("GET account{account}"));
-    let lists = (0..LISTS).map(|list| format!("LLEN list{list}"));
-    let rest = ["LLEN todo", "LLEN taken", "GET lock", "GET lease", "LLEN log"].map(str::to_owned);
+    let accounts = (0..ACCOUNTS).map(|account| format!("GET {TAG}account{account}"));
+    let lists = (0..LISTS).map(|list| format!("LLEN {TAG}list{list}"));
+    let rest = ["LLEN todo", "LLEN taken", "GET lock", "GET lease", "LLEN log"]
+        .map(|read| read.replace(' ', &format!(" {TAG}")));
     accounts.chain(lists).chain(rest).collect()
 }
 
@@ -138,12 +163,12 @@ fn audit() -> Vec<String> {
 fn script(action: Action) -> &'static str {
     match action {
         Action::Take => {
-            "local job = redis.call('LPOP', 'todo')
-             if job then redis.call('RPUSH', 'taken', job) end
+            "local job = redis.call('LPOP', KEYS[1] .. 'todo')
+             if job then redis.call('RPUSH', KEYS[1] .. 'taken', job) end
              return {job, call(ARGV[2])}"
         }
         Action::Unlock { .. } => {
-            "return {redis.call('GET', 'lock') == ARGV[3] and redis.call('DEL', 'lock') or 0, call(ARGV[2])}"
+            "return {redis.call('GET', KEYS[1] .. 'lock') == ARGV[3] and redis.call('DEL', KEYS[1] .. 'lock') or 0, call(ARGV[2])}"
         }
         _ => {
             "local replies = {} for at, words in ipairs(ARGV) do replies[at] = call(words) end return replies"
@@ -158,23 +183,31 @@ const CALL: &str = "local function call(words)
     return redis.call(unpack(command))
 end";
 
-async fn send(connection: &mut Connection, id: u64, action: Action, as_script: bool) -> io::Result<Value> {
+/// Encodes a transaction as one command.
+fn as_script(id: u64, action: Action) -> Vec<u8> {
     let mut commands = commands(id, action);
-    if action == Action::Work {
+    let name = match action {
+        Action::Count => return encode(commands[0].split(' ')),
+        Action::Audit => "EVAL_RO",
+        _ => "EVAL",
+    };
+    let mut words =
+        vec![name.to_owned(), format!("{CALL}\n{}", script(action)), "1".to_owned(), TAG.to_owned()];
+    words.append(&mut commands);
+    if let Action::Unlock { client } = action {
+        words.push(client.to_string());
+    }
+    encode(words)
+}
+
+async fn send(connection: &mut Connection, id: u64, action: Action) -> io::Result<Value> {
+    let commands = commands(id, action);
+    if matches!(action, Action::Work | Action::Count) {
         return connection.run(&commands[0]).await;
     }
-    if as_script {
-        let name = if action == Action::Audit { "EVAL_RO" } else { "EVAL" };
-        let mut words =
-            vec![name.to_owned(), format!("{CALL}\n{}", script(action)), "1".to_owned(), "log".to_owned()];
-        words.append(&mut commands);
-        if let Action::Unlock { client } = action {
-            words.push(client.to_string());
-        }
-        return connection.call(words).await;
-    }
     if let Action::Unlock { client } = action {
-        let replies = connection.pipeline(&[encode(["WATCH", "lock"]), encode(["GET", "lock"])]).await?;
+        let replies =
+            connection.pipeline(&["WATCH", "GET"].map(|name| encode([name, &format!("{TAG}lock")]))).await?;
         if replies[0].error().is_some() || replies[1].text() != client.to_string() {
             connection.run("UNWATCH").await?;
             return Ok(Value::Nil);
@@ -194,7 +227,7 @@ async fn send(connection: &mut Connection, id: u64, action: Action, as_script: b
 pub async fn read_back(connection: &mut Connection) -> io::Result<Stored> {
     let names = ["log", "worked", "jobs", "todo", "taken"].map(str::to_owned);
     let names = names.into_iter().chain((0..LISTS).map(|list| format!("list{list}")));
-    let reads = names.map(|name| format!("LRANGE {name} 0 -1")).chain(audit());
+    let reads = names.map(|name| format!("LRANGE {TAG}{name} 0 -1")).chain(audit());
     let all = ["MULTI".to_owned()].into_iter().chain(reads).chain(["EXEC".to_owned()]);
     let replies = connection.pipeline(&all.map(|words| encode(words.split(' '))).collect::<Vec<_>>()).await?;
     let reply = replies.last().unwrap();

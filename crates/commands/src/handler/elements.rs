@@ -90,11 +90,15 @@ pub fn choose(
 ) -> Result<Vec<Element>, CommandError> {
     let mut random = Random::new(cx.seed);
     let limit = usize::try_from(count.unsigned_abs()).map_err(|_| CommandError::OutOfRange)?;
-    Ok(match count {
+    let chosen = match count {
         0.. => elements.sample(kv, limit, &mut random)?,
         _ if limit > REPEATED_MAX && !elements.is_empty()? => return Err(CommandError::OutOfRange),
         _ => elements.pick_many(kv, limit, &mut random)?,
-    })
+    };
+    // Repeated elements share their bytes, but a reply copies them.
+    let reply_bytes = |element: &Element| 2 * size_of::<resp::Reply>() + element.name.len();
+    datatypes::memory::check(chosen.iter().map(reply_bytes).sum())?;
+    Ok(chosen)
 }
 
 /// The result of one HSCAN, SSCAN or ZSCAN step.

@@ -101,7 +101,11 @@ impl ReplyBound {
 
     fn add_bytes(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes <= DOCUMENT_BYTES_MAX { Ok(()) } else { Err(JsonError::TooMuchWork) }
+        if self.bytes <= DOCUMENT_BYTES_MAX {
+            MemoryBudget::default().add(self.bytes)
+        } else {
+            Err(JsonError::TooMuchWork)
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use resp::Reply;
 use self::options::Options;
 use self::pattern::Pattern;
 use self::source::Source;
-use super::{Outcome, RESULT_BYTES_MAX, bulk_or_null, count, keyspace, remove};
+use super::{Outcome, bulk_or_null, count, keyspace, remove};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern …]] [ASC | DESC]
@@ -76,14 +76,13 @@ fn sorted(
         return Ok(chosen.into_iter().map(Some).collect());
     }
     // Each GET pattern multiplies the size of the result, so check the size limit first.
-    let places = chosen.len().saturating_mul(options.get.len()).saturating_mul(size_of::<Option<Bytes>>());
-    let mut room = RESULT_BYTES_MAX.checked_sub(places).ok_or(CommandError::TooMuchAtOnce)?;
-    let mut found = Vec::new();
+    datatypes::memory::check_for::<(Option<Bytes>, Reply)>(chosen.len().saturating_mul(options.get.len()))?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
     for element in &chosen {
         for pattern in &options.get {
             let value = pattern.lookup(kv, element, cx)?;
-            let bytes = value.as_ref().map_or(0, Bytes::len);
-            room = room.checked_sub(bytes).ok_or(CommandError::TooMuchAtOnce)?;
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            datatypes::memory::check(bytes)?;
             found.push(value);
         }
     }

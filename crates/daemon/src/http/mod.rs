@@ -18,7 +18,7 @@ use axum::{
     extract::{ConnectInfo, connect_info::Connected},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{get, put},
     serve::IncomingStream,
 };
 use prometheus_client::{
@@ -57,10 +57,10 @@ impl Site {
 
     /// Returns the site of a process whose `roles` add themselves to `parts`.
     pub fn of_all(parts: Parts, roles: Vec<Role>) -> Self {
-        Self { parts, roles, pages: Router::new() }
+        Self { parts, roles, pages: without_console() }
     }
 
-    /// Adds further routes. Their handlers can extract a `ConnectInfo<Peer>`.
+    /// Adds the routes of a console, which include `PUT /log-level`. Their handlers can extract a `ConnectInfo<Peer>`.
     pub fn with_pages(self, pages: Router) -> Self {
         Self { pages, ..self }
     }
@@ -97,7 +97,7 @@ fn router(shown: Shown) -> Router {
     let mut router = Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/metrics", get(async move || metrics(&parts, &process)))
-        .route("/log-level", get(log_level).put(put_log_level));
+        .route("/log-level", get(log_level));
     for role in shown.roles.iter().copied().map(Some).chain([None]) {
         let (path, shown) = (role.map(|role| format!("/{role}")).unwrap_or_default(), shown.clone());
         router = router.route(&format!("/readyz{path}"), get(async move || readyz(shown.obstacle(role))));
@@ -130,9 +130,14 @@ async fn log_level() -> Response {
     }
 }
 
+/// Returns the routes that stand in for those of a console.
+pub(crate) fn without_console() -> Router {
+    Router::new().route("/log-level", put(async |ConnectInfo(peer), body: String| put_log_level(peer, &body)))
+}
+
 /// Handles `PUT /log-level`. Only loopback clients may change the level, because remote metrics scrapers
 /// reach this listener too.
-async fn put_log_level(ConnectInfo(peer): ConnectInfo<Peer>, body: String) -> Response {
+pub fn put_log_level(peer: Peer, body: &str) -> Response {
     if !peer.remote.ip().to_canonical().is_loopback() {
         return (StatusCode::FORBIDDEN, "the log level can be changed only from localhost\n").into_response();
     }
@@ -209,8 +214,8 @@ impl axum::serve::Listener for AxumListener {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn the_log_level_is_changed_from_the_same_machine_only() {
+    #[test]
+    fn the_log_level_is_changed_from_the_same_machine_only() {
         for (peer, may) in [
             ("127.0.0.1:5000", true),
             ("[::1]:5000", true),
@@ -219,7 +224,7 @@ mod tests {
             ("[2001:db8::7]:5000", false),
         ] {
             let ends = Peer { remote: peer.parse().unwrap(), local: ([10, 0, 0, 1], 8080).into() };
-            let asked = put_log_level(ConnectInfo(ends), "lots".to_owned()).await;
+            let asked = put_log_level(ends, "lots");
             assert_eq!(asked.status() != StatusCode::FORBIDDEN, may, "{peer}");
         }
     }

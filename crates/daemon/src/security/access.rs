@@ -73,6 +73,7 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.MetaAdmin/StartBackup", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/SetBackupPolicy", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/ForgetArchive", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/Verify", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/Configure", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/SetUser", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/RestoreLibraries", &[Admin]),

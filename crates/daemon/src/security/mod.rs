@@ -47,7 +47,8 @@ struct Inner {
     /// The role of this process, which selects its rows of the access table.
     role: Role,
     tls: Option<Means<Credentials>>,
-    secret: Option<Means<Secret>>,
+    /// The current secret, followed by the old one during a change.
+    secret: Option<Means<Vec<Secret>>>,
     /// The certificate of the HTTP listener, if that uses TLS.
     http: Option<Credentials>,
     /// The earliest times of the next log messages about outgoing and incoming connections.
@@ -99,7 +100,8 @@ impl Security {
         let mut security = Self::default();
         tls.iter().chain(&http).for_each(|credentials| security.watch(credentials));
         let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
-        let secret = options.secret()?.map(|own| Means { own, is_required: options.cluster_secret_required });
+        let secrets = Some(options.secrets()?).filter(|secrets| !secrets.is_empty());
+        let secret = secrets.map(|own| Means { own, is_required: options.cluster_secret_required });
         let has_any = tls.is_some() || secret.is_some() || http.is_some();
         security.inner =
             has_any.then(|| Arc::new(Inner { role, tls, secret, http, log_at: Default::default() }));
@@ -132,7 +134,16 @@ impl Security {
 
     /// Returns the cluster's secret, if this process has it.
     pub fn secret(&self) -> Option<&Secret> {
-        Some(&self.inner.as_ref()?.secret.as_ref()?.own)
+        self.secrets().first()
+    }
+
+    fn secrets(&self) -> &[Secret] {
+        self.inner.as_ref().and_then(|own| own.secret.as_ref()).map_or(&[], |means| &means.own)
+    }
+
+    /// Returns true if the value of the header `authorization` is a valid token.
+    pub fn accepts_token(&self, header: &[u8], clock: &Arc<dyn Clock>) -> bool {
+        Tokens::new(self.secrets().to_vec(), clock.clone()).check(header).is_ok()
     }
 
     pub(crate) fn http(&self) -> Option<Credentials> {
@@ -148,26 +159,27 @@ impl Security {
         role: Role,
     ) -> io::Result<BoxIo> {
         let Some(own) = &self.inner else { return net.dial(addr).await };
-        let (mut tls, mut secret) = (own.tls.as_ref(), own.secret.as_ref());
+        let (mut tls, mut secrets) = (own.tls.as_ref(), self.secrets());
         loop {
             let mut io = net.dial(addr).await?;
             let authenticated = async {
                 if let Some(tls) = tls {
                     io = tls.own.connect(io, role).await?.io;
                 }
-                if let Some(secret) = secret {
-                    secret.own.prove(&mut io, entropy).await?;
+                if let Some(secret) = secrets.first() {
+                    secret.prove(&mut io, entropy).await?;
                 }
                 Ok(io)
             };
             match authenticated.await {
                 Ok(io) => return Ok(io),
                 Err(Failure::Tls(HandshakeError::NotTls)) if !is_required(&own.tls) => tls = None,
-                Err(Failure::Secret(SecretError::Missing)) if !is_required(&own.secret) => secret = None,
+                Err(Failure::Secret(SecretError::Missing)) if !is_required(&own.secret) => secrets = &[],
+                Err(Failure::Secret(SecretError::Wrong)) if secrets.len() > 1 => secrets = &secrets[1..],
                 Err(failure) => {
                     own.log(Direction::Outgoing, addr, &failure);
                     match failure {
-                        Failure::Secret(SecretError::Wrong) if !is_required(&own.secret) => secret = None,
+                        Failure::Secret(SecretError::Wrong) if !is_required(&own.secret) => secrets = &[],
                         _ if failure.is_outage() => return Err(io::Error::other(failure)),
                         _ => return Err(io::Error::new(io::ErrorKind::PermissionDenied, failure)),
                     }
@@ -218,7 +230,7 @@ impl Inner {
         let Some(secret) = &self.secret else { return Ok((io, caller)) };
         let (greeting, mut io) = tls::greeting(io).await?;
         if greeting == SECRET {
-            secret.own.challenge(&mut io, entropy).await?;
+            Secret::challenge(&secret.own, &mut io, entropy).await?;
         } else if secret.is_required {
             caller = Caller::Unproven {
                 caller: Arc::new(caller),

@@ -52,8 +52,12 @@ macro_rules! server_options {
             cluster_secret: Option<$crate::security::Secret> = None,
             /// Path of a file that holds `cluster_secret`. It is read at start-up.
             cluster_secret_file: Option<std::path::PathBuf> = None,
+            /// A second secret that is valid too, while the cluster changes from it to `cluster_secret`.
+            old_cluster_secret: Option<$crate::security::Secret> = None,
+            /// Path of a file that holds `old_cluster_secret`.
+            old_cluster_secret_file: Option<std::path::PathBuf> = None,
             /// Refuse processes that do not know the secret, if one is set. Turn this off while the secret is
-            /// introduced or changed.
+            /// introduced.
             cluster_secret_required: bool = true,
             /// Let a meta or storage node listen beyond loopback with neither a secret nor `tls_cluster`, so that
             /// anyone who reaches it can read and change all data. If false, it refuses to start.
@@ -119,6 +123,17 @@ impl Options {
                 "cluster_secret_file",
                 "conflicts with `cluster_secret`: set only one of them",
             ),
+            (
+                self.old_cluster_secret.is_some() && self.old_cluster_secret_file.is_some(),
+                "old_cluster_secret_file",
+                "conflicts with `old_cluster_secret`: set only one of them",
+            ),
+            (
+                (self.old_cluster_secret.is_some() || self.old_cluster_secret_file.is_some())
+                    && !self.has_secret(),
+                "cluster_secret",
+                "is needed beside `old_cluster_secret`: give the new secret",
+            ),
         ];
         rules.into_iter().filter(|rule| rule.0).map(|(_, key, advice)| (key, advice.to_owned())).collect()
     }
@@ -132,7 +147,7 @@ impl Options {
         if let Some(files) = self.http_files() {
             inspection.certificate("tls_http", Credentials::load(files, clock));
         }
-        if let Err(error) = self.secret() {
+        if let Err(error) = self.secrets() {
             inspection.report("cluster_secret_file", error);
         }
     }
@@ -182,12 +197,21 @@ impl Options {
         })
     }
 
-    /// Returns the cluster's secret, reading its file if one is named.
-    pub(super) fn secret(&self) -> anyhow::Result<Option<Secret>> {
-        let Some(path) = &self.cluster_secret_file else { return Ok(self.cluster_secret.clone()) };
+    /// Returns the valid secrets, the current one first. Reads their files if any are named.
+    pub(super) fn secrets(&self) -> anyhow::Result<Vec<Secret>> {
+        [
+            (&self.cluster_secret, &self.cluster_secret_file),
+            (&self.old_cluster_secret, &self.old_cluster_secret_file),
+        ]
+        .into_iter()
+        .filter_map(|(given, file)| file.as_deref().map(Self::read_secret).or(given.clone().map(Ok)))
+        .collect()
+    }
+
+    fn read_secret(path: &std::path::Path) -> anyhow::Result<Secret> {
         let text = std::fs::read_to_string(path).map_err(|error| {
             anyhow!("cannot read {} ({error}): check the path and the file's permissions", path.display())
         })?;
-        Secret::new(&text).map(Some).map_err(|problem| anyhow!("{}: {problem}", path.display()))
+        Secret::new(&text).map_err(|problem| anyhow!("{}: {problem}", path.display()))
     }
 }

@@ -75,17 +75,22 @@ impl Secret {
         .await
     }
 
-    /// Performs the server's side of the handshake.
-    pub(super) async fn challenge(&self, io: &mut BoxIo, entropy: &dyn Entropy) -> Result<(), SecretError> {
+    /// Performs the server's side of the handshake, with the one of the `valid` secrets that the client knows.
+    pub(super) async fn challenge(
+        valid: &[Self],
+        io: &mut BoxIo,
+        entropy: &dyn Entropy,
+    ) -> Result<(), SecretError> {
         in_time(async {
             let client = read_hello(io).await?;
             let nonces = [client, send_hello(io, entropy).await?];
-            let verified = self.verify("client", nonces, read(io).await?);
-            match verified {
-                Ok(()) => send(io, hmac::sign(&self.key(), &message("server", nonces)).as_ref()).await?,
-                Err(_) => send(io, &[0; PROOF_BYTES]).await?,
-            }
-            verified
+            let proof = read(io).await?;
+            let Some(shared) = valid.iter().find(|secret| secret.verify("client", nonces, proof).is_ok())
+            else {
+                send(io, &[0; PROOF_BYTES]).await?;
+                return Err(SecretError::Wrong);
+            };
+            Ok(send(io, hmac::sign(&shared.key(), &message("server", nonces)).as_ref()).await?)
         })
         .await
     }

@@ -58,19 +58,21 @@ fn parse(header: &[u8]) -> Option<(u64, Vec<u8>)> {
 /// The checker of the tokens on one connection.
 #[derive(Clone)]
 pub struct Tokens {
-    secret: Secret,
+    secrets: Vec<Secret>,
     clock: Arc<dyn Clock>,
     has_accepted: Arc<AtomicBool>,
 }
 
 impl Tokens {
-    pub(super) fn new(secret: Secret, clock: Arc<dyn Clock>) -> Self {
-        Self { secret, clock, has_accepted: Arc::default() }
+    pub(super) fn new(secrets: Vec<Secret>, clock: Arc<dyn Clock>) -> Self {
+        Self { secrets, clock, has_accepted: Arc::default() }
     }
 
     /// Checks the value of the header `authorization`. The error is a sentence for the caller.
     pub(super) fn check(&self, header: &[u8]) -> Result<(), &'static str> {
-        self.secret.check_token(header, self.clock.now_ms() / 1000)?;
+        let verdicts =
+            self.secrets.iter().rev().map(|secret| secret.check_token(header, self.clock.now_ms() / 1000));
+        verdicts.fold(Err("this node has no secret"), Result::or)?;
         self.has_accepted.store(true, Relaxed);
         Ok(())
     }

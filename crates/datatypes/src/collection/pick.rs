@@ -45,6 +45,7 @@ impl Elements {
         if cheaper_to_read_all(len, count) {
             let all = self.all(kv)?;
             let bound = if all.is_empty() { 0 } else { count };
+            crate::memory::check_for::<Element>(bound)?;
             return Ok((0..bound).map(|_| all[random.below(all.len() as u64) as usize].clone()).collect());
         }
         let mut picked = Vec::new();

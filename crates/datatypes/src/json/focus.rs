@@ -145,7 +145,7 @@ impl Focus {
         if self.tree.root.bytes() > DOCUMENT_BYTES_MAX as u64 {
             return Err(JsonError::TooLarge.into());
         }
-        super::MemoryBudget::default().add(self.tree.parsed as usize)?;
+        super::MemoryBudget::default().count(self.tree.parsed as usize)?;
         Ok(self.tree)
     }
 

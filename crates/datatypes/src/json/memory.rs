@@ -2,12 +2,10 @@
 
 use super::JsonError;
 use super::location::{Location, Part, StepRef};
+use crate::memory::{self, BYTES_MAX};
 
-/// The maximum memory, in bytes, for the documents, values and locations of one command.
-const BYTES_MAX: usize = 1 << 30;
-/// The text length below which a value cannot reach the memory limit, so that its memory need not be
-/// estimated.
-const TEXT_BYTES_MIN: usize = BYTES_MAX / 100;
+/// The text length below which a value's memory is too small to be worth an estimate.
+const TEXT_BYTES_MIN: usize = 4 << 10;
 
 /// The approximate memory overhead of a JSON object in bytes, excluding its fields.
 const OBJECT_BYTES: usize = 250;
@@ -40,19 +38,26 @@ pub(super) fn member_bytes(name: &[u8]) -> usize {
     ELEMENT_BYTES + name.len() + if name.is_empty() { 0 } else { FIELD_BYTES }
 }
 
-/// Returns an error if parsing the JSON `text` would by itself exceed the memory limit.
+/// Returns an error if parsing the JSON `text` would exceed the memory limit.
 pub(super) fn check(text: &[u8]) -> Result<(), JsonError> {
-    if text.len() < TEXT_BYTES_MIN { Ok(()) } else { MemoryBudget::default().add(parsed_bytes(text)) }
+    MemoryBudget::default().add(if text.len() < TEXT_BYTES_MIN { text.len() } else { parsed_bytes(text) })
 }
 
-/// A counter of the memory that one command uses for JSON values, which fails above a fixed limit.
+/// A counter of the memory that one command uses for JSON values, which fails above its limit.
 #[derive(Debug, Default)]
 pub struct MemoryBudget {
     bytes: usize,
 }
 
 impl MemoryBudget {
+    /// Counts bytes that are about to be allocated.
     pub fn add(&mut self, bytes: usize) -> Result<(), JsonError> {
+        memory::check(bytes).map_err(|_| JsonError::TooMuchMemory)?;
+        self.count(bytes)
+    }
+
+    /// Counts bytes towards the fixed limit alone.
+    pub fn count(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes <= BYTES_MAX { Ok(()) } else { Err(JsonError::TooMuchMemory) }
     }

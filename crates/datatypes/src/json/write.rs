@@ -110,6 +110,7 @@ impl<'a> Writer<'a> {
     }
 
     fn text(&mut self, text: &str) -> Result<(), JsonError> {
+        crate::memory::check(text.len()).map_err(|_| JsonError::TooMuchMemory)?;
         serde_json::to_writer(&mut self.out, text).expect("writing to a Vec cannot fail");
         self.put(b"")
     }
@@ -117,6 +118,9 @@ impl<'a> Writer<'a> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), JsonError> {
         if self.out.len() + bytes.len() > DOCUMENT_BYTES_MAX {
             return Err(JsonError::TooLarge);
+        }
+        if self.out.capacity() - self.out.len() < bytes.len() {
+            crate::memory::check(bytes.len()).map_err(|_| JsonError::TooMuchMemory)?;
         }
         self.out.extend_from_slice(bytes);
         Ok(())

@@ -8,7 +8,7 @@
 //!       | (FC ms:i64le | FD s:i32le | F8 idle:length | F9 frequency:u8 | F1)*  type:u8  key:string  value
 //! ```
 //!
-//! Access times, eviction hints and the global data of modules (search indexes, for example) are skipped.
+//! Access times and eviction hints are skipped.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -156,7 +156,7 @@ impl Reader {
             AUXILIARY => return Ok(self.auxiliary(&input.string()?, &input.string()?)),
             HASH_TEMPLATE if is_redis => self.templates.define(input)?,
             NO_EVICTION if is_redis => {}
-            MODULE_DATA => drop(crate::rdb_codec::module::skip(input)?),
+            MODULE_DATA => return Ok(module_data(input)?),
             FREQUENCY => input.byte().map(drop)?,
             IDLE_TIME | ENTERPRISE_IDLE_TIME | ENTERPRISE_SLOT => skip_lengths(input, 1)?,
             DATABASE_SIZES => skip_lengths(input, 2)?,
@@ -227,6 +227,18 @@ impl Reader {
         }
         Ok(Item::End)
     }
+}
+
+/// Decodes the global data of a module. A module that is loaded but unused writes only numbers.
+fn module_data(input: &mut Input<'_>) -> Result<Item, RdbError> {
+    let (name, first) = crate::rdb_codec::module::skip(input)?;
+    let kind = match name.as_str() {
+        _ if first.is_empty() => return Ok(Item::Metadata),
+        "ft_index0" | "Vk-Search" => "search-indexes".to_owned(),
+        "scdtype00" => "search-dictionaries".to_owned(),
+        _ => name,
+    };
+    Ok(Item::Unsupported { kind, key: Bytes::copy_from_slice(first.strip_suffix(b"\0").unwrap_or(&first)) })
 }
 
 fn skip_lengths(input: &mut Input<'_>, count: usize) -> Result<(), RdbError> {

@@ -29,7 +29,7 @@ pub(super) fn name(kind: u8, dialect: Dialect) -> Option<&'static str> {
 /// the module's own. Fails with [`RdbError::Unsupported`] if the layout of the type is unknown.
 pub(super) fn skip(input: &mut Input<'_>, kind: u8, name: &'static str) -> Result<String, RdbError> {
     match kind {
-        module::MODULE => return module::skip(input),
+        module::MODULE => return Ok(module::skip(input)?.0),
         CRON => skip_cron(input)?,
         _ => return Err(RdbError::Unsupported(name)),
     }

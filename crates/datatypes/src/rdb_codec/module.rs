@@ -94,16 +94,19 @@ fn expect(input: &mut Input<'_>, opcode: u64) -> Result<(), RdbError> {
     if input.length()? == opcode { Ok(()) } else { Err(RdbError::Format) }
 }
 
-/// Skips the type id and the data that a module has written, and returns the name of the module's type.
-pub(crate) fn skip(input: &mut Input<'_>) -> Result<String, RdbError> {
+/// Skips the type id and the data that a module has written, and returns the name of the module's type and the
+/// first string that is not empty.
+pub(crate) fn skip<'a>(input: &mut Input<'a>) -> Result<(String, Cow<'a, [u8]>), RdbError> {
+    let mut first = Cow::<[u8]>::default();
     let id = input.length()?;
     let letter = |at: u32| char::from(LETTERS[(id >> (ENCODING_BITS + 6 * at)) as usize & 63]);
     loop {
         match input.length()? {
-            END => return Ok((0..9).rev().map(letter).collect()),
+            END => return Ok(((0..9).rev().map(letter).collect(), first)),
             SIGNED | UNSIGNED => input.length().map(drop),
             FLOAT => input.take(4).map(drop),
             DOUBLE => input.take(8).map(drop),
+            STRING if first.is_empty() => input.string().map(|text| first = text),
             STRING => input.string().map(drop),
             _ => Err(RdbError::Format),
         }?;

@@ -59,7 +59,7 @@ impl<'a> Input<'a> {
     /// Charges one decoded string of `bytes` bytes to the memory budget. Fails if the budget is exhausted.
     pub fn hold(&mut self, bytes: usize) -> Result<(), RdbError> {
         self.room = self.room.checked_sub(size_of::<Bytes>() + bytes).ok_or(RdbError::TooLarge)?;
-        Ok(())
+        crate::memory::check(bytes).map_err(|_| RdbError::TooLarge)
     }
 
     /// Reads a string into an owned buffer and charges the buffer to the memory budget.
@@ -99,8 +99,9 @@ impl<'a> Input<'a> {
     fn compressed(&mut self) -> Result<Vec<u8>, RdbError> {
         let (compressed, len) = (self.length()?, self.length()?);
         let input = self.take(compressed)?;
-        let len = usize::try_from(len).ok().filter(|&len| len <= STRING_BYTES_MAX);
-        lzf::decompress(input, len.ok_or(RdbError::Format)?)
+        let len = usize::try_from(len).ok().filter(|&len| len <= STRING_BYTES_MAX).ok_or(RdbError::Format)?;
+        crate::memory::check(len).map_err(|_| RdbError::TooLarge)?;
+        lzf::decompress(input, len)
     }
 
     fn any_length(&mut self) -> Result<Length, RdbError> {

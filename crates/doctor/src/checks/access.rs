@@ -35,7 +35,7 @@ pub(super) fn passwords(seen: &Collected) -> CheckResult {
     let what = format!("the password in the configuration of {} is not in force", differing.join(", "));
     let fault = Fault::warning(what)
         .because("the cluster has another password or none, and clients are checked against that")
-        .next("correct requirepass or aclfile there and restart, or apply it with CONFIG SET requirepass");
+        .next("correct requirepass or aclfile there and restart, or apply it with `miraft cluster reset-password`");
     Ok(vec![fault])
 }
 

@@ -7,6 +7,7 @@ mod backups;
 mod certificates;
 mod format;
 mod groups;
+mod integrity;
 mod machines;
 mod meta;
 mod moves;
@@ -51,6 +52,8 @@ const CHECKS: &[Check] = &[
     check("groups-stores", "no replica is lost", groups::stores),
     check("machine-loss", "the cluster survives the loss of any one machine", survival::any_machine),
     check("restore", "no restore is unfinished", restore::finished),
+    check("damage", "no damaged file is known", integrity::damage),
+    check("verified", "no difference between replicas is known", integrity::verified),
     check("storage-heard", "every storage node is up and reachable", stores::up),
     check("storage-addresses", "every storage node has its own address", stores::addresses),
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),

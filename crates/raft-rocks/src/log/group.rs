@@ -40,6 +40,11 @@ impl GroupLog {
         state.vote.is_some() || state.last().is_some()
     }
 
+    /// Returns the index up to which the log is purged, or 0.
+    pub fn purged_index(&self) -> u64 {
+        self.group.state.lock().purged.map_or(0, |id| id.index)
+    }
+
     /// Returns the id of the entry at `index`, if the log has that entry or has been purged exactly up to it.
     pub fn id_at(&self, index: u64) -> Option<LogId> {
         let entry = self.read(index, index.saturating_add(1), 0).ok()?.pop();
@@ -62,6 +67,7 @@ impl GroupLog {
             Lookup::Cached(entry) => Ok(entry),
             Lookup::Written(id, location) => {
                 segments::read_entry(&segments.get(location.segment)?, id, location)
+                    .inspect_err(|error| self.store.shared.note(error))
             }
         };
         found.into_iter().map(load).collect()

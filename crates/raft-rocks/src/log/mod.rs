@@ -37,6 +37,8 @@ mod writer;
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use executor::{AdaptiveExecutor, InlineExecutor, LogDriver, LogExecutor, TimedExecutor};
 pub use group::GroupLog;
+pub use scan::Corruption;
+pub use segments::is_lost;
 pub use sim::SimDisk;
 pub use store::{Durability, LogOptions, LogStore, LogUsage};
 pub use writer::LogWriter;

@@ -168,6 +168,9 @@ impl Replay {
         if scanner.was_durable_beyond(end.offset)? {
             return Err(corrupt(number, end.offset, "a record that had been synced is damaged").into());
         }
+        if end.offset > 0 && scanner.is_cut_at(end.offset)? {
+            return Err(corrupt(number, end.offset, "the file was cut").into());
+        }
         Ok(end)
     }
 

@@ -18,6 +18,13 @@ pub struct Corruption {
     pub reason: &'static str,
 }
 
+impl Corruption {
+    /// Returns the damage that an error of the log stands for, if it is of that kind.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 impl From<Corruption> for io::Error {
     fn from(corruption: Corruption) -> Self {
         io::Error::new(io::ErrorKind::InvalidData, corruption)
@@ -96,6 +103,17 @@ impl Scanner {
             at += ALIGN as u64;
         }
         Ok(false)
+    }
+
+    /// Returns true if the file ends inside the record at `offset`. No crash explains that, because a segment has its size
+    /// before it is written.
+    pub fn is_cut_at(&mut self, offset: u64) -> io::Result<bool> {
+        let (salt, left) = (self.salt, self.size.saturating_sub(offset) as usize);
+        let Some(bytes) = self.bytes(offset, left.min(HEADER_BYTES))? else { return Ok(true) };
+        Ok(match bytes.first_chunk() {
+            Some(head) => record::parse(head, salt).is_some_and(|header| header.record_bytes() > left),
+            None => bytes.iter().any(|byte| *byte != 0),
+        })
     }
 
     fn is_written_from(&mut self, mut at: u64) -> io::Result<bool> {

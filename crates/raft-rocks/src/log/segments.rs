@@ -9,7 +9,7 @@ use super::{
     disk::DiskFile,
     index::Location,
     record::{self, HEADER_BYTES},
-    scan::Corruption,
+    scan::{Corruption, Scanner},
     store::LogUsage,
 };
 use crate::types::{Entry, LogId};
@@ -24,6 +24,13 @@ pub(super) fn parse_file_name(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(SUFFIX)?;
     let valid = digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     valid.then(|| u32::from_str_radix(digits, 16).ok())?
+}
+
+/// Returns true if `dir` has no file that is long enough for a record, as every log has that was ever opened.
+pub fn is_lost(dir: &std::path::Path) -> bool {
+    let is_short = |file: std::fs::DirEntry| file.metadata().is_ok_and(|it| it.len() <= HEADER_BYTES as u64);
+    std::fs::read_dir(dir)
+        .map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |files| files.flatten().all(is_short))
 }
 
 #[derive(Clone)]
@@ -53,6 +60,10 @@ impl Segments {
         found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("log segment {number} is freed")))
     }
 
+    pub fn numbers(&self) -> Vec<u32> {
+        self.0.read().keys().copied().collect()
+    }
+
     pub fn usage(&self) -> LogUsage {
         let segments = self.0.read();
         LogUsage { segments: segments.len(), bytes: segments.values().map(|segment| segment.bytes).sum() }
@@ -70,6 +81,20 @@ impl Segments {
         }
         None
     }
+}
+
+/// Verifies the records of a segment up to the offset `end`, or else up to its seal. Returns the bytes read.
+pub(super) fn verify(number: u32, segment: &Segment, end: Option<u64>) -> io::Result<u64> {
+    let (mut scanner, mut offset) = (Scanner::new(segment.file.clone())?, 0);
+    while end.is_none_or(|end| offset < end) {
+        let damaged = || Corruption { file: file_name(number), offset, reason: "a record is damaged" };
+        let header = scanner.record(offset)?.ok_or_else(damaged)?;
+        offset += header.padded_bytes() as u64;
+        if header.kind == record::Kind::Seal {
+            break;
+        }
+    }
+    Ok(offset)
 }
 
 /// Reads the entry `id` from a segment, and verifies its checksum and log id.

@@ -81,9 +81,22 @@ pub(super) struct Shared {
     pub failed: AtomicBool,
     /// The size of the next segment in bytes, which is at most that in `options`.
     pub segment_bytes: AtomicU64,
+    /// The number of the open segment, and the offset up to which it is written.
+    pub written: Mutex<(u32, u64)>,
+    /// True while the disk has no room for another segment.
+    pub is_disk_full: AtomicBool,
+    /// The first damage that a read has met.
+    pub damage: std::sync::OnceLock<String>,
 }
 
 impl Shared {
+    /// Remembers the error of a read if it means damage.
+    pub fn note(&self, error: &io::Error) {
+        if super::Corruption::of(error).is_some() || error.kind() == io::ErrorKind::UnexpectedEof {
+            self.damage.get_or_init(|| error.to_string());
+        }
+    }
+
     pub fn is_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
@@ -148,6 +161,9 @@ impl LogStore {
             segments: recovered.segments,
             unsynced_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            written: Mutex::default(),
+            is_disk_full: AtomicBool::new(false),
+            damage: Default::default(),
         });
         let writer = LogWriter::start(shared.clone(), disk, recovered.writer)?;
         let driver = Box::new(executor).start(writer)?;
@@ -219,6 +235,37 @@ impl LogStore {
     /// only grows.
     pub fn group_written_bytes(&self, group: GroupId) -> u64 {
         self.of_group(group, GroupState::written_bytes)
+    }
+
+    /// Returns the first damage that a read of the log has met.
+    pub fn damage(&self) -> Option<&str> {
+        self.0.shared.damage.get().map(String::as_str)
+    }
+
+    /// Returns the numbers of the present segments.
+    pub fn segments(&self) -> Vec<u32> {
+        self.0.shared.segments.numbers()
+    }
+
+    /// Reads a segment from the disk, unless it is freed, and notes its [damage](Self::damage). Returns the bytes read.
+    pub fn verify(&self, number: u32) -> io::Result<u64> {
+        let shared = &self.0.shared;
+        let (open, end) = *shared.written.lock();
+        let Some(segment) = shared.segments.get(number).ok().filter(|_| number <= open) else { return Ok(0) };
+        super::segments::verify(number, &segment, (number == open).then_some(end))
+            .inspect_err(|error| shared.note(error))
+    }
+
+    /// Sets whether the disk is full. Only then is the end of the open segment used.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.0.shared.is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes that can be logged on a full disk, because the open segment already has them.
+    pub fn room(&self) -> u64 {
+        let (open, end) = *self.0.shared.written.lock();
+        let bytes = self.0.shared.segments.get(open).map_or(0, |segment| segment.bytes);
+        bytes.saturating_sub(end + self.unsynced_bytes())
     }
 
     fn of_group<T: Default>(&self, group: GroupId, read: impl FnOnce(&GroupState) -> T) -> T {

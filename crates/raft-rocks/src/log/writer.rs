@@ -26,6 +26,9 @@ use crate::types::{Entry, IOFlushed, LogId};
 /// The size in bytes at which the write buffer is written out. A buffer that has grown larger is shrunk
 /// afterwards.
 const BUFFER_BYTES: usize = 8 << 20;
+/// The size from which on a segment keeps its end free, and the divisor of its size that gives that end.
+const KEPT_FROM_BYTES: u64 = 1 << 20;
+const KEPT_DIVISOR: u64 = 16;
 /// The chunk size in bytes for rewriting the possibly unsynced end of the log when it is opened.
 const REWRITE_CHUNK_BYTES: u64 = 1 << 20;
 
@@ -301,7 +304,11 @@ impl LogWriter {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "an entry is too large for the log"));
         }
         let needed = record::padded(payload.len()) + record::padded(0);
-        if self.current.as_ref().is_none_or(|current| current.end + needed as u64 > current.bytes) {
+        // The end of a large segment is kept for a full disk, on which no further one can be created.
+        let keeps_end =
+            |bytes: u64| bytes >= KEPT_FROM_BYTES && !self.shared.is_disk_full.load(Ordering::Relaxed);
+        let usable = |bytes: u64| if keeps_end(bytes) { bytes - bytes / KEPT_DIVISOR } else { bytes };
+        if self.current.as_ref().is_none_or(|current| current.end + needed as u64 > usable(current.bytes)) {
             self.seal()?;
             self.rotate_for(needed)?;
         }
@@ -401,6 +408,7 @@ impl LogWriter {
         }
         let current = self.current.as_ref().ok_or_else(|| io::Error::other("no open log segment"))?;
         current.file.write_at(current.end - self.buffer.len() as u64, &self.buffer)?;
+        *self.shared.written.lock() = (current.number, current.end);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
         Ok(())

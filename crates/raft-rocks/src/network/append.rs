@@ -273,7 +273,9 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
                     result => result.map_err(unreachable),
                 }
             }
-            Some((RaftKind::Closed, _)) => Err(unreachable("the peer does not host the replica")),
+            Some((RaftKind::Closed, _)) => {
+                Err(unreachable("the peer does not run the replica, or its disk is full"))
+            }
             Some(_) => Err(unreachable("unexpected reply to an append")),
         })
     }

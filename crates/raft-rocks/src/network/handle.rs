@@ -8,6 +8,7 @@ use openraft::{
     errors::{Fatal, RaftError},
     raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse},
     storage::RaftStateMachine,
+    vote::RaftLeaderId,
 };
 
 use super::codec::{Append, AppendResult};
@@ -127,9 +128,17 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         self.0.stream_append(input).boxed()
     }
 
-    fn vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
+    fn vote(&self, mut request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
         let raft = self.0.clone();
-        Box::pin(async move { raft.vote(request).await })
+        Box::pin(async move {
+            // A transfer only ends the lease of the leader that began it, whose entry ends the candidate's log.
+            if request.leadership_transfer {
+                let leader = raft.with_raft_state(|state| state.vote_ref().leader_id.to_committed()).await?;
+                request.leadership_transfer =
+                    request.last_log_id.is_some_and(|last| last.leader_id >= leader);
+            }
+            raft.vote(request).await
+        })
     }
 
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
@@ -151,7 +160,18 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         snapshot: Snapshot,
     ) -> Call<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
         let raft = self.0.clone();
-        Box::pin(async move { raft.install_full_snapshot(vote, snapshot).await })
+        Box::pin(async move {
+            let prev_log_id = snapshot.meta.last_log_id;
+            let response = raft.install_full_snapshot(vote, snapshot).await?;
+            // If the log covers the snapshot, openraft answers before that log is synced. An empty append waits for the sync.
+            match raft
+                .append_entries(Append { vote, prev_log_id, entries: Vec::new(), leader_commit: None })
+                .await
+            {
+                Err(RaftError::Fatal(fatal)) => Err(fatal),
+                _ => Ok(response),
+            }
+        })
     }
 }
 

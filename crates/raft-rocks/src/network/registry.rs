@@ -50,6 +50,7 @@ struct Inner {
     groups: RwLock<BTreeMap<GroupId, LocalReplica>>,
     spool: PathBuf,
     room: AtomicU64,
+    log_room: AtomicU64,
     ticks: AtomicU64,
     threads: WatchedThreads,
     cluster: OwnCluster,
@@ -78,6 +79,7 @@ impl Registry {
             groups: RwLock::default(),
             spool: directory.into(),
             room: AtomicU64::new(u64::MAX),
+            log_room: AtomicU64::new(0),
             ticks: AtomicU64::new(0),
             threads: WatchedThreads::default(),
             cluster: OwnCluster::default(),
@@ -106,6 +108,16 @@ impl Registry {
     /// replicas.
     pub fn set_room(&self, bytes: u64) {
         self.inner.room.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the bytes that the log can still take on a full disk. They are for the few entries of a leader whose disk is full
+    /// too, without which it could not serve reads.
+    pub fn set_log_room(&self, bytes: u64) {
+        self.inner.log_room.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn log_room(&self) -> u64 {
+        self.inner.log_room.load(Ordering::Relaxed)
     }
 
     pub(super) fn room(&self) -> u64 {
@@ -146,6 +158,11 @@ impl Registry {
             refuse_votes_until,
         };
         self.inner.groups.write().insert(group, hosted);
+    }
+
+    /// Returns true if the local replica of `group` answers candidates.
+    pub fn may_vote(&self, group: GroupId) -> bool {
+        self.hosted(group).is_some_and(|hosted| hosted.may_vote())
     }
 
     pub fn remove(&self, group: GroupId) {

@@ -158,7 +158,12 @@ impl Connection {
         let request = codec::get_append(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
         // Entries need twice their size on disk: once in the log and later in the state machine.
-        let is_full = self.registry.room() <= 2 * item.payload.len() as u64 && carries_data(&request);
+        let needed = 2 * item.payload.len() as u64;
+        let may_use_log_room = || {
+            needed < self.registry.log_room()
+                && self.peer.is_some_and(|leader| !self.registry.health().has_room(leader))
+        };
+        let is_full = self.registry.room() <= needed && carries_data(&request) && !may_use_log_room();
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
             self.outbox.push(closed(&item));

@@ -170,6 +170,11 @@ pub enum MoveRefused {
     )]
     UsedTogether { group: GroupId, together: usize, all: usize },
     #[error(
+        "applications keep using new keys of group {group} together, lately in {new} more slots, and such commands would \
+         fail with CROSSSLOT; give those keys a common hash tag, or add --force"
+    )]
+    StillCombining { group: GroupId, new: usize },
+    #[error(
         "storage node {store} would get about {} MiB and has room for {} MiB; free some space, or add a server",
         needed.div_ceil(1 << 20),
         room >> 20

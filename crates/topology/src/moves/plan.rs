@@ -42,8 +42,12 @@ pub struct Facts {
 pub struct GroupFacts {
     pub leader: StoreId,
     pub bytes: u64,
+    /// The number of slots and the bytes of consecutive runs of the group's slots.
+    pub runs: Vec<[u64; 2]>,
     /// The slots whose keys were recently used together with those of another slot.
     pub together: SlotSet,
+    /// The number of such slots that are new, while applications keep adding more; else 0.
+    pub newly_together: usize,
     pub is_loading: bool,
     /// The load of the group, and that of its thread, in percent of a core.
     pub load_percent: u32,
@@ -65,11 +69,18 @@ pub struct Plan {
 }
 
 impl Facts {
-    /// Returns the estimated bytes of some slots of a group.
+    /// Returns the bytes of some slots of a group. The slots of one run count as equally full.
     pub fn bytes_of(&self, state: &ClusterState, group: GroupId, slots: &SlotSet) -> u64 {
-        let all = state.groups.get(&group).map_or(0, |group| group.slots.len());
-        let bytes = self.groups.get(&group).map_or(0, |facts| facts.bytes);
-        (u128::from(bytes) * slots.len() as u128).checked_div(all as u128).map_or(0, |bytes| bytes as u64)
+        let (Some(all), Some(facts)) = (state.groups.get(&group), self.groups.get(&group)) else { return 0 };
+        let (whole, mut all) = ([[all.slots.len() as u64, facts.bytes]], all.slots.iter());
+        let part = |&[count, bytes]: &[u64; 2]| {
+            let meant = all.by_ref().take(count as usize).filter(|&slot| slots.contains(slot)).count();
+            (u128::from(bytes) * meant as u128 / u128::from(count.max(1))) as u64
+        };
+        if facts.runs.is_empty() { &whole[..] } else { &facts.runs }
+            .iter()
+            .map(part)
+            .fold(0, u64::saturating_add)
     }
 }
 
@@ -86,6 +97,7 @@ pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Re
         Wish::Move(slots, target) => planner.move_to(slots, *target),
         Wish::Grow(groups) => planner.grow(*groups),
     }?;
+    planner.check_settled()?;
     planner.check_room()?;
     Ok(planner.plan)
 }
@@ -112,7 +124,13 @@ pub fn automatic(state: &ClusterState, facts: &Facts, bytes_max: u64) -> Option<
         2 * it.load_percent > beside.map(|other| other.load_percent).sum::<u32>()
     };
     due.retain(|(_, it)| it.bytes > bytes_max || is_main_load(it));
-    due.into_iter().find_map(|(&id, _)| plan(state, facts, &Wish::Split(id), false).ok())
+    due.into_iter().find_map(|(&id, it)| {
+        let plan = plan(state, facts, &Wish::Split(id), false).ok()?;
+        let moved: u64 = plan.request.moves.iter().map(|part| facts.bytes_of(state, id, &part.slots)).sum();
+        // A group whose size comes from one slot would be split again and again.
+        let divides_data = moved.min(it.bytes.saturating_sub(moved)) >= it.bytes / 10;
+        (divides_data || it.bytes <= bytes_max).then_some(plan)
+    })
 }
 
 struct Planner<'a> {
@@ -314,6 +332,17 @@ impl<'a> Planner<'a> {
             stores.iter().for_each(|&store| *replicas.entry(store).or_default() += 1);
             *led.entry(stores[0]).or_default() += 1;
             self.plan.request.groups.push(stores);
+        }
+        Ok(())
+    }
+
+    /// Refuses to divide a group whose applications keep combining new slots, because no choice of slots suits them.
+    fn check_settled(&self) -> Planned {
+        for RequestedMove { source, slots, .. } in &self.plan.request.moves {
+            let new = self.facts.groups.get(source).map_or(0, |facts| facts.newly_together);
+            if new > 0 && !self.force && *slots != self.state.groups[source].slots {
+                return Err(MoveRefused::StillCombining { group: *source, new });
+            }
         }
         Ok(())
     }

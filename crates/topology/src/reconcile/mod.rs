@@ -4,6 +4,7 @@
 //! Each command is idempotent and safe on its own, so no state is kept between calls, and a new leader
 //! resumes where the last one stopped.
 
+mod integrity;
 mod moves;
 mod placement;
 
@@ -66,9 +67,17 @@ pub struct Observed {
     pub zones: BTreeMap<StoreId, String>,
     /// The load of each group in percent of a core. It is given only when it is time to record it.
     pub loads: BTreeMap<GroupId, u32>,
+    /// The damage that the healthy stores have found in their replica of a group.
+    pub damage: BTreeMap<(GroupId, StoreId), (ReplicaId, String)>,
+    /// The digest of each replica that has finished the latest check.
+    pub digests: BTreeMap<ReplicaId, u64>,
 }
 
 impl Observed {
+    fn is_healthy(&self, group: GroupId, replica: &Replica) -> bool {
+        self.healthy_stores.contains(&replica.store) && !self.damage.contains_key(&(group, replica.store))
+    }
+
     /// Returns true if the store of a departed replica knows of its departure, and no longer hosts it.
     fn has_deleted(&self, replica: &Replica) -> bool {
         self.informed_stores.contains(&replica.store) && !self.hosted.contains(&replica.id)
@@ -115,6 +124,7 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
     steps.extend(bootstrap(state, observed, policy));
     steps.extend(formed(state, observed));
     steps.extend(give_up_steps(state, observed));
+    steps.extend(integrity::next_steps(state, observed));
     let facts = facts(state, observed);
     // Replicas are placed only by zones that are recorded.
     steps.extend(if facts.is_empty() { placement::next_steps(state, observed) } else { facts });
@@ -234,7 +244,7 @@ fn can_lose_stores(
     let Some(leader) = observed.leaders.get(&id) else {
         return !group.formed && others.all(|replica| observed.blank.contains(&replica.id));
     };
-    let healthy = others.filter(|replica| observed.healthy_stores.contains(&replica.store));
+    let healthy = others.filter(|replica| observed.is_healthy(id, replica));
     let healthy: BTreeSet<ReplicaId> = healthy.map(|replica| replica.id).collect();
     !missing.contains(&leader.store) && leader.voters.intersection(&healthy).count() > leader.voters.len() / 2
 }

@@ -130,6 +130,8 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 - name: MIRAFT_PROXY_META
   value: {{ include "miraft.metaAddresses" .root }}
 {{- end }}
+- name: MIRAFT_PROXY_SHARED_CONFIGURATION
+  value: "true"
 {{- if .root.Values.auth.enabled }}
 - name: MIRAFT_PROXY_REQUIREPASS
   valueFrom: {secretKeyRef: {name: {{ include "miraft.secretName" .root }}, key: password}}
@@ -231,6 +233,10 @@ resources: {{- toYaml .values.resources | nindent 2 }}
 labels: {{- include "miraft.labels" . | nindent 2 }}
 annotations:
   checksum/config: {{ (.root.Files.Get (printf "config/%s.toml" .part)) | sha256sum }}
+  {{- if and .root.Values.auth.password (has .part (list "proxy" "server")) }}
+  {{- /* A new password restarts the pods. A few digits are too few to confirm a guess. */}}
+  checksum/password: {{ .root.Values.auth.password | sha256sum | trunc 4 | quote }}
+  {{- end }}
   {{- with .root.Values.podAnnotations }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -125,6 +125,10 @@ impl Prober {
             }
             let was_cut_off = search.is_cut_off();
             let Some(contact) = search.judge(now_ms, replicas) else { continue };
+            // A busy leader without followers is never replaced, so no other proxy would do better.
+            let may_be_busy = contact == Contact::Silent || replicas.len() == 1;
+            let contact =
+                if may_be_busy && search.finds_busy(now_ms, replicas) { Contact::Busy } else { contact };
             if let (Contact::CutOff { unreachable }, false) = (&contact, was_cut_off) {
                 let unreachable: Vec<_> =
                     unreachable.iter().filter_map(|&at| self.driver.address(at)).collect();

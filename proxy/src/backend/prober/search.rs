@@ -107,6 +107,14 @@ impl Search {
         (was_cut_off || waited_ms >= SILENT_AFTER_MS).then_some(Contact::Silent)
     }
 
+    /// Returns true if the leader accepts connections without answering, while a follower hears it or it has none.
+    pub fn finds_busy(&self, now_ms: u64, replicas: &[StoreId]) -> bool {
+        let answering = replicas.iter().filter(|&&store| self.answers(now_ms, store));
+        let only = replicas.iter().copied().filter(|_| replicas.len() == 1);
+        let mut leaders = answering.filter_map(|store| self.answers[store].1).chain(only);
+        leaders.any(|leader| !self.unreachable.contains(&leader) && !self.answers(now_ms, leader))
+    }
+
     fn has_obstacle(&self, now_ms: u64, replicas: &[StoreId]) -> bool {
         let answering = || replicas.iter().filter(|&&store| self.answers(now_ms, store));
         let mut heard = answering().filter_map(|store| self.answers[store].1).peekable();

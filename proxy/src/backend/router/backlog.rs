@@ -1,11 +1,15 @@
 //! The backlog of a group: the commands that have not been sent yet, in batches that are still being filled.
 //!
-//! Commands are queued in *pairs* of batches, one of reads and one of writes. A batch without a write needs
-//! no log entry, so a read joins the read batch, which does not wait for durability. The exception is a read
-//! whose connection already has a command in the write batch of the same pair: it joins the write batch,
-//! because the read batch is sent first and a connection's commands must keep their order.
+//! Commands are queued in *pairs* of batches, one of reads and one of writes. A read batch needs no log entry, but runs
+//! again when it is resent, so it has no fixed order with any other batch. Write batches run once, in sequence.
+//!
+//! Invariant: the unanswered commands of a client are all in one read batch, or all in write batches. A read therefore
+//! joins the write batch if that ends with a command of its client. Any other command that would break the invariant is
+//! *deferred* until its client's earlier commands are answered. Other clients do not wait for it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+
+use foldhash::HashMap;
 
 use super::{
     Recipient,
@@ -13,9 +17,6 @@ use super::{
 };
 use crate::backend_api::ClientId;
 
-/// The maximum number of commands in a write batch that are searched for a read's connection. If the batch is
-/// longer, the read simply joins it: order is kept, and the read waits no longer than the writes do.
-const CLIENT_SEARCH_MAX: usize = 64;
 /// The minimum and maximum number of bytes to preallocate for a new batch.
 const CAPACITY_BYTES: (usize, usize) = (512, 64 * 1024);
 /// The minimum and maximum number of commands to preallocate for a new batch.
@@ -72,13 +73,6 @@ impl<S: Recipient> Pair<S> {
     fn is_full(&self, batch_bytes_max: usize) -> bool {
         self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
     }
-
-    /// Returns true if the write batch contains a command of `client`, or is too long to be searched.
-    fn may_have_write_of(&self, client: ClientId) -> bool {
-        let entries = &self.writes.entries;
-        entries.len() > CLIENT_SEARCH_MAX
-            || entries.iter().any(|e| e.sink.as_ref().is_some_and(|sink| sink.client() == client))
-    }
 }
 
 /// The two kinds of batches, which have separate limits on how many may be in flight.
@@ -88,19 +82,37 @@ pub(super) enum BatchKind {
     Writes,
 }
 
+/// The number of a client's unanswered commands, apart from deferred ones, and the kind of their batches.
+#[derive(Debug, Clone, Copy)]
+struct Unanswered {
+    commands: usize,
+    kind: BatchKind,
+}
+
 /// The open batches of one group, oldest first.
 #[derive(Debug)]
 pub(super) struct Backlog<S> {
     /// The pairs of open batches. No pair is empty.
     pairs: VecDeque<Pair<S>>,
+    pub batch_bytes_max: usize,
+    /// The clients with commands in these batches, or in those that were popped and are not answered.
+    clients: HashMap<ClientId, Unanswered>,
+    /// The consecutive commands of one client that end a batch of the last pair. `clients` does not count them yet.
+    run: Option<(ClientId, Unanswered)>,
+    /// The deferred commands of each client, in order. No list is empty.
+    deferred: BTreeMap<ClientId, OpenBatch<S>>,
     read_capacity: Capacity,
     write_capacity: Capacity,
 }
 
 impl<S: Recipient> Backlog<S> {
-    pub fn new() -> Self {
+    pub fn new(batch_bytes_max: usize) -> Self {
         Self {
             pairs: VecDeque::new(),
+            batch_bytes_max,
+            clients: HashMap::default(),
+            run: None,
+            deferred: BTreeMap::new(),
             read_capacity: Capacity::default(),
             write_capacity: Capacity::default(),
         }
@@ -110,20 +122,83 @@ impl<S: Recipient> Backlog<S> {
         self.pairs.is_empty()
     }
 
-    /// Appends a command, and returns the number of bytes by which the backlog's weight grows.
-    pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>, batch_bytes_max: usize) -> usize {
-        if self.pairs.back().is_none_or(|pair| pair.is_full(batch_bytes_max)) {
+    /// Returns the clients that have unanswered commands, in no order.
+    pub fn clients(&mut self) -> impl Iterator<Item = ClientId> {
+        self.end_run();
+        self.clients.keys().copied()
+    }
+
+    pub fn has_commands_of(&self, client: ClientId) -> bool {
+        self.clients.contains_key(&client) || self.run.is_some_and(|(of, _)| of == client)
+    }
+
+    /// Appends or defers a command, and returns the number of bytes by which the backlog's weight grows.
+    pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>) -> usize {
+        let client = entry.sink.as_ref().expect("only awaited commands are queued").client();
+        let own_kind = if entry.write { BatchKind::Writes } else { BatchKind::Reads };
+        if let Some((of, run)) = self.run
+            && of == client
+            && (run.kind == BatchKind::Writes || !entry.write)
+        {
+            return self.append(client, run.kind, entry, payload);
+        }
+        self.end_run();
+        match self.clients.get(&client).map(|earlier| earlier.kind) {
+            None => {}
+            // The reads between two writes are recorded with them, so that the second write need not wait.
+            Some(BatchKind::Writes) if entry.write => {
+                if let Some(reads) = self.deferred.remove(&client) {
+                    reads.each(|read, encoded| {
+                        _ = self.append(client, own_kind, read, &Payload::Encoded(encoded))
+                    });
+                }
+            }
+            Some(_) => return self.deferred.entry(client).or_default().push(entry, payload),
+        }
+        self.append(client, own_kind, entry, payload)
+    }
+
+    /// Appends a command to the last batch of this kind, as part of the run. Returns the command's weight.
+    fn append(&mut self, client: ClientId, kind: BatchKind, entry: Entry<S>, payload: &Payload<'_>) -> usize {
+        if self.pairs.back().is_none_or(|pair| pair.is_full(self.batch_bytes_max)) {
             self.pairs.push_back(Pair { reads: OpenBatch::default(), writes: OpenBatch::default() });
         }
         let pair = self.pairs.back_mut().expect("a pair was just added if there was none");
-        let client = entry.sink.as_ref().map_or(0, Recipient::client);
-        let (batch, capacity) = if entry.write || pair.may_have_write_of(client) {
-            (&mut pair.writes, self.write_capacity)
-        } else {
-            (&mut pair.reads, self.read_capacity)
+        let (batch, capacity) = match kind {
+            BatchKind::Reads => (&mut pair.reads, self.read_capacity),
+            BatchKind::Writes => (&mut pair.writes, self.write_capacity),
         };
         capacity.prepare(batch);
-        batch.push(entry, payload)
+        let weight = batch.push(entry, payload);
+        self.run.get_or_insert((client, Unanswered { commands: 0, kind })).1.commands += 1;
+        if pair.is_full(self.batch_bytes_max) {
+            self.end_run();
+        }
+        weight
+    }
+
+    fn end_run(&mut self) {
+        if let Some((client, run)) = self.run.take() {
+            let all = self.clients.entry(client).or_insert(Unanswered { commands: 0, ..run });
+            assert_eq!(all.kind, run.kind, "client {client} has commands in both kinds of batches");
+            all.commands += run.commands;
+        }
+    }
+
+    /// Records that these commands, none of which was deferred, have their results. Queues those that waited for them.
+    pub fn answered<T>(&mut self, results: &[(S, T)]) {
+        for results in results.chunk_by(|(one, _), (next, _)| one.client() == next.client()) {
+            self.end_run();
+            let client = results[0].0.client();
+            let left = self.clients.get_mut(&client).expect("an answered command was counted");
+            left.commands -= results.len();
+            if left.commands == 0 {
+                self.clients.remove(&client);
+                if let Some(deferred) = self.deferred.remove(&client) {
+                    deferred.each(|entry, encoded| _ = self.push(entry, &Payload::Encoded(encoded)));
+                }
+            }
+        }
     }
 
     /// Cuts the next read batch into at most `parts_max` batches, between the commands of different clients.
@@ -152,7 +227,8 @@ impl<S: Recipient> Backlog<S> {
     }
 
     /// Removes and returns the batch that is to be sent next.
-    pub fn pop(&mut self) -> Option<OpenBatch<S>> {
+    pub fn pop(&mut self) -> Option<(BatchKind, OpenBatch<S>)> {
+        self.end_run();
         let kind = self.next_kind()?;
         let pair = self.pairs.front_mut()?;
         let (batch, capacity) = match kind {
@@ -163,11 +239,12 @@ impl<S: Recipient> Backlog<S> {
         if pair.is_empty() {
             self.pairs.pop_front();
         }
-        Some(batch)
+        Some((kind, batch))
     }
 
     /// Calls `edit` with every open batch, in order, and then drops the pairs that have become empty.
     pub fn edit_batches(&mut self, mut edit: impl FnMut(&mut OpenBatch<S>)) {
+        self.end_run();
         self.pairs.retain_mut(|pair| {
             edit(&mut pair.reads);
             edit(&mut pair.writes);
@@ -175,9 +252,18 @@ impl<S: Recipient> Backlog<S> {
         });
     }
 
-    /// Removes and returns all batches, in the order of sending.
+    /// Calls `edit` with the deferred commands of each client.
+    pub fn edit_deferred(&mut self, mut edit: impl FnMut(&mut OpenBatch<S>)) {
+        self.deferred.retain(|_, commands| {
+            edit(commands);
+            !commands.is_empty()
+        });
+    }
+
+    /// Removes and returns all commands, in the order of each client, and forgets those that were popped.
     pub fn take_all(&mut self) -> impl Iterator<Item = OpenBatch<S>> + use<S> {
-        let pairs = std::mem::take(&mut self.pairs);
-        pairs.into_iter().flat_map(|pair| [pair.reads, pair.writes]).filter(|batch| !batch.is_empty())
+        let Self { pairs, deferred, .. } = std::mem::replace(self, Self::new(self.batch_bytes_max));
+        let batches = pairs.into_iter().flat_map(|pair| [pair.reads, pair.writes]);
+        batches.chain(deferred.into_values()).filter(|batch| !batch.is_empty())
     }
 }

@@ -5,7 +5,7 @@ use commands::wire;
 
 use super::{BatchId, Recipient, Seq};
 use crate::{
-    backend_api::{ClientId, Outgoing, Target},
+    backend_api::{ClientId, Outgoing, RouteError, Target},
     transport::Pending,
 };
 
@@ -22,7 +22,18 @@ pub(super) struct Entry<S> {
     pub write: bool,
     /// True if the command's batch must list the slots that this proxy announces.
     pub announced: bool,
+    /// True if the command's route has lost slots since it was queued, so that the group must check its keys.
+    pub is_outdated: bool,
     pub deadline_ms: u64,
+}
+
+impl<S> Entry<S> {
+    /// Fails a command whose batch may have been executed. Even a read cannot be repeated, because it would see the later
+    /// writes of its client.
+    pub fn fail_in_doubt(&mut self) -> Option<(S, Result<Bytes, RouteError>)> {
+        let error = if self.write { RouteError::Unknown } else { RouteError::Timeout };
+        self.sink.take().map(|sink| (sink, Err(error)))
+    }
 }
 
 /// A command to append to a batch: newly submitted, or already encoded in a batch that is being rerouted.
@@ -52,7 +63,8 @@ pub(super) struct Commands<S, B> {
     pub entries: Vec<Entry<S>>,
     /// The offset in `bytes` at which each command's encoding ends.
     pub ends: Vec<usize>,
-    pub has_write: bool,
+    /// True if any command is [outdated](Entry::is_outdated).
+    pub has_outdated: bool,
     /// True if any command comes from a client with CLIENT TRACKING on.
     pub has_tracked: bool,
     /// True if any command is restricted to the slots that this proxy announces.
@@ -101,6 +113,11 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         waiting.for_each(|entry| entry.deadline_ms = entry.deadline_ms.max(deadline_ms));
     }
 
+    pub fn mark_outdated(&mut self) {
+        self.entries.iter_mut().for_each(|entry| entry.is_outdated = true);
+        self.has_outdated = true;
+    }
+
     /// Consumes the batch, calling `visit` with each command's entry and encoding, in order.
     pub fn each(mut self, mut visit: impl FnMut(Entry<S>, &[u8])) {
         for (at, entry) in std::mem::take(&mut self.entries).into_iter().enumerate() {
@@ -115,7 +132,7 @@ impl<S, B: Default> Default for Commands<S, B> {
             bytes: B::default(),
             entries: Vec::new(),
             ends: Vec::new(),
-            has_write: false,
+            has_outdated: false,
             has_tracked: false,
             has_announced: false,
             deadline_min_ms: u64::MAX,
@@ -129,7 +146,7 @@ impl<S: Recipient> OpenBatch<S> {
         let before = self.bytes.len();
         payload.put(&mut self.bytes);
         self.has_tracked |= wire::is_tracked(&self.bytes[before..]);
-        self.has_write |= entry.write;
+        self.has_outdated |= entry.is_outdated;
         self.has_announced |= entry.announced;
         self.deadline_min_ms = self.deadline_min_ms.min(entry.deadline_ms);
         self.entries.push(entry);
@@ -138,9 +155,10 @@ impl<S: Recipient> OpenBatch<S> {
     }
 
     pub fn close(self) -> ClosedCommands<S> {
-        let Commands { bytes, entries, ends, has_write, has_tracked, has_announced, deadline_min_ms } = self;
+        let Commands { bytes, entries, ends, has_outdated, has_tracked, has_announced, deadline_min_ms } =
+            self;
         let bytes = Bytes::from(bytes);
-        Commands { bytes, entries, ends, has_write, has_tracked, has_announced, deadline_min_ms }
+        Commands { bytes, entries, ends, has_outdated, has_tracked, has_announced, deadline_min_ms }
     }
 }
 
@@ -174,16 +192,24 @@ pub(super) struct Attempt {
 /// A batch that accepts no further commands, and whose reply has not fully arrived yet.
 #[derive(Debug)]
 pub(super) struct ClosedBatch<S> {
-    /// The sequence number of the batch, or 0 if it contains only reads.
+    /// The sequence number of the batch, or 0 for a read batch.
     pub seq: Seq,
     pub commands: ClosedCommands<S>,
     pub withdrawal: Withdrawal,
     pub attempt: Attempt,
+    /// The time, in milliseconds, at which the batch was first sent.
+    pub first_sent_ms: Option<u64>,
 }
 
 impl<S: Recipient> ClosedBatch<S> {
     pub fn new(seq: Seq, commands: OpenBatch<S>) -> Self {
-        Self { seq, commands: commands.close(), withdrawal: Withdrawal::None, attempt: Attempt::default() }
+        Self {
+            seq,
+            commands: commands.close(),
+            withdrawal: Withdrawal::None,
+            attempt: Attempt::default(),
+            first_sent_ms: None,
+        }
     }
 
     pub fn weight(&self) -> usize {

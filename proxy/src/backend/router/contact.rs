@@ -11,9 +11,10 @@ impl<S: Recipient> BatchRouter<S> {
         for at in self.queues_to(group) {
             let queue = &mut self.queues[at];
             queue.is_cut_off = matches!(contact, Contact::CutOff { .. });
+            queue.is_busy = *contact == Contact::Busy;
             match contact {
                 Contact::Led { leader, .. } => queue.leader_answered(now_ms, *leader),
-                Contact::Broken { .. } | Contact::Silent => {}
+                Contact::Broken { .. } | Contact::Silent | Contact::Busy => {}
                 Contact::CutOff { .. } => self.expire_unexecuted(now_ms, at),
             }
             self.advance(now_ms, at);

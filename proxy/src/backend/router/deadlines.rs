@@ -17,19 +17,22 @@ impl<S: Recipient> BatchRouter<S> {
     pub(super) fn expire(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         let replies = &mut self.effects.replies;
-        let mut freed = 0;
+        let (mut freed, first) = (0, replies.len());
+        queue.backlog.edit_deferred(|commands| freed += expire_unsent(commands, now_ms, replies));
+        let earlier = replies.len();
         for batch in queue.unanswered.iter_mut().filter(|b| b.commands.deadline_min_ms <= now_ms) {
             freed += expire_batch(batch, now_ms, replies);
         }
         let is_obsolete = |b: &ClosedBatch<S>| !b.is_awaited() && (b.seq == 0 || b.is_withdrawn());
         freed += queue.unanswered.drop_unsent(is_obsolete, ClosedBatch::weight);
-        queue.backlog.edit_batches(|batch| {
-            if batch.deadline_min_ms <= now_ms {
-                let before = batch.weight();
-                *batch = take_expired(std::mem::take(batch), now_ms, replies);
-                freed += before - batch.weight();
-            }
-        });
+        queue.backlog.edit_batches(|batch| freed += expire_unsent(batch, now_ms, replies));
+        queue.backlog.answered(&replies[earlier..]);
+        for (_, result) in replies[first..]
+            .iter_mut()
+            .filter(|(_, result)| queue.is_busy && *result == Err(RouteError::Timeout))
+        {
+            *result = Err(RouteError::Busy);
+        }
         self.queued_bytes -= freed;
     }
 
@@ -38,6 +41,7 @@ impl<S: Recipient> BatchRouter<S> {
     pub(super) fn expire_unexecuted(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         queue.backlog.edit_batches(|batch| make_due(batch, now_ms));
+        queue.backlog.edit_deferred(|commands| make_due(commands, now_ms));
         for batch in queue.unanswered.iter_mut().filter(|batch| batch.seq == 0 || !batch.may_be_executed()) {
             make_due(&mut batch.commands, now_ms);
         }
@@ -47,12 +51,14 @@ impl<S: Recipient> BatchRouter<S> {
     /// Fails the commands that are waiting for the first topology and whose clients have been closed in the
     /// meantime.
     pub fn expire_closed(&mut self, now_ms: u64, is_closed: impl Fn(ClientId) -> bool) {
-        self.queues[UNROUTED].backlog.edit_batches(|batch| {
+        let make_closed_due = |batch: &mut OpenBatch<S>| {
             let closed = |e: &&mut Entry<S>| e.sink.as_ref().is_some_and(|sink| is_closed(sink.client()));
             for entry in batch.entries.iter_mut().filter(closed) {
                 (entry.deadline_ms, batch.deadline_min_ms) = (now_ms, now_ms);
             }
-        });
+        };
+        self.queues[UNROUTED].backlog.edit_batches(make_closed_due);
+        self.queues[UNROUTED].backlog.edit_deferred(make_closed_due);
         self.expire(now_ms, UNROUTED);
     }
 }
@@ -61,6 +67,15 @@ impl<S: Recipient> BatchRouter<S> {
 fn make_due<S, B>(commands: &mut Commands<S, B>, now_ms: u64) {
     commands.entries.iter_mut().for_each(|entry| entry.deadline_ms = now_ms);
     commands.deadline_min_ms = now_ms;
+}
+
+/// Fails the expired commands among some that were never sent. Returns the weight freed, in bytes.
+fn expire_unsent<S: Recipient>(commands: &mut OpenBatch<S>, now_ms: u64, replies: &mut Replies<S>) -> usize {
+    let before = commands.weight();
+    if commands.deadline_min_ms <= now_ms {
+        *commands = take_expired(std::mem::take(commands), now_ms, replies);
+    }
+    before - commands.weight()
 }
 
 /// Fails the expired commands of one unanswered batch. Returns the weight freed, in bytes.
@@ -81,10 +96,9 @@ fn expire_batch<S: Recipient>(
             if entry.deadline_ms > now_ms {
                 continue;
             }
-            let error = if entry.write { RouteError::Unknown } else { RouteError::Timeout };
-            let sink = entry.sink.take();
-            sink.iter().for_each(|sink| sink.report_slow(commands.encoded(at)));
-            replies.extend(sink.map(|sink| (sink, Err(error))));
+            let failed = entry.fail_in_doubt();
+            failed.iter().for_each(|(sink, _)| sink.report_slow(commands.encoded(at)));
+            replies.extend(failed);
         }
         commands.deadline_min_ms = earliest_deadline(commands);
         0

@@ -8,11 +8,8 @@
 //! empty batch consumes its number, and its commands are rerouted only after that is confirmed, so no earlier
 //! attempt can still be executed.
 //!
-//! Order: the commands of one connection for one slot are executed in the order of submission, across retries
-//! and slot moves (`Barrier`). There are two exceptions, both within one client's pipeline, where an observer
-//! sees the commands as concurrent. A read that is resent after a failure may see a later write, because
-//! reads are not recorded in the session table. And a request that arrives after its stream broke may be
-//! executed between two of the empty batches that withdraw it and its neighbours.
+//! Order: the commands of one connection for one route take effect in the order of submission (ADR 65). The `backlog`
+//! keeps that order across retries, and `placement` across changes of the routes.
 
 mod activity;
 mod backlog;
@@ -26,7 +23,10 @@ mod replies;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use commands::Random;
@@ -37,7 +37,7 @@ use topology::{GroupId, StoreId};
 pub use self::limits::Limits;
 use self::{
     batch::{Entry, Payload},
-    placement::Barrier,
+    placement::Held,
     queue::{MessageBuilder, Queue},
 };
 use crate::{
@@ -128,7 +128,8 @@ pub struct BatchRouter<S> {
     moving: Vec<usize>,
     /// The index into `queues` for each group, in the order of `routes.groups()`.
     by_route: Vec<usize>,
-    barriers: Vec<Barrier>,
+    /// The clients whose earlier commands are in the queue of a route that has lost slots since.
+    held: BTreeMap<ClientId, Held<S>>,
     /// The number of batches sent so far, including resent ones.
     batch_count: u64,
     /// The total weight, in bytes, of all commands that are queued or in flight.
@@ -144,14 +145,14 @@ impl<S: Recipient> BatchRouter<S> {
 
     pub fn new(limits: Limits, seed: u64) -> Self {
         Self {
+            queues: vec![Queue::unrouted(&limits)],
             limits,
             rng: Random::new(seed),
             routes: Arc::new(Routes::empty()),
-            queues: vec![Queue::unrouted()],
             by_group: HashMap::new(),
             moving: Vec::new(),
             by_route: Vec::new(),
-            barriers: Vec::new(),
+            held: BTreeMap::new(),
             batch_count: 0,
             queued_bytes: 0,
             effects: Effects::default(),
@@ -193,8 +194,12 @@ impl<S: Recipient> BatchRouter<S> {
         }
         let deadline_ms = now_ms + self.limits.deadline_ms;
         let Outgoing { target, write, announced, .. } = *command;
-        let entry = Entry { sink: Some(sink), target, write, announced, deadline_ms };
-        self.dispatch(now_ms, entry, &Payload::Command(command));
+        let held = self.held.get_mut(&sink.client());
+        let entry = Entry { sink: Some(sink), target, write, announced, is_outdated: false, deadline_ms };
+        match held {
+            Some(held) => self.queued_bytes += held.commands.push(entry, &Payload::Command(command)),
+            None => self.dispatch(now_ms, entry, &Payload::Command(command)),
+        }
     }
 
     /// Appends a command to the queue that `place` chooses, or fails it.
@@ -204,7 +209,7 @@ impl<S: Recipient> BatchRouter<S> {
         match self.place(entry.target, payload).and_then(reachable) {
             Ok(at) => {
                 let queue = &mut self.queues[at];
-                self.queued_bytes += queue.backlog.push(entry, payload, self.limits.batch_bytes_max);
+                self.queued_bytes += queue.backlog.push(entry, payload);
                 self.effects.wake.extend(queue.take_wake(now_ms, &self.limits));
             }
             Err(error) => self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(error)))),
@@ -314,6 +319,7 @@ impl<S: Recipient> BatchRouter<S> {
         if queue.can_reroute(now_ms, &self.routes) {
             self.reroute(now_ms, at);
         }
+        self.release_held(now_ms, at, Queue::has_commands_of);
         self.effects.wake.extend(self.queues[at].take_wake(now_ms, &self.limits));
     }
 }

@@ -6,19 +6,23 @@ use commands::{GroupCommand, Id, wire};
 use smallvec::SmallVec;
 use topology::{GroupId, Slot, SlotSet, slot_of};
 
-use super::{BatchRouter, Recipient, UNROUTED, batch::Payload, queue::Queue};
+use super::{
+    BatchRouter, Recipient, UNROUTED,
+    batch::{Entry, OpenBatch, Payload},
+    queue::Queue,
+};
 use crate::{
-    backend_api::Target,
+    backend_api::{ClientId, Target},
     routing::{RouteError, Routes},
 };
 
-/// A set of slots that moved to another group while the old group still had commands pending. New commands
-/// for these slots queue behind the pending ones, to keep their order.
+/// The commands that a client has submitted since the routes changed. They wait until its earlier commands are answered
+/// or rerouted, because they might overtake those in another queue.
 #[derive(Debug)]
-pub(super) struct Barrier {
-    /// The index of the old group's queue.
-    queue: usize,
-    slots: SlotSet,
+pub(super) struct Held<S> {
+    /// The indexes of the queues that have the earlier commands.
+    queues: Vec<usize>,
+    pub commands: OpenBatch<S>,
 }
 
 type Slots = SmallVec<[Slot; 8]>;
@@ -26,20 +30,12 @@ type Slots = SmallVec<[Slot; 8]>;
 impl<S: Recipient> BatchRouter<S> {
     /// Returns the index of the queue that a command must join, or the error with which it fails.
     pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Result<usize, RouteError> {
-        let slots = self.slots_to_check(payload);
-        let (index, own) = match target {
-            Target::Slot(slot) => (self.routes.index_of(slot), Some(slot)),
+        let slots = slots_to_check(payload);
+        let index = match (target, slots.first()) {
             // A command that names its slots follows them.
-            Target::Group(group) => match slots.first() {
-                Some(&slot) => (self.routes.index_of(slot), None),
-                None => (self.routes.position(group), None),
-            },
+            (Target::Slot(slot), _) | (Target::Group(_), Some(&slot)) => self.routes.index_of(slot),
+            (Target::Group(group), None) => self.routes.position(group),
         };
-        let barrier = |slot| self.barriers.iter().find(|b| b.slots.contains(slot)).map(|b| b.queue);
-        if let Some(at) = own.into_iter().chain(slots.iter().copied()).find_map(barrier) {
-            return Ok(at);
-        }
-
         let Some(index) = index else {
             return match target {
                 _ if !self.routes.is_known() => Ok(UNROUTED),
@@ -57,25 +53,6 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Returns the slots of a command's keys if they must be checked: because the keys may have been split
-    /// across groups since the command was built, or because one may be behind a barrier. Otherwise returns
-    /// no slots.
-    fn slots_to_check(&self, payload: &Payload<'_>) -> Slots {
-        let mut slots = Slots::new();
-        match payload {
-            // A transaction may have been delayed while its scripts were loaded, so its slots may have moved.
-            Payload::Command(command)
-                if !self.barriers.is_empty() || command.id == Id::Transaction as u16 =>
-            {
-                add_slots(command.id, command.args, &mut slots);
-                slots.extend(command.slots.iter().flat_map(|named| named.iter()));
-            }
-            Payload::Command(_) => {}
-            Payload::Encoded(bytes) => add_slots_of_all(bytes, &mut slots),
-        }
-        slots
-    }
-
     /// Returns true if `group` serves every key of the encoded commands.
     pub fn has_keys(&self, group: GroupId, commands: &[u8]) -> bool {
         let mut slots = Slots::new();
@@ -90,8 +67,9 @@ impl<S: Recipient> BatchRouter<S> {
         }
         let old = std::mem::replace(&mut self.routes, routes);
         self.index_groups();
-        self.add_barriers(&old);
+        self.hold_clients(&old);
         for at in 0..self.queues.len() {
+            self.queues[at].fit_to(&self.routes, &self.limits);
             self.advance(now_ms, at);
         }
         self.reroute_removed_groups(now_ms);
@@ -104,13 +82,14 @@ impl<S: Recipient> BatchRouter<S> {
         self.by_group.retain(|route, at| current.contains(route) || !queues[*at].is_idle());
         let used: HashSet<usize> = self.by_group.values().copied().collect();
         self.moving.retain(|at| used.contains(at));
-        self.barriers.retain(|barrier| used.contains(&barrier.queue));
         let mut free = (UNROUTED + 1..).filter(|at| !used.contains(at));
         self.by_route.clear();
         for route in routes.groups() {
             if !self.by_group.contains_key(&route.id) {
-                let (at, mut queue) =
-                    (free.next().expect("it has no end"), Queue::new(route.id, self.rng.next_u64()));
+                let (at, mut queue) = (
+                    free.next().expect("it has no end"),
+                    Queue::new(route.id, self.rng.next_u64(), &self.limits),
+                );
                 if let Some(listed) = routes.move_of(route.id) {
                     queue.turn_to(&self.queues[self.by_group[&listed.source]], self.rng.next_u64());
                     self.moving.push(at);
@@ -128,9 +107,8 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Adds a barrier for the slots that each busy route has lost, so that new commands for them wait for the
-    /// old route's pending commands.
-    fn add_barriers(&mut self, old: &Routes) {
+    /// Holds back the further commands of each client that has commands on a route that has lost slots.
+    fn hold_clients(&mut self, old: &Routes) {
         let lost = old.moved_slots(&self.routes);
 
         for (at, queue) in self.queues.iter_mut().enumerate().filter(|(_, q)| !q.is_idle()) {
@@ -138,11 +116,37 @@ impl<S: Recipient> BatchRouter<S> {
             if slots.is_empty() {
                 continue;
             }
-            match slots.iter().all(|slot| self.routes.group_of(slot) == Some(queue.route)) {
-                true => queue.divide(),
-                false => queue.slots_moved(),
+            queue.mark_outdated();
+            // If a move has only divided the group's slots into two routes, the group still executes these commands.
+            if slots.iter().any(|slot| self.routes.group_of(slot) != Some(queue.route)) {
+                queue.slots_moved();
             }
-            self.barriers.push(Barrier { queue: at, slots });
+            for client in queue.backlog.clients() {
+                let nothing = || Held { queues: Vec::new(), commands: OpenBatch::default() };
+                self.held.entry(client).or_insert_with(nothing).queues.push(at);
+            }
+        }
+    }
+
+    /// Stops holding clients back for queue `at`, unless they `must_wait` for it. Their commands get a new deadline.
+    pub(super) fn release_held(
+        &mut self,
+        now_ms: u64,
+        at: usize,
+        must_wait: fn(&Queue<S>, ClientId) -> bool,
+    ) {
+        let mut released = Vec::new();
+        self.held.retain(|&client, held| {
+            held.queues.retain(|&queue| queue != at || must_wait(&self.queues[at], client));
+            if held.queues.is_empty() {
+                released.push(std::mem::take(&mut held.commands));
+            }
+            !held.queues.is_empty()
+        });
+        for mut commands in released {
+            self.queued_bytes -= commands.weight();
+            commands.extend_deadlines(now_ms + self.limits.deadline_ms);
+            commands.each(|entry, encoded| self.dispatch(now_ms, entry, &Payload::Encoded(encoded)));
         }
     }
 
@@ -171,10 +175,9 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Routes all commands of a queue again, in order, by the current topology. Writes that may already have
-    /// been executed fail instead.
+    /// Routes all commands of a queue again, in order, by the current topology. Write batches that may already
+    /// have been executed fail instead.
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
-        self.barriers.retain(|b| b.queue != at);
         let queue = &mut self.queues[at];
         let must_turn = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
         let batches = queue.take_all();
@@ -183,16 +186,33 @@ impl<S: Recipient> BatchRouter<S> {
         }
         for batch in batches {
             self.queued_bytes -= batch.weight();
-            let may_be_executed = batch.may_be_executed();
-            batch.into_message().commands.each(|entry, bytes| {
-                if may_be_executed && entry.write {
-                    self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(RouteError::Unknown))));
+            let is_in_doubt = batch.seq > 0 && batch.may_be_executed();
+            batch.into_message().commands.each(|mut entry, bytes| {
+                if is_in_doubt {
+                    self.effects.replies.extend(entry.fail_in_doubt());
                 } else if entry.sink.is_some() {
-                    self.dispatch(now_ms, entry, &Payload::Encoded(bytes));
+                    self.dispatch(now_ms, Entry { is_outdated: false, ..entry }, &Payload::Encoded(bytes));
                 }
             });
         }
+        self.release_held(now_ms, at, |_, _| false);
     }
+}
+
+/// Returns the slots of a command's keys if they may have been split across groups since the command was built.
+/// Otherwise returns no slots.
+fn slots_to_check(payload: &Payload<'_>) -> Slots {
+    let mut slots = Slots::new();
+    match payload {
+        // A transaction may have been delayed while its scripts were loaded.
+        Payload::Command(command) if command.id == Id::Transaction as u16 => {
+            add_slots(command.id, command.args, &mut slots);
+            slots.extend(command.slots.iter().flat_map(|named| named.iter()));
+        }
+        Payload::Command(_) => {}
+        Payload::Encoded(bytes) => add_slots_of_all(bytes, &mut slots),
+    }
+    slots
 }
 
 fn add_slots_of_all(commands: &[u8], slots: &mut Slots) {

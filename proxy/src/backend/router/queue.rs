@@ -21,6 +21,7 @@ use super::{
     batch::{Attempt, ClosedBatch, OpenBatch, Withdrawal},
 };
 use crate::{
+    backend_api::ClientId,
     routing::Routes,
     transport::{Backoff, DelayRange, LeaderTracker, Pending, Window},
 };
@@ -29,6 +30,9 @@ use crate::{
 const QUEUE_BITS: u32 = 16;
 /// The delays before a batch is resent, and before commands that a group refused are rerouted.
 const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 2, max_ms: 100 };
+/// The divisor of a shared `maxmemory` that gives the bytes of writes in flight to all groups, and the least for one group.
+const IN_FLIGHT_DIVISOR: u64 = 32;
+const IN_FLIGHT_BYTES_MIN: usize = 16 << 10;
 
 /// The phase of sending that a queue is in.
 ///
@@ -46,7 +50,7 @@ enum Phase {
 
 /// The reason why a queue's commands must be routed again, which also determines when.
 ///
-/// While a reroute is pending no new batch is sent, and batches that fail are mostly withdrawn instead of resent.
+/// While a reroute is pending no new batch is sent, and batches that fail are withdrawn instead of resent.
 /// It is independent of the [`Phase`]: withdrawing may itself fail and need recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reroute {
@@ -55,9 +59,6 @@ enum Reroute {
     /// A new topology moved slots away from the group. The commands are rerouted as soon as all batches sent
     /// have been answered or withdrawn.
     SlotsMoved,
-    /// A move has divided the group's slots into two routes. The batches from before may use both, so they are still sent
-    /// and resent. The later commands are rerouted once these have been answered.
-    Divided,
     /// The group refused a batch with WRONG_GROUP. The commands are rerouted when the routing table reaches
     /// `version`, or at `retry_at_ms` at the latest.
     Refused { version: Version, retry_at_ms: u64 },
@@ -68,7 +69,7 @@ impl Reroute {
     fn due_at_ms(self) -> u64 {
         match self {
             Self::NoTopology => u64::MAX,
-            Self::SlotsMoved | Self::Divided => 0,
+            Self::SlotsMoved => 0,
             Self::Refused { retry_at_ms, .. } => retry_at_ms,
         }
     }
@@ -76,7 +77,7 @@ impl Reroute {
     fn is_due(self, now_ms: u64, routes: &Routes) -> bool {
         match self {
             Self::NoTopology => routes.is_known(),
-            Self::SlotsMoved | Self::Divided => true,
+            Self::SlotsMoved => true,
             Self::Refused { version, retry_at_ms } => routes.version >= version || now_ms >= retry_at_ms,
         }
     }
@@ -115,8 +116,12 @@ pub(super) struct Queue<S> {
     pub activity: Activity,
     /// True while new commands are refused, because no leader is within reach.
     pub is_cut_off: bool,
+    /// True while the leader is alive and does not answer.
+    pub is_busy: bool,
     /// True if the group's last reply said that it reads from its disk.
     pub uses_disk: bool,
+    /// The bytes of write batches in flight from which on no further one is sent, if there is such a limit.
+    write_bytes_max: Option<usize>,
     session: WriteSession,
     /// The session with the other group of the route's move.
     other_session: Option<(GroupId, WriteSession)>,
@@ -134,16 +139,18 @@ pub(super) struct Queue<S> {
 }
 
 impl<S: Recipient> Queue<S> {
-    pub fn new(group: GroupId, session: SessionId) -> Self {
+    pub fn new(group: GroupId, session: SessionId, limits: &Limits) -> Self {
         Self {
             route: group,
             group,
             other_session: None,
-            backlog: Backlog::new(),
+            backlog: Backlog::new(limits.batch_bytes_max),
             unanswered: Window::default(),
             activity: Activity::default(),
             is_cut_off: false,
+            is_busy: false,
             uses_disk: false,
+            write_bytes_max: None,
             session: WriteSession::new(session),
             leader: LeaderTracker::new(RETRY_DELAYS),
             leader_term: 0,
@@ -156,12 +163,16 @@ impl<S: Recipient> Queue<S> {
     }
 
     /// Creates the queue for commands that are submitted before the first topology arrives.
-    pub fn unrouted() -> Self {
-        Self { reroute: Some(Reroute::NoTopology), ..Self::new(GroupId(u64::MAX), 0) }
+    pub fn unrouted(limits: &Limits) -> Self {
+        Self { reroute: Some(Reroute::NoTopology), ..Self::new(GroupId(u64::MAX), 0, limits) }
     }
 
     pub fn is_idle(&self) -> bool {
         self.unanswered.is_empty() && self.backlog.is_empty()
+    }
+
+    pub fn has_commands_of(&self, client: ClientId) -> bool {
+        self.backlog.has_commands_of(client)
     }
 
     /// Returns the store that is presumed to lead the group.
@@ -209,8 +220,17 @@ impl<S: Recipient> Queue<S> {
             BatchKind::Reads => (limits.read_batches_in_flight_max, false),
             BatchKind::Writes => (limits.write_batches_in_flight_max, true),
         };
-        let same_kind = self.unanswered.iter().filter(|b| b.is_in_flight() && (b.seq > 0) == are_writes);
-        self.unanswered.in_flight() < max || same_kind.count() < max
+        let same_kind = || self.unanswered.iter().filter(|b| b.is_in_flight() && (b.seq > 0) == are_writes);
+        let has_room = |bytes_max| !are_writes || same_kind().map(|b| b.weight()).sum::<usize>() < bytes_max;
+        (self.unanswered.in_flight() < max || same_kind().count() < max)
+            && self.write_bytes_max.is_none_or(has_room)
+    }
+
+    /// Keeps the writes in flight small beside a `maxmemory` that several groups share, because no allowance counts them.
+    pub fn fit_to(&mut self, routes: &Routes, limits: &Limits) {
+        let share = |bound: u64| (bound / IN_FLIGHT_DIVISOR) as usize / routes.state.groups.len();
+        self.write_bytes_max = routes.shared_maxmemory().map(|bound| share(bound).max(IN_FLIGHT_BYTES_MIN));
+        self.backlog.batch_bytes_max = self.write_bytes_max.unwrap_or(usize::MAX).min(limits.batch_bytes_max);
     }
 
     /// Returns the time at which a delay ends that holds back sending or rerouting. It may be in the past.
@@ -252,9 +272,10 @@ impl<S: Recipient> Queue<S> {
         }
         while self.can_send_new(message.limits)
             && !message.is_full()
-            && let Some(commands) = self.backlog.pop()
+            && let Some((kind, commands)) = self.backlog.pop()
         {
-            self.close(commands);
+            let seq = if kind == BatchKind::Writes { self.session.next_seq() } else { 0 };
+            self.unanswered.push_back(Pending::new(ClosedBatch::new(seq, commands)));
             self.send(self.unanswered.len() - 1, acked_seq, message);
         }
     }
@@ -274,15 +295,13 @@ impl<S: Recipient> Queue<S> {
         );
     }
 
-    /// Appends a batch from the backlog to the unanswered ones.
-    fn close(&mut self, commands: OpenBatch<S>) {
-        let seq = if commands.has_write { self.session.next_seq() } else { 0 };
-        self.unanswered.push_back(Pending::new(ClosedBatch::new(seq, commands)));
-    }
-
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
     fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
+        let is_in_doubt = self.unanswered[at].is_in_doubt();
+        let withdraws_rest =
+            (at..self.unanswered.len()).all(|at| self.unanswered[at].withdrawal != Withdrawal::None);
         let batch = self.unanswered.mark_sent(at);
+        let age_ms = message.now_ms.saturating_sub(*batch.first_sent_ms.get_or_insert(message.now_ms));
         // The leader forgets the replies up to `acked_seq`, and could not answer such a batch again.
         assert!(
             batch.seq == 0 || batch.seq > acked_seq,
@@ -301,17 +320,15 @@ impl<S: Recipient> Queue<S> {
         message.batches.push(Batch {
             group: self.group.0,
             // Version 0 makes the group check the slots of a batch that was routed by an older topology.
-            topology_version: if self.reroute == Some(Reroute::Divided) {
-                0
-            } else {
-                message.routes.version.0
-            },
+            topology_version: if batch.commands.has_outdated { 0 } else { message.routes.version.0 },
             id,
             session: self.session.id,
             seq: batch.seq,
             acked_seq,
             commands,
             announced,
+            withdraws_through: if withdraws_rest { self.session.last_seq } else { 0 },
+            in_doubt_ms: if is_in_doubt { age_ms } else { 0 },
             ..Batch::default()
         });
     }
@@ -332,7 +349,7 @@ impl<S: Recipient> Queue<S> {
     pub fn accept_reply(&mut self, now_ms: u64, at: usize, is_empty: bool) -> bool {
         let batch = &self.unanswered[at];
         if batch.seq == 0 && self.unanswered.iter().take(at).any(|b| b.seq > 0 && b.needs_sending()) {
-            // An earlier write batch must be resent, so these reads may have missed its writes.
+            // An earlier write is still open. A client that got UNKNOWN for it may be reading to learn its outcome.
             self.unanswered.mark_refused(at);
             return false;
         }
@@ -362,11 +379,11 @@ impl<S: Recipient> Queue<S> {
         self.reroute.get_or_insert(Reroute::SlotsMoved);
     }
 
-    /// Schedules a reroute after the commands that are queued now, because a move has divided the group's slots.
-    pub fn divide(&mut self) {
-        if *self.reroute.get_or_insert(Reroute::Divided) == Reroute::Divided {
-            self.backlog.take_all().for_each(|commands| self.close(commands));
-        }
+    /// Makes the group check the keys of all commands that are queued now, because the route has lost slots.
+    pub fn mark_outdated(&mut self) {
+        self.unanswered.iter_mut().for_each(|batch| batch.commands.mark_outdated());
+        self.backlog.edit_batches(OpenBatch::mark_outdated);
+        self.backlog.edit_deferred(OpenBatch::mark_outdated);
     }
 
     pub fn was_refused(&self) -> bool {

@@ -20,6 +20,17 @@ impl<S: Recipient> BatchRouter<S> {
         if reply.refusal != i32::from(Refusal::None) {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;
+            if reply.refusal() == Refusal::DiskFull && !queue.unanswered[position].is_in_doubt() {
+                let (replies, entries) =
+                    (&mut self.effects.replies, &mut queue.unanswered[position].commands.entries);
+                let earlier = replies.len();
+                replies.extend(
+                    entries
+                        .iter_mut()
+                        .filter_map(|entry| Some((entry.sink.take()?, Err(RouteError::DiskFull)))),
+                );
+                queue.backlog.answered(&replies[earlier..]);
+            }
         } else if queue.accept_reply(now_ms, position, reply.replies.is_empty()) {
             queue.uses_disk = reply.uses_disk;
             self.executed(now_ms, at, position, reply);
@@ -58,7 +69,13 @@ impl<S: Recipient> BatchRouter<S> {
             self.report_delay(&commands, from, delay);
             self.report_slow(now_ms, &commands, from);
         }
+        let earlier = self.effects.replies.len();
         attempt.answered = self.deliver(&mut commands, from, &replies, more);
+        let backlog = &mut self.queues[at].backlog;
+        backlog.answered(&self.effects.replies[earlier..]);
+        if more {
+            backlog.edit_deferred(|deferred| deferred.extend_deadlines(now_ms + self.limits.deadline_ms));
+        }
         let unanswered = &mut self.queues[at].unanswered;
         if more {
             commands.extend_deadlines(now_ms + self.limits.deadline_ms);

@@ -11,25 +11,27 @@ use datatypes::{
     slots,
 };
 use topology::{
-    Namespaces, SLOT_COUNT, Version,
+    Namespaces, SLOT_COUNT, SlotSet, Version,
     namespace::{ConflictCheck, Phase, name_of},
 };
 
-/// The number of keys that the search visits before it yields. A slot is always finished first.
-const KEYS_PER_STEP: usize = 20_000;
+/// The most keys, expired ones too, and the most slots that one step of the search visits.
+const KEYS_PER_STEP: usize = 4096;
+const SLOTS_PER_STEP: u16 = 512;
 
 /// The position and findings of an incremental search through all keys of the group.
 pub(super) struct Search {
     version: u64,
     /// The databases that remain to be searched, the current one first.
     databases: Vec<u8>,
-    slot: u16,
+    /// The slot and the key at which the next step begins.
+    next: (u16, Vec<u8>),
     in_use: BTreeSet<String>,
 }
 
 impl Search {
     pub fn new(version: u64) -> Self {
-        Self { version, databases: database::all().collect(), slot: 0, in_use: BTreeSet::new() }
+        Self { version, databases: database::all().collect(), next: (0, Vec::new()), in_use: BTreeSet::new() }
     }
 
     /// Returns the topology version of the newest rule that the search covers.
@@ -44,23 +46,24 @@ impl Search {
 
     /// Searches the next part of the keys. Returns true if the search is complete.
     pub fn resume(&mut self, kv: &mut dyn Kv, rules: &Namespaces, now_ms: u64) -> Result<bool, StoreError> {
-        let mut seen = 0;
         while let Some(&db) = self.databases.first() {
-            let Some(slot) = slots::next_used_slot(kv, self.slot, SLOT_COUNT, db)? else {
+            let (slot, first) = std::mem::take(&mut self.next);
+            if slot >= SLOT_COUNT || kv.key_count(db) == 0 {
                 self.databases.remove(0);
-                self.slot = 0;
                 continue;
-            };
-            let in_use = &mut self.in_use;
-            slots::keys_of_slot(kv, slot, db, now_ms, &mut |key, _| {
+            }
+            let (range, mut seen) = (slot..slot + SLOTS_PER_STEP, 0);
+            self.next.0 = range.end;
+            slots::walk(kv, &SlotSet::all(), (range, &first), db, now_ms, &mut |head, live| {
+                if seen == KEYS_PER_STEP {
+                    self.next = (head.slot.number(), head.key.to_vec());
+                    return ControlFlow::Break(());
+                }
                 seen += 1;
-                in_use.extend(conflicting_rule(rules, db, key).map(str::to_owned));
+                self.in_use.extend(live.and(conflicting_rule(rules, db, head.key)).map(str::to_owned));
                 ControlFlow::Continue(())
             })?;
-            self.slot = slot.number() + 1;
-            if seen >= KEYS_PER_STEP {
-                return Ok(false);
-            }
+            return Ok(false);
         }
         Ok(true)
     }
@@ -77,9 +80,64 @@ fn conflicting_rule<'a>(rules: &'a Namespaces, db: u8, key: &[u8]) -> Option<&'a
 
 #[cfg(test)]
 mod tests {
+    use datatypes::{Keyspace, mem::MemKv};
     use topology::{ClusterState, Command};
 
     use super::*;
+
+    type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> std::ops::ControlFlow<()> + 'a;
+
+    /// A store that counts its scans and the pairs that they visit.
+    struct Metered(MemKv, usize);
+
+    impl Kv for Metered {
+        fn get(&mut self, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
+            self.0.get(key)
+        }
+
+        fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+            self.1 += 1;
+            self.0.scan(from, to, &mut |key, value| {
+                self.1 += 1;
+                visit(key, value)
+            })
+        }
+
+        fn scan_back(&mut self, _: &[u8], _: &[u8], _: &mut Visit<'_>) -> Result<(), StoreError> {
+            unreachable!("the search goes forward")
+        }
+
+        fn key_count(&self, db: u8) -> u64 {
+            self.0.key_count(db)
+        }
+
+        fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
+            self.0.key_counts(db)
+        }
+    }
+
+    #[test]
+    fn each_step_of_the_search_does_little_work() {
+        let (mut kv, mut state) = (Metered(MemKv::default(), 0), ClusterState::default());
+        state
+            .apply(&Command::Init { cluster_id: "c".into(), replication: 1, format: topology::FORMAT })
+            .unwrap();
+        state.apply(&Command::AddNamespace { rule: "users".into() }).unwrap();
+        // The keys with the tag have expired, and come before `users` in its slot.
+        let spread = (0..10_000).map(|n| (format!("key:{n}"), None));
+        let tagged = (0..20_000).map(|n| (format!("a{{users}}{n}"), Some(5)));
+        for (key, expiry_ms) in spread.chain(tagged).chain([("users".to_owned(), None)]) {
+            let mut keyspace = Keyspace::new(&mut kv.0, 0, 0, 0);
+            let entry = keyspace.entry(key.as_bytes()).unwrap();
+            keyspace.put_string(entry, b"v", expiry_ms);
+        }
+        let (mut search, mut before) = (Search::new(1), 0);
+        while !search.resume(&mut kv, &state.namespaces, 10).unwrap() {
+            assert!(kv.1 - std::mem::replace(&mut before, kv.1) < 2 * KEYS_PER_STEP);
+        }
+        assert!(kv.1 < 40_000, "{}", kv.1);
+        assert_eq!(search.into_found().in_use, ["users".to_owned()].into());
+    }
 
     #[test]
     fn a_key_conflicts_with_a_rule_that_would_hide_it() {

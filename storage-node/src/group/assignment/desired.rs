@@ -43,6 +43,7 @@ pub struct Desired {
     pub started_move: Option<StartedMove>,
     /// The version at which an operator last assigned slots by hand.
     pub repaired_at: u64,
+    pub check: topology::integrity::Check,
 }
 
 /// The move of a group that meta has started.
@@ -54,8 +55,8 @@ pub struct StartedMove {
 }
 
 impl Desired {
-    /// Returns the share of `maxmemory` in bytes that a group with these slots has, or `None` without a bound.
-    pub fn bytes_max(&self, slots: &SlotSet) -> Option<u64> {
+    /// Returns the bytes of `maxmemory` that fall to these slots if all are equally full, or `None` without a bound.
+    pub fn even_share(&self, slots: &SlotSet) -> Option<u64> {
         let share = || u128::from(self.settings.maxmemory) * slots.len() as u128 / u128::from(SLOT_COUNT);
         (self.settings.maxmemory > 0).then(|| share() as u64)
     }

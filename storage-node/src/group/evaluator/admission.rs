@@ -2,15 +2,19 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use commands::{flags::flag, wire};
 use planted::Bug;
 use proto::v1::{Batch, BatchReply, Refusal};
 use raft_rocks::Member;
+use topology::Feature;
 
-use super::Evaluator;
+use super::{Evaluator, proposals::HeldReply};
 use crate::group::{execution::disk_bytes, queues::Incoming, store::state::GroupState};
 
 /// The longest time that writes wait for a leader with a full disk to hand over, before they fail.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(4);
+/// The most batches that are withdrawn at once, which is far more than a proxy has in flight.
+const WITHDRAWN_MAX: u64 = 4096;
 
 /// The last evaluated sequence number of each session that is ahead of the replicated session table.
 #[derive(Default)]
@@ -45,6 +49,9 @@ impl Evaluator {
         if incoming.sink.is_closed() {
             return;
         }
+        if self.shared.must_stop() {
+            return incoming.refuse(Refusal::NotLeader, 0, 0);
+        }
         let (session, seq) = (incoming.batch.session, incoming.batch.seq);
         if seq == 0 {
             // Never refuse a batch that is partly answered, because the proxy would resend it from its first
@@ -57,16 +64,20 @@ impl Evaluator {
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
         let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed);
-        if seq == last + 1 && self.leaves_to_successor(&incoming.batch) {
+        if last == 0 && self.may_have_dropped_session(&incoming.batch) {
+            incoming.refuse(self.as_leader(Refusal::SessionExpired), 0, 0);
+        } else if seq == last + 1 && self.leaves_to_successor(&incoming.batch) {
             incoming.refuse(Refusal::NotLeader, 0, 0);
+        } else if seq == last + 1 && self.spares_log(&incoming.batch) {
+            incoming.refuse(self.as_leader(Refusal::DiskFull), 0, 0);
         } else if seq == last + 1 {
+            let withdrawn = seq + 1..=incoming.batch.withdraws_through.min(seq + WITHDRAWN_MAX);
+            let is_withdrawal = incoming.batch.commands.is_empty();
             self.session_seqs.set(session, seq);
             self.evaluate(state, incoming);
+            withdrawn.filter(|_| is_withdrawal).for_each(|seq| self.consume(session, seq));
         } else if seq > last {
-            // If the proxy has acknowledged an earlier batch, the session existed and has been dropped since.
-            let expired = last == 0 && incoming.batch.acked_seq > 0;
-            let refusal = if expired { Refusal::SessionExpired } else { Refusal::OutOfOrder };
-            incoming.refuse(self.as_leader(refusal), 0, 0);
+            incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
         } else if self.shared.settings.planted.has(Bug::LostSession) {
             self.evaluate(state, incoming);
         } else if seq <= last_committed {
@@ -80,6 +91,31 @@ impl Evaluator {
         } else if !self.proposals.attach_retry(&incoming) {
             incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
         }
+    }
+
+    /// Returns true if the log cannot grow, and its last room is not to be spent on this batch: it does not fit, or all its
+    /// writes would only be refused.
+    fn spares_log(&self, batch: &Batch) -> bool {
+        let Some(room) = self.shared.node.disk_space.last_room() else { return false };
+        let mut specs = wire::commands(&batch.commands)
+            .map_while(Result::ok)
+            .filter_map(|command| commands::by_id(command.id));
+        let is_useful =
+            batch.commands.is_empty() || specs.any(|spec| spec.is_write() && !spec.flags.has(flag::DENYOOM));
+        self.format().allows(Feature::DiskFull)
+            && (!is_useful || room <= disk_bytes(self.pending.len() + batch.commands.len()))
+    }
+
+    /// Returns true if the unknown session of a batch has existed, or may have been idle for long enough to be dropped.
+    fn may_have_dropped_session(&self, batch: &Batch) -> bool {
+        batch.acked_seq > 0 || Duration::from_millis(batch.in_doubt_ms) > self.shared.settings.session_idle
+    }
+
+    /// Records the next batch of a session as empty, before it arrives.
+    fn consume(&mut self, session: u64, seq: u64) {
+        self.session_seqs.set(session, seq);
+        self.pending.effects().session(session, seq, 0, b"");
+        self.proposals.hold(HeldReply { session, seq, ..HeldReply::default() });
     }
 
     /// Returns true if a write batch may not fit on this node's disk, and a replica with room is about to take

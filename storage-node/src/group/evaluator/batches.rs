@@ -107,11 +107,15 @@ impl Evaluator {
 
     /// Sends the reply to an executed batch, or holds it back until the entry that it depends on is settled.
     pub(super) fn finish_batch(&mut self, state: &GroupState, mut incoming: Incoming, executed: Executed) {
-        let (replies, seen, commands, reads, side_effects, more) = match executed {
-            Executed::Done { replies, seen, commands, reads, side_effects, more, slowest } => {
+        // The batch may have met the damage. Its effects are never proposed, and the next leader executes it.
+        if self.shared.must_stop() {
+            return incoming.refuse(Refusal::NotLeader, 0, 0);
+        }
+        let (replies, seen, commands, reads, side_effects, more, memory_use) = match executed {
+            Executed::Done { replies, seen, commands, reads, side_effects, more, slowest, memory_use } => {
                 self.measure_execution(&mut incoming, slowest);
                 let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
-                (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more)
+                (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more, memory_use)
             }
             Executed::Waits(reason) => {
                 // A blocked batch uses up its sequence number only when it is served.
@@ -161,6 +165,7 @@ impl Evaluator {
             side_effects,
             more,
             uses_disk,
+            memory_use,
             stopwatch: Some(stopwatch),
         };
         if more {

@@ -36,6 +36,9 @@ impl Evaluator {
         self.adopt();
         let (all_served, moved) = (self.executor.slot_states.all_serve(), self.move_stage);
         let answer = self.run_step(step);
+        if self.shared.must_stop() {
+            return;
+        }
         let is_news = self.executor.slot_states.all_serve() != all_served;
         if is_news && all_served {
             // Loaded keys notify nobody, so any key may change.
@@ -66,6 +69,10 @@ impl Evaluator {
         // The limits of the previous batch do not apply.
         self.pending.effects().begin_batch();
         self.pending.settings().command_bytes = 0;
+        self.pending.settings().batch_bytes = 0;
+        self.pending.settings().format = format;
+        // A step looks after the staged parts itself.
+        let staged = self.pending.settings().staged.take();
         self.executor.forget_stored_scripts();
         let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
         let before = self.assignment.in_force(&state.applied).slots.clone();
@@ -99,6 +106,7 @@ impl Evaluator {
         };
         // The records of a load are not served yet, so no client is notified of them.
         self.pending.changes_since(self.pending.writes());
+        self.pending.settings().staged = staged;
         let (marker, record) = records?;
         self.executor.slot_states = SlotStates::marked(&marker);
         self.time.raise_to(time_ms);
@@ -117,18 +125,23 @@ impl Evaluator {
     }
 
     /// Makes commands follow the record of the group's latest move.
-    pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, .. }: MoveRecord) {
+    pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, staged, .. }: MoveRecord) {
         self.move_stage = (started, stage);
         self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
         self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
+        self.pending.settings().staged = staged;
     }
 
     /// Adds the slots that have newly been used together to the pending entry.
     pub(super) fn store_together(&mut self) {
         let now_ms = self.time.now_ms();
         let Some(slots) = self.pending.together().take_news(now_ms) else { return };
+        let shared = self.shared.clone();
         let stored = self.run_step(|group| {
-            together::add(group.kv, &slots, now_ms).map_err(|error| Status::internal(error.to_string()))
+            let new = together::add(group.kv, &slots, now_ms)
+                .map_err(|error| Status::internal(error.to_string()))?;
+            shared.new_marks.lock().add(new, now_ms);
+            Ok(())
         });
         if let Err(error) = stored {
             tracing::error!(

@@ -216,13 +216,14 @@ impl Evaluator {
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });
     }
 
-    /// Returns true if the pending entry has effects, no entry is in flight and there is no hold. With one entry
+    /// Returns true if the pending entry has effects, no entry is in flight, and there is no hold or damage. With one entry
     /// in flight at a time, entries grow with the load: batches that arrive meanwhile join the next entry.
     fn has_entry(&self) -> bool {
         !self.pending.is_empty()
             && self.suspended.is_none()
             && self.proposals.is_empty()
             && self.hold.is_none()
+            && !self.shared.must_stop()
     }
 
     /// Proposes the pending entry, if it has effects and no entry is in flight.

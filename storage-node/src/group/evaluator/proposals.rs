@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use proto::v1::{Aside, BatchReply, Refusal};
+use proto::v1::{Aside, BatchReply, MemoryUse, Refusal};
 use raft_rocks::{CommittedLeaderId, Payload, Raft};
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ const LEASE_PAUSE: Duration = Duration::from_millis(20);
 pub type Outcome = Option<Instant>;
 
 /// A reply that is held back until the log entry that it depends on is settled.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct HeldReply {
     /// The stream to send the reply to; `None` once the proxy has been asked to retry.
     pub sink: Option<Arc<ReplyQueue>>,
@@ -42,13 +42,14 @@ pub struct HeldReply {
     pub more: bool,
     /// True if commands have recently waited for the disk.
     pub uses_disk: bool,
+    pub memory_use: Option<MemoryUse>,
     /// The times of the batch; `None` if it was blocked.
     pub stopwatch: Option<Stopwatch>,
 }
 
 impl HeldReply {
     pub fn send(self) {
-        let Self { id, replies, reads, more, uses_disk, .. } = self;
+        let Self { id, replies, reads, more, uses_disk, memory_use, .. } = self;
         if let Some(sink) = self.sink {
             let aside = self.side_effects.map(|side_effects| *side_effects);
             let times = self.stopwatch.map(Stopwatch::stop);
@@ -60,6 +61,7 @@ impl HeldReply {
                 more,
                 uses_disk,
                 times,
+                memory_use,
                 ..BatchReply::default()
             });
         }
@@ -74,18 +76,7 @@ impl HeldReply {
 
 impl From<Served> for HeldReply {
     fn from(Served { sink, id, session, seq, replies }: Served) -> Self {
-        Self {
-            sink: Some(sink),
-            id,
-            session,
-            seq,
-            replies,
-            reads: None,
-            side_effects: None,
-            more: false,
-            uses_disk: false,
-            stopwatch: None,
-        }
+        Self { sink: Some(sink), id, session, seq, replies, ..Self::default() }
     }
 }
 

@@ -31,6 +31,9 @@ impl Evaluator {
         self.advance_time();
         self.adopt();
         self.observers.waiting.remove_closed();
+        if self.shared.node.disk_space.last_room().is_some() {
+            return;
+        }
         self.expire_keys();
         self.claim_idle_entries();
         self.store_together();

@@ -4,7 +4,7 @@ use commands::{
     CommandError,
     wire::{self, Outcome},
 };
-use proto::v1::{Aside, CallCount, Refusal};
+use proto::v1::{Aside, CallCount, MemoryUse, Refusal};
 use tokio::time::Instant;
 
 use super::{Execution, Interrupted, SLICE, Step, protocol, reply_of, scripts};
@@ -19,6 +19,7 @@ fn script_calls(side_effects: &Aside) -> u64 {
 }
 
 /// The result of executing a batch for one time slice.
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum Executed {
     /// The batch has replies to all its commands or, if it only reads, to some of them.
     Done {
@@ -35,6 +36,7 @@ pub enum Executed {
         more: bool,
         /// The index of the command that ran when the last time slice ended, or else of the last one.
         slowest: u64,
+        memory_use: Option<MemoryUse>,
     },
     /// The batch has changed nothing, and must wait.
     Waits(Reason),
@@ -105,6 +107,7 @@ impl Execution<'_> {
         let settings = self.pending.settings();
         settings.observed = self.tracking.broadcasts || !self.observers.is_empty();
         settings.entry_bytes = if self.incoming.batch.seq > 0 { self.disk.entry_bytes() } else { 0 };
+        settings.batch_bytes = if self.incoming.batch.seq > 0 { self.shared.settings.batch_bytes } else { 0 };
         self.pending.effects().begin_batch();
     }
 
@@ -197,6 +200,7 @@ impl Execution<'_> {
         }
         let Progress { replies, seen, commands, slowest } = done;
         Executed::Done {
+            memory_use: self.memory_use(),
             replies,
             seen,
             commands,

@@ -1,4 +1,4 @@
-//! Keeps a group within its share of `maxmemory`, by evicting keys or refusing writes (ADR 50).
+//! Keeps a group within its allowance of `maxmemory`, by evicting keys or refusing writes (ADR 50).
 //!
 //! Before each command of a write batch, the leader evicts what the commands before it have added. Any larger
 //! excess, as after a lower bound, goes in slices between which other batches are served.
@@ -11,9 +11,11 @@ use datatypes::{
     eviction::{self, Candidate, Sweep},
     slots,
 };
-use topology::EvictionPolicy;
+use proto::v1::{Allowance, MemoryUse};
+use topology::{EvictionPolicy, Feature, SlotSet};
 
 use super::Execution;
+use crate::group::assignment::Desired;
 
 /// The bytes that an empty group counts as. As in Redis, `used_memory` is never 0, and a bound of a few bytes is
 /// always exceeded.
@@ -33,6 +35,16 @@ const FAILED_SAMPLES_MAX: usize = 64;
 const HISTORY: usize = 2048;
 /// The ratio of all keys to those with an expiry above which the latter are sampled from the expiry index.
 const EXPIRING_RARE: u64 = 8;
+
+/// Returns the allowance of a group that serves `slots`, or `None` without a bound. `told` is the last one from a proxy.
+/// Unless that is current, the other groups count as empty.
+pub(super) fn allowance(desired: &Desired, slots: &SlotSet, told: Option<Allowance>) -> Option<Allowance> {
+    let (even_share, maxmemory, slots) =
+        (desired.even_share(slots)?, desired.settings.maxmemory, slots.fingerprint());
+    let bytes = if desired.format.allows(Feature::Allowances) { maxmemory } else { even_share };
+    let current = told.filter(|told| (told.maxmemory, told.slots, bytes) == (maxmemory, slots, maxmemory));
+    current.or(Some(Allowance { maxmemory, slots, evicts_above: bytes, refuses_above: bytes }))
+}
 
 /// The leader's state of eviction.
 #[derive(Default)]
@@ -72,6 +84,12 @@ impl Execution<'_> {
         EMPTY_GROUP_BYTES + self.pending.stored_bytes(self.state).saturating_sub(self.hidden_bytes)
     }
 
+    /// Returns what the batch's proxy needs for the allowances of the other groups.
+    pub(super) fn memory_use(&mut self) -> Option<MemoryUse> {
+        let slots = self.incoming.batch.allowance.and(self.allowance)?.slots;
+        Some(MemoryUse { slots, bytes: self.used_bytes(), can_evict: self.evictable_keys().0 > 0 })
+    }
+
     /// Returns true if `maxmemory` refuses the command.
     #[inline]
     pub(super) fn lacks_memory(&self, spec: &Spec) -> bool {
@@ -81,17 +99,17 @@ impl Execution<'_> {
     /// Evicts what has been added since the last round, and finds out whether the group is out of memory.
     #[inline]
     pub(super) fn make_room(&mut self) {
-        let Some(bytes_max) = self.bytes_max else { return };
+        let Some(Allowance { evicts_above, refuses_above, .. }) = self.allowance else { return };
         let level = self.evictor.level.unwrap_or(u64::MAX);
-        self.evict_down_to(bytes_max.max(level), COMMAND_KEYS);
-        self.is_out_of_memory = self.used_bytes() > bytes_max && self.evictable_keys().0 == 0;
+        self.evict_down_to(evicts_above.max(level), COMMAND_KEYS);
+        self.is_out_of_memory = self.used_bytes() > refuses_above && self.evictable_keys().0 == 0;
     }
 
     /// Evicts one slice of the keys that exceed the bound.
     pub fn evict_slice(&mut self) {
-        let Some(bytes_max) = self.bytes_max else { return };
+        let Some(allowance) = self.allowance else { return };
         self.begin_batch();
-        self.evict_down_to(bytes_max, SLICE_KEYS);
+        self.evict_down_to(allowance.evicts_above, SLICE_KEYS);
     }
 
     fn evict_down_to(&mut self, goal: u64, keys_max: usize) {

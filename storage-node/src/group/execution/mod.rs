@@ -26,7 +26,7 @@ use datatypes::{
     EncodingLimits, Random,
     database::{self, DATABASES_MAX},
 };
-use proto::v1::{Aside, Publication};
+use proto::v1::{Allowance, Aside, Publication};
 use raft_rocks::Raft;
 use resp::{Protocol, Reply};
 use topology::Settings;
@@ -102,6 +102,8 @@ pub struct Executor {
     scripts: Scripts,
     sequences: Sequences,
     evictor: Evictor,
+    /// The allowance of the last batch.
+    allowance: Option<Allowance>,
     /// The source of each command's random seed.
     random: Random,
     /// The blocked commands that were served and whose replies the evaluator has not taken yet.
@@ -120,6 +122,7 @@ impl Executor {
             scripts,
             sequences,
             evictor,
+            allowance: None,
             random,
             served: Vec::new(),
             slot_states: SlotStates::default(),
@@ -142,10 +145,12 @@ impl Executor {
         settings.event_classes = desired.notifications;
         settings.command_bytes = shared.settings.command_bytes;
         settings.format = desired.format;
-        let bytes_max = desired.bytes_max(assignment.slots);
-        let hidden_bytes = settings.hidden.as_ref().map_or(0, |hidden| state.sizes.of_slots(hidden));
+        self.allowance =
+            eviction::allowance(&desired, assignment.slots, incoming.batch.allowance.or(self.allowance));
+        let hidden_bytes = settings.hidden.as_ref().map_or(0, |hidden| state.sizes.of_slots(hidden))
+            + settings.staged.as_ref().map_or(0, |staged| staged.bytes);
         let is_moving = desired.has_moves || settings.hidden.is_some();
-        settings.is_bounded = bytes_max.is_some();
+        settings.is_bounded = self.allowance.is_some();
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&desired.settings);
         Execution {
@@ -166,7 +171,7 @@ impl Executor {
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
             settings: desired.settings,
-            bytes_max,
+            allowance: self.allowance,
             hidden_bytes,
             is_out_of_memory: false,
             tracking: TrackingState::new(shared.node.events.broadcasts()),
@@ -206,11 +211,11 @@ pub struct Execution<'a> {
     limits: EncodingLimits,
     disk: DiskLimit,
     settings: Settings,
-    /// The group's share of `maxmemory`, in bytes.
-    bytes_max: Option<u64>,
-    /// The stored bytes of the slots that the group does not serve.
+    /// The group's part of `maxmemory`.
+    allowance: Option<Allowance>,
+    /// The stored bytes that only a move needs.
     hidden_bytes: u64,
-    /// True if the group exceeded its share before the current command, and has no key to evict.
+    /// True if the group exceeded its allowance before the current command, and has no key to evict.
     is_out_of_memory: bool,
     tracking: TrackingState,
     /// The side effects of this batch's scripts: messages for other groups, statistics and ACL denials.

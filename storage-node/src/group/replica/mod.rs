@@ -4,6 +4,7 @@ mod archived;
 mod checkpoints;
 mod cut_off;
 mod membership;
+mod scrub;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -14,13 +15,13 @@ use anyhow::Context;
 use daemon::env::Env;
 use futures::FutureExt as _;
 use planted::Planted;
-use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
+use raft_rocks::{GroupLog, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 use topology::{GroupId, ReplicaId};
 
-use self::checkpoints::Checkpoints;
-pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
+pub use self::{archived::ArchivedIndexes, cut_off::CutOff, scrub::Scrubs};
+use self::{checkpoints::Checkpoints, scrub::Scrub};
 use super::{
     Workers,
     assignment::Desired,
@@ -28,10 +29,13 @@ use super::{
     machine::{self, Blocking, FlushPermit, StateMachine},
     queues::Incoming,
     shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
-    store::{memory::Budget, state::GroupState},
+    store::{
+        memory::Budget,
+        state::{GroupState, stored_applied},
+    },
 };
 use crate::{
-    engine::{Engine, Fetcher},
+    engine::{self, Engine, Fetcher},
     events::Hub,
     options::{Options, Reads},
     paths::group_dir,
@@ -67,6 +71,9 @@ pub struct ReplicaConfig {
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
     pub archived: Arc<ArchivedIndexes>,
+    pub scrubs: Arc<Scrubs>,
+    /// The damaged replicas of this node, with the reasons. They are not started again while the node runs.
+    pub damaged: Arc<parking_lot::Mutex<BTreeMap<GroupId, (ReplicaId, String)>>>,
     pub planted: Planted,
 }
 
@@ -87,6 +94,22 @@ impl ReplicaConfig {
     }
 }
 
+/// The error of a replica that cannot start, because its files are damaged.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Damaged(pub String);
+
+/// Opens the state of a group whose log is purged up to this index. Changes no file unless the two fit together.
+fn open_state(engine: &Engine, group: GroupId, purged: u64) -> anyhow::Result<GroupState> {
+    let stored =
+        if engine.has_tables(group)? { stored_applied(&engine.open_to_read(group)?)?.index() } else { 0 };
+    anyhow::ensure!(
+        stored >= purged,
+        "it ends at entry {stored} and the log begins after {purged}, so its MANIFEST was cut or its tables are missing"
+    );
+    Ok(GroupState::open(engine.open(group)?)?)
+}
+
 /// A running replica.
 pub struct Replica {
     shared: Arc<Shared>,
@@ -104,10 +127,13 @@ impl Replica {
     /// Opens the replica's state and starts its Raft and its evaluator on the current runtime.
     pub async fn start(config: &ReplicaConfig, group: GroupId, replica: ReplicaId) -> anyhow::Result<Self> {
         let options = &config.options;
-        let engine = config.engine.clone();
-        let db =
-            config.blocking.run(move || engine.open(group)).await?.context("open the group's database")?;
-        let state = GroupState::open(db)?;
+        let (engine, log) = (config.engine.clone(), config.log.group(group));
+        let (dir, purged) = (group_dir(&options.data_dir, group), log.purged_index());
+        let state =
+            config.blocking.run(move || open_state(&engine, group, purged)).await?.map_err(|error| {
+                let error = format!("cannot open the database in {}: {error:#}", dir.display());
+                if engine::is_damage(&error) { Damaged(error).into() } else { anyhow::Error::msg(error) }
+            })?;
         let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica.0)?;
         let settings = Settings::new(options, config.planted);
         let shared = Arc::new(Shared::new(
@@ -120,13 +146,15 @@ impl Replica {
         ));
         let stop = CancellationToken::new();
         let machine = StateMachine::new(shared.clone(), config.engine.clone(), config.blocking, stop.clone());
-        let log = config.log.group(group);
         let voted_before = log.has_history();
         let timings = options.timings();
         let raft_config = raft_config(timings);
         let raft = Raft::new(replica.0, raft_config, config.peers.network(group), log, machine.clone())
             .await
-            .context("start Raft")?;
+            .context("start Raft")
+            .map_err(|error| {
+                shared.damage().get().map_or(error, |reason| Damaged(reason.to_owned()).into())
+            })?;
         let quiet = timings.election_max;
         let refuse_votes_until = voted_before.then(|| Instant::now() + quiet);
         config.registry.insert(group, replica.0, raft_handle(raft.clone()), refuse_votes_until);
@@ -141,6 +169,11 @@ impl Replica {
         tokio::spawn(checkpoints.run(stop.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
+        if config.blocking == Blocking::Threads {
+            let (log, scrubs) = (config.log.clone(), config.scrubs.clone());
+            let scrub = Scrub { shared: shared.clone(), machine: machine.clone(), log, scrubs };
+            tokio::spawn(stop.clone().run_until_cancelled_owned(scrub.run()));
+        }
         let (log, registry) = (config.log.clone(), config.registry.clone());
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }
@@ -186,16 +219,19 @@ impl Replica {
         self.is_serving() && (self.shared.settings.reads == Reads::Quorum || holds_lease())
     }
 
-    /// Returns true if this replica is the leader, or is in contact with the leader and lags by only a few
-    /// entries.
+    /// Returns true if the group can count on this replica: it leads, or it follows a leader closely and may vote.
     pub async fn is_up_to_date(&self) -> bool {
         if self.is_serving() {
             return self.leads_alone();
         }
         let metrics = raft_rocks::metrics(&self.raft);
-        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        let lacks = index(metrics.cluster_committed).saturating_sub(index(metrics.last_applied));
-        lacks <= LAG_MAX && raft_rocks::follows(&self.raft, LEADER_SILENCE_MAX).await.unwrap_or(false)
+        let members = metrics.membership_config.membership();
+        let has_its_place =
+            members.voter_ids().any(|id| id == self.id().0) || self.shared.meta.desired().is_settled(members);
+        has_its_place
+            && raft_rocks::lag(&metrics) <= LAG_MAX
+            && self.registry.may_vote(self.shared.group)
+            && raft_rocks::follows(&self.raft, LEADER_SILENCE_MAX).await.unwrap_or(false)
     }
 
     /// Returns the store id of the group's leader, or 0 if it is unknown.

@@ -80,7 +80,7 @@ async fn measure(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
 
 async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -> io::Result<()> {
     let desired = shared.meta.desired_owned();
-    let bytes_max = desired.bytes_max(&desired.slots);
+    let bytes_max = desired.even_share(&desired.slots);
     machine.fit_files_to(bytes_max).await?;
     let Some(bytes_max) = bytes_max else { return Ok(()) };
     let file_bytes = || shared.state.lock().db().file_bytes();

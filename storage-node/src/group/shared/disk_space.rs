@@ -15,6 +15,8 @@ const SHORT_FOR: Duration = Duration::from_secs(10);
 /// refused.
 pub struct DiskSpace {
     bytes: AtomicU64,
+    /// The bytes that are left in the log if no further segment fits on the disk, and otherwise `u64::MAX`.
+    last_room: AtomicU64,
     /// The latest shortage, which evaluators note and the node's disk guard reads.
     shortage: Mutex<Option<Shortage>>,
     /// The last reading of the node's disk guard.
@@ -39,7 +41,12 @@ struct Shortage {
 
 impl Default for DiskSpace {
     fn default() -> Self {
-        Self { bytes: AtomicU64::new(u64::MAX), shortage: Mutex::default(), usage: Mutex::default() }
+        Self {
+            bytes: AtomicU64::new(u64::MAX),
+            last_room: AtomicU64::new(u64::MAX),
+            shortage: Mutex::default(),
+            usage: Mutex::default(),
+        }
     }
 }
 
@@ -51,6 +58,15 @@ impl DiskSpace {
 
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
+    }
+
+    pub fn set_last_room(&self, bytes: Option<u64>) {
+        self.last_room.store(bytes.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Returns the bytes that are left in the log, if no further segment fits on the disk.
+    pub fn last_room(&self) -> Option<u64> {
+        Some(self.last_room.load(Relaxed)).filter(|&bytes| bytes < u64::MAX)
     }
 
     pub fn is_used_up(&self) -> bool {

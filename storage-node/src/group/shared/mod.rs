@@ -31,8 +31,12 @@ use super::{
         memory::Share,
         state::{Applied, GroupState},
     },
+    view::together::NewMarks,
 };
-use crate::{engine::Fetcher, events::Hub};
+use crate::{
+    engine::{Damage, Fetcher},
+    events::Hub,
+};
 
 /// The counters of one replica.
 #[derive(Debug, Default)]
@@ -92,6 +96,9 @@ pub struct Shared {
     pub(super) state: Mutex<GroupState>,
     pub meta: MetaLink,
     pub stats: GroupStats,
+    /// The replica's part in the last check that it has met.
+    pub check: Mutex<Option<proto::v1::CheckProgress>>,
+    pub new_marks: Mutex<NewMarks>,
     pub place: Arc<Place>,
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
@@ -121,6 +128,8 @@ impl Shared {
             state: Mutex::new(state),
             meta: MetaLink::new(control.clone(), report),
             stats: GroupStats::default(),
+            check: Mutex::default(),
+            new_marks: Mutex::default(),
             place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
             inbox: Inbox::default(),
@@ -146,6 +155,16 @@ impl Shared {
         if was_serving != is_serving {
             self.meta.request_report();
         }
+    }
+
+    pub fn damage(&self) -> &Damage {
+        &self.status.damage
+    }
+
+    /// Returns true if the replica is damaged and must leave its work to the others. An only voter goes on as far as it can.
+    #[inline]
+    pub fn must_stop(&self) -> bool {
+        self.damage().get().is_some() && self.status.summary().has_several_voters
     }
 
     pub fn request(&self, request: Request) {

@@ -7,6 +7,9 @@ use planted::Planted;
 
 use crate::options::{Durability, Options, Reads};
 
+/// The room in an entry for the batches before the one that reaches its limit.
+const OTHER_BATCHES_BYTES: usize = 12 << 20;
+
 /// The settings of a replica, which do not change while it runs.
 pub struct Settings {
     pub reads: Reads,
@@ -23,11 +26,18 @@ pub struct Settings {
     pub script_limit: Duration,
     /// The most memory, in bytes, that one command may allocate.
     pub command_bytes: u64,
+    /// The most bytes of writes and replies in an entry, up to the end of a batch.
+    pub batch_bytes: usize,
     pub planted: Planted,
 }
 
 impl Settings {
     pub fn new(options: &Options, planted: Planted) -> Self {
+        let budget = Budget::of_process();
+        let command_bytes =
+            Some(options.command_memory_bytes).filter(|&bytes| bytes > 0).unwrap_or(budget.command);
+        // An entry is held as often as a request is, on its way to the disk.
+        let written_bytes = budget.request.min(command_bytes).max(command_bytes / 2);
         Self {
             reads: options.reads,
             durable: options.durability == Durability::Fsync,
@@ -35,10 +45,8 @@ impl Settings {
             leader_silence: 3 * options.timings().heartbeat,
             session_idle: Duration::from_secs(options.session_idle_s),
             script_limit: Duration::from_millis(options.script_limit_ms),
-            command_bytes: match options.command_memory_bytes {
-                0 => Budget::of_process().command as u64,
-                bytes => bytes as u64,
-            },
+            command_bytes: command_bytes as u64,
+            batch_bytes: written_bytes.saturating_add(OTHER_BATCHES_BYTES),
             planted,
         }
     }

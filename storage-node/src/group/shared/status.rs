@@ -28,6 +28,8 @@ pub struct Summary {
     pub libraries_version: u64,
     /// True if a slot is loading.
     pub is_loading: bool,
+    /// True if the group has more than one voter.
+    pub has_several_voters: bool,
 }
 
 /// The phase of a replica's evaluator, as other tasks see it.
@@ -56,6 +58,7 @@ pub struct Status {
     summary: Mutex<Summary>,
     /// True if a RocksDB read or write has failed since the flag was last taken.
     has_disk_failed: Arc<AtomicBool>,
+    pub damage: crate::engine::Damage,
 }
 
 impl Status {
@@ -66,6 +69,7 @@ impl Status {
     /// Begins to publish a state that was just opened.
     pub fn attach(&self, state: &mut GroupState) {
         state.has_disk_failed = self.has_disk_failed.clone();
+        state.damage = self.damage.clone();
         self.update(state, true);
     }
 
@@ -87,6 +91,13 @@ impl Status {
             sessions: state.sessions.len() as u64,
             stored_bytes: state.sizes.total().max(0).cast_unsigned(),
             bytes_to_flush: state.bytes_to_flush(),
+            has_several_voters: state
+                .applied
+                .membership
+                .membership()
+                .get_joint_config()
+                .iter()
+                .any(|it| it.len() > 1),
             slots_version: state.applied.slots_version,
             libraries_version: libraries_version.unwrap_or(earlier.libraries_version),
             is_loading: slot_states.map_or(earlier.is_loading, |states| !states.all_serve()),

@@ -33,6 +33,8 @@ const INDEX_KEY: [u8; 3] = System::SlotSizes.key(u8::MAX);
 const PAGE_SLOTS: usize = 256;
 const SLOT_BYTES: usize = 9;
 const FLAG: u16 = 0x8000;
+/// The number of runs into which evenly filled slots are divided for meta.
+const RUNS: u64 = 128;
 /// The number of pairs that are measured between two checks for cancellation.
 const PAIRS_PER_CHECK: usize = 1 << 12;
 
@@ -141,6 +143,22 @@ impl SlotSizes {
 
     pub fn of_slots(&self, slots: &SlotSet) -> u64 {
         slots.ranges().iter().map(|&(first, last)| self.of(first, last)).sum::<i64>().max(0).cast_unsigned()
+    }
+
+    /// Divides `slots` into consecutive runs, and returns the number of slots and the bytes of each. A run of several slots
+    /// has only a small part of all bytes.
+    pub fn runs(&self, slots: &SlotSet) -> Vec<[u64; 2]> {
+        let (run_bytes_max, mut runs) = (self.of_slots(slots) / RUNS, Vec::<[u64; 2]>::new());
+        let ranges = slots.ranges().iter().map(|&(first, last)| &self.bytes[first.into()..=last.into()]);
+        for bytes in ranges.flatten().map(|bytes| (*bytes).max(0).cast_unsigned()) {
+            match runs.last_mut() {
+                Some([count, sum]) if *sum + bytes <= run_bytes_max => {
+                    (*count, *sum) = (*count + 1, *sum + bytes)
+                }
+                _ => runs.push([1, bytes]),
+            }
+        }
+        runs
     }
 
     pub fn is_exact(&self) -> bool {

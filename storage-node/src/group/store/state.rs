@@ -34,6 +34,7 @@ use super::{
 use crate::engine::{EngineError, GroupDb, Reader, WriteBatch};
 
 const APPLIED_KEY: &[u8] = &System::Applied.prefix();
+pub const CHECK_KEY: &[u8] = &System::Check.prefix();
 const SESSION_PREFIX: [u8; 2] = System::Session.prefix();
 const SESSION_END: [u8; 2] = System::Session.range().to;
 
@@ -126,6 +127,9 @@ pub struct GroupState {
     stored_index: u64,
     /// The flag that is set when a RocksDB read or write fails.
     pub has_disk_failed: Arc<AtomicBool>,
+    pub damage: crate::engine::Damage,
+    /// True if the last entry has begun a check, for which its state must be frozen.
+    pub begins_check: bool,
     pub applied: Applied,
     pub sessions: Sessions,
     pub sizes: SlotSizes,
@@ -151,6 +155,8 @@ impl GroupState {
             frozen,
             stored_index: applied.index(),
             has_disk_failed,
+            damage: Default::default(),
+            begins_check: false,
             applied,
             sessions,
             sizes,
@@ -167,7 +173,8 @@ impl GroupState {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.get_unflushed(key).map_or_else(|| self.db.get(key), Ok)
+        self.get_unflushed(key)
+            .map_or_else(|| self.db.get(key).inspect_err(|error| self.damage.note(error)), Ok)
     }
 
     /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk, or if the value is longer than
@@ -218,7 +225,9 @@ impl GroupState {
         // Skip the frozen layer once it is flushed, because the RocksDB iterator then has the same keys.
         let empty = Layer::default();
         let frozen = self.frozen.unflushed().unwrap_or(&empty);
-        Layers { upper, delta: &self.delta, frozen }.scan(db, span, visit)
+        Layers { upper, delta: &self.delta, frozen }
+            .scan(db, span, visit)
+            .inspect_err(|error| self.damage.note(error))
     }
 
     /// Applies an entry that carries no effects (blank, membership).
@@ -257,6 +266,7 @@ impl GroupState {
         for op in effects.ops() {
             has_ops = true;
             match op.map_err(malformed)? {
+                Op::Put(CHECK_KEY, _) => self.begins_check = true,
                 Op::Put(key, _) | Op::Delete(key) => self.delta.prefetch(key),
                 Op::Patch(key, patch) => {
                     let before = match patched.get(key) {
@@ -265,7 +275,8 @@ impl GroupState {
                     };
                     let after = patch.after().filter(|_| before == Some(patch.before));
                     let after = after
-                        .ok_or_else(|| malformed(Malformed("a patch does not match the stored value")))?;
+                        .ok_or_else(|| malformed(Malformed("a patch does not match the stored value")))
+                        .inspect_err(|error| self.damage.set(error))?;
                     patched.insert(key, Some(after));
                 }
                 Op::DeleteRange(..) => {}

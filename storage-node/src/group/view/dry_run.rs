@@ -11,6 +11,7 @@ use datatypes::{
 };
 use topology::Slot;
 
+use super::memory_quota::{MemoryQuota, Turn};
 use super::{Overlay, scan_cache::Pair};
 use crate::{
     engine::Miss,
@@ -30,11 +31,13 @@ pub struct DryRun<'a> {
     overlay: &'a mut Overlay,
     pairs_left: usize,
     pub misses: Vec<Miss>,
+    _turn: Turn,
 }
 
 impl<'a> DryRun<'a> {
     pub(super) fn new(state: &'a GroupState, overlay: &'a mut Overlay) -> Self {
-        Self { state, overlay, pairs_left: 0, misses: Vec::new() }
+        let _turn = Turn::begin(MemoryQuota::new(overlay.settings.command_bytes));
+        Self { state, overlay, pairs_left: 0, misses: Vec::new(), _turn }
     }
 
     /// Begins the dry run of a command with this many arguments.
@@ -46,7 +49,7 @@ impl<'a> DryRun<'a> {
         if span.is_empty() {
             return Ok(());
         }
-        let Self { state, overlay, pairs_left, misses } = self;
+        let Self { state, overlay, pairs_left, misses, .. } = self;
         let (layer, mut visited) = (&overlay.layer, 0);
         let mut visit = |key: &[u8], value: &[u8]| {
             *pairs_left = pairs_left.saturating_sub(1 + value.len() / BYTES_PER_PAIR);

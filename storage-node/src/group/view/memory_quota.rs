@@ -2,9 +2,10 @@
 //!
 //! A command builds its whole reply in memory, and a collection can be larger than memory. Reading such a
 //! collection would kill the node, and then the next leader. So the reads and writes of a command fail once
-//! it exceeds its quota. Without jemalloc there is no limit.
+//! it exceeds its quota. What a handler builds between two reads, it [asks for](datatypes::memory) first. Without jemalloc
+//! there is no limit.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use parking_lot::{Mutex, MutexGuard};
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
@@ -35,13 +36,36 @@ static LARGE_COMMAND: Mutex<()> = Mutex::new(());
 
 thread_local! {
     static TURN: RefCell<Option<MutexGuard<'static, ()>>> = const { RefCell::new(None) };
+    /// The quota of this thread's running command.
+    static RUNNING: Cell<Option<MemoryQuota>> = const { Cell::new(None) };
+    /// True if that command has asked for more than its quota.
+    static IS_REFUSED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A guard that lets other threads run a large command once this thread's command has ended or paused.
-pub struct Turn;
+/// A guard that applies a quota to this thread's command. Once that has ended or paused, other threads may run a large one.
+pub struct Turn(());
+
+impl Turn {
+    pub fn begin(quota: MemoryQuota) -> Self {
+        datatypes::memory::set_meter(|bytes| RUNNING.get().is_none_or(|quota| quota.grants(bytes)));
+        RUNNING.set(Some(quota));
+        IS_REFUSED.set(false);
+        Self(())
+    }
+
+    /// Returns true if the command has asked for more memory than it may have.
+    pub fn is_refused(&self) -> bool {
+        IS_REFUSED.get()
+    }
+
+    pub fn set_refused(&self, is_refused: bool) {
+        IS_REFUSED.set(is_refused);
+    }
+}
 
 impl Drop for Turn {
     fn drop(&mut self) {
+        RUNNING.set(None);
         TURN.set(None);
     }
 }
@@ -62,15 +86,22 @@ impl MemoryQuota {
         Self { counters, floor: counters.map_or(0, Counters::held), bytes }
     }
 
-    /// Returns true if the command holds more than its quota. A large command first waits for its [`Turn`].
     pub fn is_used_up(&self) -> bool {
-        let held = self.counters.map_or(0, |counters| counters.held().wrapping_sub(self.floor).cast_signed());
-        let held = held.max(0).cast_unsigned();
-        if held <= self.bytes / LARGE_DIVISOR {
-            return false;
+        !self.grants(0)
+    }
+
+    /// Returns true if the command may allocate `bytes` more, and otherwise marks it as refused. A large command first waits
+    /// for its [`Turn`].
+    fn grants(&self, bytes: usize) -> bool {
+        let Some(counters) = self.counters else { return true };
+        let held = counters.held().wrapping_sub(self.floor).cast_signed().max(0).cast_unsigned();
+        let wanted = held.saturating_add(bytes as u64);
+        if wanted > self.bytes {
+            IS_REFUSED.set(true);
+        } else if wanted > self.bytes / LARGE_DIVISOR {
+            TURN.with_borrow_mut(|turn| _ = turn.get_or_insert_with(|| LARGE_COMMAND.lock()));
         }
-        TURN.with_borrow_mut(|turn| _ = turn.get_or_insert_with(|| LARGE_COMMAND.lock()));
-        held > self.bytes
+        wanted <= self.bytes
     }
 }
 

@@ -60,6 +60,8 @@ const PATCHED_MIN: usize = 512;
 const PATCHED_OLD_MIN: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 /// The most bytes that a command may read while disk reads are forbidden.
 const MEMORY_BYTES_MAX: usize = 16 << 10;
+/// The bytes that a write counts as in addition to its effects, for its place in the overlay.
+const WRITE_BYTES: usize = 32;
 /// The capacity of the undo log that is kept for reuse by the next command.
 const UNDO_KEPT_MAX: usize = 64;
 
@@ -83,7 +85,7 @@ pub struct View<'a> {
     /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
-    _turn: Turn,
+    turn: Turn,
     last_read: Option<LastRead>,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
@@ -92,8 +94,6 @@ pub struct View<'a> {
     scope: Scope<'a>,
     /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
-    /// True if the memory quota was used up when the command became overfull.
-    is_over_quota: bool,
 }
 
 /// The saved state of a view while its script is paused, or while the commands of its transaction run. Meanwhile
@@ -202,7 +202,8 @@ impl<'a> View<'a> {
         written: &'a mut Written,
         entry_seq: EntrySeq,
     ) -> Self {
-        let undo = std::mem::take(&mut overlay.undo);
+        let (undo, quota) =
+            (std::mem::take(&mut overlay.undo), MemoryQuota::new(overlay.settings.command_bytes));
         Self {
             entry_seq,
             seen: Cell::new(0),
@@ -211,14 +212,13 @@ impl<'a> View<'a> {
             counts: CountChanges::new(),
             latest_before: overlay.latest,
             marks: Vec::new(),
-            quota: MemoryQuota::new(overlay.settings.command_bytes),
-            _turn: Turn,
+            quota,
+            turn: Turn::begin(quota),
             last_read: None,
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
             overfull: false,
-            is_over_quota: false,
             state,
             overlay,
             effects,
@@ -263,12 +263,10 @@ impl<'a> View<'a> {
     /// onto the disk, or else discards them. A command that would block keeps its writes, since XREADGROUP
     /// may have created a consumer.
     pub fn finish(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
-        let result = match self.overfull {
-            true if self.is_over_quota => {
-                Err(CommandError::OverMemoryLimit(self.overlay.settings.command_bytes))
-            }
-            true => Err(CommandError::TooMuchAtOnce),
-            false => result,
+        let result = match self.exceeded_memory() {
+            Some(limit) => Err(CommandError::OverMemoryLimit(limit)),
+            None if self.overfull => Err(CommandError::TooMuchAtOnce),
+            None => result,
         };
         let result = result.and_then(|reply| self.reserve_reply(reply));
         let keeps = match &result {
@@ -281,7 +279,16 @@ impl<'a> View<'a> {
     }
 
     fn reserve_reply(&mut self, reply: Reply) -> Result<Reply, CommandError> {
-        let bytes = reply.weight();
+        // The elements of a reply may share their bytes until it is encoded.
+        let (bytes, limit) = (reply.weight(), self.overlay.settings.command_bytes);
+        let earlier = self
+            .overlay
+            .transaction
+            .as_ref()
+            .map_or(0, |it| self.effects.reserved_bytes().saturating_sub(it.start.replies));
+        if limit > 0 && (earlier + bytes) as u64 > limit || !self.batch_has_room(bytes) {
+            return Err(CommandError::OverMemoryLimit(limit));
+        }
         if !self.effects.has_room(bytes) {
             return Err(CommandError::TooMuchAtOnce);
         }
@@ -352,13 +359,20 @@ impl<'a> View<'a> {
     /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
     /// back anyway.
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
-        self.become_overfull();
+        self.overfull = true;
         Err(StoreError::LimitExceeded)
     }
 
-    fn become_overfull(&mut self) {
-        self.overfull = true;
-        self.is_over_quota |= self.quota.is_used_up();
+    /// Returns true if the entry may hold `bytes` more in memory, and otherwise marks the command as refused. The quota does
+    /// not see what earlier commands of the batch hold, or earlier time slices of a script.
+    fn batch_has_room(&self, bytes: usize) -> bool {
+        let limit = self.overlay.settings.batch_bytes;
+        let has_room =
+            limit == 0 || self.effects.len_with(bytes) + self.written.keys.len() * WRITE_BYTES <= limit;
+        if !has_room {
+            self.turn.set_refused(true);
+        }
+        has_room
     }
 
     /// Fails a read that [`DiskReads`] forbids.
@@ -370,6 +384,11 @@ impl<'a> View<'a> {
     fn unreadable(&self, error: EngineError) -> StoreError {
         self.state.note_disk_failure();
         StoreError::Engine(Box::new(error))
+    }
+
+    #[inline]
+    fn mirror(&self, key: &[u8]) -> Option<Bytes> {
+        self.overlay.settings.staged.as_ref()?.mirror(key)
     }
 
     fn tag(&self) -> Tag {
@@ -473,8 +492,10 @@ impl KvMut for View<'_> {
         let read = self.last_read.take().filter(|read| read.key[..] == key[..]);
         let patch = read.as_ref().and_then(|read| self.patch(read, &value));
         let bytes = patch.map_or(value.len(), |patch| patch.middle.len());
-        if !self.effects.has_room(key.len() + bytes) || self.quota.is_used_up() {
-            return self.become_overfull();
+        let bytes = key.len() + bytes;
+        if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
+            self.overfull = true;
+            return;
         }
         self.resize(&key, Some(value.len()));
         let tag = self.tag();
@@ -482,8 +503,9 @@ impl KvMut for View<'_> {
             Some(patch) => self.effects.patch(&key, patch),
             None => self.effects.put_shared(&key, &value),
         }
-        let supersedes = patch.is_none();
+        let (supersedes, mirror) = (patch.is_none(), self.mirror(&key).map(|mirror| (mirror, value.clone())));
         self.set(&key, value.into(), tag, supersedes);
+        mirror.into_iter().for_each(|(mirror, value)| self.put(mirror, value));
     }
 
     fn delete(&mut self, key: Bytes) {
@@ -494,6 +516,7 @@ impl KvMut for View<'_> {
         self.effects.delete(&key);
         self.last_read = None;
         self.set(&key, Value::DELETED, tag, true);
+        self.mirror(&key).into_iter().for_each(|mirror| self.delete(mirror));
     }
 
     fn note_length(&mut self, key: &[u8], length: Option<usize>) {
@@ -502,6 +525,11 @@ impl KvMut for View<'_> {
 
     fn delete_range(&mut self, from: Bytes, to: Bytes) {
         if from >= to {
+            return;
+        }
+        if let Some(staged) = self.overlay.settings.staged.take() {
+            staged.deletions(&from, &to).into_iter().for_each(|(from, to)| self.delete_range(from, to));
+            self.overlay.settings.staged = Some(staged);
             return;
         }
         self.resize_range(&from, &to);
@@ -555,10 +583,15 @@ impl Savepoints for View<'_> {
         self.roll_back_to(point);
         self.counts = counts;
         self.overfull = overfull;
+        self.turn.set_refused(false);
     }
 
     fn is_overfull(&self) -> bool {
-        self.overfull
+        self.overfull || self.turn.is_refused()
+    }
+
+    fn exceeded_memory(&self) -> Option<u64> {
+        self.turn.is_refused().then_some(self.overlay.settings.command_bytes)
     }
 }
 

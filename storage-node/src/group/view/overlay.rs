@@ -36,6 +36,8 @@ pub struct ViewSettings {
     pub event_classes: Classes,
     /// The most memory, in bytes, that one command may allocate; 0 means no limit.
     pub command_bytes: u64,
+    /// The most memory, in bytes, that the writes and replies of the current batch may hold; 0 means no limit.
+    pub batch_bytes: usize,
     /// The largest entry, in bytes, that fits on the disk while a write batch runs; 0 means no limit.
     pub entry_bytes: usize,
     /// True if `maxmemory` is set.
@@ -47,6 +49,8 @@ pub struct ViewSettings {
     pub format: Format,
     /// The slots that the group stores and does not serve; `None` instead of an empty set.
     pub hidden: Option<SlotSet>,
+    /// The copy of a renamed value on which the writes to that value are repeated.
+    pub staged: Option<datatypes::separation::Staged>,
 }
 
 /// The permission of commands to wait for the disk.

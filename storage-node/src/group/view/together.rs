@@ -5,6 +5,8 @@
 //! FF 0B  →  ( week:u32be  bitmap:2048 bytes )*          the slots of the current week and of the two before
 //! ```
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use datatypes::{KvMut, StoreError, System, key};
 use topology::{SLOT_COUNT, Slot, SlotSet};
@@ -15,6 +17,13 @@ const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 const WEEKS_KEPT: u32 = 2;
 const BITMAP_BYTES: usize = SLOT_COUNT as usize / 8;
 const WEEK_BYTES: usize = 4 + BITMAP_BYTES;
+/// The seconds for which a mark is new, and the fewest without a new one after which marking has stopped.
+const NEW_FOR_S: u64 = 3600;
+const QUIET_MIN_S: u64 = 30;
+/// The number of new slots that shows generated names: at once, or spread over some different seconds.
+const BURST_SLOTS: usize = 256;
+const TRICKLE_SLOTS: usize = 16;
+const TRICKLE_SECONDS: usize = 3;
 
 /// The slots that a leader has seen in use together this week.
 #[derive(Default)]
@@ -57,8 +66,8 @@ pub fn decode(stored: Option<Bytes>, time_ms: u64) -> SlotSet {
     SlotSet::from_slots(weeks(&stored.unwrap_or_default(), time_ms).flat_map(|(_, bitmap)| slots_of(bitmap)))
 }
 
-/// Adds slots to the current week of the stored record.
-pub fn add(kv: &mut dyn KvMut, slots: &SlotSet, time_ms: u64) -> Result<(), StoreError> {
+/// Adds slots to the current week of the stored record. Returns the number of those that no week had.
+pub fn add(kv: &mut dyn KvMut, slots: &SlotSet, time_ms: u64) -> Result<usize, StoreError> {
     let (stored, now) = (kv.get(KEY)?.unwrap_or_default(), week_of(time_ms));
     let (mut record, mut current) = (Vec::new(), vec![0; BITMAP_BYTES]);
     for (week, bitmap) in weeks(&stored, time_ms) {
@@ -71,7 +80,29 @@ pub fn add(kv: &mut dyn KvMut, slots: &SlotSet, time_ms: u64) -> Result<(), Stor
         record.extend(now.to_be_bytes().iter().chain(&current));
         kv.put(Bytes::from_static(KEY), record.into());
     }
-    Ok(())
+    Ok(slots.difference(&decode(Some(stored), time_ms)).len())
+}
+
+/// The slots that a leader has recently marked for the first time: their number for each second of group time.
+#[derive(Default)]
+pub struct NewMarks(BTreeMap<u64, usize>);
+
+impl NewMarks {
+    pub fn add(&mut self, slots: usize, time_ms: u64) {
+        if slots > 0 {
+            self.0.retain(|second, _| second.abs_diff(time_ms / 1000) < NEW_FOR_S);
+            *self.0.entry(time_ms / 1000).or_default() += slots;
+        }
+    }
+
+    /// Returns the number of the new slots if more are to be expected, and otherwise 0. An application with fixed names
+    /// marks a few slots and stops. It counts as stopped once it has been quiet for as long as it had gone on.
+    pub fn ongoing(&self, time_ms: u64) -> usize {
+        let (Some(first), Some(last)) = (self.0.keys().next(), self.0.keys().next_back()) else { return 0 };
+        let slots = self.0.values().sum();
+        let are_many = slots >= BURST_SLOTS || slots >= TRICKLE_SLOTS && self.0.len() >= TRICKLE_SECONDS;
+        if are_many && last.abs_diff(time_ms / 1000) < (last - first).max(QUIET_MIN_S) { slots } else { 0 }
+    }
 }
 
 impl Together {
@@ -120,6 +151,17 @@ mod tests {
     use topology::slot_of;
 
     use super::*;
+
+    #[test]
+    fn generated_names_are_told_from_fixed_ones() {
+        let mut marks = NewMarks::default();
+        marks.add(40, 0);
+        marks.add(0, 1000);
+        marks.add(2, 2000);
+        assert_eq!(marks.ongoing(2000), 0);
+        marks.add(6, 100_000);
+        assert_eq!([100_000, 199_000, 200_000].map(|now_ms| marks.ongoing(now_ms)), [48, 48, 0]);
+    }
 
     #[test]
     fn slots_that_one_command_reads_are_kept_for_two_weeks() {

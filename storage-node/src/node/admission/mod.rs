@@ -79,6 +79,7 @@ enum DirProblem {
     Empty,
     Outdated,
     Replaced,
+    Damaged,
     /// The directory exists, but meta does not know its store id.
     Unknown,
 }
@@ -104,12 +105,14 @@ impl Admission {
         })
     }
 
-    /// Waits until the node has a data directory that it may open, and returns that directory.
-    pub async fn admit(&self) -> anyhow::Result<Admitted> {
+    /// Waits until the node has a data directory that it may open, and returns that directory. With the `damage` of its
+    /// log, the node joins as a new one.
+    pub async fn admit(&self, damage: Option<String>) -> anyhow::Result<Admitted> {
         let (mut new_identity, mut reminder) = (Identity::new(&*self.entropy), Reminder::default());
         let mut meta_timeout = META_TIMEOUT;
         // A store that was given up is never accepted again, so meta is not asked about it twice.
         let mut given_up = None;
+        damage.iter().for_each(|damage| tracing::error!("the log is damaged: {damage}"));
         loop {
             let (found, problem) = match data_dir::inspect(&self.dir)? {
                 Inspection::Uninitialized(uninitialized) if uninitialized.is_missing() => {
@@ -118,6 +121,7 @@ impl Admission {
                 Inspection::Uninitialized(uninitialized) => {
                     (Inspection::Uninitialized(uninitialized), DirProblem::Empty)
                 }
+                found if damage.is_some() => (found, DirProblem::Damaged),
                 Inspection::Initialized(data_dir) if given_up == Some(data_dir.identity().store_id) => {
                     (Inspection::Initialized(data_dir), DirProblem::Replaced)
                 }
@@ -154,7 +158,9 @@ impl Admission {
                 StoreStanding::StoreWaits
             } else {
                 // Time out and check the directory again: its disk may be mounted while meta is unreachable.
-                let Ok(answer) = timeout(REGISTER_TIMEOUT, self.register(&new_identity)).await else {
+                let Ok(answer) =
+                    timeout(REGISTER_TIMEOUT, self.register(&new_identity, damage.clone())).await
+                else {
                     continue;
                 };
                 let answer = answer?;
@@ -217,7 +223,7 @@ impl Admission {
     }
 
     async fn register_last_start(&self, data_dir: &mut DataDir) -> anyhow::Result<StoreStanding> {
-        let response = self.register(data_dir.identity()).await?;
+        let response = self.register(data_dir.identity(), None).await?;
         let verdict = match response.standing() {
             StoreStanding::StoreOutdated if self.planted.has(Bug::OlderCopy) => StoreStanding::StoreAccepted,
             verdict => verdict,
@@ -228,13 +234,18 @@ impl Admission {
         Ok(verdict)
     }
 
-    async fn register(&self, identity: &Identity) -> Result<RegisterStorageResponse, Refused> {
+    async fn register(
+        &self,
+        identity: &Identity,
+        damage: Option<String>,
+    ) -> Result<RegisterStorageResponse, Refused> {
         let request = RegisterStorageRequest {
             store_id: identity.store_id,
             name: self.name.clone(),
             rpc_addr: self.advertise.clone(),
             cluster_id: identity.cluster_id.clone(),
             format: topology::FORMAT,
+            damage: damage.unwrap_or_default(),
             start_number: identity.start.map_or(0, |start| start.number),
             start_id: identity.start.map_or(0, |start| start.id),
             previous_start_id: identity.start.map_or(0, |start| start.previous),
@@ -284,6 +295,9 @@ impl DirProblem {
                     "waits because data_dir {dir} {state} although storage node {name} has data: mount its disk, or run \
                      {replace} if the data is lost"
                 )
+            }
+            Self::Damaged => {
+                format!("waits because the log in data_dir {dir} is damaged: {}", super::damage::ADVICE)
             }
             Self::Outdated => format!(
                 "waits because data_dir {dir} is an older copy of the data of storage node {name}: bring back the latest, \

@@ -134,7 +134,7 @@ impl Node {
     /// Starts the node's admission in a background task.
     fn starting(&self) -> JoinHandle<anyhow::Result<Admitted>> {
         let admission = self.admission.clone();
-        tokio::spawn(async move { admission.admit().await })
+        tokio::spawn(async move { admission.admit(None).await })
     }
 
     /// Waits until a second store has registered and meta has made it wait.

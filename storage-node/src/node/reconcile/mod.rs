@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId, moves::Move};
 
-use super::{Replicas, balance::next_transfer};
+use super::{Replicas, balance::next_transfer, damage};
 use crate::{
     group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig, StartedMove},
     paths::group_dir,
@@ -45,6 +45,8 @@ pub struct Reconciler {
     unknown: BTreeSet<GroupId>,
     /// The time of the last attempt to start missing replicas.
     last_start_attempt: Instant,
+    /// The groups whose damaged files could not be set aside at that attempt.
+    uncleared: BTreeSet<GroupId>,
     /// The store that leads each group, as last reported by meta.
     leaders: BTreeMap<GroupId, StoreId>,
     /// The time of the last check of the leader balance.
@@ -64,6 +66,7 @@ impl Reconciler {
             unformed: BTreeMap::new(),
             unknown: BTreeSet::new(),
             last_start_attempt: Instant::now(),
+            uncleared: BTreeSet::new(),
             leaders: BTreeMap::new(),
             last_balance_check: Instant::now(),
             movers: BTreeMap::new(),
@@ -153,6 +156,7 @@ impl Reconciler {
                 cluster_id: self.state.cluster_id.clone(),
                 has_moves: self.state.moves.involve(*id),
                 started_move: self.state.moves.started_of(*id).map(|listed| self.started_move(listed)),
+                check: self.state.integrity.check,
                 repaired_at: self.state.moves.repaired_at.0,
             });
         }
@@ -182,7 +186,7 @@ impl Reconciler {
     /// Runs the periodic work: retries replicas that could not be started or deleted, drives membership,
     /// balances leaders.
     pub async fn tick(&mut self) {
-        if self.last_start_attempt.elapsed() >= RETRY_INTERVAL {
+        if self.last_start_attempt.elapsed() >= RETRY_INTERVAL || !self.uncleared.is_empty() {
             self.remove_left().await;
             self.start_missing().await;
             self.assign();
@@ -288,6 +292,7 @@ impl Reconciler {
     /// replica under its old id without the votes that it has cast.
     async fn delete(&self, group: GroupId) -> anyhow::Result<()> {
         self.config.engine.retire(group)?;
+        self.config.damaged.lock().remove(&group);
         Ok(remove_retired(&self.config).await?)
     }
 
@@ -332,7 +337,8 @@ impl Reconciler {
 
     async fn start_missing(&mut self) {
         self.last_start_attempt = Instant::now();
-        for (id, group) in &self.state.groups {
+        self.clear_damaged().await;
+        for (id, group) in self.state.groups.iter().filter(|(id, _)| !self.uncleared.contains(id)) {
             let Some(mine) = self.own_replica(*id, group) else { continue };
             let is_departing = |replica: NodeId| {
                 group.leaving.iter().chain(&group.left).any(|departing| departing.id.0 == replica)
@@ -348,15 +354,10 @@ impl Reconciler {
                         "cannot start the replica: another replica of its group runs on this node"
                     );
                 }
-                None => {
-                    if let Err(error) = self.start(*id, mine.id).await {
-                        tracing::error!(
-                            group = id.0,
-                            error = format!("{error:#}"),
-                            "cannot start the replica"
-                        );
-                    }
-                }
+                None => match self.config.engine.set_replica(*id, mine.id) {
+                    Ok(()) => damage::start(&self.config, &self.replicas, *id, mine.id).await,
+                    Err(error) => tracing::error!(group = id.0, %error, "cannot start the replica"),
+                },
             }
         }
     }
@@ -382,11 +383,27 @@ impl Reconciler {
         }
     }
 
-    async fn start(&self, group: GroupId, replica: ReplicaId) -> anyhow::Result<()> {
-        self.config.engine.set_replica(group, replica)?;
-        let started = Replica::start(&self.config, group, replica).await?;
-        self.replicas.insert(group, Arc::new(started));
-        Ok(())
+    /// Sets aside the replicas that meta has renewed. Deletes such files after a later check has found all replicas equal,
+    /// or on a full disk once the new replica votes.
+    async fn clear_damaged(&mut self) {
+        let (integrity, earlier) = (&self.state.integrity, std::mem::take(&mut self.uncleared));
+        for repair in integrity.repairs.iter().filter(|repair| repair.old.store == self.store) {
+            let (group, engine) = (repair.group, self.config.engine.clone());
+            if let Err(error) = damage::set_aside(&self.config, &self.replicas, repair).await {
+                if !earlier.contains(&group) {
+                    tracing::warn!(group = group.0, %error, "cannot set the damaged replica aside yet");
+                }
+                self.uncleared.insert(group);
+                continue;
+            }
+            let needs_room = self.config.disk_space.is_used_up()
+                && self.replicas.get(group).is_some_and(|new| new.votes());
+            if (needs_room || integrity.passed.number > repair.check)
+                && let Ok(Err(error)) = self.config.blocking.run(move || engine.remove_damaged(group)).await
+            {
+                tracing::warn!(group = group.0, %error, "cannot delete the files of a damaged replica");
+            }
+        }
     }
 
     /// Returns the Raft id and address of each replica of a group, or an empty list if the node of any

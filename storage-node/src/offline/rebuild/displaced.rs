@@ -2,9 +2,11 @@
 //! the two slots to different groups. Deletes what a group stored for a move and did not serve.
 
 use datatypes::{Record, System, displaced::Displaced, key};
-use topology::SlotSet;
 
-use crate::engine::{EngineError, GroupDb, WriteBatch};
+use crate::{
+    engine::{EngineError, GroupDb, WriteBatch},
+    group::move_record::MoveRecord,
+};
 
 /// The bytes of parts that are written at once.
 const BATCH_BYTES: usize = 4 << 20;
@@ -38,9 +40,10 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
     listed.status().map(|()| true)
 }
 
-/// Deletes the records of the `hidden` slots from a database that nothing else uses.
-pub fn drop_hidden(db: &GroupDb, hidden: &SlotSet) -> Result<(), EngineError> {
+/// Deletes the records of the hidden slots, and the staged parts, from a database that nothing else uses.
+pub fn drop_hidden(db: &GroupDb, MoveRecord { hidden, staged, .. }: &MoveRecord) -> Result<(), EngineError> {
     let mut batch = WriteBatch::default();
+    staged.iter().for_each(|staged| batch.delete_range(staged.copy().from, staged.copy().to));
     for range in key::slot_set(hidden) {
         batch.delete_range(range.from, range.to);
     }

@@ -76,8 +76,8 @@ impl Rebuilt {
         })?;
         unchecked.try_for_each(|complete| rebuilt.check_at(complete))?;
         rebuilt.flush()?;
-        let hidden = rebuilt.move_record()?.hidden;
-        drop_hidden(rebuilt.state.db(), &hidden).map_err(|error| rebuilt.unreadable(error))?;
+        let record = rebuilt.move_record()?;
+        drop_hidden(rebuilt.state.db(), &record).map_err(|error| rebuilt.unreadable(error))?;
         match bring_home(rebuilt.state.db()).map_err(|error| rebuilt.unreadable(error))? {
             true => Ok(rebuilt),
             false => Err(rebuilt.inconsistent("it lists a renamed value that it does not have")),

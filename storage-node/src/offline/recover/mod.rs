@@ -41,7 +41,7 @@ pub struct StoredNode {
 
 /// A description of one stored replica of a group. Of two replicas, the more complete one has the higher
 /// `term`, or the same term and the higher `last_index`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoredGroup {
     pub group: u64,
     pub replica: u64,

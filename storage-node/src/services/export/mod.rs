@@ -80,12 +80,14 @@ impl ExportService {
         };
         check_not_loading(&replica)?;
         let _running = is_for_file.then(|| self.admit(open.export)).transpose()?;
+        let damage = replica.shared().damage().clone();
         let frozen = Arc::new(freeze(call, replica, open.purpose()).await?);
         let Err(ended) = if is_for_file {
             serve_file(call, &frozen).await
         } else {
             self.serve_backup(call, &open, &frozen).await
         };
+        damage.note(&ended.message());
         // Deleting the checkpoint's files may take long.
         let _ = spawn_blocking(move || drop(frozen)).await;
         Err(ended)
@@ -165,7 +167,9 @@ async fn freeze(call: &mut Call, replica: Arc<Replica>, purpose: ExportPurpose) 
     let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
     let slots = Some(SlotRanges { bounds: bounds.collect() });
     let place = Some(applied.log_id.map(place_of).unwrap_or_default());
-    call.send(Answer::Held(ExportHeld { slots, time_ms, place, keys: held.keys })).await?;
+    let empty_databases =
+        (0..topology::DATABASES_MAX).map(|db| u64::from(applied.key_counts.of(db) == 0) << db).sum();
+    call.send(Answer::Held(ExportHeld { slots, time_ms, place, keys: held.keys, empty_databases })).await?;
 
     let Step::Release(_) = in_time(call.next()).await?? else { return Err(out_of_order()) };
     let released = in_time(held.release()).await?;

@@ -1,6 +1,6 @@
 //! The steps by which the source of a move changes itself. Each may be repeated.
 
-use datatypes::moving;
+use datatypes::{moving, separation};
 use proto::v1::MoveTake;
 use tonic::Status;
 use topology::moves::{Move, MoveStage};
@@ -8,8 +8,8 @@ use topology::moves::{Move, MoveStage};
 use super::{check_counted, key_counts, unusable};
 use crate::group::{LoadTarget, move_record::MoveRecord, stored_libraries, together};
 
-/// The bytes of renamed values after which one step moves no further one to its key.
-const RENAMED_BYTES_MAX: usize = 1 << 20;
+/// The bytes of renamed values that one step copies to the slots of their keys.
+const RENAMED_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 256 << 10 };
 
 /// Returns the group's record, unless it is of a later move.
 pub(super) fn record(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveRecord, Status> {
@@ -24,7 +24,7 @@ pub(super) fn record(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveRe
 /// Gives up the slots, and returns what the target needs to take them. Returns `None` if the move is over, or while
 /// renamed values lie across the boundary, of which it then separates some.
 pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake>, Status> {
-    let (record, slots) = (record(group, listed)?, &listed.slots);
+    let (mut record, slots) = (record(group, listed)?, &listed.slots);
     match record.stage_in(listed.started.0) {
         MoveStage::Given => {}
         MoveStage::None => {
@@ -34,7 +34,8 @@ pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake
                 ));
             }
             check_counted(group.kv)?;
-            if !moving::separate(group.kv, slots, RENAMED_BYTES_MAX).map_err(unusable)? {
+            if !separation::step(group.kv, slots, &mut record.staged, RENAMED_BYTES_MAX).map_err(unusable)? {
+                record.write(group.kv);
                 return Ok(None);
             }
             let hidden = record.hidden.union(slots);
@@ -66,7 +67,7 @@ pub(super) fn cancel(
 ) -> Result<(), Status> {
     let mut record = record(group, listed)?;
     match record.stage_in(listed.started.0) {
-        MoveStage::None => {}
+        MoveStage::None => record.staged.take().into_iter().for_each(|staged| staged.abandon(group.kv)),
         MoveStage::Given if has_aborted => {
             record.hidden = record.hidden.difference(&record.slots);
             group.slots = group.slots.union(&record.slots);

@@ -202,3 +202,19 @@ async fn an_append_only_directory_gives_the_state_after_its_last_command() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_indexes_are_left_out_only_on_request() {
+    let (cluster, dir) = (start().await, tempfile::tempdir().unwrap());
+    let file = |indexes: &[u8]| {
+        let (path, module) =
+            (dir.path().join("dump.rdb"), b"REDIS0011\xF7\x81\x7E\xDF\xE2\x9D\xD7\xB1\xD0\x18\x02\x01");
+        fs::write(&path, [&module[..], indexes, b"\0\0\x01k\x01v\xFF", &[0; 8]].concat()).unwrap();
+        path
+    };
+    import(&cluster, &file(b"\x02\0"), &["--check"]).unwrap();
+    let indexed = file(b"\x02\x01\x05\x06books\0\x02\x03");
+    assert_refused(import(&cluster, &indexed, &["--check"]), &["\"books\"", "--skip=search-indexes"]);
+    import(&cluster, &indexed, &["--skip=search-indexes"]).unwrap();
+    play(&mut cluster.connect().await, "GET k => v").await;
+}

@@ -247,6 +247,7 @@ async fn an_older_directory_is_accepted_and_a_lost_one_given_up() {
     play(&mut shell.hosts.client(1).await, "SET new 1 => OK\nDBSIZE => 1").await;
 
     shell.run("admin ForgetArchive").unwrap();
+    shell.run("admin Verify").unwrap();
     shell.until("GetCluster", |it| it["backups"]["archive"].is_null()).await;
 }
 

@@ -131,3 +131,64 @@ fn settings_of_other_servers_get_our_name_or_a_reason() {
             .contains("redis.conf:1: `include`: redis.conf includes itself")
     );
 }
+
+#[tokio::test]
+async fn edits_of_a_redis_conf_take_effect_or_are_named() {
+    let mut hosts = Hosts::new(1);
+    let (port, file, dir) = (free_port(), hosts.dir().join("redis.conf"), hosts.data_dir(1));
+    let mut start = async |lines: &str, script: &[(&str, &str)]| {
+        fs::write(
+            &file,
+            format!("bind 127.0.0.1\nport {port}\ndir {}\n{}", dir.display(), lines.replace("; ", "\n")),
+        )
+        .unwrap();
+        hosts.spawn(1, server(&[file.to_str().unwrap()]));
+        until_logged(&hosts, 1, "ready: ").await;
+        expect(&mut Connection::open(&format!("127.0.0.1:{port}")).await.unwrap(), script).await;
+        hosts.kill(1);
+        let log = text(&hosts.log(1));
+        fs::remove_file(hosts.log(1)).unwrap();
+        log
+    };
+    let first = "user old on >o +@all; user app on >a ~* +@all; maxmemory 1mb; maxmemory-policy allkeys-lru; lfu-log-factor 3";
+    start(first, &[("ACL SETUSER app -keys", "OK"), ("CONFIG SET lfu-log-factor 4", "OK")]).await;
+
+    let users = "user new on >n +@all; user app on >b ~* +@all";
+    let script = [
+        ("SET a b", "NOAUTH"),
+        ("AUTH old o", "WRONGPASS"),
+        ("AUTH app a", "WRONGPASS"),
+        ("AUTH new n", "OK"),
+        ("AUTH app b", "OK"),
+        ("KEYS *", "NOPERM"),
+        ("CONFIG GET maxmemory", "maxmemory 0"),
+        ("CONFIG GET maxmemory-policy", "maxmemory-policy noeviction"),
+        ("CONFIG GET lfu-log-factor", "lfu-log-factor 4"),
+        ("ACL DELUSER new", "1"),
+    ];
+    let log = start(&format!("user default off; {users}"), &script).await;
+    assert!(log.contains("`lfu-log-factor` is no longer configured, but stays"), "{log}");
+
+    let log = start(users, &[("SET a b", "NOAUTH"), ("AUTH new n", "WRONGPASS")]).await;
+    assert!(log.contains("never opens a cluster") && log.contains(r#"["app", "new"]"#), "{log}");
+}
+
+#[tokio::test]
+async fn a_new_server_applies_its_password_only_if_the_configuration_is_shared() {
+    let mut hosts = Hosts::new(1);
+    for (host, password, is_shared, in_force) in
+        [(1, "one", true, "one"), (2, "two", false, "one"), (3, "three", true, "three")]
+    {
+        let mut server = hosts.server(host);
+        server
+            .env("MIRAFT_PROXY_REQUIREPASS", password)
+            .env("MIRAFT_PROXY_SHARED_CONFIGURATION", is_shared.to_string());
+        hosts.spawn(host, server);
+        until_logged(&hosts, host, "ready: ").await;
+        expect(
+            &mut Connection::open(&hosts.plain(host)).await.unwrap(),
+            &[(&format!("AUTH {in_force}"), "OK")],
+        )
+        .await;
+    }
+}

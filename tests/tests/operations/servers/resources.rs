@@ -3,12 +3,12 @@
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use miraft_tests::{
     cluster::metrics,
     hosts::Hosts,
+    memory_limit::MemoryLimit,
     resp::{Connection, encode, play, run},
     wait,
 };
@@ -108,45 +108,6 @@ async fn data_on_the_disk_is_read_by_other_threads_and_stays_in_order() {
     let fetches =
         metrics.lines().find(|line| line.starts_with("miraft_storage_group_fetches_total")).unwrap();
     assert!(fetches.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 100, "{fetches}");
-}
-
-/// A control group with a memory limit, which is removed once its processes have ended.
-struct MemoryLimit(PathBuf);
-
-impl MemoryLimit {
-    /// Creates it inside the group of this process, whose limits thus still hold. Returns `None` if that is refused.
-    fn new(bytes: u64) -> Option<Self> {
-        let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-        [("memory", "memory.limit_in_bytes"), ("", "memory.max")].into_iter().find_map(
-            |(controller, file)| {
-                let (_, own) =
-                    memberships.lines().find_map(|line| line.split_once(&format!(":{controller}:/")))?;
-                let parent = Path::new("/sys/fs/cgroup").join(controller).join(own);
-                let group = Self(parent.join(format!("miraft-test-{}", std::process::id())));
-                fs::create_dir(&group.0).ok()?;
-                group
-                    .0
-                    .join(file)
-                    .exists()
-                    .then(|| fs::write(group.0.join(file), bytes.to_string()).ok())??;
-                Some(group)
-            },
-        )
-    }
-
-    fn around(&self, inner: &Command) -> Command {
-        let mut command = Command::new("sh");
-        command.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
-        command.arg(inner.get_program()).args(inner.get_args());
-        command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command
-    }
-}
-
-impl Drop for MemoryLimit {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
-    }
 }
 
 #[tokio::test]

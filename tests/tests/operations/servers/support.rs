@@ -116,7 +116,7 @@ pub fn mount(hosts: &Hosts, host: u8) {
 }
 
 /// Returns the last lines of the log of each host.
-fn logs(hosts: &Hosts) -> String {
+pub fn logs(hosts: &Hosts) -> String {
     let tail = |host: u8| {
         let log = text(&hosts.log(host));
         let lines: Vec<&str> = log.lines().filter(|line| !line.contains("openraft")).collect();

@@ -337,7 +337,7 @@ async fn tls_and_the_secret_are_introduced_without_a_failed_command() {
     cluster.reconfigure(optional).unwrap();
     restart_each(&mut cluster, &load).await;
     cluster.miraft("status").unwrap();
-    // While the secret is not required, a process with another one is served too. That allows a change.
+    // While the secret is not required, a process with another one is served too.
     let cluster_secret = Some(Secret::new("the-next-secret-of-this-cluster").unwrap());
     let next = security::Options { cluster_secret, cluster_secret_required: false, ..Default::default() };
     let next = Env::real().secured(&next, tls::Role::Admin).unwrap();
@@ -356,6 +356,38 @@ async fn tls_and_the_secret_are_introduced_without_a_failed_command() {
     assert_says(cluster.miraft("status"), "accepts only TLS");
     let admin = flags(&Authority::files(cluster.certificates().unwrap(), "admin"));
     assert_says(cluster.miraft(&format!("status {admin}")), "requires the cluster's secret");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_secret_changes_without_an_open_moment_or_a_failed_command() {
+    const NEXT: &str = "the-next-secret-of-this-cluster";
+    let mut hosts = Hosts::new(3);
+    let file = hosts.dir().join("miraft.toml").display().to_string();
+    hosts.flags = vec!["--config".to_owned(), file.clone()];
+    fs::write(&file, format!("cluster_secret = '{SECRET}'")).unwrap();
+    (1..=3).for_each(|host| hosts.start(host));
+    let mut count = 0;
+    for old in [format!("old_cluster_secret = '{SECRET}'"), String::new()] {
+        for host in 1..=3 {
+            let metas = [1, 2, 3].map(|host| hosts.meta(host)).join(",");
+            let is_whole =
+                async || miraft(["doctor", "--meta", &metas, "--config", &file]).map_err(anyhow::Error::msg);
+            wait::until("the cluster is whole", TIMEOUT, is_whole).await;
+            fs::write(&file, format!("cluster_secret = '{NEXT}'\n{old}")).unwrap();
+            hosts.stop(host).await;
+            hosts.start(host);
+            count += 1;
+            assert_eq!(
+                hosts.client(host).await.run("INCR counter").await.unwrap().to_string(),
+                count.to_string()
+            );
+            assert_says(miraft(["status", "--meta", &hosts.meta(host)]), "requires the cluster's secret");
+        }
+    }
+    assert_says(
+        miraft(["status", "--meta", &hosts.meta(1), "--cluster-secret", SECRET]),
+        "different cluster_secret",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

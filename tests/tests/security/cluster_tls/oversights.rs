@@ -97,17 +97,28 @@ async fn a_configured_password_closes_an_open_cluster_and_another_one_is_reporte
         reply.is_ok_and(|reply| reply.error().is_some_and(|error| error.starts_with("NOAUTH")))
     })
     .await;
-    play(&mut client, "AUTH first => OK\nACL USERS => [app default]").await;
+    play(&mut client, "AUTH first => OK\nACL USERS => [app default other]").await;
     until_logged(&cluster.log(MemberId::proxy(1)), "`aclfile` differs").await;
 
+    // An edit takes effect, but a plain restart undoes no command.
     let mut second = restart_with(&mut cluster, 2, &[("requirepass", "second")]).await;
+    wait::until_true("the edit is in force", TIMEOUT, async || run(&mut second, "AUTH second").await == "OK")
+        .await;
+    play(&mut second, "CONFIG SET requirepass typo => OK").await;
+    let mut second = restart_with(&mut cluster, 2, &[]).await;
     until_logged(&cluster.log(MemberId::proxy(2)), NOT_IN_FORCE).await;
     assert!(run(&mut second, "AUTH second").await.starts_with("-WRONGPASS"));
     let doctor = |cluster: &TestCluster| cluster.miraft("doctor").unwrap_or_else(|findings| findings);
     let finding = format!("configuration of {} is not in force", cluster.proxy_address(2, Listener::Cluster));
     wait::until_true("the doctor warns", TIMEOUT, async || doctor(&cluster).contains(&finding)).await;
 
-    play(&mut client, "CONFIG SET requirepass second => OK").await;
+    assert_says(cluster.miraft("cluster reset-password --user nobody"), "no user");
+    let said = cluster.miraft("cluster reset-password --user app").unwrap();
+    assert_eq!(
+        run(&mut second, &format!("AUTH app {}", said.split_whitespace().last().unwrap())).await,
+        "OK"
+    );
+    cluster.miraft("cluster reset-password --password second").unwrap();
     assert_eq!(run(&mut second, "AUTH second").await, "OK");
     assert!(!text(&cluster.log(MemberId::proxy(1))).contains(NOT_IN_FORCE), "it was changed on purpose");
     let is_content = async || doctor(&cluster).contains("every proxy's configuration is in force\n");

@@ -48,6 +48,7 @@ pub fn argetrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if start.abs_diff(end) >= RANGE_MAX {
         return Err(RANGE_TOO_LONG);
     }
+    datatypes::memory::check_for::<Reply>(start.abs_diff(end) as usize)?;
     let mut values = vec![Reply::Null; start.abs_diff(end) as usize + 1];
     if let Some(array) = array {
         array.each(kv, start.min(end), start.max(end), &mut |index, value| {

@@ -42,6 +42,7 @@ pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if len == 0 {
         remove(&mut keyspace, args.at(1)?, destination);
     } else {
+        datatypes::memory::check(len)?;
         let mut result = vec![0; len];
         bits::combine(operation, &sources.iter().map(|source| &source[..]).collect::<Vec<_>>(), &mut result);
         drop(sources);

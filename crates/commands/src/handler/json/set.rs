@@ -86,7 +86,7 @@ pub fn mset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         if !opened.contains_key(key) {
             let only = Path::new(path).ok().filter(|_| mentions[key] == 1);
             let found = Opened::with(&mut keyspace, key, only.as_ref().map(|path| (path, Need::Whole)))?;
-            memory.add(stored_memory(&found.entry)?)?;
+            memory.count(stored_memory(&found.entry)?)?;
             opened.insert(*key, found);
         }
         let path = Path::new(path)?;

@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Random, ReadView, SLOT_COUNT, Slot, slots};
+use datatypes::{Random, ReadView, Slot, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -62,12 +62,11 @@ impl Sampler<'_> {
             }
             drawn = slot.number();
         }
-        for (mut from, end) in [(drawn, SLOT_COUNT), (0, drawn)] {
-            while let Some(slot) = slots::next_used_slot_of(self.kv, &scope, from, end, self.cx.db)? {
-                if self.sample_slot(slot)? {
-                    return Ok(());
-                }
-                from = slot.number() + 1;
+        let used = slots::used_slots(self.kv, &scope, self.cx.db)?;
+        let (before, after) = used.split_at(used.partition_point(|slot| slot.number() < drawn));
+        for &slot in after.iter().chain(before) {
+            if self.sample_slot(slot)? {
+                break;
             }
         }
         Ok(())

@@ -3,9 +3,9 @@
 use datatypes::collection::sorted::decode_score;
 use datatypes::{Random, ReadView, Scored};
 
-use super::super::{Outcome, RESULT_BYTES_MAX, bulk_or_null, elements};
+use super::super::{Outcome, bulk_or_null, elements};
 use super::{listed, sorted_set};
-use crate::{Args, CommandError, Cx};
+use crate::{Args, Cx};
 
 /// Executes `ZRANDMEMBER key [count [WITHSCORES]]`. A positive count returns distinct members; a negative
 /// count returns exactly `-count` members that may repeat.
@@ -20,10 +20,6 @@ pub fn zrandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut chosen = Vec::new();
     for element in elements::choose(kv, set.elements(), count, cx)? {
         chosen.push(Scored { score: decode_score(&element.value)?, member: element.name });
-    }
-    // Repeated members have shared their bytes so far, but the reply copies them, so check its size first.
-    if chosen.iter().map(|element| element.member.len()).sum::<usize>() > RESULT_BYTES_MAX {
-        return Err(CommandError::TooMuchAtOnce);
     }
     Ok(listed(chosen, with_scores, cx))
 }

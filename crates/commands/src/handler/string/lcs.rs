@@ -89,6 +89,7 @@ impl<'a> Table<'a> {
         if size * 4 > STRING_BYTES_MAX as u128 {
             return Err(TOO_LARGE);
         }
+        datatypes::memory::check_for::<u32>(size as usize)?;
         let mut table = Self { a, b, cells: vec![0; size as usize] };
         for i in 1..=a.len() {
             for j in 1..=b.len() {

@@ -8,10 +8,10 @@ use super::{Phase, Queue, Reroute, WriteSession};
 use crate::{
     backend::router::{
         Recipient, Replies, SessionId,
-        batch::{ClosedBatch, OpenBatch, Payload, Withdrawal},
+        batch::{ClosedBatch, Entry, Withdrawal},
     },
-    routing::{RouteError, Routes},
-    transport::{Pending, hinted_leader},
+    routing::Routes,
+    transport::hinted_leader,
 };
 
 /// The time in milliseconds that a queue waits, after a refusal, for the replies to its other batches in
@@ -47,7 +47,8 @@ impl<S: Recipient> Queue<S> {
                 self.session.is_lost |= at == 0 && self.leader.failures() > OUT_OF_ORDER_MAX;
                 self.leader.skip_first_delay();
             }
-            Refusal::SessionExpired => {
+            // The batch cannot use up its number, so the others need a new session.
+            Refusal::DiskFull | Refusal::SessionExpired => {
                 self.session.is_lost = true;
                 self.leader.skip_first_delay();
             }
@@ -55,7 +56,7 @@ impl<S: Recipient> Queue<S> {
                 // Neither this batch nor those after it were executed, so they are withdrawn. They are
                 // rerouted after a delay even without a new topology: a slot may be closed only briefly.
                 self.leader.skip_first_delay();
-                if matches!(self.reroute, None | Some(Reroute::SlotsMoved | Reroute::Divided)) {
+                if matches!(self.reroute, None | Some(Reroute::SlotsMoved)) {
                     let version = Version(reply.topology_version.max(routes.version.0 + 1));
                     let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng.next_u64());
                     self.reroute = Some(Reroute::Refused { version, retry_at_ms });
@@ -163,7 +164,7 @@ impl<S: Recipient> Queue<S> {
         // number.
         self.freed_bytes +=
             self.unanswered.drop_unsent(|b| b.seq == 0 && !b.is_awaited(), ClosedBatch::weight);
-        let withdraws = self.reroute.is_some_and(|reroute| reroute != Reroute::Divided);
+        let withdraws = self.reroute.is_some();
         for batch in self.unanswered.iter_mut() {
             if withdraws && batch.seq == 0 {
                 batch.withdrawal = Withdrawal::Confirmed;
@@ -178,22 +179,22 @@ impl<S: Recipient> Queue<S> {
         self.session.is_lost && self.unanswered.in_flight() == 0
     }
 
-    /// Starts a new session. Writes that may have been executed in the old one fail, and their errors are
+    /// Starts a new session. Batches that may have been executed in the old one fail, and their errors are
     /// added to `replies`; the other batches get new sequence numbers.
     pub fn start_session(&mut self, id: SessionId, replies: &mut Replies<S>) {
         assert_eq!(self.unanswered.in_flight(), 0, "a session is replaced while it has batches in flight");
         self.session = WriteSession::new(id);
+        let earlier = replies.len();
         for mut batch in self.unanswered.take_all() {
             if batch.seq == 0 || batch.is_withdrawn() {
                 batch.seq = 0;
             } else if batch.is_in_doubt() {
-                let weight = batch.weight();
-                let reads = fail_writes(batch.into_message(), replies);
-                self.freed_bytes += weight - reads.weight();
-                if reads.is_empty() {
-                    continue;
-                }
-                batch = Pending::new(ClosedBatch::new(0, reads));
+                self.freed_bytes += batch.weight();
+                replies.extend(batch.commands.entries.iter_mut().filter_map(Entry::fail_in_doubt));
+                continue;
+            } else if !batch.is_awaited() {
+                self.freed_bytes += batch.weight();
+                continue;
             } else if batch.withdrawal == Withdrawal::Requested {
                 batch.seq = 0;
                 batch.withdrawal = Withdrawal::Confirmed;
@@ -202,18 +203,6 @@ impl<S: Recipient> Queue<S> {
             }
             self.unanswered.push_back(batch);
         }
+        self.backlog.answered(&replies[earlier..]);
     }
-}
-
-/// Fails the writes of a batch whose outcome is unknown, and returns its reads, which can safely be repeated.
-fn fail_writes<S: Recipient>(batch: ClosedBatch<S>, replies: &mut Replies<S>) -> OpenBatch<S> {
-    let mut reads = OpenBatch::default();
-    batch.commands.each(|entry, bytes| {
-        if entry.write {
-            replies.extend(entry.sink.map(|sink| (sink, Err(RouteError::Unknown))));
-        } else if entry.sink.is_some() {
-            reads.push(entry, &Payload::Encoded(bytes));
-        }
-    });
-    reads
 }

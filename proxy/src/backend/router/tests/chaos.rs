@@ -1,13 +1,8 @@
 //! Tests the router against a model of the storage nodes with random failures. In every run each command is
-//! answered once, each write is executed once and in its client's order, and a read sees every write that its
-//! client sent before it. Without failures, a read also sees no later write.
+//! answered once, each write is executed once, and the executions whose replies a client gets are in its order.
 //!
 //! In runs with short deadlines a command may fail. A command that timed out was never executed; one with an
 //! unknown outcome was executed at most once.
-//!
-//! In runs with both stragglers (requests that arrive after their stream broke) and moving slots, the order
-//! is not checked: a straggler may be executed between two of the empty batches that withdraw it and its
-//! neighbours.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -56,16 +51,14 @@ enum Failed {
     Unknown,
 }
 
-/// The reply that a command is expected to get.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expected {
-    Write,
-    /// A read, which must see this many earlier writes of its client.
-    Read(usize),
+/// The commands that the groups have executed.
+#[derive(Default)]
+struct Executed {
+    /// The numbers of the writes, in execution order, for each (slot, client).
+    writes: HashMap<(u16, u64), Vec<u64>>,
+    /// The number of executions, of reads too.
+    count: u64,
 }
-
-/// The numbers of the executed writes, in execution order, for each (slot, client).
-type Executed = HashMap<(u16, u64), Vec<u64>>;
 
 impl ModelGroup {
     /// Processes a batch at the replica on store `at`, and returns the reply.
@@ -94,7 +87,9 @@ impl ModelGroup {
         }
         let replies = replies_to(&batch.commands, |c| execute(c, executed));
         if batch.seq > 0 {
-            self.sessions.entry(batch.session).or_default().insert(batch.seq, replies.clone());
+            let session = self.sessions.entry(batch.session).or_default();
+            session.insert(batch.seq, replies.clone());
+            session.extend((batch.seq + 1..=batch.withdraws_through).map(|seq| (seq, Bytes::new())));
         }
         BatchReply { id: batch.id, replies, ..BatchReply::default() }
     }
@@ -105,16 +100,14 @@ fn parts(command: &wire::WireCommand<'_>) -> (u16, u64, u64) {
     (u16::from_le_bytes(command.args[0].try_into().expect("two bytes")), number(1), number(2))
 }
 
-/// Executes one command in the model. A write returns its number; a read returns how many writes of its
-/// client it sees in the slot.
+/// Executes one command in the model. Its reply has its number and its place among all executions.
 fn execute(command: &wire::WireCommand<'_>, executed: &mut Executed) -> Vec<u8> {
     let (slot, origin, number) = parts(command);
-    let log = executed.entry((slot, origin)).or_default();
     if command.id == WRITE {
-        log.push(number);
-        return format!("w{number}").into_bytes();
+        executed.writes.entry((slot, origin)).or_default().push(number);
     }
-    format!("r{}", log.len()).into_bytes()
+    executed.count += 1;
+    [number, executed.count].map(u64::to_le_bytes).concat()
 }
 
 struct World {
@@ -124,14 +117,15 @@ struct World {
     groups: BTreeMap<u64, ModelGroup>,
     version: u64,
     executed: Executed,
-    /// The messages in transit to each store, in order. A store processes all batches of one message
-    /// together; otherwise a straggler could be executed between two of the empty batches that withdraw it
-    /// and its neighbours.
+    /// The messages in transit to each store, in order.
     requests: HashMap<u64, Vec<Vec<Batch>>>,
     replies: HashMap<u64, Vec<BatchReply>>,
     /// The requests from broken streams that may still arrive.
     stragglers: Vec<(u64, Batch)>,
-    expected: HashMap<Tag, Expected>,
+    /// The slot of each unanswered command.
+    expected: HashMap<Tag, u16>,
+    /// The place among all executions of each answered command, by the slots that keep their order together.
+    places: BTreeMap<(u16, Tag), u64>,
     faults: Faults,
     writes: HashMap<(u16, u64), Vec<u64>>,
     failed: HashMap<u64, Failed>,
@@ -154,7 +148,8 @@ impl World {
             now_ms: 0,
             groups: BTreeMap::from([(7, group(&[1, 2, 3], &[0, 1])), (8, group(&[2, 3, 4], &[2, 3]))]),
             version: 1,
-            executed: HashMap::new(),
+            executed: Executed::default(),
+            places: BTreeMap::new(),
             requests: HashMap::new(),
             replies: HashMap::new(),
             stragglers: Vec::new(),
@@ -191,12 +186,10 @@ impl World {
         self.next += 1;
         let at = self.pick(usize::from(SLOTS)) as u16;
         let write = self.pick(2) == 0;
-        let log = self.writes.entry((at, tag.origin)).or_default();
-        let expected = if write { Expected::Write } else { Expected::Read(log.len()) };
         if write {
-            log.push(tag.number);
+            self.writes.entry((at, tag.origin)).or_default().push(tag.number);
         }
-        self.expected.insert(tag, expected);
+        self.expected.insert(tag, at);
         submit(&mut self.router, self.now_ms, at, tag, write);
     }
 
@@ -226,6 +219,9 @@ impl World {
         let fault = self.pick(if faults { 20 } else { 1 });
         for batch in message {
             self.execute(store, &batch, fault);
+            if faults && self.pick(4) == 0 {
+                self.straggle();
+            }
         }
     }
 
@@ -347,15 +343,6 @@ impl World {
         }
     }
 
-    fn is_ordered(&self) -> bool {
-        !(self.faults.stragglers && self.faults.moves)
-    }
-
-    /// Returns true if, under this run's faults, a read must see all earlier writes of its client.
-    fn is_exact(&self) -> bool {
-        self.is_ordered() && !self.faults.deadlines
-    }
-
     fn note_failure(&mut self, tag: Tag, error: &RouteError) {
         let failed = match error {
             RouteError::Timeout => Failed::NotExecuted,
@@ -379,7 +366,7 @@ impl World {
 
     fn check_answers(&mut self) {
         for (tag, result) in answers(&mut self.router) {
-            let expected = self.expected.remove(&tag).unwrap_or_else(|| panic!("{tag:?} answered twice"));
+            let slot = self.expected.remove(&tag).unwrap_or_else(|| panic!("{tag:?} answered twice"));
             let reply = match result {
                 Ok(reply) => reply,
                 Err(error) => {
@@ -387,17 +374,11 @@ impl World {
                     continue;
                 }
             };
-            let number = |prefix: &[u8]| -> Option<u64> {
-                std::str::from_utf8(reply.strip_prefix(prefix)?).ok()?.parse().ok()
-            };
-            let is_right = match expected {
-                Expected::Write => number(b"w") == Some(tag.number),
-                Expected::Read(writes) if !self.faults.failures => number(b"r") == Some(writes as u64),
-                Expected::Read(writes) => {
-                    number(b"r").is_some_and(|seen| seen >= writes as u64 || !self.is_exact())
-                }
-            };
-            assert!(is_right, "{tag:?}: {reply:?} instead of {expected:?}");
+            let (number, place) = reply.split_at(8);
+            assert_eq!(number, tag.number.to_le_bytes());
+            // Without moves, each group keeps its two slots.
+            let slots = if self.faults.moves { slot } else { slot / 2 };
+            self.places.insert((slots, tag), u64::from_le_bytes(place.try_into().expect("eight bytes")));
         }
     }
 }
@@ -409,12 +390,17 @@ fn run(seed: u64, faults: Faults) {
     }
     world.settle();
     for (key, submitted) in &world.writes {
-        let mut executed = world.executed.get(key).cloned().unwrap_or_default();
-        if !world.is_ordered() {
-            executed.sort_unstable();
-        }
+        let executed = world.executed.writes.get(key).cloned().unwrap_or_default();
         let failed = &world.failed;
         assert!(world.may_have(&executed, submitted), "{key:?}: {executed:?} of {submitted:?}, {failed:?}");
+    }
+    for (((slots, tag), place), ((next_slots, next), next_place)) in
+        world.places.iter().zip(world.places.iter().skip(1))
+    {
+        assert!(
+            (slots, tag.origin) != (next_slots, next.origin) || place < next_place,
+            "{next:?} overtook {tag:?}"
+        );
     }
     assert_eq!(world.router.queued_bytes(), 0);
 }
@@ -436,7 +422,7 @@ fn moving_slots_under_failures_keeps_the_order() {
 }
 
 #[test]
-fn all_faults_together_lose_and_duplicate_nothing() {
+fn all_faults_together_lose_duplicate_and_reorder_nothing() {
     run_all(Faults { failures: true, stragglers: true, moves: true, deadlines: false });
 }
 

@@ -6,6 +6,7 @@ mod hold;
 mod loads;
 mod moves;
 mod parked;
+mod sessions;
 mod time;
 mod transactions;
 
@@ -97,8 +98,11 @@ impl Leader {
     }
 
     fn submit(&self, session: u64, seq: u64, commands: Vec<u8>) -> Arc<ReplyQueue> {
+        self.submit_batch(Batch { group: 1, session, seq, commands: commands.into(), ..Batch::default() })
+    }
+
+    fn submit_batch(&self, batch: Batch) -> Arc<ReplyQueue> {
         let replies = Arc::<ReplyQueue>::default();
-        let batch = Batch { group: 1, session, seq, commands: commands.into(), ..Batch::default() };
         self.replica.submit(Incoming::new(batch, replies.clone()));
         replies
     }

@@ -133,3 +133,68 @@ async fn a_group_expires_no_key_in_slots_that_it_does_not_serve() {
     })
     .await;
 }
+
+/// The number of members of a set that takes many steps to copy.
+const MEMBERS: usize = 3000;
+
+impl Leader {
+    /// Builds a large set under one name, renames it, and starts the move.
+    async fn with_renamed_set(from: &str, to: &str) -> Self {
+        let source = Self::start().await;
+        let members: Vec<String> = (0..MEMBERS).map(|number| format!("m{number}")).collect();
+        let args: Vec<&str> = [from].into_iter().chain(members.iter().map(String::as_str)).collect();
+        source.write(1, Id::Sadd, &args).await;
+        source.write(2, Id::Rename, &[from, to]).await;
+        source.hear_of(STARTED, SlotSet::all(), listed()).await;
+        source
+    }
+
+    /// Runs one step towards the give. Returns true if the slot is given.
+    async fn tries_to_give(&self) -> bool {
+        self.replica.shared().load(|group| source::give(group, &listed())).await.unwrap().unwrap().is_some()
+    }
+
+    /// Returns the number of parts that are stored in the slot of a key.
+    fn parts_beside(&self, name: &str) -> usize {
+        let (slot, mut parts) = (topology::slot_of(name.as_bytes()).number(), 0);
+        let (range, state) = (key::slots(slot, slot + 1), self.replica.shared().state.lock());
+        let mut count = |stored: &[u8], _: &[u8]| {
+            parts += usize::from(key::parse_part(stored).is_some());
+            std::ops::ControlFlow::Continue(())
+        };
+        state.scan_applied(&range.from, &range.to, &mut count).unwrap();
+        parts
+    }
+}
+
+#[tokio::test]
+async fn a_renamed_value_comes_to_its_key_in_steps_while_it_is_written() {
+    let (source, mut steps) = (Leader::with_renamed_set(MOVING, "staying").await, 0);
+    let mut expected: Vec<String> = (0..MEMBERS).map(|number| format!("m{number}")).collect();
+    while !source.tries_to_give().await {
+        let new = format!("new{steps}");
+        let old = std::mem::replace(&mut expected[steps], new.clone());
+        let swap = (Id::Swapdb, 0, &["0", "1"][..]);
+        let commands = [(Id::Srem, 0, &["staying", &old][..]), swap, swap, (Id::Sadd, 0, &["staying", &new])];
+        reply(&source.send(10 + steps as u64, 1, &commands)).await;
+        steps += 1;
+    }
+    assert!(steps > 10, "{steps}");
+    assert_eq!([MOVING, "staying"].map(|name| source.parts_beside(name)), [0, MEMBERS]);
+    let members = source.read(Id::Smembers, &["staying"]).await;
+    let members: std::collections::HashSet<&str> = members.lines().collect();
+    assert!(expected.iter().all(|member| members.contains(member.as_str())));
+}
+
+#[tokio::test]
+async fn a_half_copied_value_that_is_deleted_or_renamed_leaves_nothing_behind() {
+    let ends: [(Id, &[&str], usize); 3] =
+        [(Id::Del, &[MOVING], 0), (Id::Flushall, &[], 0), (Id::Rename, &[MOVING, "staying"], MEMBERS)];
+    for (id, args, left) in ends {
+        let source = Leader::with_renamed_set("staying", MOVING).await;
+        assert!(!source.tries_to_give().await && source.parts_beside(MOVING) > 0);
+        source.write(3, id, args).await;
+        while !source.tries_to_give().await {}
+        assert_eq!([MOVING, "staying"].map(|name| source.parts_beside(name)), [0, left], "{id:?}");
+    }
+}

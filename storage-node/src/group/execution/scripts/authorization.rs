@@ -111,16 +111,14 @@ pub struct Restrictions<'a> {
 
 impl Rights for Restrictions<'_> {
     fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.user.map_or(Ok(()), |user| user.check(db, spec, args))?;
-        // Refuse the command, because the script would mistake this group's part of the database for all of
-        // it.
-        if spec.is_database_wide() && !self.scope.is_here() {
-            return Err(CommandError::SeveralGroups(spec.full_name).text().into_owned());
-        }
-        Ok(())
+        self.user.map_or(Ok(()), |user| user.check(db, spec, args))
     }
 
     fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
+        // The script would mistake this group's part of the database for all of it.
+        if spec.is_database_wide() && !self.scope.is_here() {
+            return Err(CommandError::SeveralGroups(spec.full_name));
+        }
         if evades_search(self.namespaces, spec) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
     }
 

@@ -243,6 +243,7 @@ impl<'e> Execution<'e> {
             hub,
             meta: &self.shared.meta,
             used_bytes: self.used_bytes(),
+            allowed_bytes: self.allowance.map_or(0, |allowance| allowance.evicts_above),
             group,
             shows_calls,
             is_full,
@@ -275,6 +276,8 @@ struct Environment<'a> {
     hub: &'a Hub,
     meta: &'a MetaLink,
     used_bytes: u64,
+    /// The group's part of `maxmemory`; 0 without a bound.
+    allowed_bytes: u64,
     group: GroupId,
     /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
@@ -298,7 +301,7 @@ impl Environment<'_> {
         ServerInfo {
             cluster_id: desired.cluster_id.clone(),
             used_memory: self.used_bytes,
-            maxmemory: desired.bytes_max(&desired.slots).unwrap_or(0),
+            maxmemory: self.allowed_bytes,
             maxmemory_policy: desired.settings.maxmemory_policy.name(),
         }
     }
@@ -347,7 +350,8 @@ impl ActiveScript {
             return Step::Interrupted(Box::new(Interrupted::Script(script)));
         };
         engines::put_back(self.lua.engine);
-        if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
+        let has_ended = matches!(result, Ok(_) | Err(ScriptError::Refused(_)));
+        if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && has_ended) {
             self.stored.iter().for_each(|digest| digests.forget(digest));
             return Step::Declined(Outcome::Moved { slot: Some(slot) }, view.discard());
         }

@@ -15,10 +15,15 @@ fn login(user: &str, password: &str) -> String {
     format!("Authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
+async fn put_log_level(hosts: &Hosts, headers: &[&str]) -> u16 {
+    http::request(&address(hosts, 1), "PUT /log-level", headers, "info").await.unwrap().status
+}
+
 /// Asserts that every page and every JSON is refused with the status, and tells nothing about the cluster.
 async fn expect_refusals(hosts: &Hosts, headers: &[&str], status: u16) {
     let is_refused = async || get(hosts, 1, "/", headers).await.status == status;
     wait::until_true("the console refuses", TIMEOUT, is_refused).await;
+    assert_eq!(put_log_level(hosts, headers).await, status, "{headers:?}");
     for view in VIEWS {
         for path in [format!("/{}", view.replace("overview", "")), format!("/api/{view}")] {
             let answer = get(hosts, 1, &path, headers).await;
@@ -45,6 +50,7 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
         page.headers.iter().any(|it| it.starts_with("content-security-policy: default-src 'none'")),
         "{page:?}"
     );
+    assert_eq!(put_log_level(&hosts, &[]).await, 204);
     expect_refusals(&hosts, &["Host: rebound.example:8080"], 403).await;
     expect_refusals(&hosts, &["X-Forwarded-For: 192.0.2.1"], 403).await;
     for method in ["POST", "PUT", "DELETE"] {
@@ -66,6 +72,9 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
     let [all, part, watcher] =
         [("default", "sesame"), ("part", "few"), ("watcher", "see")].map(|(user, word)| login(user, word));
     let afar = [all.as_str(), "Host: db.example:8080"];
+    for (headers, status) in [(&afar[..], 403), (&[watcher.as_str()], 403), (&afar[..1], 204)] {
+        assert_eq!(put_log_level(&hosts, headers).await, status);
+    }
     view_until(&hosts, 1, ("keys", &afar), |keys| {
         column(&keys["prefixes"], "prefix").contains(&"secret:".into())
     })

@@ -4,6 +4,7 @@ mod grpc;
 mod placement;
 mod recovery;
 mod twin;
+mod uneven;
 mod writers;
 
 use std::collections::BTreeSet;

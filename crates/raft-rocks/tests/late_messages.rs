@@ -1,0 +1,75 @@
+//! Tests a follower with messages that newer ones have overtaken.
+
+use std::{
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures::stream;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use proto::OwnCluster;
+use raft_rocks::*;
+use topology::GroupId;
+
+use crate::{
+    common::{
+        MemoryMachine,
+        cluster::{WAIT, dial, timings},
+        entry, id,
+    },
+    executor::{Watch, open},
+};
+
+/// Starts a follower whose leases outlast the test, with the entries 0 and 1 of the leader 1 of term 1.
+async fn follower(dir: &Path, watch: &Arc<Watch>) -> Raft<MemoryMachine> {
+    let config = raft_config(RaftTimings { election_max: 10 * WAIT, ..timings() });
+    let network = Peers::new(dial(), OwnCluster::default()).network(GroupId(1));
+    let log = open(dir, watch).group(GroupId(1));
+    let raft = Raft::new(9, config, network, log, MemoryMachine::default()).await.expect("started");
+    for index in 0..2 {
+        raft.append_entries(append(index)).await.expect("appended");
+    }
+    raft
+}
+
+/// Returns a request with one entry that the other replicas have committed already.
+fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: index.checked_sub(1).map(|index| id(1, index)),
+        entries: vec![entry(1, index, b"x")],
+        leader_commit: Some(id(1, index)),
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_ends_only_the_lease_of_the_leader_that_began_it() {
+    for (leader, is_granted) in [(Vote::new_committed(1, 1), true), (Vote::new_committed(2, 2), false)] {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let raft = follower(dir.path(), &Arc::default()).await;
+        raft.append_entries(AppendEntriesRequest { vote: leader, ..append(1) }).await.expect("accepted");
+        let request =
+            VoteRequest { vote: Vote::new(2, 3), last_log_id: Some(id(1, 1)), leadership_transfer: true };
+        assert_eq!(raft_handle(raft).vote(request).await.expect("answered").vote_granted, is_granted);
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_that_the_log_covers_is_acknowledged_after_the_sync() {
+    let (dir, watch) = (tempfile::tempdir().expect("temporary directory"), Arc::<Watch>::default());
+    // A slow disk is written on a thread of its own.
+    watch.slow.store(true, Relaxed);
+    let raft = follower(dir.path(), &watch).await;
+    watch.stuck.store(true, Relaxed);
+    let sender = raft.clone();
+    tokio::spawn(async move { sender.append_entries(append(2)).await });
+    raft.wait(Some(WAIT)).log_index(Some(2), "the entry has arrived").await.expect("in time");
+    let meta = SnapshotMeta { last_log_id: Some(id(1, 2)), last_membership: StoredMembership::default() };
+    let snapshot = Snapshot { meta, snapshot: SnapshotData::new(stream::empty()) };
+    let mut installed = raft_handle(raft).install_snapshot(Vote::new_committed(1, 1), snapshot);
+    let early = tokio::time::timeout(Duration::from_millis(200), &mut installed).await;
+    watch.stuck.store(false, Relaxed);
+    assert!(early.is_err(), "{early:?}");
+    installed.await.expect("acknowledged");
+}

@@ -1,0 +1,162 @@
+//! Turns the edits in a starting proxy's configuration into changes of the cluster's users and settings (ADR 67).
+//!
+//! An edit is a difference from the configuration at the proxy's last start, so a plain restart undoes no command. A
+//! deleted line takes effect only if the cluster has its value and no other running proxy has the line.
+
+use std::collections::BTreeMap;
+
+use acl::{DEFAULT, User};
+use proto::v1::ConfiguredUsers;
+use topology::{
+    ClusterState, Command, Configuration, Feature, ProxyId, Setting, Settings, UserChecksums, UsersChange,
+};
+
+/// The consequences of one start.
+#[derive(Default)]
+pub(super) struct Edits {
+    pub commands: Vec<Command>,
+    /// The command that records the configuration for the next start.
+    pub record: Option<Command>,
+    /// The sentences for the proxy's log.
+    pub notices: Vec<String>,
+}
+
+/// The things with which a configuration is compared.
+struct Baseline<'a> {
+    state: &'a ClusterState,
+    before: &'a Configuration,
+    /// The configurations of the other running proxies, with their hosts.
+    others: Vec<(&'a str, &'a Configuration)>,
+}
+
+impl Edits {
+    /// Compares a proxy's configuration with its last one. Returns `None` if the rules of a user are malformed.
+    pub fn of(
+        state: &ClusterState,
+        id: &ProxyId,
+        settings: &[Setting],
+        configured: &ConfiguredUsers,
+    ) -> Option<Self> {
+        let users = configured.rules.iter().map(|(name, rules)| Some((name.clone(), parse(rules)?)));
+        let (users, is_shared): (BTreeMap<_, _>, _) = (users.collect::<Option<_>>()?, configured.is_shared);
+        let sums = users.iter().map(|(name, user)| (name.clone(), checksums(user)));
+        let configuration = Configuration { settings: settings.to_vec(), users: sums.collect() };
+        let own = state.proxies.get(id).and_then(|proxy| proxy.configuration.as_ref());
+        let mut edits = Self::default();
+        if own == Some(&configuration) || !state.allows(Feature::Configurations) {
+            return Some(edits);
+        }
+        if let Some(before) = state.shared_configuration.as_ref().filter(|_| is_shared).or(own) {
+            let others =
+                state.proxies.iter().filter(|(other, proxy)| *other != id && proxy.live && !is_shared);
+            let others = others
+                .filter_map(|(_, proxy)| Some((proxy.announce_host.as_str(), proxy.configuration.as_ref()?)));
+            let baseline = Baseline { state, before, others: others.collect() };
+            edits.compare_settings(&baseline, settings);
+            // The proxy itself stores the first users.
+            if state.users.revision > 0 {
+                edits.compare_users(&baseline, users);
+            }
+        }
+        edits.record = Some(Command::RecordConfiguration { proxy: id.clone(), configuration, is_shared });
+        Some(edits)
+    }
+
+    fn compare_settings(&mut self, baseline: &Baseline<'_>, now: &[Setting]) {
+        let (state, mut settings) = (baseline.state, Vec::new());
+        let defaults = Settings::default()
+            .to_list()
+            .into_iter()
+            .chain([Setting::NotifyKeyspaceEvents(Default::default())]);
+        for default in defaults {
+            let name = default.show().0;
+            let find =
+                |settings: &[Setting]| settings.iter().copied().find(|setting| setting.show().0 == name);
+            let (before, configured) = (find(&baseline.before.settings), find(now));
+            let wanted = configured.unwrap_or(default);
+            let is_covered = matches!(wanted, Setting::Databases(count) if count < state.settings.databases);
+            if before == configured || is_covered || state.has_setting(wanted) {
+                continue;
+            }
+            let deleted = before.filter(|_| configured.is_none());
+            match deleted.and_then(|before| baseline.keeps(state.has_setting(before), |other| find(&other.settings).is_some())) {
+                Some(reason) => self.notices.push(format!("`{name}` is no longer configured, but stays in force, because {reason}: change it with CONFIG SET")),
+                None => {
+                    self.notices.push(format!("the configuration was edited: `{name}` is now \"{}\"", wanted.show().1));
+                    settings.push(wanted);
+                }
+            }
+        }
+        self.commands.extend((!settings.is_empty()).then_some(Command::Configure { settings }));
+    }
+
+    fn compare_users(&mut self, baseline: &Baseline<'_>, now: BTreeMap<String, User>) {
+        let (stored, mut rules) = (&baseline.state.users, BTreeMap::new());
+        let in_force = |name: &String| parse(&stored.by_name.get(name)?.rules);
+        for (name, before) in baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name)) {
+            let Some(user) =
+                in_force(name).filter(|user| name.as_bytes() != DEFAULT || *user != User::unrestricted())
+            else {
+                continue;
+            };
+            let reason = baseline.keeps(checksums(&user) == *before, |other| other.users.contains_key(name));
+            self.notices.push(match reason {
+                _ if name.as_bytes() == DEFAULT => DEFAULT_STAYS.to_owned(),
+                Some(reason) => format!("the user {name:?} is no longer configured, but stays in force, because {reason}: delete it with ACL DELUSER"),
+                None => {
+                    rules.insert(name.clone(), None);
+                    format!("the configuration was edited: the user {name:?} is deleted")
+                }
+            });
+        }
+        for (name, configured) in now {
+            let unwritten = (name.as_bytes() == DEFAULT).then(|| checksums(&User::unrestricted()));
+            let (before, sums) =
+                (baseline.before.users.get(&name).copied().or(unwritten), checksums(&configured));
+            let wanted = match before.zip(in_force(&name)) {
+                _ if before == Some(sums) => continue,
+                // A new password gives no rights back that a command has taken.
+                Some((before, user)) if before.other_rules == sums.other_rules => {
+                    user.with_passwords_of(&configured)
+                }
+                _ => configured,
+            };
+            if in_force(&name).as_ref() != Some(&wanted) {
+                self.notices.push(format!("the configuration was edited: the user {name:?} is changed"));
+                rules.insert(name, Some(acl::latin1(&wanted.stored())));
+            }
+        }
+        if !rules.is_empty() {
+            self.commands.push(Command::ChangeUsers(UsersChange {
+                seen: stored.revision,
+                rules,
+                anew_but: None,
+            }));
+        }
+    }
+}
+
+const DEFAULT_STAYS: &str = "neither `requirepass` nor the user `default` is configured any longer, but its password and \
+    rules stay in force, because a missing line never opens a cluster: change them with ACL SETUSER";
+
+impl Baseline<'_> {
+    /// Returns the reason why a deleted line stays in force, if there is one.
+    fn keeps(&self, has_its_value: bool, has_line: impl Fn(&Configuration) -> bool) -> Option<String> {
+        match self.others.iter().find(|(_, other)| has_line(other)) {
+            Some((host, _)) => Some(format!("the proxy on {host} was started with it")),
+            None => (!has_its_value).then(|| "a command has changed it".to_owned()),
+        }
+    }
+}
+
+fn parse(rules: &str) -> Option<User> {
+    User::from_stored(&acl::unlatin1(rules)?).ok()
+}
+
+fn checksums(user: &User) -> UserChecksums {
+    let sum = |rules: User, passwords: &User| crc32fast::hash(&rules.with_passwords_of(passwords).stored());
+    UserChecksums {
+        passwords: sum(User::unrestricted(), user),
+        other_rules: sum(user.clone(), &User::unrestricted()),
+    }
+}

@@ -1,0 +1,39 @@
+//! The operator's work that runs into the faults: moves of slots, and backups.
+
+use miraft_tests::sim::rng::Rng;
+use topology::slot_of;
+
+use crate::{
+    machines::{Machines, try_to_operate},
+    workload::TAG,
+};
+
+/// Asks for a split, a merge or a move of the model's slot, and sometimes for a backup. Does not wait for them.
+pub async fn begin(machines: &Machines, rng: &mut Rng) {
+    let report = machines.operate("cluster groups").await;
+    let serving = report["groups"].as_array().unwrap().iter().filter(|group| group["slots"] != 0);
+    let ids = Vec::from_iter(serving.map(|group| &group["id"]));
+    let at = rng.below(ids.len());
+    let (one, next) = (ids[at], ids[(at + 1) % ids.len()]);
+    let change = match (ids.len(), rng.below(4)) {
+        (1, _) | (2, 0) => format!("split {one}"),
+        (_, 0 | 1) => format!("merge {one} {next}"),
+        _ => format!("move {} {one}", slot_of(TAG.as_bytes()).number()),
+    };
+    // A move is refused while an earlier one has the same slots.
+    let refusal = try_to_operate(&format!("cluster {change} --force --yes --no-wait")).await.err();
+    eprintln!("{change} {}", refusal.unwrap_or_default().trim());
+    if rng.one_in(3) {
+        machines.operate("backup now --no-wait").await;
+    }
+}
+
+/// Checks that the moves end, that the replicas are equal, and that the backups can be read.
+pub async fn finish(machines: &Machines) {
+    machines.operate("cluster moves --wait").await;
+    let moves = machines.operate("cluster moves").await;
+    assert!(moves["moves"].as_array().unwrap().iter().any(|it| it["phase"] == "done"), "{moves}");
+    machines.operate("cluster verify").await;
+    machines.operate("backup now").await;
+    try_to_operate("backup verify --read").await.unwrap();
+}

@@ -1,0 +1,112 @@
+//! Tests single promises at the moment at which they are hardest to keep.
+
+use std::time::Duration;
+
+use miraft_tests::{
+    cluster::metrics::http_get,
+    network::PREFIX,
+    resp::{encode, run, send_all},
+    wait,
+};
+
+use crate::machines::{
+    ALL, DISK_BYTES, META_HTTP_PORT, Machines, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, ask, connect,
+    others,
+};
+
+// covers: R12
+#[tokio::test]
+async fn a_piped_read_does_not_see_the_write_after_it() {
+    let Some(mut machines) = Machines::start(Setup::default()).await else { return };
+    let leader = machines.leader().await;
+    let [proxy, witness] = others(leader);
+    let mut client = connect(proxy).await.unwrap();
+    assert_eq!(run(&mut client, "RPUSH queue job").await, "1");
+    machines.network.drop_packets(leader, &[], &[&format!("ip daddr {PREFIX}{proxy} tcp sport 7400")]);
+    client.write(&[encode(["LRANGE", "queue", "0", "-1"]), encode(["DEL", "queue"])].concat()).await.unwrap();
+    for count in 1..20 {
+        assert_eq!(ask(witness, "INCR later").await, count.to_string());
+    }
+    machines.hosts.kill(leader);
+    assert_eq!(
+        [client.read().await, client.read().await].map(|reply| reply.unwrap().to_string()),
+        ["[job]", "1"]
+    );
+}
+
+// covers: O10
+#[tokio::test]
+async fn a_restarted_server_is_ready_only_once_the_next_may_stop() {
+    let Some(mut machines) = Machines::start(Setup::default()).await else { return };
+    for (port, http) in [(7400, STORAGE_HTTP_PORT), (7300, META_HTTP_PORT)] {
+        machines.hosts.stop(3).await;
+        assert_eq!(ask(1, "SET key value").await, "OK");
+        machines.network.drop_packets(3, &[&format!("tcp dport {port}")], &[]);
+        machines.boot(3);
+        // The time is that for which the mistake would show.
+        let is_ready = async || http_get(&address(3, http), "/readyz").await.is_ok();
+        let early =
+            tokio::time::timeout(Duration::from_secs(5), wait::until_true("it is ready", TIMEOUT, is_ready))
+                .await;
+        assert!(early.is_err(), "it is ready without port {port}\n{}", machines.hosts.logs());
+        machines.network.repair(3);
+        machines.wait_until_whole().await;
+    }
+    machines.hosts.kill(2);
+    assert_eq!(ask(3, "APPEND key s").await, "6");
+}
+
+#[tokio::test]
+async fn reads_go_on_when_all_disks_are_full_to_the_last_byte() {
+    let Some(mut machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else {
+        return;
+    };
+    let leader = machines.leader().await;
+    let [first, second] = others(leader);
+    let (mut reader, mut writer) = (connect(first).await.unwrap(), connect(first).await.unwrap());
+    assert_eq!(run(&mut writer, "MSET key value spare 1").await, "OK");
+    let writes = vec![encode(["SET", "other", "1"]); 500];
+    for host in [leader, first, second] {
+        machines.disk(host).leave(0);
+        writer.pipeline(&writes).await.unwrap();
+    }
+    wait::until_true("writes are refused", TIMEOUT, async || {
+        run(&mut writer, "SET other 1").await.contains("MISCONF")
+    })
+    .await;
+    // These refusals would fill the log's segment if they were logged.
+    for _ in 0..100 {
+        assert!(
+            writer.pipeline(&writes).await.unwrap().iter().all(|reply| reply.to_string().contains("MISCONF"))
+        );
+        assert_eq!(run(&mut reader, "GET key").await, "value");
+    }
+    assert_eq!(run(&mut writer, "DEL spare").await, "1");
+    let leader = machines.leader().await;
+    machines.hosts.kill(leader);
+    assert_eq!(ask(others(leader)[0], "GET key").await, "value");
+    ALL.iter().for_each(|&host| machines.disk(host).resize(DISK_BYTES));
+    wait::until_true("writes work again", TIMEOUT, async || {
+        ask(others(leader)[0], "SET other 2").await == "OK"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
+    let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "3000")], ..Setup::default() };
+    let Some(machines) = Machines::start(setup).await else { return };
+    let mut sender = connect(1).await.unwrap();
+    send_all(&mut sender, ["a", "b"].map(|key| format!("SET {key} {}", key.repeat(3000)))).await;
+    let slow = encode(["LCS", "a", "b", "LEN"]).repeat(5000);
+    sender.write(&[encode(["MULTI"]), slow, encode(["EXEC"])].concat()).await.unwrap();
+    let refusal = async |host: u8| {
+        let refused = async || {
+            Some(ask(host, "EXISTS other").await).filter(|reply| reply != "0").ok_or("it is answered")
+        };
+        wait::until("a read fails", TIMEOUT, refused).await
+    };
+    for refusal in futures::future::join_all(ALL.map(refusal)).await {
+        assert!(refusal.starts_with("-BUSY"), "{refusal}\n{}", machines.hosts.logs());
+    }
+}

@@ -1,0 +1,175 @@
+//! Sends short commands that ask for much memory to a server that has little, and watches its peak.
+
+use std::fs;
+
+use commands::{
+    Spec,
+    doc::{Arg, ArgType, Group},
+};
+use miraft_tests::{
+    hosts::Hosts,
+    memory_limit::MemoryLimit,
+    resp::{Connection, Value, encode, play},
+    sim::rng::Rng,
+};
+
+/// The number of times that an argument is repeated, and the length of a long element. Their product is 600 MB.
+const REPEATS: usize = 3000;
+const LONG: usize = 200_000;
+
+struct Server {
+    hosts: Hosts,
+    client: Connection,
+    _limit: MemoryLimit,
+}
+
+impl Server {
+    /// Starts a server in 512 MiB, with this `command_memory_bytes`.
+    async fn start(command_bytes: &str) -> Option<Self> {
+        let Some(limit) = MemoryLimit::new(512 << 20) else {
+            test_kit::skip("cannot create a control group");
+            return None;
+        };
+        let mut hosts = Hosts::new(1);
+        let command = limit.around(hosts.server(1).env("MIRAFT_STORAGE_COMMAND_MEMORY_BYTES", command_bytes));
+        hosts.spawn(1, command);
+        Some(Self { client: hosts.client(1).await, hosts, _limit: limit })
+    }
+
+    fn peak_mebibytes(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.hosts.pid(1))).unwrap();
+        let peak = status.split_once("VmHWM:").unwrap().1.split_whitespace().next().unwrap();
+        peak.parse::<u64>().unwrap() >> 10
+    }
+
+    /// Sends a pipeline of commands in the form of [`expand`]. Returns the last reply and the growth of memory in MiB.
+    async fn send(&mut self, commands: &[&str]) -> (Value, u64) {
+        // This sets the peak back to the present size.
+        fs::write(format!("/proc/{}/clear_refs", self.hosts.pid(1)), "5").unwrap();
+        let before = self.peak_mebibytes();
+        let replies =
+            self.client.pipeline(&commands.iter().map(|words| expand(words)).collect::<Vec<_>>()).await;
+        let mut replies = replies.unwrap_or_else(|error| panic!("{:.200}: {error}", commands.join("; ")));
+        (replies.pop().unwrap(), self.peak_mebibytes().saturating_sub(before))
+    }
+}
+
+/// Encodes a command. `<text>N` stands for N times the text, and `~` for a blank inside an argument.
+fn expand(words: &str) -> Vec<u8> {
+    let mut pieces = words.split('<');
+    let mut whole = pieces.next().unwrap().to_owned();
+    for (text, rest) in pieces.map(|piece| piece.split_once('>').unwrap()) {
+        let (count, rest) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit()).unwrap_or(rest.len()));
+        whole.extend([&text.repeat(count.parse().unwrap()), rest]);
+    }
+    encode(whole.split(' ').filter(|word| !word.is_empty()).map(|word| word.replace('~', " ")))
+}
+
+/// Returns the commands that store a value with long elements at `k`, of the type that a command works on.
+fn fixture(spec: &Spec) -> Vec<String> {
+    let commands: &[&str] = match spec.doc.group {
+        Group::Hash => &["HSET k 1 @ @ 1"],
+        Group::List | Group::Generic => &["RPUSH k @ @ <1 >200"],
+        Group::Set => &["SADD k @ 1"],
+        Group::SortedSet | Group::Geo => &["GEOADD k 1 1 @ 1 1 1"],
+        Group::Stream => &["XADD k 1 1 @", "XGROUP CREATE k 1 0", "XREADGROUP GROUP 1 @ STREAMS k >"],
+        _ if spec.full_name.starts_with("json.") => &[r#"JSON.SET k $ [["@"],<[],{},"",>1000true]"#],
+        _ if spec.full_name.starts_with("bf.") => &["BF.RESERVE k 0.01 100000000"],
+        _ if spec.full_name.starts_with("ar") => &["ARSET k 0 @ @"],
+        _ if spec.full_name.starts_with("pf") => &["PFADD k 1"],
+        _ => &["SET k @"],
+    };
+    ["FLUSHALL"].iter().chain(commands).map(|words| words.replace('@', &format!("<x>{LONG}"))).collect()
+}
+
+/// Returns random words for the documented arguments of a command, in the form of [`expand`].
+fn arguments(args: &[Arg], is_repeated: bool, rng: &mut Rng) -> String {
+    let mut words = String::new();
+    for arg in args {
+        if arg.optional && rng.one_in(2) {
+            continue;
+        }
+        let repeats = arg.multiple && !is_repeated;
+        let is_short = repeats || is_repeated || rng.one_in(2);
+        let value = match arg.kind {
+            ArgType::Key => "k".to_owned(),
+            ArgType::PureToken => String::new(),
+            ArgType::OneOf => {
+                arguments(std::slice::from_ref(rng.pick(arg.args)), repeats || is_repeated, rng)
+            }
+            ArgType::Block => arguments(arg.args, repeats || is_repeated, rng),
+            ArgType::Pattern => (*rng.pick(&["*", "#"])).to_owned(),
+            _ if arg.name.starts_with("num") => REPEATS.to_string(),
+            _ if arg.name.contains("path") && is_short => (*rng.pick(&["$", "$[*]", "$..*"])).to_owned(),
+            _ if arg.name.contains("path") => format!("$[0<,0>{REPEATS}]"),
+            _ if is_short => (*rng.pick(&["0", "1", "1"])).to_owned(),
+            ArgType::String if rng.one_in(2) => format!("\"<x>{LONG}\""),
+            _ => (*rng.pick(&["-1", "-5000", "-900000", "900000", "400000000", "4000000000"])).to_owned(),
+        };
+        let token = arg.token.unwrap_or_default();
+        words += &match (repeats, arg.multiple_token) {
+            (false, _) => format!("{token} {value} "),
+            (true, false) => format!("{token} <{value} >{REPEATS} "),
+            (true, true) => format!("<{token} {value} >{REPEATS} "),
+        };
+    }
+    words
+}
+
+#[tokio::test]
+async fn no_command_of_the_table_takes_much_more_than_its_memory() {
+    let Some(mut server) = Server::start("8MiB").await else { return };
+    let (mut greedy, mut refused) = (Vec::new(), std::collections::BTreeSet::new());
+    for spec in commands::table::all().filter(|spec| spec.handler().is_some() && !spec.keys.is_empty()) {
+        let (mut rng, name) = (Rng::new(0, spec.full_name), spec.full_name.replace('|', " "));
+        let variants = (0..test_kit::by_tier(12, 300))
+            .map(|_| format!("{name} {}", arguments(spec.doc.args, false, &mut rng)));
+        for (at, command) in variants.collect::<std::collections::BTreeSet<_>>().iter().enumerate() {
+            if at == 0 || spec.is_write() {
+                let (stored, _) =
+                    server.send(&fixture(spec).iter().map(String::as_str).collect::<Vec<_>>()).await;
+                assert_eq!(stored.error(), None);
+            }
+            // In a transaction, a blocking command does not wait.
+            let sent =
+                if spec.timeout.is_some() { &["MULTI", command, "EXEC"][..] } else { &[command.as_str()] };
+            let (reply, grown) = server.send(sent).await;
+            refused.extend(
+                reply
+                    .error()
+                    .filter(|error| error.contains("`command_memory_bytes`"))
+                    .map(|_| spec.full_name),
+            );
+            greedy.extend((grown > 64).then(|| format!("{grown} MiB: {command}")));
+        }
+    }
+    assert!(greedy.is_empty(), "{greedy:#?}");
+    assert!(refused.len() >= 15, "few commands have met the limit: {refused:?}");
+}
+
+#[tokio::test]
+async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
+    let Some(mut server) = Server::start("0").await else { return };
+    let copies: Vec<String> = (0..100).map(|number| format!("COPY k {number}")).collect();
+    let in_transaction = |commands: &str| format!("SET k <x>10000000; MULTI; {commands}; EXEC");
+    let cases = [
+        "SADD k <x>1000; SRANDMEMBER k -900000",
+        "HSET k f <x>100000; HRANDFIELD k -9000 WITHVALUES",
+        r#"JSON.SET k $ [<{"x":1},>2500000true]"#,
+        r#"JSON.SET k $ [<1,>2000true]; JSON.SET k $[*] "<x>200000""#,
+        "JSON.SET k $ [<1,>2000true]; JSON.GET k INDENT <x>200000 $",
+        "ARSET k 0 <x>500000; ARMGET k <0 >1500",
+        "MSET a <a>11000 b <b>11000; LCS a b",
+        "SADD k <x>1000; EVAL return~redis.call('srandmember','k',-900000) 0",
+        "EVAL local~x=('x'):rep(1e6)~redis.call('rpush','k'<,x>200) 0",
+        "EVAL local~x=('x'):rep(1e5)~for~n=1,9000~do~redis.call('set',n,x)~end 0",
+        &in_transaction(&copies.join("; ")),
+        &in_transaction(&["GET k"; 100].join("; ")),
+    ];
+    for case in cases {
+        let (reply, _) = server.send(&case.split("; ").collect::<Vec<_>>()).await;
+        let errors = reply.items().iter().chain([&reply]).filter_map(Value::error).collect::<String>();
+        assert!(errors.contains("`command_memory_bytes`"), "{case:.99}: {errors:.200}");
+        play(&mut server.client, "FLUSHALL => OK").await;
+    }
+}
