@@ -71,7 +71,7 @@ pub(crate) struct Consensus {
     pub peers: Vec<String>,
     pub log: raft_rocks::LogStore,
     /// This node's part in the last check, and the damage that it has found in its files.
-    pub check: std::sync::Arc<parking_lot::Mutex<Option<proto::v1::CheckProgress>>>,
+    pub check: std::sync::Arc<parking_lot::Mutex<Option<crate::machine::OwnCheck>>>,
     pub damage: std::sync::OnceLock<String>,
 }
 
@@ -158,7 +158,12 @@ impl Consensus {
             format: FORMAT,
             own_id: self.id,
             peers: self.peers.clone(),
-            check: *self.check.lock(),
+            check: self.check.lock().map(|own| proto::v1::CheckProgress {
+                number: own.number,
+                digest: Some(own.digest),
+                is_done: own.is_done,
+                ..Default::default()
+            }),
             damage: self.damage.get().cloned().unwrap_or_default(),
             ..MembersResponse::default()
         }

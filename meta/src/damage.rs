@@ -99,7 +99,7 @@ fn read_files(core: &Core, directory: &Path) -> anyhow::Result<()> {
 async fn differs(core: &Core) -> bool {
     let (own, begun) = (core.consensus.members(), Instant::now());
     let Some(check) = own.check else { return false };
-    while begun.elapsed() < COMPARE_FOR && *core.consensus.check.lock() == own.check {
+    while begun.elapsed() < COMPARE_FOR && core.consensus.members().check == own.check {
         let others = own.members.iter().filter(|member| member.id != own.own_id);
         let replies =
             join_all(others.map(|member| peers::query(&core.env, &member.addr, &core.consensus.cluster)))

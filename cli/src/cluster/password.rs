@@ -16,7 +16,7 @@ pub(crate) struct Args {
     /// The new password [default: for the default user, that in the server's configuration file; else a random one].
     #[arg(long, env = "MIRAFT_NEW_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// Also let the user run all commands on all keys and channels.
+    /// Let the user run all commands on all keys and channels.
     #[arg(long)]
     all_rights: bool,
     #[command(flatten)]

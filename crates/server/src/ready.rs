@@ -82,21 +82,20 @@ pub(crate) fn announce(
 }
 
 /// Waits until the proxy serves keys, and periodically logs what is still missing. If it cannot ask the proxy,
-/// because that wants TLS or a password, it waits until every group has formed.
+/// because that wants TLS or a password, it waits for the proxy's own readiness.
 async fn until_served(env: &Env, proxy: Option<&ClientPort>, meta: &MetaClient) {
     let mut reminder = Reminder::default();
     let is_ready = async || {
         // A probe of a cluster that is still being founded would count as a slow command and as an error.
-        let Some(state) = state(meta).await.filter(|state| state.groups.values().any(|group| group.formed))
-        else {
+        if !state(meta).await.is_some_and(|state| state.groups.values().any(|group| group.formed)) {
             return false;
-        };
+        }
         if let Some(proxy) = proxy
             && let Some(is_served) = is_served(env, &proxy.address).await
         {
             return is_served;
         }
-        state.groups.values().all(|group| group.formed)
+        env.parts.is_ready(daemon::tls::Role::Proxy)
     };
     while !is_ready().await {
         if reminder.is_due() {

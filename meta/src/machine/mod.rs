@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
-use proto::{OwnCluster, v1::CheckProgress};
+use proto::OwnCluster;
 use raft_rocks::{
     ApplyItem, EntryPayload, LogId, Payload, RaftSnapshotBuilder, RaftStateMachine, Response, Snapshot,
     SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
@@ -75,7 +75,7 @@ pub(crate) struct Watches {
 
 pub struct MetaMachine {
     /// This node's part in the last check that it has applied.
-    pub(crate) check: Arc<Mutex<Option<CheckProgress>>>,
+    pub(crate) check: Arc<Mutex<Option<OwnCheck>>>,
     document: Document,
     published: watch::Sender<Arc<Published>>,
     for_stores: watch::Sender<Arc<Published>>,
@@ -125,12 +125,9 @@ impl MetaMachine {
         let answer = self.document.answer(&proposal);
         let Document { state, libraries, .. } = &self.document;
         if state.integrity.check != checked {
-            let digest = Some(crc32fast::hash(&serde_json::to_vec(&(state, libraries))?).into());
-            *self.check.lock() = Some(CheckProgress {
-                number: state.integrity.check.number,
-                digest,
-                ..CheckProgress::default()
-            });
+            let digest = crc32fast::hash(&serde_json::to_vec(&(state, libraries))?).into();
+            *self.check.lock() =
+                Some(OwnCheck { number: state.integrity.check.number, digest, is_done: false });
         }
         self.publish();
         Ok(serde_json::to_vec(&answer)?.into())
@@ -251,6 +248,16 @@ impl RaftStateMachine<TypeConfig> for MetaMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.checkpoints.latest())
     }
+}
+
+/// One node's part in a check of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnCheck {
+    pub number: u64,
+    /// The checksum of the state at the entry that began the check.
+    pub digest: u64,
+    /// True once the files are read and the digests compared.
+    pub is_done: bool,
 }
 
 /// A snapshot builder that holds a copy of the state machine and writes it as a checkpoint.

@@ -38,7 +38,10 @@ impl Edits {
         configured: &ConfiguredUsers,
     ) -> Option<Self> {
         let users = configured.rules.iter().map(|(name, rules)| Some((name.clone(), parse(rules)?)));
-        let (users, is_shared): (BTreeMap<_, _>, _) = (users.collect::<Option<_>>()?, configured.is_shared);
+        let (mut users, is_shared): (BTreeMap<_, _>, _) =
+            (users.collect::<Option<_>>()?, configured.is_shared);
+        // A list of users without the default one implies an unrestricted one.
+        users.retain(|name, user| !is_implied(name, user));
         let sums = users.iter().map(|(name, user)| (name.clone(), checksums(user)));
         let configuration = Configuration { settings: settings.to_vec(), users: sums.collect() };
         let own = state.proxies.get(id).and_then(|proxy| proxy.configuration.as_ref());
@@ -94,9 +97,7 @@ impl Edits {
         let (stored, mut rules) = (&baseline.state.users, BTreeMap::new());
         let in_force = |name: &String| parse(&stored.by_name.get(name)?.rules);
         for (name, before) in baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name)) {
-            let Some(user) =
-                in_force(name).filter(|user| name.as_bytes() != DEFAULT || *user != User::unrestricted())
-            else {
+            let Some(user) = in_force(name).filter(|user| !is_implied(name, user)) else {
                 continue;
             };
             let reason = baseline.keeps(checksums(&user) == *before, |other| other.users.contains_key(name));
@@ -147,6 +148,10 @@ impl Baseline<'_> {
             None => (!has_its_value).then(|| "a command has changed it".to_owned()),
         }
     }
+}
+
+fn is_implied(name: &str, user: &User) -> bool {
+    name.as_bytes() == DEFAULT && *user == User::unrestricted()
 }
 
 fn parse(rules: &str) -> Option<User> {

@@ -330,7 +330,7 @@ mod tests {
             create_content(dir.path());
             let replaced = last.identity.clone();
             let (new, aside) = last.reinitialize(identity()).expect("begun");
-            assert_eq!(names(dir.path()), [LOCK, identity::FILE, REPLACED]);
+            assert_eq!(names(dir.path()), [LOCK, identity::FILE, "identity.json.copy", REPLACED]);
             assert_eq!(names(&aside), [GROUPS, identity::FILE, LOG]);
             assert_eq!(Identity::load(&aside).expect("read"), Some(replaced));
             last = new;

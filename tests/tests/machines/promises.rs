@@ -94,7 +94,7 @@ async fn reads_go_on_when_all_disks_are_full_to_the_last_byte() {
 
 #[tokio::test]
 async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
-    let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "3000")], ..Setup::default() };
+    let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "6000")], ..Setup::default() };
     let Some(machines) = Machines::start(setup).await else { return };
     let mut sender = connect(1).await.unwrap();
     send_all(&mut sender, ["a", "b"].map(|key| format!("SET {key} {}", key.repeat(3000)))).await;

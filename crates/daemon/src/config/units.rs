@@ -37,7 +37,9 @@ impl Quantity {
         match name.rsplit('_').next()? {
             "us" => Some(Self::Time(1)),
             "ms" => Some(Self::Time(1_000)),
-            _ if name == "maxmemory" || name.split('_').any(|word| word == "bytes") => Some(Self::Bytes),
+            _ if name == "maxmemory" || name.split('_').any(|word| word == "bytes" || word == "rate") => {
+                Some(Self::Bytes)
+            }
             "s" => Some(Self::SECONDS),
             _ => None,
         }

@@ -61,6 +61,11 @@ impl Parts {
         self.is_public.load(Ordering::Relaxed)
     }
 
+    /// Returns true if the role runs and can do its work.
+    pub fn is_ready(&self, role: Role) -> bool {
+        self.all().iter().any(|part| part.role == role && part.readiness.get())
+    }
+
     pub(super) fn set_public(&self) {
         self.is_public.store(true, Ordering::Relaxed);
     }

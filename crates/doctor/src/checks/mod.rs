@@ -103,6 +103,8 @@ mod tests {
                 "slots-served",
                 "machine-loss",
                 "restore",
+                "damage",
+                "verified",
                 "disks",
                 "leaders-load",
                 "clocks",

@@ -73,7 +73,10 @@ impl RaftStateMachine<TypeConfig> for Replay {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(None)
+        // Without a snapshot that covers the purged log, openraft would try to build one.
+        let (last_log_id, last_membership) = self.applied_state().await?;
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        Ok(Some(Snapshot { meta, snapshot: SnapshotData::new(futures::stream::empty()) }))
     }
 }
 

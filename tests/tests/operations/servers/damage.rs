@@ -110,7 +110,8 @@ async fn clients_and_backups_pass_a_damaged_leader_by_and_it_is_rebuilt() {
             true => drop(ask(&hosts, host, "backup now").unwrap()),
             false => assert_eq!(read(&mut hosts.client(host).await, 0..KEYS).await, [""; 0]),
         }
-        until_doctor_says(&hosts, host, &["was replaced", table.to_str().unwrap()]).await;
+        until_doctor_says(&hosts, host, &["was replaced", table.file_name().unwrap().to_str().unwrap()])
+            .await;
         until_healthy(&hosts, host).await;
         let aside = table.ancestors().nth(2).unwrap().with_extension("damaged");
         assert!(files(&aside).iter().any(|file| file.file_name() == table.file_name()));

@@ -134,6 +134,12 @@ async fn no_command_of_the_table_takes_much_more_than_its_memory() {
             let sent =
                 if spec.timeout.is_some() { &["MULTI", command, "EXEC"][..] } else { &[command.as_str()] };
             let (reply, grown) = server.send(sent).await;
+            assert!(
+                !reply
+                    .error()
+                    .is_some_and(|error| error.starts_with("UNKNOWN") || error.starts_with("BUSY ")),
+                "it takes too long: {command}"
+            );
             refused.extend(
                 reply
                     .error()

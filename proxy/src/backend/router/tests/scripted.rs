@@ -285,7 +285,7 @@ fn reads_do_not_wait_for_other_clients_writes() {
     let shape: Vec<_> = batches.iter().map(|b| (b.seq, commands_in(b))).collect();
     assert_eq!(
         shape,
-        [(0, 1), (1, 2)],
+        [(0, 1), (1, 1)],
         "the reader's own batch first; the writer's read stays behind its write"
     );
 }
@@ -387,17 +387,19 @@ fn an_answer_that_never_comes_is_not_waited_for_forever() {
 }
 
 #[test]
-fn reads_behind_a_refused_write_are_read_again() {
-    let mut router = router();
-    let write = sent(&mut router, 0, 0);
-    submit(&mut router, 0, 0, tag(1), false);
-    let read = router.collect(0, A).remove(0);
-    assert_eq!(read.seq, 0);
-    router.reply(1, refusal(&write, Refusal::NotLeader));
-    router.reply(1, ok(&read));
-    assert!(answers(&mut router).is_empty(), "it may not have seen the write");
-    let again: Vec<_> = router.collect(20, B).iter().map(|b| b.seq).collect();
-    assert_eq!(again, [1, 0]);
+fn a_read_and_a_write_of_one_client_are_never_in_flight_together() {
+    for writes_first in [true, false] {
+        let mut router = router();
+        submit(&mut router, 0, 0, tag(0), writes_first);
+        let first = router.collect(0, A).remove(0);
+        submit(&mut router, 0, 0, tag(1), !writes_first);
+        assert!(router.collect(0, A).is_empty());
+        router.reply(1, refusal(&first, Refusal::NotLeader));
+        let [again] = router.collect(20, B).try_into().unwrap();
+        router.reply(21, ok(&again));
+        let [second] = router.collect(21, B).try_into().unwrap();
+        assert_eq!([again.seq, second.seq], [writes_first, !writes_first].map(u64::from));
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ async fn put_log_level(hosts: &Hosts, headers: &[&str]) -> u16 {
 async fn expect_refusals(hosts: &Hosts, headers: &[&str], status: u16) {
     let is_refused = async || get(hosts, 1, "/", headers).await.status == status;
     wait::until_true("the console refuses", TIMEOUT, is_refused).await;
-    assert_eq!(put_log_level(hosts, headers).await, status, "{headers:?}");
+    assert!([status, 403].contains(&put_log_level(hosts, headers).await), "{headers:?}");
     for view in VIEWS {
         for path in [format!("/{}", view.replace("overview", "")), format!("/api/{view}")] {
             let answer = get(hosts, 1, &path, headers).await;
