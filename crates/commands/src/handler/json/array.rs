@@ -162,7 +162,7 @@ fn values(texts: &[&[u8]], name: &'static str) -> Result<(Vec<Json>, usize), Com
         return Err(CommandError::WrongArity(name));
     }
     let values = texts.iter().map(|text| Json::parse(text)).collect::<Result<_, _>>()?;
-    Ok((values, texts.iter().map(|text| parsed_bytes(text)).sum()))
+    Ok((values, texts.iter().map(|text| size_of::<Json>() + parsed_bytes(text)).sum()))
 }
 
 /// Parses the FORMAT option of JSON.ARRPOP and returns it with the remaining arguments. `FORMAT` without a

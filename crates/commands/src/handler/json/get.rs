@@ -52,7 +52,8 @@ pub fn mget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     for key in keys {
         replies.push(match text_at(kv, key, &path, cx) {
             Ok(Some(text)) => Reply::Bulk(text.into()),
-            Ok(None) | Err(CommandError::Json(_)) => Reply::Null,
+            Ok(None) => Reply::Null,
+            Err(CommandError::Json(error)) if error != JsonError::TooMuchMemory => Reply::Null,
             Err(error) => return Err(error),
         });
     }
