@@ -88,6 +88,7 @@ async fn begin_check(core: &Core, interval: Duration) {
 
 /// Reads the log and the checkpoint, which have a few megabytes.
 fn read_files(core: &Core, directory: &Path) -> anyhow::Result<()> {
+    daemon::checked_file::mend(directory);
     let log = &core.consensus.log;
     for segment in log.segments() {
         log.verify(segment).map_err(Damaged::or_other(&directory.join(LOG)))?;

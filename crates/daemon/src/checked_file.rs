@@ -14,6 +14,9 @@ use crate::files;
 
 const CHECKSUM: &str = "checksum";
 
+/// The lock that keeps a repair from overwriting a newer save.
+static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 fn copy_of(path: &Path) -> PathBuf {
     path.with_added_extension("copy")
 }
@@ -28,6 +31,7 @@ pub fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let mut object = serde_json::to_value(value)?;
     object[CHECKSUM] = checksum(&mut object);
     let json = serde_json::to_vec_pretty(&object)?;
+    let _alone = WRITING.lock();
     files::replace(&copy_of(path), files::DEFAULT_MODE, &json)?;
     files::replace(path, files::DEFAULT_MODE, &json)
 }
@@ -40,6 +44,24 @@ pub fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
             read(&copy_of(path)).map(Some).map_err(|_| error)
         }
         read => read.map(Some),
+    }
+}
+
+/// Replaces each damaged file or copy in `dir` by the other of the two. A failure is logged, and left to the next call.
+pub fn mend(dir: &Path) {
+    let _alone = WRITING.lock();
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    for copy in paths.filter(|path| path.to_string_lossy().ends_with(".json.copy")) {
+        let file = copy.with_extension("");
+        let (bad, good) = match [&file, &copy].map(|path| read::<Value>(path).map_err(|error| error.kind())) {
+            [Err(io::ErrorKind::InvalidData), Ok(_)] => (file, copy),
+            [Ok(_), Err(io::ErrorKind::InvalidData)] => (copy, file),
+            _ => continue,
+        };
+        match fs::read(&good).and_then(|json| files::replace(&bad, files::DEFAULT_MODE, &json)) {
+            Ok(()) => tracing::warn!("{} was damaged, and is mended: check that disk", bad.display()),
+            Err(error) => tracing::warn!(%error, "cannot mend the damaged {}", bad.display()),
+        }
     }
 }
 
@@ -78,7 +100,13 @@ mod tests {
                 assert_eq!(load(&path).unwrap().as_ref(), Some(&stored));
             }
         }
+        mend(dir.path());
         fs::write(copy_of(&path), "{").unwrap();
+        mend(dir.path());
+        for file in [path.clone(), copy_of(&path)] {
+            assert_eq!(fs::read(&file).unwrap(), whole);
+            fs::write(file, "{").unwrap();
+        }
         assert_eq!(load::<Stored>(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

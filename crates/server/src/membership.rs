@@ -97,12 +97,15 @@ impl Membership {
     pub async fn keep(mut self, env: Env) -> PathBuf {
         let contacts = self.server.contacts.clone();
         let remember = async {
-            let mut reminder = Reminder::default();
+            let (mut reminder, mut mending) = (Reminder::default(), Reminder::default());
             while self.has_file || !self.data_dir.join(FILE).exists() {
                 if let Err(error) = self.save_if_changed()
                     && reminder.is_due()
                 {
                     tracing::warn!("{error:#}");
+                }
+                if mending.is_due() {
+                    daemon::checked_file::mend(&self.data_dir);
                 }
                 sleep(SAVE_INTERVAL).await;
             }

@@ -253,7 +253,7 @@ impl Engine {
         })
     }
 
-    fn group_dir(&self, group: GroupId) -> PathBuf {
+    pub fn group_dir(&self, group: GroupId) -> PathBuf {
         self.root.join(group.to_string())
     }
 

@@ -171,7 +171,8 @@ impl Replica {
         tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
         if config.blocking == Blocking::Threads {
             let (log, scrubs) = (config.log.clone(), config.scrubs.clone());
-            let scrub = Scrub { shared: shared.clone(), machine: machine.clone(), log, scrubs };
+            let dirs = [config.options.data_dir.clone(), config.engine.group_dir(group)];
+            let scrub = Scrub { shared: shared.clone(), machine: machine.clone(), log, scrubs, dirs };
             tokio::spawn(stop.clone().run_until_cancelled_owned(scrub.run()));
         }
         let (log, registry) = (config.log.clone(), config.registry.clone());

@@ -78,6 +78,8 @@ pub(super) struct Scrub {
     pub machine: StateMachine,
     pub log: LogStore,
     pub scrubs: Arc<Scrubs>,
+    /// The directories of the node and of the replica, which have small files.
+    pub dirs: [std::path::PathBuf; 2],
 }
 
 impl Scrub {
@@ -100,6 +102,9 @@ impl Scrub {
                 None => continue,
             };
             due = Instant::now() + PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
+            let dirs = self.dirs.clone();
+            let _logged =
+                spawn_blocking(move || dirs.iter().for_each(|dir| daemon::checked_file::mend(dir))).await;
             match pass.and_then(|()| db.verify_pointer()).map_err(|error| error.to_string()) {
                 // A snapshot has replaced the files.
                 _ if !db.is(self.shared.state.lock().db()) => {}
