@@ -19,6 +19,8 @@ services:
       options: {max-size: 10m, max-file: "3"}
     environment:
       # For the CLI and miraft-health in the container.
+      MIRAFT_PASSWORD: ${MIRAFT_PASSWORD:-}
+      MIRAFT_OLD_CLUSTER_SECRET: ${MIRAFT_OLD_CLUSTER_SECRET:-}
       MIRAFT_CLUSTER_SECRET: ${MIRAFT_CLUSTER_SECRET:-}
       MIRAFT_CLUSTER_SECRET_REQUIRED: ${MIRAFT_CLUSTER_SECRET_REQUIRED:-true}
 

@@ -27,6 +27,9 @@ pub(crate) struct Credentials {
     /// File that holds the secret of the cluster.
     #[arg(long, env = "MIRAFT_CLUSTER_SECRET_FILE", conflicts_with = "cluster_secret")]
     cluster_secret_file: Option<PathBuf>,
+    /// A second secret to try, while the cluster changes from it.
+    #[arg(long, env = "MIRAFT_OLD_CLUSTER_SECRET", hide_env_values = true)]
+    old_cluster_secret: Option<String>,
     #[arg(skip)]
     configured: Box<ConfiguredSecrets>,
 }
@@ -75,7 +78,8 @@ impl Credentials {
         };
         let options = security::Options {
             cluster_secret: secret(&self.cluster_secret)?,
-            old_cluster_secret: secret(&self.configured.old_cluster_secret)?,
+            old_cluster_secret: secret(&self.old_cluster_secret)?
+                .or(secret(&self.configured.old_cluster_secret)?),
             old_cluster_secret_file: self.configured.old_cluster_secret_file.clone(),
             cluster_secret_required: self.configured.cluster_secret_required.unwrap_or(true),
             cluster_secret_file: self.cluster_secret_file.clone(),

@@ -516,7 +516,10 @@ test_6node() {
     check_crashes storage-1 meta-1 proxy-1
     # Manual changes to the running cluster must not prevent a restart.
     expect OK "$(redis 3 CLUSTER DELSLOTS 16383)" "DELSLOTS"
-    MIRAFT_PASSWORD=another check_stop_and_start --tls
+    export MIRAFT_PASSWORD=another REDISCLI_AUTH=another MIRAFT_CLUSTER_SECRET=next-secret-of-this-test
+    MIRAFT_OLD_CLUSTER_SECRET=secret-of-this-test check_stop_and_start --tls
+    docker exec --env MIRAFT_CLUSTER_SECRET=secret-of-this-test "$(container_of "$inner")" miraft-health cluster >/dev/null ||
+        die "the old secret is refused"
     grep -q 'some slots have no owner' "$scratch/start.sh.log" || die "start.sh does not tell that a slot is missing"
     check_backup_and_purge
     unset REDISCLI_AUTH

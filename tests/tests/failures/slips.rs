@@ -622,7 +622,7 @@ async fn servers_are_what_they_were_once_their_directories_are_back() {
             } else {
                 // The group lists the former voter at that address, so ask the new directory first.
                 let identity = hosts.data_dir(missing[0]).join("meta/node.json");
-                let has_joined = async || text(&identity).contains(r#""has_joined":true"#);
+                let has_joined = async || text(&identity).contains(r#""has_joined": true"#);
                 wait::until_true("it has a new meta directory", TIMEOUT, has_joined).await;
                 hosts.wait_for_vote(missing[0]).await;
             }

@@ -39,7 +39,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "admin archive daemon datatypes doctor import local-cluster meta planted proxy restore server storage-node \
+        "acl admin archive daemon datatypes doctor import local-cluster meta planted proxy restore server storage-node \
          topology web-console",
     ),
 ];
