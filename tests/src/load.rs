@@ -1,6 +1,6 @@
 //! Generates load during faults, with clients that record every operation and its outcome.
 //!
-//! A client sends one command at a time. It uses one proxy until the connection is lost and then tries the
+//! A client sends one command or short pipeline at a time. It uses one proxy until the connection is lost and then tries the
 //! next, like a real client with a list of addresses. The set of keys rotates over time, so that each key's
 //! history stays short enough to check quickly.
 
@@ -9,7 +9,7 @@ mod client;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -41,6 +41,8 @@ pub struct Plan {
     pub patience: Duration,
     /// The key prefix, which separates several loads on one cluster.
     pub prefix: &'static str,
+    /// The number of proxies, from the first, that get pipelines. Those before 0.8.0 can reorder them.
+    pub piped_proxies: Arc<AtomicUsize>,
 }
 
 impl Plan {
@@ -55,6 +57,7 @@ impl Plan {
             operations_max: 400_000,
             patience: Duration::from_secs(15),
             prefix: "load",
+            piped_proxies: Arc::new(usize::MAX.into()),
         }
     }
 }

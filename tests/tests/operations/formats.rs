@@ -10,9 +10,9 @@
 //! and a commit with other data in `one` and `three` has its own. `releases.txt` lists the format and commit of each
 //! release.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use local_cluster::{Config, LocalCluster};
+use local_cluster::{Config, LocalCluster, MemberId};
 use miraft_tests::{
     cluster::{TestCluster, separate, three_groups},
     formats::{Installation, stored, unpack},
@@ -205,7 +205,8 @@ async fn upgrade_under_load(layout: fn(Config) -> Config) {
     let is_upgraded =
         |pid: Option<u32>| fs::read_link(format!("/proc/{}/exe", pid.unwrap())).unwrap() == present;
 
-    let load = Load::start(Plan::new(cluster.plain_addresses()));
+    let plan = Plan { piped_proxies: Default::default(), ..Plan::new(cluster.plain_addresses()) };
+    let load = Load::start(plan.clone());
     programs.upgrade();
     for id in cluster.processes() {
         load.more_writes(WRITES).await;
@@ -215,6 +216,8 @@ async fn upgrade_under_load(layout: fn(Config) -> Config) {
         cluster.restart(id).unwrap();
         cluster.wait_ready(|_| ()).await.unwrap();
         assert!(is_upgraded(cluster.pid(id)), "{id} still runs the earlier build");
+        let proxies = (1..=plan.proxies.len() as u32).map(|number| cluster.pid(MemberId::proxy(number)));
+        plan.piped_proxies.store(proxies.take_while(|&pid| is_upgraded(pid)).count(), Relaxed);
     }
     until_raised(&cluster).await;
     load.more_writes(WRITES).await;
