@@ -21,6 +21,7 @@ impl Checkpoint {
         let checkpoint = rocksdb::checkpoint::Checkpoint::new(db).map_err(io::Error::other)?;
         checkpoint.create_checkpoint(&path).map_err(io::Error::other)?;
         let directory = Directory(path);
+        super::damage::check_manifest(&directory.0)?;
         let db = DB::open_for_read_only(options, &directory.0, false);
         Ok(Self { db: db.map_err(io::Error::other)?, _directory: directory })
     }

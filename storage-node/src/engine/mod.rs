@@ -242,6 +242,7 @@ impl Engine {
         let dir = self.group_dir(group);
         let generation = current_generation(&dir)?;
         let options = self.options().map_err(io::Error::other)?;
+        damage::check_manifest(&dir.join(generation.to_string()))?;
         let db = DB::open_for_read_only(&options, dir.join(generation.to_string()), false)
             .map_err(io::Error::other)?;
         Ok(GroupDb {
@@ -264,6 +265,7 @@ impl Engine {
     fn open_generation(&self, dir: &Path, generation: u64) -> io::Result<GroupDb> {
         let path = dir.join(generation.to_string());
         let options = self.options().map_err(io::Error::other)?;
+        damage::check_manifest(&path)?;
         let db = Arc::new(DB::open(&options, &path).map_err(io::Error::other)?);
         self.opened.lock().insert(dir.to_owned(), Arc::downgrade(&db));
         Ok(GroupDb {
