@@ -23,6 +23,7 @@ use serde::Serialize;
 use crate::{Outcome, target::Target};
 
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub(crate) enum Command {
     /// Form a cluster from unconfigured proxies: introduce them to each other, assign all slots and add
     /// replicas. Safe to run again.
