@@ -331,14 +331,12 @@ impl Tracker {
     fn report(&mut self, store: StoreId, report: &ReplicaReport, now: Instant) -> bool {
         let group = GroupId(report.group);
         let known = self.leaders.get(&group).map(|(leader, _)| leader);
+        // A replica's word about itself counts in any term, because an accepted older copy sets its term back.
+        let is_known = known.is_some_and(|leader| leader.replica.0 == report.replica);
         if !report.is_leader {
-            let stepped_down = known.is_some_and(|l| l.replica.0 == report.replica && l.term <= report.term);
-            if stepped_down {
-                self.leaders.remove(&group);
-            }
-            return stepped_down;
+            return is_known && self.leaders.remove(&group).is_some();
         }
-        if known.is_some_and(|leader| leader.term > report.term) {
+        if !is_known && known.is_some_and(|leader| leader.term > report.term) {
             return false;
         }
         let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect();
@@ -698,5 +696,13 @@ mod tests {
         assert!(!tracker.record_heartbeat(&one, &report(1, 6, false), now).leaders, "not the one we know");
         assert!(tracker.record_heartbeat(&two, &report(2, 6, false), now).leaders);
         assert!(tracker.hints().is_empty());
+        for (peer, replica, term, leads) in
+            [(&two, 2, 7, true), (&two, 2, 5, true), (&two, 2, 3, false), (&one, 1, 4, true)]
+        {
+            assert!(
+                tracker.record_heartbeat(peer, &report(replica, term, leads), now).leaders,
+                "an older copy at {term}"
+            );
+        }
     }
 }
