@@ -44,7 +44,7 @@ pub(crate) enum Command {
     /// Show or change whether one proxy or every proxy is announced as a master.
     Announce(announce::Args),
     /// Read all files of all nodes for damage, and compare the replicas.
-    Verify(verify::Args),
+    Verify(Target),
     /// Give a user a new password without knowing the present one, and turn the user on.
     ResetPassword(password::Args),
     /// Spread the data over all servers: split groups until each host leads one. Safe to run again.
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Groups(target) => groups::run(&target).await,
         Command::Slots(args) => slots::run(&args).await,
         Command::Announce(args) => announce::run(&args).await,
-        Command::Verify(args) => verify::run(&args).await,
+        Command::Verify(target) => verify::run(&target).await,
         Command::ResetPassword(args) => password::run(&args).await,
         Command::Grow(args) => args.run().await,
         Command::Split(args) => args.run().await,

@@ -50,8 +50,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         args.user
     );
     let mut user = match stored.filter(|_| !args.all_rights) {
-        Some(stored) => acl::unlatin1(&stored.rules)
-            .and_then(|rules| User::from_stored(&rules).ok())
+        Some(stored) => User::from_state(&stored.rules)
             .context("this version cannot read the user's rules; use that of the servers")?,
         None => User::unrestricted(),
     };

@@ -22,12 +22,6 @@ const POLL: Duration = Duration::from_millis(200);
 /// The time without any progress after which the remaining replicas count as not checked.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    target: Target,
-}
-
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
 struct Report {
@@ -35,8 +29,8 @@ struct Report {
     groups: Vec<Checked>,
 }
 
-pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let admin = super::admin(&args.target)?;
+pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
+    let admin = super::admin(target)?;
     let state = admin.snapshot().await?.state;
     ensure!(
         state.allows(Feature::Integrity),
@@ -61,7 +55,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
     };
     drop(progress);
     let report = Report { ok: groups.iter().all(|group| group.verdict == Verdict::Equal), groups };
-    super::print(&args.target, &report, || text(&report))?;
+    super::print(target, &report, || text(&report))?;
     Ok(if report.ok { Outcome::Fine } else { Outcome::Findings })
 }
 

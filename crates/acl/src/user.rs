@@ -88,6 +88,11 @@ impl User {
         }
     }
 
+    /// Parses the rules of a user as the cluster state holds them. Returns `None` if they are malformed.
+    pub fn from_state(rules: &str) -> Option<Self> {
+        Self::from_stored(&crate::unlatin1(rules)?).ok()
+    }
+
     /// Returns this user with the passwords of `other`, or without the need for one if `other` has `nopass`.
     pub fn with_passwords_of(self, other: &Self) -> Self {
         Self { passwords: other.passwords.clone(), nopass: other.nopass, ..self }

@@ -75,7 +75,7 @@ pub struct Viewer {
 impl Viewer {
     pub fn admit(users: &Users, is_local: bool, headers: &HeaderMap) -> Result<Self, Refusal> {
         let find = |name: &[u8]| match users.by_name.get(&acl::latin1(name)) {
-            Some(stored) => User::from_stored(&acl::unlatin1(&stored.rules)?).ok(),
+            Some(stored) => User::from_state(&stored.rules),
             None => (users.revision == 0 && name == DEFAULT).then(User::unrestricted),
         };
         if let Some(user) = find(DEFAULT).filter(User::is_open) {

@@ -37,7 +37,8 @@ impl Edits {
         settings: &[Setting],
         configured: &ConfiguredUsers,
     ) -> Option<Self> {
-        let users = configured.rules.iter().map(|(name, rules)| Some((name.clone(), parse(rules)?)));
+        let users =
+            configured.rules.iter().map(|(name, rules)| Some((name.clone(), User::from_state(rules)?)));
         let (mut users, is_shared): (BTreeMap<_, _>, _) =
             (users.collect::<Option<_>>()?, configured.is_shared);
         // A list of users without the default one implies an unrestricted one.
@@ -95,7 +96,7 @@ impl Edits {
 
     fn compare_users(&mut self, baseline: &Baseline<'_>, now: BTreeMap<String, User>) {
         let (stored, mut rules) = (&baseline.state.users, BTreeMap::new());
-        let in_force = |name: &String| parse(&stored.by_name.get(name)?.rules);
+        let in_force = |name: &String| User::from_state(&stored.by_name.get(name)?.rules);
         for (name, before) in baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name)) {
             let Some(user) = in_force(name).filter(|user| !is_implied(name, user)) else {
                 continue;
@@ -152,10 +153,6 @@ impl Baseline<'_> {
 
 fn is_implied(name: &str, user: &User) -> bool {
     name.as_bytes() == DEFAULT && *user == User::unrestricted()
-}
-
-fn parse(rules: &str) -> Option<User> {
-    User::from_stored(&acl::unlatin1(rules)?).ok()
 }
 
 fn checksums(user: &User) -> UserChecksums {

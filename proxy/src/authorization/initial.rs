@@ -92,8 +92,7 @@ pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users>
         warn_of_other_users(shared, users);
     }
     let (name, hashes) = (acl::latin1(DEFAULT), shared.users.configured_passwords());
-    let stored =
-        users.by_name.get(&name).and_then(|user| User::from_stored(&acl::unlatin1(&user.rules)?).ok());
+    let stored = users.by_name.get(&name).and_then(|user| User::from_state(&user.rules));
     let Some(mut default) = stored.filter(|_| !hashes.is_empty()) else {
         *shared.users.configured_password.lock() = Settled;
         return Cow::Borrowed(users);

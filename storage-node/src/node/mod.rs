@@ -6,7 +6,7 @@
 //! - inspect the data directory ([`data_dir`]) and ask meta whether it may be used ([`admission`]);
 //! - open the log and RocksDB ([`setup`]) and start the replicas ([`running`]).
 //!
-//! If meta rejects the directory while the node runs, or its log is damaged, the node returns to the second step.
+//! A running node returns to the second step if meta rejects its directory or its log is damaged.
 
 mod activity;
 mod admission;
