@@ -5,12 +5,25 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "seats",
     ]
     .map(|name| format!("proto/miraft/v1/{name}.proto"));
-    let descriptors = protox::compile(files, ["proto"])?;
+    let descriptors = protox::compile(
+        files.iter().map(String::as_str).chain(["proto/grpc/health/v1/health.proto"]),
+        ["proto"],
+    )?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("miraft_descriptor.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    let mut builder = tonic_prost_build::configure().bytes(".");
+    let mut builder = tonic_prost_build::configure().bytes(".").btree_map(".miraft.v1.Figures");
     // These messages are plain figures, and appear as they are in the JSON of the console.
-    for name in ["Sample", "History", "BackupList", "ListedCopy", "RestorableRange", "KeyLoss"] {
+    for name in [
+        "Sample",
+        "History",
+        "Breakdown",
+        "NamedFigure",
+        "ClientSet",
+        "BackupList",
+        "ListedCopy",
+        "RestorableRange",
+        "KeyLoss",
+    ] {
         builder = builder.message_attribute(format!(".miraft.v1.{name}"), "#[derive(serde::Serialize)]");
     }
     builder.compile_fds(descriptors)?;

@@ -1,9 +1,14 @@
 //! The flags with which a command that writes keys logs in to a proxy.
 
-use std::path::PathBuf;
+use std::{net::UdpSocket, path::PathBuf};
 
-use daemon::tls::Connector;
+use admin::names;
+use client::{Connection, Limits};
+use daemon::{env::Env, tls::Connector};
 use import::Destination;
+use topology::Proxy;
+
+use crate::target::Target;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Login {
@@ -36,10 +41,62 @@ impl Login {
         tls: Option<Connector>,
         password: Option<String>,
     ) -> anyhow::Result<Destination> {
-        let identity = self.cert.as_deref().zip(self.key.as_deref());
-        let named = self.cacert.as_deref().map(|ca| Connector::new(ca, identity)).transpose()?;
-        let mut destination = Destination::connect(address, named.or(tls), replace)?;
+        let mut destination = Destination::connect(address, self.connector()?.or(tls), replace)?;
         destination.log_in(self.user.as_deref(), self.password.clone().or(password).as_deref())?;
         Ok(destination)
     }
+
+    /// Connects and logs in like [`Self::connect`], for any commands.
+    pub async fn open(
+        &self,
+        address: &str,
+        tls: Option<Connector>,
+        password: Option<String>,
+        limits: Limits,
+    ) -> anyhow::Result<Connection> {
+        let mut connection = Connection::open(&*Env::real().net, address, limits).await?;
+        if let Some(tls) = self.connector()?.or(tls) {
+            connection = connection.secure(&tls, address).await?;
+        }
+        match self.password.clone().or(password) {
+            Some(password) => {
+                connection
+                    .list(&[
+                        b"AUTH",
+                        self.user.as_deref().unwrap_or("default").as_bytes(),
+                        password.as_bytes(),
+                    ])
+                    .await?
+            }
+            None => connection.list(&[b"PING"]).await?,
+        };
+        Ok(connection)
+    }
+
+    fn connector(&self) -> anyhow::Result<Option<Connector>> {
+        let identity = self.cert.as_deref().zip(self.key.as_deref());
+        Ok(self.cacert.as_deref().map(|ca| Connector::new(ca, identity)).transpose()?)
+    }
+}
+
+/// Returns the addresses at which a proxy may serve all keys to this machine, and the TLS client for them.
+pub(crate) fn ways_to(proxy: &Proxy, target: &Target) -> (Vec<String>, Option<Connector>) {
+    let tls = target.connector().filter(|_| proxy.details.tls_port > 0);
+    let ports = [
+        if tls.is_some() { proxy.details.tls_port } else { 0 },
+        proxy.details.plain_port,
+        proxy.announce_port,
+    ];
+    let announce_port = ports.into_iter().find(|&port| port > 0).unwrap_or_default();
+    // Without a password, a proxy only serves the loopback address.
+    let is_here = UdpSocket::bind((proxy.announce_host.as_str(), 0)).is_ok();
+    let hosts = [proxy.announce_host.as_str()].into_iter().chain(is_here.then_some("127.0.0.1"));
+    (
+        hosts
+            .map(|host| {
+                names::address(&Proxy { announce_host: host.to_owned(), announce_port, ..Proxy::default() })
+            })
+            .collect(),
+        tls,
+    )
 }

@@ -57,13 +57,16 @@ fn serve(config: Config) -> ExitCode {
 
 /// Prints the "ready" line.
 fn announce(ready: Ready) {
-    let cluster = redis_cli(&ready.cluster, " -c");
-    let plain = ready.plain.map(|plain| format!(" or {} (plain)", redis_cli(&plain, ""))).unwrap_or_default();
+    let mut ways: Vec<_> = [(&ready.cluster, " -c", "cluster"), (&ready.plain, "", "plain")]
+        .into_iter()
+        .filter_map(|(port, flag, kind)| Some(format!("{} ({kind})", redis_cli(port.as_ref()?, flag))))
+        .collect();
+    // Redis's own port comes first.
+    ways.sort_by_key(|way| !way.contains("-p 6379 "));
+    ways.extend(ready.unixsocket.filter(|_| ways.is_empty()).map(|path| format!("redis-cli -s {path}")));
+    let ways = ways.join(" or ");
     let console = ready.console.map(|address| format!("; console at {address}")).unwrap_or_default();
-    println!(
-        "ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it{console}",
-        ready.data_dir.display()
-    );
+    println!("ready: {ways}; data in {}; Ctrl-C stops it{console}", ready.data_dir.display());
     if ready.is_open {
         eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
     }

@@ -67,8 +67,12 @@ impl ServerFile {
         given.or_secret(&self.secrets)
     }
 
+    /// Returns the password of this machine's proxy. As there, its variable overrides the file.
     pub fn password(&self) -> Option<String> {
-        self.tables().find_map(|table| table.requirepass.clone())
+        std::env::var("MIRAFT_PROXY_REQUIREPASS")
+            .ok()
+            .or_else(|| self.tables().find_map(|table| table.requirepass.clone()))
+            .filter(|password| !password.is_empty())
     }
 }
 

@@ -44,7 +44,7 @@ async fn warn_of_other_groups(mut states: States, wanted: usize) {
     if groups != wanted {
         tracing::warn!(
             "`groups = {wanted}` only applies to a new cluster, and this one has {groups}: `miraft cluster grow --groups \
-             {}` makes more, and `miraft cluster merge` fewer",
+             {}` makes more, and `miraft cluster shrink` fewer",
             wanted.max(groups + 1)
         );
     }

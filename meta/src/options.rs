@@ -104,7 +104,7 @@ daemon::server_options! {
         pub heartbeat_ms: u64 = 250,
         /// Shortest election timeout, ms.
         #[advanced]
-        pub election_min_ms: u64 = 300,
+        pub election_min_ms: u64 = 350,
         /// Longest election timeout, ms. An election starts when the leader has been silent for this time
         /// plus a random election timeout.
         #[advanced]

@@ -17,7 +17,7 @@ use tonic::{
 
 use crate::history::HistoryId;
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for reporting a new address. It is long because the leader must commit a log entry before it
 /// replies.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);

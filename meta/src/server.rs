@@ -356,6 +356,7 @@ fn router(
     registry: Registry,
     seats: Option<(Seats, Arc<Contacts>)>,
 ) -> anyhow::Result<grpc::Router> {
+    let health = daemon::health::service(service.readiness.clone());
     let (seats, contacts) = seats.unzip();
     let admit = move |request: Request<()>| {
         contacts.iter().for_each(|contacts| contacts.hear(&request));
@@ -368,6 +369,7 @@ fn router(
         .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     Ok(grpc::server()
+        .add_service(health)
         .add_service(InterceptedService::new(meta, admit.clone()))
         .add_optional_service(seats.map(|seats| InterceptedService::new(seats, admit.clone())))
         .add_service(InterceptedService::new(activity, admit.clone()))

@@ -1,6 +1,6 @@
 //! The arithmetic of the figures that processes report: histograms, differences and sums.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
 
@@ -67,7 +67,18 @@ impl Figures {
             let all = 0..own.len().max(other.len()).min(BUCKETS);
             Some(Latencies { counts: all.map(|at| combine(count(own, at), count(other, at))).collect() })
         };
+        let by_name = |own: &BTreeMap<String, u64>, other: &BTreeMap<String, u64>| {
+            const NAMES_MAX: usize = 2048;
+            let count = |of: &BTreeMap<String, u64>, name| of.get(name).copied().unwrap_or(0);
+            let all = own
+                .keys()
+                .chain(other.keys())
+                .map(|name| (name.clone(), combine(count(own, name), count(other, name))));
+            all.filter(|(_, count)| *count > 0).take(NAMES_MAX).collect()
+        };
         Self {
+            by_command: by_name(&self.by_command, &other.by_command),
+            by_error: by_name(&self.by_error, &other.by_error),
             elapsed_ms: combine(self.elapsed_ms, other.elapsed_ms),
             commands: combine(self.commands, other.commands),
             errors: combine(self.errors, other.errors),

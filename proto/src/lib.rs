@@ -11,5 +11,10 @@ pub mod v1 {
     tonic::include_proto!("miraft.v1");
 }
 
+#[allow(clippy::all, rust_2018_idioms, missing_docs)]
+pub mod health {
+    tonic::include_proto!("grpc.health.v1");
+}
+
 /// The encoded `FileDescriptorSet` of all services, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/miraft_descriptor.bin"));

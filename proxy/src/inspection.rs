@@ -17,7 +17,11 @@ impl Options {
         if let Some(files) = self.client_files() {
             inspection.certificate("tls_cert_file", Credentials::load(files, Env::real().clock));
         }
-        if let Err(error) = authorization::initial_users(self.aclfile.as_deref(), &self.acl_users, b"") {
+        if let Err(error) = authorization::initial_users(
+            self.aclfile.as_deref(),
+            &self.acl_users,
+            &Settings::new(&Self::default()),
+        ) {
             let key = if self.acl_users.is_empty() { "aclfile" } else { "acl_users" };
             inspection.report(key, format!("{error:#}").trim_start_matches(&format!("{key}: ")));
         }

@@ -9,6 +9,7 @@
 //!
 //! The modules in layers, lowest first. Each module imports only those listed before it.
 //!
+//! - `renames`: the commands that are renamed or disabled.
 //! - `options`: the configuration of the process.
 //! - `routing`: the topology from meta: which group serves a slot, and which proxy is announced for it.
 //! - `transport`: leader tracking, backoff and streams to storage nodes.
@@ -45,6 +46,7 @@ mod inspection;
 mod local;
 mod options;
 mod pubsub;
+mod renames;
 mod requests;
 mod routing;
 mod server;
@@ -56,5 +58,6 @@ mod users;
 mod worker;
 
 pub use options::{Options, PortTls};
+pub use renames::Renames;
 pub use server::Addresses;
 pub use settings::{Effect, check_parameter};

@@ -45,12 +45,16 @@ daemon::server_options! {
     /// Configuration of `miraft-proxy`.
     pub struct Options("miraft-proxy", "proxy", check = check, inspect = Options::find_obstacles) {
         /// host:port of the cluster listener, on which this proxy acts as a Redis Cluster node. Port 0 picks
-        /// a free port.
+        /// a free port. Off if empty.
         pub listen: String = "127.0.0.1:6379".to_owned(),
         /// Further host:port addresses of the cluster listener. One that begins with `-` is skipped if this machine
         /// cannot listen there.
         #[advanced]
         pub also_listen: Vec<String> = Vec::new(),
+        /// Further hosts on which every port for clients is opened. One that begins with `-` is skipped if this machine
+        /// cannot listen there.
+        #[advanced]
+        pub also_bind: Vec<String> = Vec::new(),
         /// host:port of the plain listener, on which this proxy acts as one standalone Redis. Off if unset.
         pub plain_listen: Option<String> = None,
         /// Path of a Unix socket of the plain listener. Off if unset.
@@ -67,6 +71,12 @@ daemon::server_options! {
         /// the proxies.
         #[advanced]
         pub sentinel_auth: bool = true,
+        /// Name cluster listeners as the replicas to Sentinel clients, for those that check that a replica calls itself one.
+        #[advanced]
+        pub sentinel_cluster_replicas: bool = false,
+        /// Name another proxy in the push message MOVING before a stop. Clients must then reach the announced addresses.
+        #[advanced]
+        pub moving_names_address: bool = false,
         /// TLS on the port of `listen`: no, yes, or optional (TLS and plain text on the same port).
         pub cluster_listener_tls: PortTls = PortTls::No,
         /// TLS on the port of `plain_listen`: no, yes, or optional (TLS and plain text on the same port).
@@ -112,6 +122,9 @@ daemon::server_options! {
         /// Sample the keys of commands, and report to meta what the console shows of this proxy.
         #[advanced]
         pub report_activity: bool = true,
+        /// Let the console of this process show keys and their values, under the rights of its user.
+        #[advanced]
+        pub key_browser: bool = true,
         /// Number of threads that serve clients. Default: one, and under load up to one for each core and GiB of memory,
         /// and at most 8.
         pub workers: Option<usize> = None,
@@ -126,6 +139,9 @@ daemon::server_options! {
         pub aclfile: Option<String> = None,
         /// Users, each as a name and its rules.
         pub acl_users: Vec<String> = Vec::new(),
+        /// Commands that this proxy does not offer under their names, each as its name and, if it has one, its new name.
+        #[advanced]
+        pub rename_commands: Vec<String> = Vec::new(),
         /// Look for edits since the last start of any proxy with this option, because all of them get one
         /// configuration and may start at new addresses.
         #[advanced]
@@ -133,8 +149,8 @@ daemon::server_options! {
         /// Bound on the stored data of the whole cluster, in bytes; 0 means none. This option and the next three are
         /// cluster-wide: a start applies them if they differ from this proxy's last start.
         pub maxmemory: Option<u64> = None,
-        /// Keys to evict beyond `maxmemory`: noeviction (refuse writes), allkeys-lru, allkeys-lfu, allkeys-random,
-        /// volatile-lru, volatile-lfu, volatile-random or volatile-ttl.
+        /// Keys to evict beyond `maxmemory`: noeviction (refuse writes), allkeys-lru, allkeys-lfu, allkeys-lrm, allkeys-random,
+        /// volatile-lru, volatile-lfu, volatile-lrm, volatile-random or volatile-ttl.
         pub maxmemory_policy: Option<EvictionPolicy> = None,
         /// Number of databases, from 16 up to 64. It cannot be lowered.
         pub databases: Option<u16> = None,
@@ -194,7 +210,7 @@ impl Options {
     /// Returns the address of each listener by its key; `None` if it is off.
     pub fn listeners(&self) -> [(&'static str, Option<&str>); 5] {
         [
-            ("listen", Some(&self.listen)),
+            ("listen", Some(self.listen.as_str()).filter(|listen| !listen.is_empty())),
             ("plain_listen", self.plain_listen.as_deref()),
             ("tls_listen", self.tls_listen.as_deref()),
             ("sentinel_listen", self.sentinel_listen.as_deref()),
@@ -222,6 +238,17 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     problems.extend(options.parameter_problems());
     let further = options.also_listen.iter().map(|addr| ("also_listen", Some(addr.trim_start_matches('-'))));
     problems.extend(meta_client::listen_problems(&further.collect::<Vec<_>>()));
+    problems.extend(
+        crate::renames::Renames::parse(&options.rename_commands).err().map(|fix| ("rename_commands", fix)),
+    );
+    if options.listen.is_empty()
+        && [&options.plain_listen, &options.tls_listen, &options.unixsocket] == [&None; 3]
+    {
+        problems.push((
+            "listen",
+            "clients need a listener: write host:port, or set `plain_listen` or `unixsocket`".to_owned(),
+        ));
+    }
     if options.socket_mode().is_none() {
         problems.push(("unixsocketperm", "write permissions in octal, such as \"770\"".to_owned()));
     }

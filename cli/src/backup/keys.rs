@@ -3,7 +3,7 @@
 //! The matching keys are written to an RDB file in the scratch space, compared with the cluster, and then sent to a proxy
 //! as an import sends them. Nothing is written before the preview is confirmed.
 
-use std::{ffi::OsString, net::UdpSocket, os::unix::ffi::OsStrExt as _};
+use std::{ffi::OsString, os::unix::ffi::OsStrExt as _};
 
 use admin::names;
 use anyhow::ensure;
@@ -107,21 +107,8 @@ impl Choice {
         }
         let mut first_error = None;
         for (_, proxy) in state.live_proxies() {
-            let tls = target.connector().filter(|_| proxy.details.tls_port > 0);
-            let ports = [
-                if tls.is_some() { proxy.details.tls_port } else { 0 },
-                proxy.details.plain_port,
-                proxy.announce_port,
-            ];
-            let announce_port = ports.into_iter().find(|&port| port > 0).unwrap_or_default();
-            // Without a password, a proxy only serves the loopback address.
-            let is_here = UdpSocket::bind((proxy.announce_host.as_str(), 0)).is_ok();
-            for host in [proxy.announce_host.as_str()].into_iter().chain(is_here.then_some("127.0.0.1")) {
-                let address = names::address(&topology::Proxy {
-                    announce_host: host.to_owned(),
-                    announce_port,
-                    ..Default::default()
-                });
+            let (addresses, tls) = crate::login::ways_to(proxy, target);
+            for address in addresses {
                 match connect(&address, tls.clone()) {
                     Ok(destination) => return Ok(destination),
                     Err(error) if format!("{error:#}").contains("DENIED") => {

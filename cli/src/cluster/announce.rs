@@ -31,8 +31,7 @@ struct Report {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
-    const NEED_PLAIN: &str =
-        "clients that know nothing of clusters must use the plain listener (port 6380 of a server)";
+    const NEED_PLAIN: &str = "clients that know nothing of clusters must use the plain listener";
     let admin = super::admin(&args.target)?;
     if let Some(masters) = args.masters {
         admin.apply(&Command::Announce { one_master: masters == Mode::OneMaster }).await?;

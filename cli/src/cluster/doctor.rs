@@ -18,6 +18,7 @@ pub(crate) struct Args {
 pub(super) async fn run(Args { auth, target }: Args) -> anyhow::Result<Outcome> {
     let admin = super::admin(&target)?;
     let access = ProxyAccess {
+        user: None,
         password: auth.or_else(|| target.server_file().password()),
         tls: target.connector(),
         known_addresses: target.proxies(),
@@ -28,7 +29,10 @@ pub(super) async fn run(Args { auth, target }: Args) -> anyhow::Result<Outcome> 
 }
 
 fn text(report: &Report) -> String {
-    let findings: String = report.findings.iter().map(finding_text).collect();
+    // The checks that an error has prevented are only counted.
+    let is_shown =
+        |it: &&Finding| it.severity != Severity::Unknown || report.errors == 0 || !it.next.is_empty();
+    let findings: String = report.findings.iter().filter(is_shown).map(finding_text).collect();
     format!("{findings}\n{}\n", sum(report))
 }
 

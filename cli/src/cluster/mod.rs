@@ -2,8 +2,10 @@
 //! through meta; only the doctor also contacts other processes.
 
 mod announce;
+mod convert;
 pub(crate) mod doctor;
 mod groups;
+mod leaders;
 mod metaraft;
 mod moves;
 mod namespaces;
@@ -23,7 +25,6 @@ use serde::Serialize;
 use crate::{Outcome, target::Target};
 
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub(crate) enum Command {
     /// Form a cluster from unconfigured proxies: introduce them to each other, assign all slots and add
     /// replicas. Safe to run again.
@@ -43,12 +44,16 @@ pub(crate) enum Command {
     Slots(slots::Args),
     /// Show or change whether one proxy or every proxy is announced as a master.
     Announce(announce::Args),
+    /// Show where the groups' leaders are, keep them in a zone, or hand them over.
+    Leaders(leaders::Args),
     /// Read all files of all nodes for damage, and compare the replicas.
     Verify(Target),
     /// Give a user a new password without knowing the present one, and turn the user on.
     ResetPassword(password::Args),
     /// Spread the data over all servers: split groups until each host leads one. Safe to run again.
     Grow(moves::Grow),
+    /// Merge groups until one is left, or as many as you ask for. Safe to run again.
+    Shrink(moves::Shrink),
     /// Move half of a group's slots, with their keys, into a new group.
     Split(moves::Split),
     /// Move all keys of two groups into the one with the lower id. Safe to run again.
@@ -87,6 +92,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Verify(target) => verify::run(&target).await,
         Command::ResetPassword(args) => password::run(&args).await,
         Command::Grow(args) => args.run().await,
+        Command::Shrink(args) => args.run().await,
+        Command::Leaders(args) => leaders::run(args).await,
         Command::Split(args) => args.run().await,
         Command::Merge(args) => args.run().await,
         Command::Move(args) => args.run().await,

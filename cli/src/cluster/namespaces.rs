@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use admin::Admin;
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use topology::{ClusterState, Command as Change, namespace::Phase};
 
-use super::{Outcome, Target};
+use super::{Outcome, Target, convert::Conversion};
 use crate::{
+    login::Login,
     styles,
     table::{Cell, Table},
 };
@@ -24,8 +25,16 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(ListArgs),
     /// Add a rule that makes the hash with this name, or all hashes with a prefix (`prefix*`), namespaces.
-    /// Refused while matching keys exist.
-    Add(RuleArgs),
+    /// Refused while matching keys exist, unless with `--convert`.
+    Add {
+        #[command(flatten)]
+        named: RuleArgs,
+        /// Move the fields of the hash with this name into the namespace. Its clients get TRYAGAIN meanwhile. Safe to run again.
+        #[arg(long)]
+        convert: bool,
+        #[command(flatten)]
+        login: Login,
+    },
     /// Remove a rule, so that the names are ordinary keys again. Refused while matching namespaces exist.
     #[command(visible_alias = "rm")]
     Remove(RuleArgs),
@@ -86,12 +95,8 @@ impl Report {
 pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     match command {
         Command::List(ListArgs { target }) => show(&target, &super::admin(&target)?).await?,
-        Command::Add(named) => {
-            let change = Change::AddNamespace { rule: named.rule.clone() };
-            if settled(&named, &change).await? != Some(Phase::Active) {
-                bail!("refused: there are keys that match '{}'; delete or rename them first", named.rule);
-            }
-        }
+        Command::Add { named, convert: true, login } => convert(&named, &login).await?,
+        Command::Add { named, .. } => add(&named).await?,
         Command::Remove(named) => {
             let change = Change::RemoveNamespace { rule: named.rule.clone() };
             if settled(&named, &change).await?.is_some() {
@@ -100,6 +105,42 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
         }
     }
     Ok(Outcome::Fine)
+}
+
+async fn add(named: &RuleArgs) -> anyhow::Result<()> {
+    let phase = settled(named, &Change::AddNamespace { rule: named.rule.clone() }).await?;
+    ensure!(
+        phase == Some(Phase::Active),
+        "refused: there are keys that match '{}'; delete or rename them first, or keep one hash with --convert",
+        named.rule
+    );
+    Ok(())
+}
+
+async fn convert(named: &RuleArgs, login: &Login) -> anyhow::Result<()> {
+    let (key, admin) = (&named.rule, super::admin(&named.target)?);
+    ensure!(!key.ends_with('*'), "--convert takes one hash: give its name, without `*`");
+    let state = admin.snapshot().await?.state;
+    // Meta would refuse the rule only after the hash has lost its name.
+    state.clone().apply(&Change::AddNamespace { rule: key.clone() })?;
+    let mut conversion = Conversion::connect(key, login, &named.target, &state).await?;
+    let has_rule = state.namespaces.get(key).is_some();
+    if !has_rule {
+        conversion.check().await?;
+    }
+    let guard = |is_converting| Change::SetConverting { key: key.clone(), is_converting };
+    let steps = async {
+        if !has_rule {
+            conversion.set_aside().await?;
+        }
+        add(named).await?;
+        conversion.fill().await?;
+        anyhow::Ok(admin.apply(&guard(false)).await.map(drop)?)
+    };
+    admin.apply(&guard(true)).await?;
+    steps.await.with_context(|| {
+        format!("no field is lost, but '{key}' stays blocked until you run this command again")
+    })
 }
 
 /// Adds or removes a namespace rule and waits until the change has taken effect or was refused. Returns the

@@ -158,6 +158,15 @@ impl Admin {
         Some((client, OwnCluster::of(&state.cluster_id).signed(Request::new(BackupStatusRequest {}))))
     }
 
+    /// Says where the leaders of the groups should be.
+    pub async fn place_leaders(&self, place: crate::Place) -> Result<(), AdminError> {
+        let call = |mut admin: Stub| {
+            let place = Some(place.clone());
+            async move { admin.place_leaders(proto::v1::PlaceLeadersRequest { place }).await }
+        };
+        self.ask("place leaders", call).await.map(drop)
+    }
+
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<Members, AdminError> {
         let call = |mut admin: Stub| {
             let request = AddLearnerRequest { id, addr: addr.to_owned() };

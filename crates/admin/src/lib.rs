@@ -26,3 +26,4 @@ pub use self::{
         ProxyHealth, ReplicaReport, RunningCopy, StoreHealth, best_view,
     },
 };
+pub use proto::v1::place_leaders_request::Place;

@@ -119,6 +119,9 @@ impl Admin {
                         let slots = slots.ranges().iter().map(range).collect();
                         admin.move_slots(MoveSlotsRequest { slots, group: group.0, options }).await
                     }
+                    Wish::Shrink(groups) => {
+                        admin.shrink(proto::v1::ShrinkRequest { groups: groups as u32, options }).await
+                    }
                     Wish::Grow(groups) => {
                         admin.grow(GrowRequest { groups: groups.unwrap_or(0) as u32, options }).await
                     }

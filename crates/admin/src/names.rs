@@ -11,6 +11,12 @@ pub fn address(proxy: &Proxy) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// Returns true if `name` is the host of an address, or the first part of its host name, such as that of a pod.
+pub fn is_host_of(name: &str, address: &str) -> bool {
+    let host = topology::host_of(address);
+    host == name.trim_matches(['[', ']']) || ip(host).is_none() && host.split('.').next() == Some(name)
+}
+
 /// Parses a host as an IP address, with or without brackets.
 pub fn ip(host: &str) -> Option<IpAddr> {
     host.trim_start_matches('[').trim_end_matches(']').parse().ok()

@@ -295,6 +295,9 @@ pub struct StoreHealth {
     /// The free bytes below which the node refuses writes; `None` if it or meta is too old to report them.
     pub disk_reserve_bytes: Option<u64>,
     pub replicas: Vec<ReplicaReport>,
+    pub round_trips: Vec<v1::RoundTrip>,
+    /// The address of a process that has recently run on a copy of the node's directory; else empty.
+    pub clone_addr: String,
     pub process: Option<ProcessInfo>,
 }
 
@@ -450,6 +453,8 @@ impl From<v1::StoreHealth> for StoreHealth {
             disk_reserve_bytes: store.disk_reserve_bytes,
             replicas: store.replicas.into_iter().map(ReplicaReport::from).collect(),
             process: store.process.map(Into::into),
+            round_trips: store.round_trips,
+            clone_addr: store.clone_addr,
         }
     }
 }

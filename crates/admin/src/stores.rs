@@ -21,6 +21,10 @@ impl Stores {
         };
         let rank = |node: &StorageNode| (node.gone, node.waits_for.is_some());
         let mut found: Vec<_> = self.state.stores.iter().filter(is_meant).collect();
+        if found.is_empty() {
+            found
+                .extend(self.state.stores.iter().filter(|(_, node)| names::is_host_of(name, &node.rpc_addr)));
+        }
         found.sort_by_key(|(_, node)| rank(node));
         match found.as_slice() {
             [(_, first), (_, second), ..] if !first.gone && rank(first) == rank(second) => {

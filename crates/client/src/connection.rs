@@ -1,7 +1,7 @@
 //! A RESP connection to a server that may be anything, because a user has given its address.
 //!
-//! Every read is bounded, and bytes of another protocol are a reply like any other. Arrays and the types of RESP3
-//! are deliberately not decoded, because no caller sends a command that returns them.
+//! Every read is bounded, and bytes of another protocol are a reply like any other. The types of RESP3 are deliberately
+//! not decoded, because no caller asks for them.
 
 use std::{io, time::Duration};
 
@@ -53,6 +53,18 @@ pub enum Reply {
     Foreign(Vec<u8>),
 }
 
+/// A string or a number in a reply that may be an array.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Element {
+    /// The number of arrays around it.
+    pub depth: usize,
+    /// The first [`Limits::bulk_bytes`] of its text.
+    pub bytes: Vec<u8>,
+}
+
+/// The most arrays, strings and numbers in one reply.
+const ELEMENTS_MAX: usize = 1 << 20;
+
 /// A connection on which commands can be pipelined. After an error or a cancelled call it must be dropped.
 pub struct Connection {
     io: BufReader<BoxIo>,
@@ -86,6 +98,52 @@ impl Connection {
         self.queue(words);
         self.send().await?;
         self.reply().await
+    }
+
+    /// Sends one command, and returns the [elements](Self::elements) of its reply.
+    pub async fn list(&mut self, words: &[&[u8]]) -> io::Result<Vec<Element>> {
+        self.queue(words);
+        self.send().await?;
+        self.elements().await
+    }
+
+    /// Reads the next reply, and returns its elements in order, without nulls. An error reply becomes an error with its text.
+    pub async fn elements(&mut self) -> io::Result<Vec<Element>> {
+        // Each open array has the number of its elements that are still to come.
+        let (mut elements, mut open) = (Vec::new(), vec![1]);
+        for _ in 0..ELEMENTS_MAX {
+            while open.pop_if(|left| *left <= 0).is_some() {}
+            let Some(depth) = open.len().checked_sub(1) else { return Ok(elements) };
+            open[depth] -= 1;
+            let bytes = match self.reply().await? {
+                Reply::Status(bytes) | Reply::Bulk(bytes) => bytes,
+                Reply::Int(number) => number.to_string().into_bytes(),
+                Reply::Error(text) => return Err(io::Error::other(String::from_utf8_lossy(&text))),
+                Reply::Foreign(line) => match (line[0], parse_i64(line[1..].trim_ascii_end())) {
+                    (b'*', Some(count)) | (b'$', Some(count @ -1)) => {
+                        open.push(count);
+                        continue;
+                    }
+                    (b'$', Some(length @ 0..)) => {
+                        within(self.limits.timeout, self.read_start(length.cast_unsigned())).await??
+                    }
+                    _ => break,
+                },
+            };
+            elements.push(Element { depth, bytes });
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too long, or not that of a Redis"))
+    }
+
+    /// Reads a bulk string that exceeds the limit, and returns as much as that allows.
+    async fn read_start(&mut self, length: u64) -> io::Result<Vec<u8>> {
+        let start = self.read_bulk(self.limits.bulk_bytes).await?;
+        tokio::io::copy(
+            &mut (&mut self.io).take(length.saturating_sub(self.limits.bulk_bytes)),
+            &mut tokio::io::sink(),
+        )
+        .await?;
+        Ok(start)
     }
 
     /// Adds a command to those that [`Self::send`] will send.

@@ -7,7 +7,7 @@ mod leader;
 mod search;
 
 pub use self::{
-    connection::{Connection, Limits, Reply, TLS_REQUIRED},
+    connection::{Connection, Element, Limits, Reply, TLS_REQUIRED},
     leader::{LeaderTracker, hinted_leader, replica_after},
     search::LeaderSearch,
 };

@@ -15,6 +15,8 @@ pub struct Limit {
     pub max: i64,
     /// True if the value is a size that may be written with a unit (`1kb`).
     pub is_memory: bool,
+    /// True if the value is a fraction between 0 and 1, and its number has the bits of that `f64`.
+    pub is_fraction: bool,
     set: fn(&mut EncodingLimits, i64),
 }
 
@@ -24,13 +26,18 @@ const fn limit(
     default: i64,
     set: fn(&mut EncodingLimits, i64),
 ) -> Limit {
-    Limit { name, alias, default, min: 0, max: i64::MAX, is_memory: false, set }
+    Limit { name, alias, default, min: 0, max: i64::MAX, is_memory: false, is_fraction: false, set }
 }
 
 impl Limit {
     const fn between(mut self, min: i32, max: i32) -> Self {
         self.min = min as i64;
         self.max = max as i64;
+        self
+    }
+
+    const fn fraction(mut self) -> Self {
+        (self.is_fraction, self.min, self.max) = (true, 1, 1f64.to_bits() as i64 - 1);
         self
     }
 
@@ -78,9 +85,13 @@ pub static LIMITS: [Limit; COUNT] = [
         .between(1, Retention::MAX.seconds as i32),
     limit("stream-idmp-maxsize", None, 100, |limits, n| limits.stream.retention.messages = entries(n))
         .between(1, Retention::MAX.messages as i32),
+    limit("bf-error-rate", None, 0.01f64.to_bits() as i64, |limits, n| limits.bloom_error_rate = entries(n))
+        .fraction(),
+    limit("bf-initial-size", None, 100, |limits, n| limits.bloom_capacity = n as u32).between(1, 1 << 30),
+    limit("bf-expansion-factor", None, 2, |limits, n| limits.bloom_expansion = n as u32).between(0, 32_768),
 ];
 
-pub const COUNT: usize = 13;
+pub const COUNT: usize = 16;
 
 /// Converts values in the order of [`LIMITS`] into encoding limits; a missing value keeps its default.
 pub fn from_numbers(numbers: &[i64]) -> EncodingLimits {

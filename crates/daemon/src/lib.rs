@@ -14,6 +14,7 @@ pub mod cores;
 pub mod env;
 pub mod files;
 pub mod grpc;
+pub mod health;
 mod host;
 pub mod http;
 pub mod local;

@@ -1,14 +1,25 @@
-//! In-memory transport from a proxy to a storage node in the same process, which bypasses gRPC.
+//! In-memory transport within a process: from a proxy to a storage node, and from the console to a proxy.
 
 use std::{
     collections::HashMap,
+    io,
+    net::{Ipv4Addr, SocketAddr},
     sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
 use parking_lot::Mutex;
 use proto::v1::{DataReply, DataRequest};
+use tokio::sync::mpsc;
 use tonic::{Request, Status};
+
+use crate::host::{Accepted, BoxFuture, BoxIo, Listener};
+
+/// The address of the proxy's end of an in-memory connection.
+pub const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+/// The most connections that wait for the proxy, and the buffer of each in bytes.
+const BACKLOG: usize = 64;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// The in-process equivalent of a storage node's gRPC service `miraft.v1.Data`.
 pub trait LocalData: Send + Sync {
@@ -29,6 +40,7 @@ pub trait DataStream: Send {
 pub struct LocalNodes {
     nodes: Arc<Mutex<HashMap<String, Arc<dyn LocalData>>>>,
     cluster_id: Arc<OnceLock<String>>,
+    proxy: Arc<Mutex<Option<mpsc::Sender<Accepted>>>>,
 }
 
 impl LocalNodes {
@@ -41,6 +53,20 @@ impl LocalNodes {
     /// Returns the id of the cluster whose data this process has; empty if that is not known.
     pub fn cluster_id(&self) -> &str {
         self.cluster_id.get().map_or("", String::as_str)
+    }
+
+    /// Returns the listener at which [`Self::dial_proxy`] arrives from now on.
+    pub fn listen_as_proxy(&self) -> Box<dyn Listener> {
+        let (sender, arrivals) = mpsc::channel(BACKLOG);
+        *self.proxy.lock() = Some(sender);
+        Box::new(Arrivals(arrivals))
+    }
+
+    /// Connects to the proxy of this process on behalf of `peer`, if there is one that listens.
+    pub fn dial_proxy(&self, peer: SocketAddr) -> Option<BoxIo> {
+        let (own, other) = tokio::io::duplex(BUFFER_BYTES);
+        self.proxy.lock().as_ref()?.try_send(Accepted { io: Box::new(other), peer, local: ADDRESS }).ok()?;
+        Some(Box::new(own))
     }
 
     /// Registers a storage node under `address` until the returned guard is dropped.
@@ -63,5 +89,22 @@ pub struct LocalNode {
 impl Drop for LocalNode {
     fn drop(&mut self) {
         self.registry.nodes.lock().remove(&self.address);
+    }
+}
+
+struct Arrivals(mpsc::Receiver<Accepted>);
+
+impl Listener for Arrivals {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(async {
+            match self.0.recv().await {
+                Some(accepted) => Ok(accepted),
+                None => std::future::pending().await,
+            }
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(ADDRESS)
     }
 }

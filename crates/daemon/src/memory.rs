@@ -73,7 +73,7 @@ fn process_memory() -> Option<u64> {
 /// `/proc/self/cgroup`) and of their ancestors. A container may see only its own group, as the root.
 fn cgroup_limit(mount: &Path, memberships: &str) -> Option<u64> {
     // Version 2 has one hierarchy, which names no controller. Version 1 has one for each controller.
-    let versions = [("", "memory.max"), ("memory", "memory.limit_in_bytes")];
+    let versions = [("", "memory.max"), ("", "memory.high"), ("memory", "memory.limit_in_bytes")];
     let limits = versions.into_iter().flat_map(|(controller, file)| {
         let own = memberships.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -112,6 +112,8 @@ mod tests {
         assert_eq!(limit(service), None);
         set("system.slice/miraft.service/memory.max", "900\n");
         assert_eq!(limit(service), Some(900));
+        set("system.slice/miraft.service/memory.high", "850\n");
+        assert_eq!(limit(service), Some(850));
         set("system.slice/memory.max", "800\n");
         assert_eq!(limit(service), Some(800));
         set("memory/a/memory.limit_in_bytes", "1\n");

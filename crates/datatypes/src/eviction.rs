@@ -1,14 +1,14 @@
 //! Samples keys for eviction, and deletes the chosen ones.
 //!
-//! A sample is the next run of a sweep over the store. Keys are ordered by slot, so neighbours are as unrelated
-//! as random keys, and reading a run costs one seek. The shards of namespaces are never sampled, because each is
+//! A sample is the next run of a sweep over the store. Reading a run costs one seek, but its keys are related
+//! if they share a hash tag or expire together. The shards of namespaces are never sampled, because each is
 //! only a part of a hash.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::kv::{Kv, StoreError};
+use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
 use crate::view::WriteView;
 use crate::{database, event, expiry, key, layout};
@@ -24,6 +24,16 @@ pub struct Candidate {
     /// The store key of the head record.
     pub head: Bytes,
     pub expiry_ms: Option<u64>,
+}
+
+impl Candidate {
+    /// Returns true if the key is still served, and with `only_expiring` still has an expiry.
+    pub fn is_there(&self, kv: &mut dyn Kv, only_expiring: bool) -> Result<bool, StoreError> {
+        let is_hidden =
+            kv.hidden_slots().is_some_and(|hidden| hidden.contains(key::slot_of_head(&self.head)));
+        let found = kv.get(&self.head)?.as_deref().map(record::peek).transpose()?;
+        Ok(!is_hidden && found.is_some_and(|(_, expiry_ms)| expiry_ms.is_some() || !only_expiring))
+    }
 }
 
 /// The position of a sweep: the store key at which the next sample begins. It is empty at first.
@@ -68,23 +78,38 @@ impl Sweep {
         })
     }
 
-    /// Samples up to `wanted` keys with an expiry from the expiry index, in the order of their expiry.
-    pub fn expiring_keys(&mut self, kv: &mut dyn Kv, wanted: usize) -> Result<Vec<Candidate>, StoreError> {
+    /// Samples up to `wanted` keys with an expiry from the expiry index, in the order of their expiry, and deletes the
+    /// entries that flushed keys have left. Also returns the number of entries that stay although they cannot be evicted.
+    pub fn expiring_keys(
+        &mut self,
+        kv: &mut dyn KvMut,
+        wanted: usize,
+    ) -> Result<(Vec<Candidate>, usize), StoreError> {
         let listed =
             self.advance(kv, key::expiry_all(), wanted, &|stored, _| match key::parse_expiry(stored) {
-                Some(entry) if !database::is_shards(entry.db) => {
-                    Step::Take(Candidate { head: entry.head, expiry_ms: None })
-                }
-                _ => Step::Pass,
+                Some(entry) => Step::Take(Candidate { head: entry.head, expiry_ms: Some(entry.when_ms) }),
+                None => Step::Pass,
             })?;
-        let mut sample = Vec::with_capacity(listed.len());
-        // The index also lists hashes of which only fields expire, and keys that were flushed.
-        for Candidate { head, .. } in listed {
-            if let Some((_, expiry_ms @ Some(_))) = kv.get(&head)?.as_deref().map(record::peek).transpose()? {
-                sample.push(Candidate { head, expiry_ms });
+        let (mut sample, mut passed) = (Vec::with_capacity(listed.len()), 0);
+        for Candidate { head, expiry_ms: listed_ms } in listed {
+            let Some((at, when_ms)) = key::parse_head(&head).zip(listed_ms) else { continue };
+            let is_hidden = kv.hidden_slots().is_some_and(|hidden| hidden.contains(at.slot));
+            match kv
+                .get(&head)?
+                .map(Record::decode)
+                .transpose()?
+                .filter(|record| record.next_expiry().is_some_and(|next_ms| next_ms <= when_ms))
+            {
+                None if !is_hidden => kv.delete(key::expiry(when_ms, &head)),
+                Some(Record { expiry_ms: expiry_ms @ Some(_), .. })
+                    if !is_hidden && !database::is_shards(at.db) =>
+                {
+                    sample.push(Candidate { head, expiry_ms })
+                }
+                _ => passed += 1,
             }
         }
-        Ok(sample)
+        Ok((sample, passed))
     }
 
     /// Reads pairs of `range` from the position on, wrapping around at most once.
@@ -193,7 +218,7 @@ mod tests {
         let mut from_heads = Sweep::default().keys(&mut kv, 50, true).unwrap();
         from_heads.sort_by_key(|candidate| candidate.expiry_ms);
         assert_eq!(from_heads.len(), 10);
-        assert_eq!(Sweep::default().expiring_keys(&mut kv, 50).unwrap(), from_heads);
+        assert_eq!(Sweep::default().expiring_keys(&mut kv, 50).unwrap(), (from_heads, 0));
     }
 
     #[test]

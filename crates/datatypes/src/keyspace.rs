@@ -168,7 +168,7 @@ impl<'a> Keyspace<'a> {
             None => false,
         };
         if live {
-            self.kv.record_access(&head, self.now_ms);
+            self.kv.record_write(&head, self.now_ms);
         }
         Ok(Entry { head, db, stored, live })
     }

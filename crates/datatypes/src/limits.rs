@@ -22,6 +22,10 @@ pub struct EncodingLimits {
     pub stream: StreamLimits,
     /// The Redis setting `hll-sparse-max-bytes`.
     pub hll_sparse_bytes: usize,
+    /// The Redis settings `bf-error-rate`, as the bits of an `f64`, `bf-initial-size` and `bf-expansion-factor`.
+    pub bloom_error_rate: u64,
+    pub bloom_capacity: u32,
+    pub bloom_expansion: u32,
 }
 
 impl EncodingLimits {
@@ -33,6 +37,9 @@ impl EncodingLimits {
         list: ListLimit::Bytes(8192),
         stream: StreamLimits::DEFAULT,
         hll_sparse_bytes: SPARSE_BYTES_MAX,
+        bloom_error_rate: 0.01f64.to_bits(),
+        bloom_capacity: 100,
+        bloom_expansion: 2,
     };
 }
 

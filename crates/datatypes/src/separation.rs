@@ -4,7 +4,7 @@
 //! A value that is too large for one step is *staged*: its parts are copied step by step, while commands go on using the
 //! old ones. The store must meanwhile repeat each write to the old parts on the copy, and let nothing else delete the copy.
 
-use std::ops::ControlFlow;
+use std::{collections::BTreeSet, ops::ControlFlow};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,10 @@ const STAGING_DB: u8 = 0x7F;
 const PART_BYTES: usize = 64;
 /// The most values that one step takes on.
 const VALUES_MAX: usize = 256;
+/// The most pairs of the list that one step reads.
+const PAIRS_MAX: usize = 4096;
+/// The most values that a search remembers. With more, it begins again.
+const FOUND_MAX: usize = 1 << 16;
 const DAMAGED: StoreError = StoreError::Corrupt("list of renamed values");
 
 /// The unfinished copy of one value's parts.
@@ -119,11 +123,11 @@ fn delete(kv: &mut dyn KvMut, parts: &Parts) {
     kv.delete_range(Bytes::copy_from_slice(&parts.from), Bytes::copy_from_slice(&parts.to));
 }
 
-/// Copies about `room` bytes of the values that have only their key or only their parts in `slots`, beginning with the
-/// `staged` one. Returns true if no such value is left.
+/// Copies about `room` bytes of the values that have only their key or only their parts in the searched slots,
+/// beginning with the `staged` one. Returns true if no such value is left.
 pub fn step(
     kv: &mut dyn KvMut,
-    slots: &SlotSet,
+    search: &mut Search,
     staged: &mut Option<Staged>,
     mut room: usize,
 ) -> Result<bool, StoreError> {
@@ -134,8 +138,7 @@ pub fn step(
         }
         return Ok(false);
     }
-    let values = across(kv, slots)?;
-    for value in &values {
+    for value in &search.advance(kv)? {
         if room == 0 {
             return Ok(false);
         }
@@ -149,20 +152,73 @@ pub fn step(
             bytes: 0,
         };
         *staged = begun.advance(kv, value, &mut room)?;
+        if staged.is_none() {
+            search.found.remove(&value.key());
+        }
     }
-    Ok(staged.is_none() && values.len() < VALUES_MAX)
+    Ok(search.next.is_none() && search.found.is_empty())
 }
 
-/// Returns the first values that have only their key or only their parts in `slots`.
-fn across(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<Vec<Displaced>, StoreError> {
-    let is_inside = |stored: &[u8]| slots.contains(key::slot_of_head(stored));
-    let (range, mut found) = (System::Displaced.range(), Vec::new());
-    kv.scan(&range.from, &range.to, &mut |stored, head| {
-        let value = Displaced::parse(stored, head);
-        if value.as_ref().is_none_or(|value| is_inside(&value.head) != is_inside(&value.parts.from)) {
-            found.push(value);
+/// A search, in steps, for the values that have only their key or only their parts in some slots. It must
+/// [see](Self::note) every write between its steps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Search {
+    pub slots: SlotSet,
+    /// The store key at which the reading of the list continues; `None` at its end.
+    next: Option<Bytes>,
+    /// The store keys in the list of the values that were found.
+    found: BTreeSet<Bytes>,
+}
+
+impl Search {
+    pub fn new(slots: SlotSet) -> Self {
+        Self {
+            slots,
+            next: Some(Bytes::copy_from_slice(&System::Displaced.prefix())),
+            found: BTreeSet::new(),
         }
-        if found.len() < VALUES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    found.into_iter().collect::<Option<_>>().ok_or(DAMAGED)
+    }
+
+    /// Examines a pair that is written to the store.
+    pub fn note(&mut self, stored: &[u8], value: &[u8]) {
+        if self.found.len() >= FOUND_MAX {
+            *self = Self::new(self.slots.clone());
+        }
+        if stored.starts_with(&System::Displaced.prefix())
+            && Displaced::parse(stored, value).is_none_or(|value| self.is_across(&value))
+        {
+            self.found.insert(Bytes::copy_from_slice(stored));
+        }
+    }
+
+    fn is_across(&self, value: &Displaced) -> bool {
+        let is_inside = |stored: &[u8]| self.slots.contains(key::slot_of_head(stored));
+        is_inside(&value.head) != is_inside(&value.parts.from)
+    }
+
+    /// Reads the next part of the list, and returns the first values that still lie across the boundary.
+    fn advance(&mut self, kv: &mut dyn KvMut) -> Result<Vec<Displaced>, StoreError> {
+        if let Some(from) = self.next.take() {
+            let mut pairs = 0;
+            kv.scan(&from, &System::Displaced.range().to, &mut |stored, head| {
+                if pairs == PAIRS_MAX || self.found.len() >= VALUES_MAX {
+                    self.next = Some(Bytes::copy_from_slice(stored));
+                    return ControlFlow::Break(());
+                }
+                pairs += 1;
+                self.note(stored, head);
+                ControlFlow::Continue(())
+            })?;
+        }
+        let (first, mut values) = (Vec::from_iter(self.found.iter().take(VALUES_MAX).cloned()), Vec::new());
+        for stored in first {
+            let value =
+                kv.get(&stored)?.map(|head| Displaced::parse(&stored, &head).ok_or(DAMAGED)).transpose()?;
+            match value.filter(|value| self.is_across(value)) {
+                Some(value) => values.push(value),
+                None => _ = self.found.remove(&stored),
+            }
+        }
+        Ok(values)
+    }
 }

@@ -58,6 +58,9 @@ pub trait Observer {
     /// Records `now_ms` as the last access time of the key whose head record is stored under `head`.
     fn record_access(&mut self, _head: &[u8], _now_ms: u64) {}
 
+    /// Records an access like [`Self::record_access`], by a command that writes.
+    fn record_write(&mut self, _head: &[u8], _now_ms: u64) {}
+
     /// Replaces the recorded accesses to the key whose head record is stored under `head`.
     fn set_usage(&mut self, _head: &[u8], _now_ms: u64, _usage: Usage) {}
 

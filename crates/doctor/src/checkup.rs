@@ -1,4 +1,4 @@
-//! Runs the doctor in the background of a server, for the console and the metrics. It has no password, and changes nothing.
+//! Runs the doctor in the background of a server, for the console and the metrics. It changes nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,14 +29,14 @@ impl Checkup {
     }
 
     /// Returns the last report with its age. Begins another examination if that is more than `age_max`.
-    pub fn report(&self, age_max: Duration) -> Option<(Duration, Arc<Report>)> {
+    pub fn report(&self, age_max: Duration, access: &ProxyAccess) -> Option<(Duration, Arc<Report>)> {
         let last = self.state.borrow().last.clone().map(|(began, report)| (began.elapsed(), report));
         let is_due = last.as_ref().is_none_or(|(age, _)| *age > age_max);
         if is_due && self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_running, true)) {
-            let (admin, state) = (self.admin.clone(), self.state.clone());
+            let (admin, state, access) = (self.admin.clone(), self.state.clone(), access.clone());
             tokio::spawn(async move {
                 let began = Instant::now();
-                let collected = Collected::ask(&admin, &ProxyAccess::default(), ArchiveCheck::Last).await;
+                let collected = Collected::ask(&admin, &access, ArchiveCheck::Last).await;
                 let report = Arc::new(Report::of(checks::run(&collected)));
                 state.send_replace(State { last: Some((began, report)), is_running: false });
             });

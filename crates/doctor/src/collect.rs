@@ -29,6 +29,8 @@ pub(crate) struct Collected {
     pub behind: BTreeSet<ReplicaId>,
     /// The results of connecting to each live proxy at its announced address.
     pub probes: Vec<Probe>,
+    /// The time that a TCP connection to each meta node takes, if meta has no leader.
+    pub meta_round_trips: Vec<(String, Duration)>,
     /// The result of a TCP connection attempt to each storage node.
     pub stores: BTreeMap<StoreId, Result<(), String>>,
     /// The addresses of the meta and storage nodes that serve callers without a certificate or secret.
@@ -86,14 +88,23 @@ impl Collected {
                 }
             },
             admin.open_among(&nodes),
-            probe_all(addresses, access),
+            probe_all(
+                addresses,
+                access,
+                snapshot.as_ref().is_some_and(|snapshot| needs_login(&snapshot.state))
+            ),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
         );
         let (health, behind) = match snapshot {
             Some(_) => watch_health(admin).await.unzip(),
             None => (None, None),
         };
+        let unled = metas
+            .iter()
+            .filter(|_| snapshot.is_none())
+            .map(|node| tokio::spawn(probe::round_trip(node.address.clone())));
         Self {
+            meta_round_trips: joined(unled.collect()).await.into_iter().flatten().collect(),
             metas,
             snapshot,
             health,
@@ -156,19 +167,29 @@ async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
 fn announced(snapshot: Option<&Snapshot>, access: &ProxyAccess) -> Vec<(Option<ProxyId>, String)> {
     match snapshot {
         Some(snapshot) => {
-            let live = snapshot.state.live_proxies();
+            let live = snapshot.state.live_proxies().filter(|(_, proxy)| proxy.announce_port != 0);
             live.map(|(id, proxy)| (Some(id.clone()), names::address(proxy))).collect()
         }
         None => access.known_addresses.iter().map(|address| (None, address.clone())).collect(),
     }
 }
 
-async fn probe_all(addresses: Vec<(Option<ProxyId>, String)>, access: &ProxyAccess) -> Vec<Probe> {
+/// Returns true unless the default user is on and needs no password.
+fn needs_login(state: &ClusterState) -> bool {
+    let is_open =
+        |rules: &str| ["on", "nopass"].iter().all(|flag| rules.split_whitespace().any(|rule| rule == *flag));
+    state.users.by_name.get("default").is_some_and(|user| !is_open(&user.rules))
+}
+
+async fn probe_all(
+    addresses: Vec<(Option<ProxyId>, String)>,
+    access: &ProxyAccess,
+    needs_login: bool,
+) -> Vec<Probe> {
     let start = |(proxy, address): (Option<ProxyId>, String)| {
-        let password = access.password.clone();
-        let tls = access.tls.clone();
+        let access = access.clone();
         tokio::spawn(async move {
-            let reached = probe::proxy(&address, password.as_deref(), tls).await;
+            let reached = probe::proxy(&address, &access, needs_login).await;
             Probe { proxy, address, reached }
         })
     };

@@ -23,8 +23,10 @@ pub use self::{
 };
 
 /// The means by which the doctor connects to proxies as a client.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct ProxyAccess {
+    /// The user to log in as; `None` for the default one.
+    pub user: Option<String>,
     pub password: Option<String>,
     /// The TLS client for proxies that demand TLS.
     pub tls: Option<Connector>,

@@ -4,15 +4,15 @@
 use std::{io, time::Duration};
 
 use client::{Connection, Limits};
-use daemon::{
-    env::Env,
-    tls::{Connector, HandshakeError},
-};
+use daemon::{env::Env, tls::HandshakeError};
 use tokio::time::timeout;
 
-use super::nodes_text::{NodeLine, parse};
+use super::{
+    ProxyAccess,
+    nodes_text::{NodeLine, parse},
+};
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for CLUSTER NODES, which a proxy without a lease of meta delays.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITS: Limits = Limits { bulk_bytes: 16 << 20, ..Limits::lines(4 << 10) };
@@ -48,9 +48,10 @@ pub(crate) struct NodeReplies {
     pub serves: Option<bool>,
 }
 
-/// Probes a proxy's address with PING and CLUSTER commands; with `tls` if the proxy demands TLS.
-pub(super) async fn proxy(address: &str, password: Option<&str>, tls: Option<Connector>) -> ProbeResult {
-    match timeout(TIMEOUT, ask_proxy(address, password, tls)).await {
+/// Probes a proxy's address with PING and CLUSTER commands. If it is known that the proxy `needs_login`, no command is sent
+/// that would count as an error there.
+pub(super) async fn proxy(address: &str, access: &ProxyAccess, needs_login: bool) -> ProbeResult {
+    match timeout(TIMEOUT, ask_proxy(address, access, needs_login)).await {
         Ok(Ok(reached)) => reached,
         Ok(Err(error)) => ProbeResult::Unreachable(error.to_string()),
         Err(_) => ProbeResult::Unreachable(format!("no answer within {} s", TIMEOUT.as_secs())),
@@ -66,13 +67,26 @@ pub(super) async fn listener(address: &str) -> Result<(), String> {
     }
 }
 
-async fn ask_proxy(address: &str, password: Option<&str>, tls: Option<Connector>) -> io::Result<ProbeResult> {
-    let result = ask_over(connect(address).await?, password).await?;
-    let (ProbeResult::TlsRequired(_), Some(tls)) = (&result, tls) else { return Ok(result) };
+/// Returns an address with the shorter time of two TCP connections to it, if it accepts them.
+pub(super) async fn round_trip(address: String) -> Option<(String, Duration)> {
+    let timed = async || {
+        let began = tokio::time::Instant::now();
+        listener(&address).await.ok().map(|()| began.elapsed())
+    };
+    let shortest = timed().await?.min(timed().await?);
+    Some((address, shortest))
+}
+
+async fn ask_proxy(address: &str, access: &ProxyAccess, needs_login: bool) -> io::Result<ProbeResult> {
+    let result = ask_over(connect(address).await?, access, needs_login).await?;
+    let (ProbeResult::TlsRequired(_), Some(tls)) = (&result, &access.tls) else { return Ok(result) };
     // A failure need not be a fault, because clients may have another authority than the doctor.
     let failed = |error: String| ProbeResult::TlsRequired(format!("the doctor cannot connect: {error}"));
-    Ok(match connect(address).await?.secure(&tls, address).await {
-        Ok(secured) => ask_over(secured, password).await.unwrap_or_else(|error| failed(error.to_string())),
+    Ok(match connect(address).await?.secure(tls, address).await {
+        // The certificate may log the doctor in, which RESET would undo.
+        Ok(secured) => ask_over(secured, access, needs_login && access.password.is_some())
+            .await
+            .unwrap_or_else(|error| failed(error.to_string())),
         Err(
             error @ (HandshakeError::WrongHost | HandshakeError::Expired(_) | HandshakeError::NotYetValid(_)),
         ) => ProbeResult::BadCertificate(error.to_string()),
@@ -80,17 +94,26 @@ async fn ask_proxy(address: &str, password: Option<&str>, tls: Option<Connector>
     })
 }
 
-async fn ask_over(mut connection: Connection, password: Option<&str>) -> io::Result<ProbeResult> {
-    let mut pong = ask(&mut connection, &["PING"]).await?;
-    // PING comes first, so that the password is never sent in plain text to a port that requires TLS.
+async fn ask_over(
+    mut connection: Connection,
+    access: &ProxyAccess,
+    needs_login: bool,
+) -> io::Result<ProbeResult> {
+    let mut pong = ask(&mut connection, &[if needs_login { "RESET" } else { "PING" }]).await?;
+    // That command comes first, so that the password is never sent in plain text to a port that requires TLS.
     if matches!(&pong, Reply::Error(text) if text == client::TLS_REQUIRED) {
         return Ok(ProbeResult::TlsRequired("the doctor has no certificate".to_owned()));
     }
-    if let Some(password) =
-        password.filter(|_| matches!(&pong, Reply::Error(text) if text.starts_with("NOAUTH")))
+    if matches!(&pong, Reply::Text(text) | Reply::Error(text) if text == "RESET" || text.starts_with("NOAUTH"))
     {
-        // Ignore AUTH's reply: PING shows whether it has worked.
-        let _refused = ask(&mut connection, &["AUTH", password]).await?;
+        match &access.password {
+            // PING shows whether AUTH has worked.
+            Some(password) => {
+                _ = ask(&mut connection, &["AUTH", access.user.as_deref().unwrap_or("default"), password])
+                    .await?
+            }
+            None => return Ok(ProbeResult::AuthRequired("NOAUTH Authentication required.".to_owned())),
+        }
         pong = ask(&mut connection, &["PING"]).await?;
     }
     match pong {
@@ -104,6 +127,9 @@ async fn ask_over(mut connection: Connection, password: Option<&str>) -> io::Res
     }
     let my_id = match ask(&mut connection, &["CLUSTER", "MYID"]).await? {
         Reply::Text(id) => id,
+        Reply::Error(text) if text.starts_with("NOPERM") || text.starts_with("ERR unknown command") => {
+            return Ok(ProbeResult::AuthRequired(text));
+        }
         Reply::Error(_) => return Ok(ProbeResult::Plain),
         Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     };
@@ -196,11 +222,11 @@ mod tests {
             ),
         ];
         for (answers, expected) in cases {
-            let seen = proxy(&server(answers).await, None, None).await;
+            let seen = proxy(&server(answers).await, &ProxyAccess::default(), false).await;
             assert!(expected(&seen), "{answers:?}: {seen:?}");
         }
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        assert!(matches!(proxy(&free, None, None).await, ProbeResult::Unreachable(_)));
+        assert!(matches!(proxy(&free, &ProxyAccess::default(), false).await, ProbeResult::Unreachable(_)));
         assert!(listener(&free).await.is_err());
     }
 }

@@ -44,9 +44,13 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
     // If the election timeout is long enough, skip the heartbeat to a follower that replication has just
     // reached.
     let heartbeat_min = if election_min > 4 * heartbeat { heartbeat } else { 0 };
+    // Heartbeats follow the node's own timer. openraft's interval only limits the wait for their answers, and so is as
+    // long as openraft allows.
+    let answer_within =
+        heartbeat.max(if heartbeat_min > 0 { election_min / 2 } else { election_min.saturating_sub(1) });
     let config = Config {
         cluster_name: "miraft".to_owned(),
-        heartbeat_interval: heartbeat,
+        heartbeat_interval: answer_within,
         election_timeout_min: election_min,
         election_timeout_max: election_max,
         heartbeat_min_interval: Some(heartbeat_min),

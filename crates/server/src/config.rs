@@ -44,11 +44,14 @@ impl Config {
         let line = CommandLine::split(arguments.into_iter().map(Into::into), &command());
         let own = std::iter::once(Options::PROGRAM.into()).chain(line.own.iter().cloned());
         let matches = command().try_get_matches_from(own).map_err(hints::of_flag)?;
-        let redis = RedisSettings::load(&line)?;
+        let mut redis = RedisSettings::load(&line)?;
         variables.extend_from_slice(&redis.variables);
         let Loaded { action, file, mut options, logging } =
             config::load_matched::<Options>(&matches, &variables, &roles::TABLES)
                 .map_err(hints::above_tables)?;
+        redis.check_against(&options)?;
+        // A server with peers listens on all interfaces anyway.
+        redis.port_defaults.all_interfaces &= options.join.is_empty();
         if options.join.is_empty() && options.advertise.is_empty() {
             options.advertise = redis.private_host().unwrap_or_default();
         }

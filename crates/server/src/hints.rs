@@ -8,6 +8,10 @@ use daemon::config::{ConfigError, Field, Options as _, Origin, Problem, own_name
 pub(crate) fn above_tables(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| match name {
         "logging" | "log" => Some("write `log_level`, above the tables".to_owned()),
+        "cluster" => {
+            Some("name the hosts with `join`, above the tables [meta], [storage] and [proxy]".to_owned())
+        }
+        "cluster_enabled" => Some("write `standalone = true` for a standalone Redis at port 6379".to_owned()),
         "slots" => {
             Some("leave it out: proxies share the slots by themselves (`miraft cluster slots`)".to_owned())
         }

@@ -10,6 +10,7 @@ mod hints;
 mod hosts;
 mod membership;
 mod options;
+mod port_defaults;
 mod ready;
 mod redis;
 mod retirement;

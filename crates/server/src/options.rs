@@ -49,6 +49,8 @@ daemon::server_options! {
         /// soon as there are three hosts, or five if the list has five. Empty: a single host, for local clients
         /// only.
         pub join: Vec<String> = Vec::new(),
+        /// Act as one standalone Redis at port 6379, and serve cluster clients at 6380. Otherwise it is the other way round.
+        pub standalone: bool = false,
         /// Directory for all data of this host.
         pub data_dir: PathBuf = "miraft-server".into(),
         /// Name or address at which other hosts reach this one, as written in `join`; empty: detected
@@ -60,6 +62,10 @@ daemon::server_options! {
         /// host:port of the HTTP listener for the console, and for the health checks and metrics of all roles;
         /// disabled if not set.
         pub http_listen: Option<String> = None,
+        /// Id of this installation, such as the UID of a pod. A retired server that starts under another id moves its data
+        /// aside, and joins as a new one.
+        #[advanced]
+        pub instance: String = String::new(),
     }
 }
 

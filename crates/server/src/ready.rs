@@ -21,8 +21,9 @@ const REPLY_BYTES_MAX: u64 = 4096;
 /// The description of a server whose proxy serves keys.
 #[derive(Debug, Clone)]
 pub struct Ready {
-    pub cluster: ClientPort,
+    pub cluster: Option<ClientPort>,
     pub plain: Option<ClientPort>,
+    pub unixsocket: Option<String>,
     /// The address of the console, if the server has an HTTP listener.
     pub console: Option<String>,
     pub data_dir: PathBuf,
@@ -59,7 +60,9 @@ pub(crate) fn announce(
 ) -> impl Future<Output = Infallible> + use<> {
     let proxy = roles.proxy.as_ref();
     let ready = proxy.map(|proxy| Ready {
-        cluster: ClientPort::new(&proxy.listen, proxy.cluster_listener_tls),
+        cluster: (!proxy.listen.is_empty())
+            .then(|| ClientPort::new(&proxy.listen, proxy.cluster_listener_tls)),
+        unixsocket: proxy.unixsocket.clone(),
         plain: proxy.plain_listen.as_deref().map(|listen| ClientPort::new(listen, proxy.plain_listener_tls)),
         console: options.http_listen.as_ref().or(proxy.http_listen.as_ref()).map(|listen| {
             format!("{}://{}/", if proxy.tls_http { "https" } else { "http" }, from_this_machine(listen))
@@ -67,13 +70,15 @@ pub(crate) fn announce(
         data_dir: options.data_dir.clone(),
         is_open: roles.is_open(),
     });
+    let has_password = proxy.is_some_and(|proxy| !proxy.requirepass.is_empty());
     // The proxy loads the same files, and reports what is wrong with them.
     let secured =
         proxy.and_then(|proxy| env.clone().secured(&proxy.security(), daemon::tls::Role::Proxy).ok());
     let meta = MetaClient::new(secured.unwrap_or_else(|| env.clone()), roles.meta_addresses.clone());
     async move {
         if let (Some(ready), Ok(())) = (ready, listening.await) {
-            let probed = [&ready.cluster].into_iter().chain(&ready.plain).find(|port| !port.requires_tls);
+            let probed =
+                ready.cluster.iter().chain(&ready.plain).find(|port| !port.requires_tls && !has_password);
             until_served(&env, probed, &meta).await;
             started(ready);
         }

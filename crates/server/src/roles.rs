@@ -87,10 +87,15 @@ impl Roles {
             ..storage_node::Options::default().with_security(options.security())
         });
         let storage = load(storage, file, variables)?.map(|storage| reachable(storage, own)).transpose()?;
+        let defaults = given.redis.port_defaults.in_force(&options.data_dir);
+        let is_standalone = options.standalone || defaults.standalone;
+        let outer = |port| if defaults.all_interfaces { format!("0.0.0.0:{port}") } else { listen(port) };
+        let (cluster_port, plain_port) =
+            if is_standalone { (redis::SECOND_PORT, redis::PORT) } else { (redis::PORT, redis::SECOND_PORT) };
         let proxy = runs(Role::Proxy).then(|| proxy::Options {
             local_storage: storage.as_ref().map(|storage| storage.advertise.clone()).unwrap_or_default(),
-            listen: listen(redis::PORT),
-            plain_listen: Some(listen(redis::PLAIN_PORT)),
+            listen: outer(cluster_port),
+            plain_listen: Some(outer(plain_port)),
             announce_host: own.name.clone(),
             meta: meta_addresses.clone(),
             settings_file: Some(options.data_dir.join("proxy.conf").display().to_string()),
@@ -98,7 +103,7 @@ impl Roles {
         });
 
         let (meta, proxy) = (load(meta, file, variables)?, load(proxy, file, variables)?);
-        let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone)).transpose()?;
+        let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone, is_standalone)).transpose()?;
         let conflicts = proxy.iter().flat_map(config::Options::check);
         refuse(conflicts.map(|(key, fix)| problem("proxy", key, fix)).collect())?;
         let roles = Self { meta, storage, proxy, meta_addresses };

@@ -73,17 +73,25 @@ async fn run(
     let Some(own) = stop.run_until_cancelled(hosts::own(&hosts, &options.advertise)).await else {
         return Ok(());
     };
-    let mut roles = Roles::load(&options, &own, &given)?;
+    let roles = Roles::load(&options, &own, &given)?;
     if stop.run_until_cancelled(disks::wait_until_mounted(&options, &roles)).await.is_none() {
         return Ok(());
     }
+    // The ports depend on the data directory, which may only now be there.
+    let mut roles = Roles::load(&options, &own, &given)?;
     let retirement = Retirement::of(&options, &roles);
+    retirement.clear_earlier()?;
     if retirement.is_marked() {
         retirement.log();
         return Err(Retired.into());
     }
     roles.inspect(Action::Run)?;
     disks::warn_of_data_elsewhere(&options, &roles);
+    given
+        .redis
+        .port_defaults
+        .adopt(&options.data_dir)
+        .with_context(|| format!("data_dir: cannot write to {}", options.data_dir.display()))?;
     let secured = membership::secured(&env, &roles)?;
     let membership = Membership::prepare(&mut roles, &options, &own, &given);
     let contacts = membership.server.contacts.clone();

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, DATABASES_MAX, FORMAT, GroupId,
-    InvariantViolation, LibraryChange, LibraryRefused, MoveId, ProxyDetails, ProxyId, ReplicaId, ReplyText,
-    Setting, SlotSet, Start, StoreId, UsersChange, Version, check,
+    HandOver, InvariantViolation, LibraryChange, LibraryRefused, MoveId, ProxyDetails, ProxyId, ReplicaId,
+    ReplyText, Setting, SlotSet, Start, StoreId, UsersChange, Version, check,
     integrity::Check,
     moves::{MovePhase, MoveRefused, MovesRequest},
     proxies::Configuration,
@@ -205,6 +205,25 @@ pub enum Command {
     Configure {
         settings: Vec<Setting>,
     },
+    /// Gives parameters of all proxies a value, or with `None` returns them to each proxy's configuration.
+    SetParameters {
+        values: BTreeMap<String, Option<String>>,
+    },
+    /// Names the zone in which leaders should be; empty for any. Ends a requested hand-over.
+    SetLeaderZone {
+        zone: String,
+    },
+    /// Asks for leaders to go to a storage node or to leave it, instead of any earlier request.
+    HandOverLeaders(HandOver),
+    /// Records the replicas that are far from their majorities.
+    SetDistant {
+        replicas: BTreeSet<ReplicaId>,
+    },
+    /// Begins or ends the time in which proxies refuse commands on a hash that is becoming a namespace.
+    SetConverting {
+        key: String,
+        is_converting: bool,
+    },
     /// Adds a namespace rule, which becomes active once the groups have found no existing keys that match it.
     AddNamespace {
         rule: String,
@@ -370,6 +389,10 @@ pub enum Refused {
     #[error("ERR The data directory of store {0} is an older copy: it lacks what was written since")]
     StoreOutdated(StoreId),
     #[error(
+        "ERR This data directory is a copy of that of a running storage node: delete it to join as a new node"
+    )]
+    StoreCloned,
+    #[error(
         "ERR That is possible once every process of the cluster runs this version: {}",
         version_for(FORMAT)
     )]
@@ -409,6 +432,12 @@ pub enum Refused {
     BackupInterval,
     #[error("ERR The number of databases can only be raised: choose one between {min} and {DATABASES_MAX}")]
     DatabaseCount { min: u8 },
+    #[error("ERR No storage node is in that zone: choose one of {0}")]
+    UnknownZone(String),
+    #[error("ERR No storage node names a zone: set their option `zone` first")]
+    NoZones,
+    #[error("ERR The hash {0} is still becoming a namespace: run that command again first")]
+    Converting(String),
     #[error("ERR {0}")]
     Move(#[from] MoveRefused),
     #[error(transparent)]

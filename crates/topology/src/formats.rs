@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,6 +58,10 @@ pub enum Feature {
     DiskFull,
     /// Meta remembers the configuration of each proxy.
     Configurations,
+    /// The cluster state holds the parameters of CONFIG SET, the policies LRM, and the hash that becomes a namespace.
+    Parameters,
+    /// The cluster state says where leaders should be.
+    LeaderPlaces,
 }
 
 impl Feature {
@@ -76,13 +80,14 @@ impl Feature {
             | Self::Integrity
             | Self::DiskFull
             | Self::Configurations => 8,
+            Self::Parameters | Self::LeaderPlaces => 9,
         })
     }
 }
 
 /// The version that introduced each format, by the format's number.
 const INTRODUCED_BY: [&str; FORMAT as usize + 1] =
-    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0"];
+    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0", "0.9.0"];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
 const UNNUMBERED: &str = "0.1.0";

@@ -10,6 +10,7 @@ mod formats;
 pub mod id;
 pub mod integrity;
 mod invariant;
+mod leaders;
 mod libraries;
 pub mod moves;
 pub mod namespace;
@@ -31,6 +32,7 @@ pub use command::{Command, Outcome, Refused, Role};
 pub use formats::{FORMAT, Feature, Format, version_for};
 pub use id::{GroupId, MetaId, MoveId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};
+pub use leaders::{HandOver, LeaderPlaces};
 pub use libraries::{
     LIBRARIES_BYTES_MAX, Libraries, LibraryChange, LibraryRecord, LibraryRefused, RestorePolicy,
 };

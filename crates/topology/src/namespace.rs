@@ -26,6 +26,8 @@ const STRIDE: u16 = SLOT_COUNT / SHARDS;
 pub const RULES_MAX: usize = 64;
 /// The maximum length of a namespace rule in bytes.
 pub const RULE_BYTES_MAX: usize = 256;
+/// The name of the one client whose commands reach a hash while it becomes a namespace.
+pub const CONVERTER: &str = "miraft-convert";
 /// The length in bytes of the hash tag at the start of a shard's key.
 const TAG_BYTES: usize = 3;
 const TAG_LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";

@@ -1,5 +1,7 @@
 //! The details that a proxy reports about itself, and the choice of the proxy that clients should prefer.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Proxy, ProxyId, Refused, Setting, StoreId};
@@ -16,6 +18,9 @@ pub struct ProxyDetails {
     pub sentinel_port: u16,
     /// The address of the storage node on the proxy's machine; empty if none is configured.
     pub local_storage: String,
+    /// True if the proxy has no cluster listener, and so announces the port of its plain listener, or 0.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_cluster_listener: bool,
     /// The cluster-wide settings in the proxy's configuration.
     pub settings: Vec<Setting>,
 }
@@ -31,7 +36,10 @@ pub struct UserChecksums {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Configuration {
     pub settings: Vec<Setting>,
-    pub users: std::collections::BTreeMap<String, UserChecksums>,
+    pub users: BTreeMap<String, UserChecksums>,
+    /// The parameters of CONFIG that differ from their defaults; `None` if they were not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parameters: Option<BTreeMap<String, String>>,
 }
 
 /// Returns the host of a `host:port` address, without the brackets of an IPv6 address.

@@ -17,33 +17,39 @@ pub enum EvictionPolicy {
     VolatileLfu,
     VolatileRandom,
     VolatileTtl,
+    VolatileLrm,
     AllkeysLru,
     AllkeysLfu,
     AllkeysRandom,
+    AllkeysLrm,
     #[default]
     Noeviction,
 }
 
 impl EvictionPolicy {
     /// The policies' names, in the order of the variants, which is that of Redis's error message.
-    pub const NAMES: [&str; 8] = [
+    pub const NAMES: [&str; 10] = [
         "volatile-lru",
         "volatile-lfu",
         "volatile-random",
         "volatile-ttl",
+        "volatile-lrm",
         "allkeys-lru",
         "allkeys-lfu",
         "allkeys-random",
+        "allkeys-lrm",
         "noeviction",
     ];
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::VolatileLru,
         Self::VolatileLfu,
         Self::VolatileRandom,
         Self::VolatileTtl,
+        Self::VolatileLrm,
         Self::AllkeysLru,
         Self::AllkeysLfu,
         Self::AllkeysRandom,
+        Self::AllkeysLrm,
         Self::Noeviction,
     ];
 
@@ -53,11 +59,24 @@ impl EvictionPolicy {
 
     /// Returns true if only keys with an expiry are evicted.
     pub fn is_volatile(self) -> bool {
-        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+        matches!(
+            self,
+            Self::VolatileLru
+                | Self::VolatileLfu
+                | Self::VolatileRandom
+                | Self::VolatileTtl
+                | Self::VolatileLrm
+        )
     }
 
-    pub fn is_lru(self) -> bool {
-        matches!(self, Self::VolatileLru | Self::AllkeysLru)
+    /// Returns true if keys are evicted by when or how often they were used.
+    pub fn is_by_use(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::AllkeysLru) || self.is_lfu() || self.is_lrm()
+    }
+
+    /// Returns true if the least recently modified keys are evicted, so that reads do not count.
+    pub fn is_lrm(self) -> bool {
+        matches!(self, Self::VolatileLrm | Self::AllkeysLrm)
     }
 
     pub fn is_lfu(self) -> bool {
@@ -126,6 +145,11 @@ pub enum Setting {
 }
 
 impl Setting {
+    /// Returns true if the setting chooses a policy LRM, which needs [`Feature::Parameters`](crate::Feature::Parameters).
+    pub fn is_lrm(&self) -> bool {
+        matches!(self, Self::MaxmemoryPolicy(policy) if policy.is_lrm())
+    }
+
     /// Returns the name of the setting's parameter, and its value as CONFIG GET shows it.
     pub fn show(self) -> (&'static str, String) {
         match self {

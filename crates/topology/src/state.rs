@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Backups, Classes, FORMAT, Feature, Format, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId,
-    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots, integrity::Integrity,
-    moves::Moves, proxies::Configuration,
+    Backups, Classes, FORMAT, Feature, Format, GroupId, LeaderPlaces, Namespaces, ProxyDetails, ProxyId,
+    ReplicaId, Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots,
+    integrity::Integrity, moves::Moves, proxies::Configuration,
 };
 
 /// The replicated state of the cluster.
@@ -78,6 +78,14 @@ pub struct ClusterState {
     /// The newest configuration of the proxies that share one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_configuration: Option<Configuration>,
+    /// The values that CONFIG SET has given to the parameters of all proxies, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "LeaderPlaces::is_unused")]
+    pub leader_places: LeaderPlaces,
+    /// The key of the hash that is becoming a namespace. Proxies refuse commands on it meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub converting: Option<String>,
 }
 
 impl Default for ClusterState {
@@ -86,6 +94,9 @@ impl Default for ClusterState {
         Self {
             integrity: Integrity::default(),
             shared_configuration: None,
+            parameters: BTreeMap::new(),
+            leader_places: LeaderPlaces::default(),
+            converting: None,
             version: Version::default(),
             cluster_id: String::new(),
             format: FORMAT,

@@ -135,6 +135,25 @@ impl ClusterState {
             Command::Configure { settings } => {
                 settings.iter().try_for_each(|setting| self.configure(*setting))
             }
+            Command::SetParameters { values } => {
+                self.parameters.retain(|name, _| !values.contains_key(name));
+                self.parameters
+                    .extend(values.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+                Ok(())
+            }
+            Command::SetLeaderZone { zone } => self.set_leader_zone(zone),
+            Command::HandOverLeaders(request) => {
+                self.leader_places.hand_over = Some(*request);
+                self.store_mut(request.store).map(drop)
+            }
+            Command::SetDistant { replicas } => {
+                self.leader_places.distant.clone_from(replicas);
+                Ok(())
+            }
+            Command::SetConverting { key, is_converting } => {
+                let before = std::mem::replace(&mut self.converting, is_converting.then(|| key.clone()));
+                before.filter(|other| other != key).map_or(Ok(()), |other| Err(Refused::Converting(other)))
+            }
             Command::AddNamespace { .. } | Command::RemoveNamespace { .. }
                 if !self.moves.listed.is_empty() =>
             {

@@ -71,6 +71,7 @@ async function keepRefreshing() {
 }
 
 const pause = document.getElementById("pause");
-pause.hidden = false;
+// A page with a form is the answer to a search, and stays as it is.
+pause.hidden = document.forms.length > 0;
 pause.addEventListener("click", () => setPaused(!isPaused()));
-setTimeout(keepRefreshing, INTERVAL_MS);
+if (!pause.hidden) setTimeout(keepRefreshing, INTERVAL_MS);

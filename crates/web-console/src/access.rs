@@ -69,6 +69,7 @@ pub fn is_local(peer: Peer, headers: &HeaderMap) -> bool {
 pub struct Viewer {
     /// The name with which the user has logged in; `None` if the cluster has no password.
     pub name: Option<Vec<u8>>,
+    password: Vec<u8>,
     user: User,
 }
 
@@ -79,11 +80,34 @@ impl Viewer {
             None => (users.revision == 0 && name == DEFAULT).then(User::unrestricted),
         };
         if let Some(user) = find(DEFAULT).filter(User::is_open) {
-            return if is_local { Ok(Self { name: None, user }) } else { Err(Refusal::NotLocal) };
+            return if is_local {
+                Ok(Self { name: None, password: Vec::new(), user })
+            } else {
+                Err(Refusal::NotLocal)
+            };
         }
         let (name, password) = credentials(headers).ok_or(Refusal::NoLogin)?;
         let user = find(&name).filter(|user| user.accepts_password(&password)).ok_or(Refusal::NoLogin)?;
-        Ok(Self { name: Some(name), user })
+        Ok(Self { name: Some(name), password, user })
+    }
+
+    /// Returns the name and the password with which the user has logged in.
+    pub fn login(&self) -> Option<(&[u8], &[u8])> {
+        Some((self.name.as_deref()?, &self.password))
+    }
+
+    /// Returns the user's login for the doctor, if the user may run the commands that it sends to proxies.
+    pub fn for_doctor(&self) -> doctor::ProxyAccess {
+        let may_probe = [Id::Ping, Id::ClusterMyid, Id::ClusterNodes, Id::ClusterInfo]
+            .into_iter()
+            .all(|id| self.may_run(id));
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
+        let (user, password) = self
+            .login()
+            .filter(|_| may_probe)
+            .and_then(|(name, password)| text(name).zip(text(password)))
+            .unzip();
+        doctor::ProxyAccess { user, password, ..Default::default() }
     }
 
     pub fn may_run(&self, command: Id) -> bool {
@@ -99,7 +123,7 @@ impl Viewer {
 }
 
 /// Returns the name and the password of a request. An empty name means the default user, as in a URL for Redis.
-fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (name, password) = decoded.split_at(decoded.iter().position(|&byte| byte == b':')?);

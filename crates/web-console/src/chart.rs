@@ -2,7 +2,12 @@
 //!
 //! The colours here are only names: the style sheet replaces each by one that suits light or dark.
 
-use admin::activity::{Event, History, Sample};
+use std::collections::BTreeMap;
+
+use admin::{
+    activity::{Breakdown, Event, History, NamedFigure, Sample},
+    names,
+};
 use plotters::{
     prelude::*,
     style::text_anchor::{HPos, Pos, VPos},
@@ -18,6 +23,12 @@ const MARK: RGBColor = RGBColor(0, 0, 0x12);
 const GAP_STEPS: f64 = 2.5;
 /// The share of the width within which events share one mark.
 const MARK_WIDTH: f64 = 0.025;
+/// The most lines in one chart.
+const LINES_MAX: usize = 5;
+/// The factor by which an axis of durations may exceed nine in ten values of its highest line. Spikes beyond it are cut.
+const SPIKE_FACTOR: f64 = 3.0;
+/// The seconds that may lie between two labels of the time axis.
+const LABEL_STEPS_S: [f64; 8] = [30.0, 60.0, 120.0, 300.0, 900.0, 1800.0, 3600.0, 10_800.0];
 
 #[derive(Clone, Copy)]
 enum Unit {
@@ -104,11 +115,28 @@ pub const TOPICS: [Topic; 9] = [
     Topic { title: "Keys", unit: Unit::Count, lines: &[("keys", |it| it.keys.number())] },
 ];
 
+/// The contents of a chart that has a line for each of the largest parts of a figure.
+pub struct Parts {
+    title: &'static str,
+    unit: Unit,
+    of: fn(&Breakdown) -> &[NamedFigure],
+}
+
+pub const BREAKDOWNS: [Parts; 4] = [
+    Parts { title: "Commands per second, by machine", unit: Unit::Count, of: |it| &it.machines },
+    Parts { title: "Commands per second, by name", unit: Unit::Count, of: |it| &it.commands },
+    Parts { title: "Errors per second, by code", unit: Unit::Count, of: |it| &it.errors },
+    Parts { title: "Processor, by machine", unit: Unit::Percent, of: |it| &it.cpu_percent },
+];
+
+/// The name of a line, and its values by their Unix milliseconds. The last is the present one.
+type Series = (String, Vec<(u64, Option<f64>)>);
+
 /// A drawn chart.
 pub struct Chart {
     pub title: &'static str,
     /// The name, the present value and the highest value of each line.
-    pub legend: Vec<(&'static str, String, String)>,
+    pub legend: Vec<(String, String, String)>,
     /// The drawing. It contains no text of any client.
     pub svg: String,
 }
@@ -135,10 +163,9 @@ impl Period<'_> {
     }
 
     /// Returns the unbroken pieces of a line.
-    fn pieces(&self, (_, value): &Line) -> Vec<Vec<(f64, f64)>> {
-        let samples = self.history.samples.iter().chain([&self.now]);
+    fn pieces(&self, (_, values): &Series) -> Vec<Vec<(f64, f64)>> {
         let points: Vec<_> =
-            samples.filter_map(|sample| self.place(sample.time_ms).zip(value(sample))).collect();
+            values.iter().filter_map(|&(time_ms, value)| self.place(time_ms).zip(value)).collect();
         let gap = GAP_STEPS * f64::from(self.history.step_s);
         points.chunk_by(|one, next| next.0 - one.0 <= gap).map(<[_]>::to_vec).collect()
     }
@@ -162,18 +189,57 @@ impl Period<'_> {
     }
 
     pub fn draw(&self, topic: &Topic) -> Chart {
-        let lines: Vec<_> = topic.lines.iter().map(|line| self.pieces(line)).collect();
-        let peaks: Vec<_> = lines
-            .iter()
-            .map(|pieces| pieces.iter().flatten().map(|point| point.1).reduce(f64::max))
-            .collect();
-        let entry = |((name, value), peak): (&Line, &Option<f64>)| {
-            (*name, topic.unit.show(value(&self.now)), topic.unit.show(*peak))
+        let samples = || self.history.samples.iter().chain([&self.now]);
+        let series =
+            |(name, value): &Line| (name.to_string(), samples().map(|it| (it.time_ms, value(it))).collect());
+        self.chart(topic.title, topic.unit, topic.lines.iter().map(series).collect())
+    }
+
+    pub fn draw_parts(&self, Parts { title, unit, of }: &Parts) -> Chart {
+        let (all, mut sums) = (&self.history.breakdowns, BTreeMap::<&str, f64>::new());
+        all.iter().flat_map(of).for_each(|part| *sums.entry(&part.name).or_default() += part.value);
+        let mut largest = Vec::from_iter(sums);
+        largest.sort_by(|one, other| other.1.total_cmp(&one.1));
+        largest.truncate(LINES_MAX);
+        // A line keeps its colour when it overtakes another.
+        largest.sort_by_key(|(name, _)| *name);
+        let series = |(name, _): (&str, f64)| {
+            let value = |it| of(it).iter().find(|part| part.name == name).map_or(0.0, |part| part.value);
+            (names::printable(name.as_bytes()), all.iter().map(|it| (it.time_ms, Some(value(it)))).collect())
         };
-        let mut svg = String::new();
-        let top = peaks.iter().flatten().fold(1.0, |top, &peak| peak.max(top));
-        self.plot(&mut svg, topic.unit, &lines, top).expect("drawing into a string cannot fail");
-        Chart { title: topic.title, legend: topic.lines.iter().zip(&peaks).map(entry).collect(), svg }
+        self.chart(title, *unit, largest.into_iter().map(series).collect())
+    }
+
+    fn chart(&self, title: &'static str, unit: Unit, series: Vec<Series>) -> Chart {
+        let lines: Vec<_> = series.iter().map(|line| self.pieces(line)).collect();
+        let (mut legend, mut top, mut svg) = (Vec::new(), 1.0_f64, String::new());
+        for ((name, values), pieces) in series.into_iter().zip(&lines) {
+            let mut sorted: Vec<f64> = pieces.iter().flatten().map(|point| point.1).collect();
+            sorted.sort_by(|one, other| other.total_cmp(one));
+            let (peak, usual) = (
+                sorted.first().copied(),
+                sorted.get(sorted.len() / 10).filter(|_| matches!(unit, Unit::Micros)),
+            );
+            top = top.max(peak.unwrap_or(0.0).min(usual.map_or(f64::MAX, |usual| SPIKE_FACTOR * usual)));
+            legend.push((name, unit.show(values.last().and_then(|last| last.1)), unit.show(peak)));
+        }
+        self.plot(&mut svg, unit, &lines, top).expect("drawing into a string cannot fail");
+        Chart { title, legend, svg }
+    }
+
+    /// Returns the places and the texts of the time axis's labels, which are round times in UTC.
+    fn clock_labels(&self) -> impl Iterator<Item = (f64, String)> {
+        let step_s =
+            LABEL_STEPS_S.into_iter().find(|step_s| self.span_s() <= 4.0 * step_s).unwrap_or(self.span_s());
+        let step_ms = step_s as u64 * 1000;
+        (0..=self.now.time_ms / step_ms).rev().map_while(move |steps| {
+            let second = steps * step_ms / 1000;
+            let seconds = if step_s < 60.0 { format!(":{:02}", second % 60) } else { String::new() };
+            Some((
+                self.place(steps * step_ms)?,
+                format!("{:02}:{:02}{seconds}", second / 3600 % 24, second / 60 % 60),
+            ))
+        })
     }
 
     fn plot(
@@ -184,15 +250,14 @@ impl Period<'_> {
         top: f64,
     ) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
         let (divisor, suffix) = unit.scale(top);
-        let (seconds, time_unit) = if self.span_s() > 7200.0 { (3600.0, "h") } else { (60.0, "min") };
         let (top, font) = (1.08 * top / divisor, ("sans-serif", 14).into_font().color(&TEXT));
         let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = ChartBuilder::on(&area)
             .margin_top(16)
-            .margin_right(14)
+            .margin_right(26)
             .x_label_area_size(22)
             .y_label_area_size(54)
-            .build_cartesian_2d(-self.span_s() / seconds..0.0, 0.0..top)?;
+            .build_cartesian_2d(-self.span_s()..0.0, 0.0..top)?;
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -200,24 +265,25 @@ impl Period<'_> {
             .bold_line_style(GRID)
             .axis_style(TRANSPARENT)
             .label_style(font.clone())
-            .x_labels(5)
+            .disable_x_axis()
             .y_labels(5)
-            .x_label_formatter(&|&ago| {
-                if ago == 0.0 { "now".to_owned() } else { format!("−{} {time_unit}", ago.abs()) }
-            })
             .y_label_formatter(&|value| {
                 format!("{}{}", value.amount(), if *value > 0.0 { suffix } else { "" })
             })
             .draw()?;
+        for (at, time) in self.clock_labels() {
+            let (x, y) = chart.backend_coord(&(at, 0.0));
+            area.draw(&Text::new(time, (x, y + 8), font.pos(Pos::new(HPos::Center, VPos::Top))))?;
+        }
         for (at, letters) in self.marks() {
-            let (at, above) = (at / seconds, font.pos(Pos::new(HPos::Center, VPos::Bottom)));
+            let above = font.pos(Pos::new(HPos::Center, VPos::Bottom));
             chart.draw_series(LineSeries::new([(at, 0.0), (at, top)], MARK))?;
             chart.draw_series([Text::new(letters, (at, top), above)])?;
         }
         for (number, pieces) in lines.iter().enumerate().rev() {
             let colour = RGBColor(0, 0, number as u8 + 1);
             for piece in pieces {
-                let points = piece.iter().map(|&(at, value)| (at / seconds, value / divisor));
+                let points = piece.iter().map(|&(at, value)| (at, top.min(value / divisor)));
                 match piece.len() {
                     1 => chart.draw_series(points.map(|point| Circle::new(point, 2, colour.filled())))?,
                     _ if lines.len() == 1 => chart.draw_series(

@@ -15,7 +15,9 @@ const CHECKUP_AGE_MAX: Duration = Duration::from_secs(600);
 pub fn counts(env: &Env, meta: &MetaClient) -> FindingCounts {
     let checkup = Checkup::new(Arc::new(Admin::with_client(env.clone(), meta.clone(), CALL_TIMEOUT)));
     Box::new(move || {
-        let (_, report) = checkup.report(CHECKUP_EVERY).filter(|(age, _)| *age < CHECKUP_AGE_MAX)?;
+        let (_, report) = checkup
+            .report(CHECKUP_EVERY, &doctor::ProxyAccess::default())
+            .filter(|(age, _)| *age < CHECKUP_AGE_MAX)?;
         Some(vec![
             (Severity::Error.name(), report.errors),
             (Severity::Warning.name(), report.warnings),

@@ -1,7 +1,7 @@
 //! The console: read-only pages and JSON about the whole cluster, on the HTTP listener of any process (ADR 61).
 //!
 //! ```text
-//! request ─► access (who asks) ─► source (meta, the doctor, the archive) ─► views ─► templates, chart
+//! request ─► access (who asks) ─► source (meta, the doctor, the archive), browser ─► views ─► templates, chart
 //! ```
 //!
 //! Invariants:
@@ -10,6 +10,7 @@
 //! - A page loads nothing from elsewhere, and its policy forbids inline scripts.
 
 mod access;
+mod browser;
 mod chart;
 mod findings;
 mod format;
@@ -41,7 +42,7 @@ use self::{
 };
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+                      base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 const ASSETS: [(&str, &str, &str); 3] = [
     ("/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
     ("/console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
@@ -101,18 +102,28 @@ async fn answer(
 ) -> Result<Response, Refusal> {
     let is_local = access::is_local(peer, headers);
     let observation = source.observe().await.map_err(|cause| Refusal::NoMeta(is_local.then_some(cause)))?;
-    let viewer = Viewer::admit(&observation.overview.snapshot.state.users, is_local, headers)?;
+    let viewer = Viewer::admit(&observation.overview.snapshot.state.users, is_local, headers);
+    if let (Err(Refusal::NoLogin), Some((name, password))) = (&viewer, access::credentials(headers)) {
+        // The proxy refuses this login too, and records that.
+        let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
+    }
+    let viewer = viewer?;
     let is_allowed = viewer.may_run(view.command());
     if !is_allowed && form == Form::Json {
         return Err(Refusal::Forbidden(view.command()));
     }
     let facts = Facts {
         findings: if is_allowed && view == View::Overview {
-            source.findings(&observation).await
+            source.findings(&observation, &viewer.for_doctor()).await
         } else {
             None
         },
         backups: if is_allowed && view == View::Backups { source.backups(&observation).await } else { None },
+        browsed: if is_allowed && view == View::Browse {
+            browser::Browsed::fetch(&source.env, peer.remote, &viewer, uri.query().unwrap_or_default()).await
+        } else {
+            browser::Browsed::default()
+        },
         span_s: uri.query().and_then(|query| query.strip_prefix("span=")?.parse().ok()),
         observation,
         viewer,

@@ -8,14 +8,14 @@ use admin::{
     rows::status::Summary,
 };
 use daemon::{env::Env, meta_client::MetaClient};
-use doctor::{Checkup, Report};
+use doctor::{Checkup, ProxyAccess, Report};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
 };
 
 /// The time limit of a call to meta.
-const META_TIMEOUT: Duration = Duration::from_secs(1);
+const META_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an observation serves further requests. A change of the users takes this long to apply.
 const OBSERVATION_KEPT: Duration = Duration::from_millis(500);
 /// The age at which the doctor examines again: while all is well, and while something is wrong.
@@ -29,6 +29,7 @@ const FINDINGS_WAIT: Duration = Duration::from_millis(400);
 type Observed = Result<Arc<Observation>, String>;
 
 pub struct Source {
+    pub env: Env,
     admin: Arc<Admin>,
     checkup: Checkup,
     /// The last outcome with its time. Requests wait here while one of them asks meta.
@@ -38,7 +39,7 @@ pub struct Source {
 impl Source {
     pub fn new(env: &Env, meta: &MetaClient) -> Self {
         let admin = Arc::new(Admin::with_client(env.clone(), meta.clone(), META_TIMEOUT));
-        Self { checkup: Checkup::new(admin.clone()), admin, last: Mutex::default() }
+        Self { env: env.clone(), checkup: Checkup::new(admin.clone()), admin, last: Mutex::default() }
     }
 
     pub async fn observe(&self) -> Observed {
@@ -51,8 +52,13 @@ impl Source {
     }
 
     /// Returns the doctor's recent report with its age, or `None` while it examines the cluster for the first time.
-    pub async fn findings(&self, observation: &Observation) -> Option<(Duration, Arc<Report>)> {
-        let recent = |age_max| self.checkup.report(age_max).filter(|(age, _)| *age < FINDINGS_AGE_MAX);
+    pub async fn findings(
+        &self,
+        observation: &Observation,
+        access: &ProxyAccess,
+    ) -> Option<(Duration, Arc<Report>)> {
+        let recent =
+            |age_max| self.checkup.report(age_max, access).filter(|(age, _)| *age < FINDINGS_AGE_MAX);
         let is_whole = Summary::of(&observation.overview).is_whole();
         match recent(CHECKUP_EVERY) {
             Some(last) if is_whole && last.1.healthy => Some(last),

@@ -1,9 +1,9 @@
 //! The views of the console: what each one shows, as a page and as JSON.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use admin::{
-    activity::{BackupList, Cluster, Event, History, Keys, Observation, SlowCommand},
+    activity::{BackupList, ClientSet, Cluster, Event, History, Keys, Observation, SlowCommand},
     moves::MoveRow,
     names,
     rows::groups::GroupRow,
@@ -16,7 +16,8 @@ use topology::{Backups, SLOT_COUNT};
 
 use crate::{
     access::{Refusal, Viewer},
-    chart::{Chart, Period, TOPICS},
+    browser::Browsed,
+    chart::{BREAKDOWNS, Chart, Period, TOPICS},
     format::Figure,
 };
 
@@ -32,13 +33,23 @@ pub enum View {
     Cluster,
     Charts,
     Keys,
+    Browse,
+    Clients,
     Slow,
     Backups,
 }
 
 impl View {
-    pub const ALL: [Self; 6] =
-        [Self::Overview, Self::Cluster, Self::Charts, Self::Keys, Self::Slow, Self::Backups];
+    pub const ALL: [Self; 8] = [
+        Self::Overview,
+        Self::Cluster,
+        Self::Charts,
+        Self::Keys,
+        Self::Browse,
+        Self::Clients,
+        Self::Slow,
+        Self::Backups,
+    ];
 
     fn title(self) -> String {
         format!("{self:?}")
@@ -56,7 +67,8 @@ impl View {
     pub fn command(self) -> Id {
         match self {
             Self::Overview | Self::Cluster | Self::Charts => Id::Info,
-            Self::Keys => Id::Scan,
+            Self::Keys | Self::Browse => Id::Scan,
+            Self::Clients => Id::ClientList,
             Self::Slow => Id::SlowlogGet,
             Self::Backups => Id::Lastsave,
         }
@@ -145,9 +157,25 @@ struct KeysPage {
 }
 
 #[derive(Template)]
+#[template(path = "browse.html")]
+struct BrowsePage<'a> {
+    frame: Frame,
+    page: &'a Browsed,
+}
+
+#[derive(Template)]
+#[template(path = "clients.html")]
+struct ClientsPage<'a> {
+    frame: Frame,
+    proxies: BTreeMap<String, Vec<&'a ClientSet>>,
+}
+
+#[derive(Template)]
 #[template(path = "slow.html")]
 struct SlowPage<'a> {
     frame: Frame,
+    /// The name of each command, the number of its reports, and its longest duration in microseconds.
+    by_name: Vec<(String, usize, u64)>,
     lists: Vec<(&'static str, &'a [SlowCommand])>,
 }
 
@@ -166,6 +194,7 @@ pub struct Facts {
     /// The doctor's report and its age.
     pub findings: Option<(Duration, Arc<Report>)>,
     pub backups: Option<Result<BackupList, String>>,
+    pub browsed: Browsed,
     /// The span of the history that is asked for, in seconds.
     pub span_s: Option<u32>,
 }
@@ -176,7 +205,8 @@ impl Facts {
         let frame = self.frame(view, cluster);
         let charts = |count: usize| {
             let period = Period { history: &self.history(), now: cluster.now, events };
-            TOPICS.iter().take(count).map(|topic| period.draw(topic)).collect()
+            let parts = BREAKDOWNS.iter().map(|topic| period.draw_parts(topic));
+            TOPICS.iter().map(|topic| period.draw(topic)).chain(parts).take(count).collect()
         };
         match view {
             _ if !self.viewer.may_run(view.command()) => {
@@ -214,11 +244,13 @@ impl Facts {
                 ChartsPage {
                     frame,
                     spans,
-                    charts: charts(TOPICS.len()),
+                    charts: charts(usize::MAX),
                     events: first(events, shown.min(ROWS_MAX)),
                 }
                 .render()
             }
+            View::Browse => BrowsePage { frame, page: &self.browsed }.render(),
+            View::Clients => ClientsPage { frame, proxies: self.observation.clients() }.render(),
             View::Keys => KeysPage { frame, keys: self.keys() }.render(),
             View::Slow => {
                 let newest = self.slow();
@@ -226,7 +258,7 @@ impl Facts {
                 slowest.sort_by_key(|command| std::cmp::Reverse(command.duration_us));
                 let mut lists = vec![("Slowest of the last 12 hours", first(&slowest, SLOWEST))];
                 lists.extend((newest.len() > SLOWEST).then(|| ("Newest", first(&newest, ROWS_MAX))));
-                SlowPage { frame, lists }.render()
+                SlowPage { frame, by_name: by_name(&slowest), lists }.render()
             }
             View::Backups => BackupsPage {
                 frame,
@@ -247,6 +279,8 @@ impl Facts {
             }
             View::Cluster => json!(observation.cluster()),
             View::Charts => json!({ "histories": observation.histories(), "events": observation.events() }),
+            View::Browse => json!(self.browsed),
+            View::Clients => json!({ "clients": observation.clients() }),
             View::Keys => json!(self.keys()),
             View::Slow => json!({ "slow": self.slow() }),
             View::Backups => {
@@ -276,7 +310,7 @@ impl Facts {
     fn history(&self) -> History {
         let all = self.observation.histories();
         let found = all.iter().find(|history| Some(history.span_s) == self.span_s).or(all.first());
-        found.cloned().unwrap_or(History { span_s: 60, step_s: 1, samples: Vec::new() })
+        found.cloned().unwrap_or(History { span_s: 60, step_s: 1, ..History::default() })
     }
 
     fn keys(&self) -> Keys {
@@ -286,6 +320,19 @@ impl Facts {
     fn slow(&self) -> Vec<SlowCommand> {
         self.observation.slow(&|db, key| self.viewer.may_read(db, key))
     }
+}
+
+/// Counts commands, which are sorted with the slowest first, by their names.
+fn by_name(slowest: &[SlowCommand]) -> Vec<(String, usize, u64)> {
+    let mut rows: Vec<(String, usize, u64)> = Vec::new();
+    for command in slowest {
+        let name = command.words.first().map(|name| name.to_uppercase()).unwrap_or_default();
+        match rows.iter_mut().find(|row| row.0 == name) {
+            Some(row) => row.1 += 1,
+            None => rows.push((name, 1, command.duration_us)),
+        }
+    }
+    rows
 }
 
 fn first<T>(items: &[T], count: usize) -> &[T] {

@@ -1,4 +1,4 @@
-//! The bounded list of elections, moves, backups and silent processes.
+//! The bounded list of elections, moves, backups, flushes and silent processes.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,7 +13,7 @@ pub struct Events {
     /// The events, the oldest first.
     list: VecDeque<ClusterEvent>,
     /// The number of events of each kind since this node started, by the kind's number.
-    pub counts: [u64; 4],
+    pub counts: [u64; 5],
     followed: Option<Followed>,
 }
 

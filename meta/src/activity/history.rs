@@ -5,10 +5,11 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::{Figures, History, Latencies, Sample};
+use proto::v1::{Breakdown, Figures, History, Latencies, Sample};
 use tokio::time::Instant;
+use topology::ClusterState;
 
-use super::Node;
+use super::{Node, breakdown};
 
 /// The span and the step of each history, in seconds.
 const SPANS: [(u32, u32); 3] = [(15 * 60, 5), (2 * 3600, 30), (12 * 3600, 180)];
@@ -56,6 +57,7 @@ pub fn sample_of(nodes: impl IntoIterator<Item = Figures>, sizes: Sizes, time_ms
 #[derive(Default)]
 struct Series {
     samples: VecDeque<Sample>,
+    breakdowns: VecDeque<Breakdown>,
     open: BTreeMap<Node, Figures>,
     /// The time at which the next sample ends.
     due: Option<Instant>,
@@ -72,7 +74,7 @@ impl Histories {
         }
     }
 
-    pub fn close_due(&mut self, sizes: Sizes, now_ms: u64) {
+    pub fn close_due(&mut self, state: &ClusterState, sizes: Sizes, now_ms: u64) {
         let now = Instant::now();
         for (series, (span_s, step_s)) in self.0.iter_mut().zip(SPANS) {
             let step = Duration::from_secs(step_s.into());
@@ -84,6 +86,8 @@ impl Histories {
             if !series.open.is_empty() {
                 // After the clock was set back, the later samples would be out of order.
                 series.samples.retain(|sample| sample.time_ms < now_ms);
+                series.breakdowns.retain(|parts| parts.time_ms < now_ms);
+                series.breakdowns.push_back(breakdown::of(&series.open, state, now_ms));
                 series.samples.push_back(sample_of(
                     std::mem::take(&mut series.open).into_values(),
                     sizes,
@@ -99,6 +103,13 @@ impl Histories {
         for (series, span) in self.0.iter_mut().zip(SPANS) {
             let first_ms = series.samples.front().map_or(u64::MAX, |sample| sample.time_ms);
             let same = others.iter().filter(|other| (other.span_s, other.step_s) == span);
+            for older in same
+                .clone()
+                .flat_map(|other| other.breakdowns.iter().rev())
+                .filter(|it| it.time_ms < first_ms)
+            {
+                series.breakdowns.push_front(older.clone());
+            }
             for &older in same.flat_map(|other| other.samples.iter().rev()).filter(|it| it.time_ms < first_ms)
             {
                 series.samples.push_front(older);
@@ -112,6 +123,7 @@ impl Histories {
             span_s,
             step_s,
             samples: series.samples.clone().into(),
+            breakdowns: series.breakdowns.clone().into(),
         };
         self.0.iter().zip(SPANS).map(history).collect()
     }
@@ -119,6 +131,7 @@ impl Histories {
 
 impl Series {
     fn trim(&mut self, samples_max: u32) {
+        self.breakdowns.drain(..self.breakdowns.len().saturating_sub(samples_max as usize));
         self.samples.drain(..self.samples.len().saturating_sub(samples_max as usize));
     }
 }
@@ -150,7 +163,7 @@ mod tests {
         let run = async |histories: &mut Histories, seconds: std::ops::Range<u64>| {
             for second in seconds.step_by(5) {
                 histories.record(&Node::Store(StoreId(1)), &figures);
-                histories.close_due(Sizes::default(), second * 1000);
+                histories.close_due(&ClusterState::default(), Sizes::default(), second * 1000);
                 tokio::time::advance(Duration::from_secs(5)).await;
             }
         };

@@ -3,6 +3,7 @@
 //! It is kept in memory, and is not replicated: every process reports to every meta node. All of it is bounded, by
 //! constants or by the numbers of processes and groups in the cluster state.
 
+mod breakdown;
 mod events;
 mod history;
 mod keys;
@@ -15,8 +16,8 @@ use std::{
 
 use admin::names;
 use proto::v1::{
-    ActivityReport, ClusterActivity, Figures, GetHealthResponse, HotKey, KeySurvey, LeaderHint, NodeSample,
-    ProxyHealth, Sample, StoreHealth, activity_report, cluster_event::Kind, node_sample,
+    ActivityReport, ClientSet, ClusterActivity, Figures, GetHealthResponse, HotKey, KeySurvey, LeaderHint,
+    NodeSample, ProxyHealth, Sample, StoreHealth, activity_report, cluster_event::Kind, node_sample,
 };
 use tokio::time::Instant;
 use topology::{ClusterState, GroupId, ProxyId, StoreId};
@@ -61,6 +62,7 @@ struct Reports {
     heard: Instant,
     is_up: bool,
     store: Option<StoreHealth>,
+    clients: Vec<ClientSet>,
     /// The figures and the most used keys, the newest first.
     recent: VecDeque<(Figures, Vec<HotKey>)>,
 }
@@ -111,6 +113,15 @@ impl Activity {
                 now_ms,
             );
         }
+        for flush in
+            ["flushall", "flushdb"].into_iter().filter(|flush| figures.by_command.contains_key(*flush))
+        {
+            self.events.add(
+                now_ms,
+                Kind::Flush,
+                format!("a client of {name} has run {}", flush.to_uppercase()),
+            );
+        }
         self.histories.record(&node, &figures);
         let earlier = self.nodes.remove(&node);
         if earlier.as_ref().is_some_and(|reports| !reports.is_up) {
@@ -120,7 +131,10 @@ impl Activity {
             earlier.filter(|reports| reports.is_up).map(|reports| reports.recent).unwrap_or_default();
         recent.push_front((figures, report.hot_keys));
         recent.truncate(RECENT_REPORTS);
-        self.nodes.insert(node, Reports { heard: Instant::now(), is_up: true, store, recent });
+        self.nodes.insert(
+            node,
+            Reports { heard: Instant::now(), is_up: true, store, recent, clients: report.clients },
+        );
         Some(())
     }
 
@@ -159,7 +173,7 @@ impl Activity {
             true
         });
         self.events.follow(state, leader, now_ms);
-        self.histories.close_due(self.sizes(), now_ms);
+        self.histories.close_due(state, self.sizes(), now_ms);
     }
 
     /// Adds what another meta node remembers from before this one began to listen.
@@ -215,6 +229,7 @@ impl Activity {
             events: self.events.all(),
             hot_keys: keys::hottest(self.up().map(|(_, reports)| &reports.recent)),
             slow: self.slow.all(),
+            clients: self.up().flat_map(|(_, reports)| reports.clients.clone()).collect(),
             survey: Some(keys::joined(of_groups)),
             ..ClusterActivity::default()
         }

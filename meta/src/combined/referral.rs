@@ -37,7 +37,10 @@ pub(super) fn router(id: u64, peers: Vec<String>, contacts: Arc<Contacts>) -> an
         contacts.own_cluster().admit(&request).map(|_| request)
     };
     let admin = MetaAdminServer::new(referral.clone()).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+    let readiness = daemon::http::Readiness::default();
+    readiness.set(true);
     Ok(grpc::server()
+        .add_service(daemon::health::service(readiness))
         .add_service(InterceptedService::new(MetaServer::new(referral.clone()), admit.clone()))
         .add_service(InterceptedService::new(ActivityServer::new(referral), admit.clone()))
         .add_service(InterceptedService::new(admin, admit))
@@ -110,6 +113,8 @@ refer! {
     merge_groups(MergeGroupsRequest) -> MovePlan;
     move_slots(MoveSlotsRequest) -> MovePlan;
     grow(GrowRequest) -> MovePlan;
+    shrink(ShrinkRequest) -> MovePlan;
+    place_leaders(PlaceLeadersRequest) -> ChangeDone;
     list_moves(ListMovesRequest) -> MoveList;
     cancel_move(CancelMoveRequest) -> MoveList;
     add_learner(AddLearnerRequest) -> MembersResponse;

@@ -195,11 +195,14 @@ impl Standby<'_> {
     }
 
     fn log_new_cluster(&self) {
-        tracing::warn!(
-            "begins a new, empty cluster, because it has found no data, here in {}: if there should be data, stop \
-             this server and correct `data_dir` or mount its disk",
-            self.directory()
-        );
+        let dir = self.directory();
+        match self.saw_no_cluster || self.peers.len() == 1 {
+            true => tracing::info!("begins a new, empty cluster in {dir}, because no server has data"),
+            false => tracing::warn!(
+                "begins a new, empty cluster, because it has found no data, here in {dir}: if there should be data, stop \
+                 this server and correct `data_dir` or mount its disk"
+            ),
+        }
     }
 
     fn log_lost_majority(&self, survey: &Survey) {

@@ -10,7 +10,7 @@ use tonic::{Code, Request, transport::Channel};
 use super::Server;
 use crate::{identity::Identity, options::Options};
 
-const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 const SPARES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A server's offer of its meta node, which it sends again and again.

@@ -73,6 +73,13 @@ impl MetaAdmin for Service {
         self.change_by(Command::Announce { one_master: request.get_ref().one_master }).await
     }
 
+    async fn place_leaders(&self, request: Request<v1::PlaceLeadersRequest>) -> Changed {
+        self.change(|stores| {
+            changes::place_leaders(stores, request.into_inner(), self.core.env.clock.now_ms())
+        })
+        .await
+    }
+
     async fn add_namespace(&self, request: Request<v1::NamespaceRequest>) -> Changed {
         self.change_by(Command::AddNamespace { rule: request.into_inner().rule }).await
     }
@@ -186,6 +193,11 @@ impl MetaAdmin for Service {
     async fn grow(&self, request: Request<GrowRequest>) -> Result<Response<MovePlan>, Status> {
         let GrowRequest { groups, options } = request.into_inner();
         self.carry_out(Wish::Grow((groups > 0).then_some(groups as usize)), options).await
+    }
+
+    async fn shrink(&self, request: Request<v1::ShrinkRequest>) -> Result<Response<MovePlan>, Status> {
+        let v1::ShrinkRequest { groups, options } = request.into_inner();
+        self.carry_out(Wish::Shrink(groups as usize), options).await
     }
 
     async fn list_moves(&self, _: Request<ListMovesRequest>) -> Result<Response<MoveList>, Status> {
@@ -311,6 +323,9 @@ fn who_may_apply(command: &Command) -> (&'static [Role], &'static str) {
         Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. } | Configure { .. } => {
             (&[Role::Admin, Role::Proxy], "change slots, users, libraries or settings")
         }
+        SetParameters { .. } | HandOverLeaders(_) => {
+            (&[Role::Admin, Role::Proxy], "change parameters or leaders")
+        }
         ProxyStopping { .. } => (&[Role::Proxy], "announce the stop of a proxy"),
         RequestBackup(_) => (&[Role::Admin, Role::Proxy, Role::Storage], "ask for a backup"),
         SetArchive { .. } | BackupEnded(_) => (&[Role::Storage, Role::Admin], "report on backups"),
@@ -351,6 +366,7 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         0..=3 if needs_fourth => Some(Refused::EarlierFormat),
         0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
         0..=7 if matches!(command, Command::BeginCheck(_)) => Some(Refused::EarlierFormat),
+        0..=8 if needs_ninth(command) => Some(Refused::EarlierFormat),
         0..=6 if needs_seventh(command) => Some(Refused::EarlierFormat),
         _ => None,
     }
@@ -363,6 +379,17 @@ fn needs_seventh(command: &Command) -> bool {
         Command::Configure { settings } => settings.iter().any(is_recent),
         Command::Cluster { changes, .. } => changes.contains(&Change::StopReplicating),
         _ => false,
+    }
+}
+
+fn needs_ninth(command: &Command) -> bool {
+    use Command::*;
+    match command {
+        Configure { settings } => settings.iter().any(Setting::is_lrm),
+        _ => matches!(
+            command,
+            SetParameters { .. } | SetLeaderZone { .. } | HandOverLeaders(_) | SetConverting { .. }
+        ),
     }
 }
 
@@ -404,6 +431,7 @@ fn is_client_command(command: &Command) -> bool {
             | ReplicaDeleted { .. }
             | SetZone { .. }
             | SetLoads { .. }
+            | SetDistant { .. }
             | CheckPassed { .. }
             | RenewReplica { .. }
             | RequestMoves(_)

@@ -7,14 +7,14 @@ use admin::{names, stores::Stores};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use proto::v1::{
-    ChangeProxyRequest, ClusterSettings, DrainStorageRequest, RemoveStorageRequest, RepairSlotsRequest,
-    RestoreLibrariesRequest, SetBackupPolicyRequest, SetUserRequest, StorageDataRequest,
-    change_proxy_request,
+    ChangeProxyRequest, ClusterSettings, DrainStorageRequest, PlaceLeadersRequest, RemoveStorageRequest,
+    RepairSlotsRequest, RestoreLibrariesRequest, SetBackupPolicyRequest, SetUserRequest, StorageDataRequest,
+    change_proxy_request, place_leaders_request::Place,
 };
 use scripting::Library;
 use topology::{
-    BackupPolicy, Change, Classes, ClusterState, Command, EvictionPolicy, Feature, GroupId, LibraryChange,
-    LibraryRecord, ProxyId, RestorePolicy, Setting, UsersChange,
+    BackupPolicy, Change, Classes, ClusterState, Command, EvictionPolicy, Feature, GroupId, HandOver,
+    LibraryChange, LibraryRecord, ProxyId, RestorePolicy, Setting, UsersChange,
 };
 
 use super::moves::slots_of;
@@ -62,6 +62,27 @@ pub(super) fn accept_storage(
         Some(why) => bail!("nothing is changed: {why}"),
         None => Ok(vec![Command::AcceptStore { store }]),
     }
+}
+
+pub(super) fn place_leaders(stores: &Stores, request: PlaceLeadersRequest, time_ms: u64) -> Planned {
+    let (node, should_lead) = match request.place.context("place: give zone, to or from")? {
+        Place::Zone(zone) => return Ok(vec![Command::SetLeaderZone { zone }]),
+        Place::To(node) => (node, true),
+        Place::From(node) => (node, false),
+    };
+    let store = stores.find(&node)?;
+    let can_lead =
+        stores.is_up(store) && !stores.groups_on(store).is_empty() && !stores.state.stores[&store].draining;
+    ensure!(
+        can_lead || !should_lead,
+        "{node} is down, draining or without replicas: name another storage node"
+    );
+    let has_other = |group: &GroupId| stores.state.groups[group].replicas.len() > 1;
+    ensure!(
+        should_lead || stores.groups_on(store).iter().all(has_other),
+        "{node} has the only replica of a group: add servers first"
+    );
+    Ok(vec![Command::HandOverLeaders(HandOver { store, should_lead, time_ms })])
 }
 
 /// Finds a proxy by its announced address or its node id.

@@ -44,7 +44,9 @@ impl Edits {
         // A list of users without the default one implies an unrestricted one.
         users.retain(|name, user| !is_implied(name, user));
         let sums = users.iter().map(|(name, user)| (name.clone(), checksums(user)));
-        let configuration = Configuration { settings: settings.to_vec(), users: sums.collect() };
+        let parameters =
+            state.allows(Feature::Parameters).then(|| configured.parameters.clone().into_iter().collect());
+        let configuration = Configuration { settings: settings.to_vec(), users: sums.collect(), parameters };
         let own = state.proxies.get(id).and_then(|proxy| proxy.configuration.as_ref());
         let mut edits = Self::default();
         if own == Some(&configuration) || !state.allows(Feature::Configurations) {
@@ -57,6 +59,9 @@ impl Edits {
                 .filter_map(|(_, proxy)| Some((proxy.announce_host.as_str(), proxy.configuration.as_ref()?)));
             let baseline = Baseline { state, before, others: others.collect() };
             edits.compare_settings(&baseline, settings);
+            if let Some((before, now)) = before.parameters.as_ref().zip(configuration.parameters.as_ref()) {
+                edits.compare_parameters(state, before, now);
+            }
             // The proxy itself stores the first users.
             if state.users.revision > 0 {
                 edits.compare_users(&baseline, users);
@@ -92,6 +97,21 @@ impl Edits {
             }
         }
         self.commands.extend((!settings.is_empty()).then_some(Command::Configure { settings }));
+    }
+
+    /// Takes back each CONFIG SET of a parameter whose line was edited.
+    fn compare_parameters(
+        &mut self,
+        state: &ClusterState,
+        before: &BTreeMap<String, String>,
+        now: &BTreeMap<String, String>,
+    ) {
+        let edited = state.parameters.keys().filter(|name| before.get(*name) != now.get(*name));
+        let values: BTreeMap<_, _> = edited.map(|name| (name.clone(), None)).collect();
+        self.notices.extend(values.keys().map(|name| {
+            format!("the configuration was edited: `{name}` follows it again, and not CONFIG SET")
+        }));
+        self.commands.extend((!values.is_empty()).then_some(Command::SetParameters { values }));
     }
 
     fn compare_users(&mut self, baseline: &Baseline<'_>, now: BTreeMap<String, User>) {

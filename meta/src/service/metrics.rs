@@ -165,7 +165,7 @@ impl Collector for ClusterMetrics {
             let activity = core.activity.lock();
             (activity.summary(&published.state, false, core.env.clock.now_ms()), activity.events.counts)
         };
-        let help = "Elections, steps of moves, copies, and processes that went silent or came back";
+        let help = "Elections, steps of moves, copies, flushes, and processes that went silent or came back";
         let mut events =
             encoder.encode_descriptor("miraft_cluster_events", help, None, MetricType::Counter)?;
         for (kind, count) in (0..).map_while(|number| Kind::try_from(number).ok()).zip(counts) {

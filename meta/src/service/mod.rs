@@ -37,7 +37,7 @@ pub(crate) struct Service {
     core: Arc<Core>,
     membership: MembershipChanger,
     /// True once this node has had a leader.
-    readiness: Readiness,
+    pub readiness: Readiness,
     /// Locked from the check of a typed change until it is applied.
     changing: Arc<tokio::sync::Mutex<()>>,
 }

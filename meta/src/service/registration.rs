@@ -76,6 +76,11 @@ impl Meta for Service {
         // The state machine checks this too, but meta nodes of an earlier build rely on the flag in the
         // proposal.
         let published = self.core.states.borrow().clone();
+        if !published.state.allows(Feature::Parameters)
+            && details.iter().flat_map(|it| &it.settings).any(topology::Setting::is_lrm)
+        {
+            return Err(invalid("maxmemory-policy: choose LRM only once every process is upgraded"));
+        }
         let (is_forgotten, known) =
             (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
         let Edits { commands, record, notices } = match details.as_ref().zip(request.configured.as_ref()) {
@@ -226,7 +231,11 @@ impl Service {
     /// is gone.
     fn check_store_is_free(&self, store: StoreId, name: &str, rpc_addr: &str) -> Result<(), Status> {
         let published = self.core.states.borrow().clone();
-        let (tracker, now) = (self.core.tracker.lock(), Instant::now());
+        let (mut tracker, now) = (self.core.tracker.lock(), Instant::now());
+        let is_elsewhere = published.state.stores.get(&store).is_some_and(|node| node.rpc_addr != rpc_addr);
+        if is_elsewhere && tracker.is_connected(store, now) && tracker.note_clone(store, rpc_addr, now) {
+            return Err(Status::permission_denied(Refused::StoreCloned.to_string()));
+        }
         let is_taken = |(id, node): &(&StoreId, &StorageNode)| {
             let id = **id;
             if id == store {

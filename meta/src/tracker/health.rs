@@ -1,11 +1,32 @@
 //! Health data for operators: which nodes are connected, when their last heartbeat arrived, and what it
 //! reported.
 
-use proto::v1::{Heartbeat, ProcessInfo, ProxyHealth, ReplicaReport, StoreHealth};
+use std::time::Duration;
+
+use proto::v1::{Heartbeat, ProcessInfo, ProxyHealth, ReplicaReport, RoundTrip, StoreHealth};
 use tokio::time::Instant;
 use topology::{ClusterState, ProxyId, StoreId};
 
 use super::{Peer, Tracker};
+
+/// The time for which two processes must run on one store before the second counts as a clone, and not as its successor.
+const CLONE_AFTER: Duration = Duration::from_secs(5);
+/// The time for which a clone is reported after its last attempt to register.
+const CLONE_REPORTED_FOR: Duration = Duration::from_secs(600);
+
+/// A process that has tried to register as a connected store, with the times of its first and last attempts.
+#[derive(Debug)]
+pub(super) struct SeenClone {
+    addr: String,
+    first: Instant,
+    last: Instant,
+}
+
+impl SeenClone {
+    fn is_certain(&self) -> bool {
+        self.last - self.first >= CLONE_AFTER
+    }
+}
 
 /// The facts for operators in a node's last heartbeat.
 #[derive(Debug, Default)]
@@ -19,6 +40,7 @@ pub(super) struct HealthSample {
     pub replicas: Vec<ReplicaReport>,
     pub zone: String,
     pub damage: Vec<proto::v1::Damage>,
+    pub round_trips: Vec<RoundTrip>,
     process: Option<ProcessInfo>,
     password_differs: bool,
 }
@@ -40,6 +62,7 @@ impl HealthSample {
             disk_reserve_bytes: heartbeat.disk_reserve_bytes,
             replicas: heartbeat.replicas.clone(),
             damage: heartbeat.damage.clone(),
+            round_trips: heartbeat.round_trips.clone(),
             zone: heartbeat.zone.clone(),
             process: heartbeat.process.clone(),
             password_differs: heartbeat.password_differs,
@@ -61,6 +84,16 @@ impl Tracker {
         }
     }
 
+    /// Notes that a process at `addr` claims a store that is connected from elsewhere. Returns true once it is surely a clone.
+    pub fn note_clone(&mut self, store: StoreId, addr: &str, now: Instant) -> bool {
+        let known = &mut self.stores.entry(store).or_default().clone;
+        let first = known
+            .as_ref()
+            .filter(|known| now - known.last < 2 * CLONE_AFTER)
+            .map_or(now, |known| known.first);
+        known.insert(SeenClone { addr: addr.to_owned(), first, last: now }).is_certain()
+    }
+
     /// Returns the health of every store that has not been removed or replaced.
     pub fn store_health(&self, state: &ClusterState, now: Instant) -> Vec<StoreHealth> {
         let stores = state.stores.iter().filter(|(_, node)| !node.gone);
@@ -71,6 +104,8 @@ impl Tracker {
         let unheard = StoreHealth { store_id: store.0, ..StoreHealth::default() };
         let Some(track) = self.stores.get(&store) else { return unheard };
         let health = &track.health;
+        let clone =
+            track.clone.as_ref().filter(|clone| clone.is_certain() && now - clone.last < CLONE_REPORTED_FOR);
         StoreHealth {
             connected: track.streams > 0,
             heard_ms_ago: track.heard.map(|heard| ms_between(heard, now)),
@@ -81,6 +116,8 @@ impl Tracker {
             disk_reserve_bytes: health.disk_reserve_bytes,
             replicas: health.replicas.clone(),
             damage: health.damage.clone(),
+            round_trips: health.round_trips.clone(),
+            clone_addr: clone.map(|clone| clone.addr.clone()).unwrap_or_default(),
             process: health.process.clone(),
             ..unheard
         }

@@ -86,6 +86,7 @@ struct TrackedStore {
     /// The ids of this store's replicas that hold no data of their group yet.
     blank: BTreeSet<ReplicaId>,
     health: HealthSample,
+    clone: Option<health::SeenClone>,
 }
 
 #[derive(Debug)]
@@ -336,7 +337,9 @@ impl Tracker {
         if !report.is_leader {
             return is_known && self.leaders.remove(&group).is_some();
         }
-        if !is_known && known.is_some_and(|leader| leader.term > report.term) {
+        // A silent leader's term does not count, because the others may have gone on from older copies.
+        let is_heard = self.leaders.get(&group).is_some_and(|(_, heard)| now - *heard < self.silence);
+        if !is_known && is_heard && known.is_some_and(|leader| leader.term > report.term) {
             return false;
         }
         let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect();
@@ -397,6 +400,11 @@ impl Tracker {
         let healthy = self.stores.iter().filter(|(_, track)| track.is_fresh(now, self.silence));
         seen.zones.extend(healthy.map(|(&id, track)| (id, track.health.zone.clone())));
         self.observe_integrity(state, now, &mut seen);
+        for store in &seen.healthy_stores {
+            let trips = self.stores[store].health.round_trips.iter();
+            seen.round_trips_us
+                .extend(trips.map(|trip| ((*store, StoreId(trip.store_id)), trip.duration_us)));
+        }
         seen.loads = self.observe_loads(now);
         seen.long_retired = self.retired.observe(state, now);
         seen.proxies_version =

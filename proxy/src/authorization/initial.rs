@@ -19,6 +19,7 @@ use topology::Users;
 use super::{UserEdit, UserEditor};
 use crate::{
     cluster::Cluster,
+    settings::{Number, Settings},
     users::{
         ConfiguredPassword::{Differs, Pending, Settled},
         UserTable,
@@ -36,21 +37,24 @@ const NAMES_LOGGED: usize = 20;
 pub fn initial_users(
     file: Option<&str>,
     listed: &[String],
-    password: &[u8],
+    settings: &Settings,
 ) -> anyhow::Result<BTreeMap<Bytes, User>> {
+    let password = &settings.initial_password();
+    let channels =
+        if settings.number(Number::AclPubsubDefault) == 0 { Channels::None } else { Channels::All };
     let mut users = BTreeMap::new();
     if let Some(path) = file {
         let content = std::fs::read(path).map_err(|error| {
             anyhow!("aclfile: cannot read {path} ({error}): check the path and the file's permissions")
         })?;
-        let read = acl::file::parse(path, &content, Channels::None);
+        let read = acl::file::parse(path, &content, channels);
         let read = read.map_err(|errors| anyhow!("aclfile: {}", String::from_utf8_lossy(&errors)))?;
         users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
     }
     if !listed.is_empty() {
         ensure!(file.is_none(), "acl_users: `aclfile` defines the users too: keep one of the two");
         let content: String = listed.iter().map(|user| format!("user {user}\n")).collect();
-        let read = acl::file::parse("user", content.as_bytes(), Channels::None);
+        let read = acl::file::parse("user", content.as_bytes(), channels);
         let read = read.map_err(|errors| anyhow!("acl_users: {}", String::from_utf8_lossy(&errors)))?;
         users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
     }

@@ -348,6 +348,11 @@ impl ClientInfo {
         line
     }
 
+    /// Returns the milliseconds since the client was last active, even if it is blocked or subscribed.
+    pub fn silent_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.active_ms.load(Relaxed))
+    }
+
     pub fn flag_letters(&self) -> String {
         let set = |flag: &AtomicBool| flag.load(Relaxed);
         let known = [

@@ -39,6 +39,7 @@ pub fn details(options: &Options, [plain, tls, sentinel]: [Option<SocketAddr>; 3
         tls_port: if options.plain_listener_tls == PortTls::No { port(tls, 0) } else { plain_port },
         sentinel_port: port(sentinel, options.announce_sentinel_port),
         local_storage: options.local_storage.clone(),
+        lacks_cluster_listener: options.listen.is_empty(),
         settings: options.cluster_settings(),
     }
 }

@@ -43,8 +43,8 @@ use daemon::{
 use resp::{Reply, number::parse_i64};
 use tokio::time::{Instant, timeout_at};
 use topology::{
-    BackupRequest, Backups, Change, ClusterState, Command, Feature, LibraryChange, Proxy, ProxyId, Setting,
-    Settings, Slot, SlotMark, UsersChange, Version, slot_of, view::View,
+    BackupRequest, Backups, Change, ClusterState, Command, Feature, HandOver, LibraryChange, Proxy, ProxyId,
+    Setting, Settings, Slot, SlotMark, UsersChange, Version, slot_of, view::View,
 };
 
 pub use self::{
@@ -227,6 +227,27 @@ impl Cluster {
         self.meta.set(&command).await.map(drop)
     }
 
+    /// Passes on to all proxies what CONFIG SET has changed in `settings`.
+    pub async fn share(&self, settings: &crate::settings::Settings) -> Result<(), Reply> {
+        settings
+            .share(async |values| {
+                let version = self.meta.set(&Command::SetParameters { values }).await?;
+                self.reached(version, Instant::now() + LEASE_WAIT).await
+            })
+            .await
+    }
+
+    /// Asks the storage node that leads the first group to hand over, for SENTINEL FAILOVER.
+    pub async fn fail_over(&self, contacts: &Contacts) -> Result<(), Reply> {
+        let routes = self.routes();
+        let first = routes.state.groups.iter().next().filter(|(_, group)| group.replicas.len() > 1);
+        let (group, _) = first.ok_or_else(|| Reply::error("NOGOODSLAVE No suitable replica to promote"))?;
+        let store =
+            contacts.leader_of(*group).ok_or_else(|| Reply::error("INPROG Failover already in progress"))?;
+        let request = HandOver { store, should_lead: false, time_ms: self.env.clock.now_ms() };
+        self.meta.set(&Command::HandOverLeaders(request)).await.map(drop)
+    }
+
     /// Tells the other proxies that this one is about to stop, so that they name another master. Gives up soon,
     /// because they also notice by themselves.
     pub async fn withdraw(&self) {
@@ -242,10 +263,21 @@ impl Cluster {
 
     /// Returns the proxies as a Sentinel client with or without TLS sees them, or `None` if there is no
     /// master to name.
-    pub fn sentinel_view(&self, contacts: &Contacts, uses_tls: bool) -> Option<SentinelView> {
+    pub fn sentinel_view(
+        &self,
+        contacts: &Contacts,
+        settings: &crate::settings::Settings,
+        uses_tls: bool,
+    ) -> Option<SentinelView> {
         let routes = self.topologies.newest().last_known()?;
         let leader = routes.state.groups.keys().next().and_then(|group| contacts.leader_of(*group));
-        SentinelView::of(&routes.state, (&self.myself.id, &self.myself.proxy), leader, uses_tls)
+        SentinelView::of(
+            &routes.state,
+            (&self.myself.id, &self.myself.proxy),
+            leader,
+            uses_tls,
+            settings.sentinel_cluster_replicas,
+        )
     }
 
     /// Returns the state of backups from the newest known cluster state, or `None` if there is no archive.
@@ -343,7 +375,9 @@ impl Cluster {
     /// listener it is always a master without replicas.
     pub fn role(&self, listener: ListenerKind) -> Role {
         let newest = self.topologies.newest();
-        let role = Role::of(&self.myself.view(&newest.routes.state));
+        let followers =
+            newest.routes.state.groups.values().map(|group| group.replicas.len().saturating_sub(1)).min();
+        let role = Role::of(&self.myself.view(&newest.routes.state), followers.unwrap_or(usize::MAX));
         if listener == ListenerKind::Plain { role.standalone() } else { role }
     }
 

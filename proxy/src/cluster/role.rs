@@ -22,11 +22,14 @@ enum Position {
 type Address = (String, u16);
 
 impl Role {
-    pub fn of(view: &View<'_>) -> Self {
+    /// Returns the role in a view. It has no more replicas than the groups have `followers`, because clients WAIT for all.
+    pub fn of(view: &View<'_>, followers: usize) -> Self {
         let address = |node: &Node<'_>| (node.host.to_owned(), node.port);
         let position = match view.my_master() {
             Some(master) => Position::ReplicaOf(address(master)),
-            None => Position::Master { replicas: view.my_replicas().into_iter().map(address).collect() },
+            None => Position::Master {
+                replicas: view.my_replicas().into_iter().take(followers).map(address).collect(),
+            },
         };
         Self { position, id: view.my_shard_id(), version: view.version().0 }
     }

@@ -31,13 +31,17 @@ impl SentinelView {
         myself: (&ProxyId, &Proxy),
         leader: Option<StoreId>,
         uses_tls: bool,
+        names_cluster_replicas: bool,
     ) -> Option<Self> {
         let realm = state.proxies.get(myself.0).map_or(0, |own| own.realm);
         let is_whole = state.announces_one_master();
         let plain_port = |proxy: &Proxy| {
             let (plain, tls) = (proxy.details.plain_port, proxy.details.tls_port);
             let ports = if uses_tls { [tls, plain] } else { [plain, tls] };
-            ports.into_iter().find(|port| *port != 0).or(is_whole.then_some(proxy.announce_port))
+            ports
+                .into_iter()
+                .find(|port| *port != 0)
+                .or((is_whole && proxy.announce_port != 0).then_some(proxy.announce_port))
         };
         let endpoint = |(id, proxy): (&ProxyId, &Proxy), port: Option<u16>| {
             Some(Endpoint { id: id.clone(), host: proxy.announce_host.clone(), port: port? })
@@ -54,8 +58,13 @@ impl SentinelView {
                 .filter(|(id, proxy)| *id != own && proxy.is_available() && is_known(proxy));
             others.collect::<Vec<_>>()
         };
-        // Some clients check that a replica calls itself one, which only the cluster listener does.
-        let replica_port = |proxy: &Proxy| match is_whole && proxy.master_id.is_some() && !uses_tls {
+        // One replica in cluster mode turns some clients into cluster clients. Others check that a replica calls itself
+        // one, which only the cluster listener does.
+        let replica_port = |proxy: &Proxy| match names_cluster_replicas
+            && is_whole
+            && proxy.master_id.is_some()
+            && !uses_tls
+        {
             true => Some(proxy.announce_port),
             false => plain_port(proxy),
         };

@@ -1,8 +1,10 @@
 //! The checks that every request passes before it runs: arity, ACL, the client's mode, BUSY and CLIENT PAUSE.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use commands::{CommandError, Id, Kind, Spec, flags::flag};
 use resp::Reply;
-use topology::slot_of;
+use topology::{namespace::CONVERTER, slot_of};
 
 use crate::{
     clients::{Keyspace, ListenerKind, pause::replicates},
@@ -25,6 +27,9 @@ pub fn admit(ctx: &ClientContext, argv: &[&[u8]]) -> Result<&'static Spec, Reply
         ctx.check_permissions(spec, args)?;
     }
     check_users_are_known(ctx, spec)?;
+    if ctx.worker.shared.is_converting.load(Relaxed) {
+        check_conversion(ctx, spec, args)?;
+    }
     if ctx.session.keyspace == Keyspace::Announced {
         spec.check_one_database(args)?;
     }
@@ -49,8 +54,12 @@ fn admit_to_sentinel(ctx: &ClientContext, spec: &'static Spec, argv: &[&[u8]]) -
     if !sentinel::has_command(spec) {
         return Err(CommandError::unknown_command(argv[0], &argv[1..]).into());
     }
-    if ctx.session.access.is_restricted && !sentinel::is_open(ctx) {
+    let concerns_others = sentinel::concerns_others(spec, &argv[1..]);
+    if ctx.session.access.is_restricted && (concerns_others || !sentinel::is_open(ctx)) {
         ctx.check_permissions(spec, &argv[1..])?;
+    }
+    if concerns_others {
+        require_known_users(ctx)?;
     }
     if ctx.is_in_subscriber_mode() { check_subscriber_mode(spec) } else { Ok(()) }
 }
@@ -62,11 +71,30 @@ fn check_users_are_known(ctx: &ClientContext, spec: &Spec) -> Result<(), Reply> 
     if !concerns_others || !matches!(spec.kind, Kind::Local) {
         return Ok(());
     }
+    require_known_users(ctx)
+}
+
+fn require_known_users(ctx: &ClientContext) -> Result<(), Reply> {
     // Check in this order: by the time the users are known, clients that lack a required password have been
     // killed.
     match ctx.worker.shared.users.are_known() && !ctx.conn.info.is_killed() {
         true => Ok(()),
         false => Err(Reply::error("LOADING Miraft has not heard from its meta service yet")),
+    }
+}
+
+/// Refuses a command on the hash that is becoming a namespace, unless the client is the one that converts it.
+fn check_conversion(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+    let routes = ctx.worker.cluster.routes();
+    let is_meant =
+        |key: &String| spec.id == Id::Swapdb || spec.key_positions(args).any(|at| args[at] == key.as_bytes());
+    match routes.state.converting.as_ref().is_some_and(is_meant)
+        && ctx.conn.info.names.lock().name != CONVERTER
+    {
+        true => Err(Reply::error(
+            "TRYAGAIN A hash is becoming a namespace, until `miraft cluster namespaces add --convert` has finished",
+        )),
+        false => Ok(()),
     }
 }
 

@@ -23,6 +23,20 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
         ctx.session.closing = true;
         return Execution::Done;
     }
+    let renamed: Vec<&[u8]>;
+    let renames = &ctx.worker.shared.settings.renames;
+    let argv = match (!renames.is_empty()).then(|| renames.original(argv[0])) {
+        Some(Some(name)) if name != argv[0] => {
+            renamed = [&[name], &argv[1..]].concat();
+            &renamed
+        }
+        Some(None) => {
+            refuse(ctx, None, &CommandError::unknown_command(argv[0], &argv[1..]).into());
+            ctx.session.command_ended(None);
+            return Execution::Done;
+        }
+        _ => argv,
+    };
     ctx.follow_announcement();
     if let Some(execution) = forward::await_announcement(ctx, argv) {
         return execution;

@@ -2,7 +2,7 @@
 
 use acl::Denial;
 use bytes::Bytes;
-use commands::{GroupCommand, Spec};
+use commands::{CommandError, GroupCommand, Id, Spec};
 use resp::Reply;
 
 use super::ClientContext;
@@ -58,6 +58,10 @@ impl ClientContext {
         let denial = match self.session.access.check(db, spec, args) {
             Ok(()) => return Ok(()),
             Err(Refusal::NoAuth) => return Err(Reply::error(authorization::NOAUTH)),
+            // Libraries try this at each connection. Redis lacks it, and so logs no denial.
+            Err(_) if spec.id == Id::ClientMaintNotifications => {
+                return Err(CommandError::Subcommand { container: "client", name: args[0].to_vec() }.into());
+            }
             Err(Refusal::Denied(denial)) => denial,
         };
         let context = if self.session.transaction.is_some() { Context::Multi } else { Context::Toplevel };
@@ -89,8 +93,9 @@ impl ClientContext {
     /// user is unrestricted or the command is no script.
     pub fn script_user(&self, spec: &Spec) -> Option<Bytes> {
         let is_script = matches!(spec.group_command(), Some(GroupCommand::Script(_)));
-        let access = &self.session.access;
-        (is_script && access.is_restricted).then(|| access.account().for_scripts())
+        let (access, renames) = (&self.session.access, &self.worker.shared.settings.renames);
+        (is_script && (access.is_restricted || !renames.is_empty()))
+            .then(|| access.account().for_scripts(renames))
     }
 
     fn deny(&self, denial: Denial, context: Context, spec: &Spec, args: &[&[u8]]) -> Reply {

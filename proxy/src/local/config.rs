@@ -1,23 +1,27 @@
 //! Executes CONFIG GET, CONFIG SET and CONFIG REWRITE.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use commands::{Spec, glob};
 use resp::Reply;
-use topology::Setting;
+use topology::{Feature, Setting};
 
 use super::Outcome;
 use crate::{
     authorization::{UserEdit, UserEditor},
     clients::{Keyspace, ListenerKind},
+    cluster::Cluster,
     connection::{ClientContext, Connection},
     settings::{SetError, Settings, cluster_wide},
     users::UserTable,
-    worker::{Call, Shared},
+    worker::{Call, Shared, Worker},
 };
 
 const PASSWORD: &str = "requirepass";
+/// The longest wait of CONFIG SET for the other proxies, and the pause between two attempts to reach them.
+const SHARE_WAIT: Duration = Duration::from_secs(5);
+const SHARE_PAUSE: Duration = Duration::from_secs(1);
 
 pub fn get(ctx: &ClientContext, args: &[&[u8]]) -> Reply {
     let patterns = &args[1..];
@@ -111,6 +115,13 @@ impl ConfigChange {
         editor.change(require).await
     }
 
+    /// Has the changed parameters sent to the other proxies. Returns true if a reply should wait for that.
+    fn pass_on(&self, Worker { shared, cluster, .. }: &Worker) -> bool {
+        cluster.routes().state.allows(Feature::Parameters)
+            && shared.settings.mark_unsent(self.local.iter().map(|(name, _)| name.as_str()))
+            && cluster.topologies().fresh().is_some()
+    }
+
     fn undo(&self, settings: &Settings) {
         for (name, old) in self.local.iter().rev() {
             // Restoring the previous value cannot fail, because it was valid before.
@@ -125,19 +136,35 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(changed) => changed,
         Err(refusal) => return ctx.reply(&refusal),
     };
-    if !changed.is_cluster_wide() {
+    if !changed.is_cluster_wide() && !changed.pass_on(&ctx.worker) {
         return ctx.reply(&Reply::OK);
     }
     let conn = ctx.conn.clone();
     ctx.reply_async(call, async move {
-        match changed.apply_cluster_wide(&conn, call.spec).await {
-            Ok(()) => Reply::OK,
-            Err(error) => {
-                changed.undo(&conn.worker.shared.settings);
-                error
-            }
+        let Worker { shared, cluster, .. } = &*conn.worker;
+        if let Err(error) = changed.apply_cluster_wide(&conn, call.spec).await {
+            changed.undo(&shared.settings);
+            return error;
         }
+        if !changed.is_cluster_wide() || changed.pass_on(&conn.worker) {
+            // After a failure, `keep_sharing` goes on.
+            let _ = tokio::time::timeout(SHARE_WAIT, cluster.share(&shared.settings)).await;
+        }
+        Reply::OK
     });
+}
+
+/// Sends the parameters that were set in a transaction or without meta to the other proxies. Never returns.
+pub async fn keep_sharing(shared: Arc<Shared>, cluster: Cluster) {
+    loop {
+        shared.settings.marked().await;
+        while cluster.routes().state.allows(Feature::Parameters)
+            && cluster.share(&shared.settings).await.is_err()
+        {
+            tracing::warn!("a CONFIG SET holds only on this proxy, until meta answers");
+            tokio::time::sleep(SHARE_PAUSE).await;
+        }
+    }
 }
 
 /// Executes CONFIG SET inside a transaction, where cluster-wide parameters are refused.
@@ -148,6 +175,7 @@ pub fn set_in_transaction(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
         let name = changed.cluster.first().map_or(PASSWORD, |setting| setting.show().0);
         return Err(refusal(name, SetError::Refused("not possible inside MULTI".to_owned())));
     }
+    changed.pass_on(&ctx.worker);
     Ok(Reply::OK)
 }
 

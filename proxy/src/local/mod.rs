@@ -6,7 +6,7 @@ mod asynchronous;
 mod client;
 mod client_filter;
 mod cluster;
-mod config;
+pub mod config;
 mod connection;
 mod function;
 mod hot_keys;

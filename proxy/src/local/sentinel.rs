@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use commands::{CommandError, Id, Spec};
+use commands::{CommandError, Id, Spec, flags::flag};
 use resp::Reply;
 use tokio::time::timeout;
 
-use super::{Outcome, immediate, reply_at_once};
+use super::{Outcome, immediate, is, reply_at_once};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::{Cluster, Endpoint, SentinelView},
@@ -22,7 +22,7 @@ use crate::{
 /// The longest time for which a reply waits for an election. Clients commonly give a Sentinel a second.
 const ELECTION_WAIT: Duration = Duration::from_millis(900);
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
-const HELP: [&str; 8] = [
+const HELP: [&str; 9] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
     "GET-MASTER-ADDR-BY-NAME <name>: the host and port of the proxy next to the leader.",
     "MASTERS: the state of that proxy, as the only master.",
@@ -30,16 +30,26 @@ const HELP: [&str; 8] = [
     "REPLICAS <name>: the other proxies.",
     "SENTINELS <name>: the other proxies, as Sentinels.",
     "CKQUORUM <name>: OK if this proxy reaches the leaders.",
+    "FAILOVER <name>: the storage node next to the master leads no group for five minutes.",
     "MYID: the id of this proxy.",
 ];
 
-/// Returns true if the Sentinel listener has the command. None of them touches keys or other clients.
+/// Returns true if the Sentinel listener has the command. None of them touches keys.
 pub fn has_command(spec: &Spec) -> bool {
     use Id::*;
-    spec.container() == "command"
+    ["command", "client"].contains(&spec.container())
         || matches!(spec.id, Sentinel | Ping | Info | Role | Auth | Hello | Quit | Reset | AclWhoami)
         || matches!(spec.id, Subscribe | Unsubscribe | Psubscribe | Punsubscribe)
-        || matches!(spec.id, ClientId | ClientGetname | ClientSetname | ClientSetinfo | ClientInfo)
+}
+
+/// Returns true if a command of the Sentinel listener shows or changes more than its own connection, and so always needs a login.
+pub fn concerns_others(spec: &Spec, args: &[&[u8]]) -> bool {
+    match spec.id {
+        Id::Sentinel => is(args[0], "FAILOVER"),
+        Id::ClientTracking => args.iter().any(|arg| is(arg, "BCAST") || is(arg, "REDIRECT")),
+        Id::ClientNoEvict => false,
+        _ => spec.flags.has(flag::ADMIN),
+    }
 }
 
 /// Returns true if the client uses a Sentinel listener that asks for no login.
@@ -59,7 +69,11 @@ struct Sentinel<'a> {
 impl<'a> Sentinel<'a> {
     fn of(ctx: &'a ClientContext) -> Self {
         let shared = &ctx.worker.shared;
-        let view = ctx.worker.cluster.sentinel_view(&shared.contacts, ctx.conn.info.uses_tls.load(Relaxed));
+        let view = ctx.worker.cluster.sentinel_view(
+            &shared.contacts,
+            &shared.settings,
+            ctx.conn.info.uses_tls.load(Relaxed),
+        );
         Self { name: &shared.settings.sentinel_name, view, is_down: shared.contacts.is_cut_off() }
     }
 
@@ -153,6 +167,14 @@ fn quorum(view: &SentinelView) -> usize {
 /// for seconds before it asks again.
 pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let contacts = ctx.worker.shared.contacts.clone();
+    if let [word, name] = args
+        && is(word, "FAILOVER")
+        && Sentinel::of(ctx).named(name).is_ok()
+    {
+        let cluster = ctx.worker.cluster.clone();
+        ctx.reply_async(call, async move { cluster.fail_over(&contacts).await.err().unwrap_or(Reply::OK) });
+        return;
+    }
     if !contacts.is_broken() {
         return reply_at_once(ctx, args, call.spec);
     }
@@ -182,7 +204,11 @@ pub fn run(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
         ("ckquorum", [name]) => sentinel.check_quorum(sentinel.named(name)?)?,
         ("myid", []) => Reply::bulk(sentinel.named(sentinel.name.as_bytes())?.myself.as_str()),
         ("help", []) => Reply::Array(HELP.map(Reply::Simple).into()),
-        ("failover" | "monitor" | "remove" | "reset" | "set" | "config" | "flushconfig", _) => {
+        ("failover", [name]) => {
+            sentinel.named(name)?;
+            return Err(Reply::error("ERR SENTINEL FAILOVER is not possible inside MULTI"));
+        }
+        ("monitor" | "remove" | "reset" | "set" | "config" | "flushconfig", _) => {
             return Err(Reply::error(format!(
                 "ERR SENTINEL {} is not available: the cluster finds its nodes and fails over by itself",
                 subcommand.to_uppercase()
@@ -227,7 +253,9 @@ pub async fn announce_switches(shared: Arc<Shared>, cluster: Cluster) {
     let mut named: [Option<Endpoint>; 2] = [None, None];
     loop {
         for (uses_tls, named) in [false, true].into_iter().zip(&mut named) {
-            let Some(new) = cluster.sentinel_view(&shared.contacts, uses_tls).map(|view| view.master) else {
+            let Some(new) =
+                cluster.sentinel_view(&shared.contacts, &shared.settings, uses_tls).map(|view| view.master)
+            else {
                 continue;
             };
             let Some(old) = named.replace(new.clone()).filter(|old| *old != new) else { continue };

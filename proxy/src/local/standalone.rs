@@ -6,6 +6,24 @@ use resp::Reply;
 use super::{Outcome, integer, is, syntax_error};
 use crate::clients::Keyspace;
 
+/// The names of the modules whose commands are built in, and the version whose replies these follow.
+pub const MODULES: [&str; 2] = ["ReJSON", "bf"];
+pub const MODULE_VERSION: i64 = 80_800;
+
+/// Executes MODULE LIST, in which tools look before they use JSON or Bloom filters.
+pub fn module_list() -> Reply {
+    let module = |name: &str| {
+        let fields = [
+            ("name", Reply::bulk(name)),
+            ("ver", Reply::Int(MODULE_VERSION)),
+            ("path", Reply::bulk("")),
+            ("args", Reply::Array(Vec::new())),
+        ];
+        Reply::Map(fields.map(|(field, value)| (Reply::bulk(field), value)).into())
+    };
+    Reply::Array(MODULES.map(module).into())
+}
+
 /// Executes BGREWRITEAOF, which does nothing because there is no append-only file.
 pub fn rewrite_log() -> Reply {
     Reply::Simple("Background append only file rewriting started")

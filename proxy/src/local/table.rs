@@ -210,7 +210,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Debug => Immediate(|_, _| Err(CommandError::DebugDisabled.into())),
         Failover => Immediate(|_, _| Err(standalone::not_allowed("FAILOVER"))),
         Lolwut => Immediate(|ctx, args| standalone::lolwut(&ctx.worker.shared.settings.version, args)),
-        ModuleList => Immediate(|_, _| Ok(Reply::Array(Vec::new()))),
+        ModuleList => Immediate(|_, _| Ok(standalone::module_list())),
         ModuleLoad | ModuleLoadex | ModuleUnload => {
             Immediate(|_, _| Err(Reply::error("ERR modules cannot be loaded here")))
         }

@@ -1,27 +1,68 @@
-//! Reports the proxy's figures, most used keys and slowest commands to the meta nodes, for the console.
+//! Reports the proxy's figures, clients, most used keys and slowest commands to the meta nodes, for the console.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use commands::{flags::flag, table};
 use daemon::meta_client::{MetaClient, Reporter};
-use proto::v1::{ActivityReport, Figures, Latencies, activity_report::Node};
+use proto::v1::{ActivityReport, ClientSet, Figures, Latencies, activity_report::Node};
 use topology::ProxyId;
 
 use crate::worker::Shared;
 
+/// The most sets of clients in a report, and the bytes that are kept of their names.
+const CLIENT_SETS_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 128;
+
 /// Sends reports until it is dropped.
 pub async fn report(shared: Arc<Shared>, meta: MetaClient, id: ProxyId) {
     let (stats, mut reporter) = (&shared.stats, Reporter::new(meta));
+    let mut is_watched = false;
     loop {
         let elapsed = reporter.due().await;
         let report = ActivityReport {
             node: Some(Node::ProxyId(id.to_string())),
             hot_keys: stats.key_rates.take(elapsed),
             slow: stats.slowest.take(),
+            clients: if is_watched { clients(&shared, &id) } else { Vec::new() },
             ..ActivityReport::default()
         };
-        reporter.send(report, totals(&shared)).await;
+        is_watched = reporter.send(report, totals(&shared)).await;
     }
+}
+
+/// Returns the largest sets of similar connections.
+fn clients(shared: &Shared, id: &ProxyId) -> Vec<ClientSet> {
+    let (mut sets, now_ms) = (BTreeMap::new(), shared.now_ms());
+    for client in shared.clients.all() {
+        let (names, last) =
+            (client.names.lock().clone(), (client.silent_ms(now_ms) / 1000, *client.last_command.lock()));
+        let key = (
+            client.peer.ip().to_canonical(),
+            [client.login.account().name.clone(), names.name, names.lib_name, names.lib_ver],
+        );
+        let (count, newest) = sets.entry(key).or_insert((0, last));
+        (*count, *newest) = (*count + 1, last.min(*newest));
+    }
+    let mut sets = Vec::from_iter(sets);
+    sets.sort_by_key(|(_, (count, last))| (Reverse(*count), *last));
+    sets.into_iter()
+        .take(CLIENT_SETS_MAX)
+        .map(|((host, names), (connections, (idle_s, command)))| {
+            let [user, name, library, version] =
+                names.map(|name| name[..name.len().min(NAME_BYTES_MAX)].escape_ascii().to_string());
+            let library = format!("{library} {version}").trim().to_owned();
+            ClientSet {
+                proxy_id: id.to_string(),
+                host: host.to_string(),
+                user,
+                name,
+                library,
+                connections,
+                idle_s,
+                command: command.to_owned(),
+            }
+        })
+        .collect()
 }
 
 fn totals(shared: &Shared) -> Figures {
@@ -33,9 +74,17 @@ fn totals(shared: &Shared) -> Figures {
     {
         durations.buckets().for_each(|(duration_us, count)| latencies.record(duration_us, count));
     }
+    let calls = table::all()
+        .map(|spec| (spec, shared.stats.command_total(spec)))
+        .filter(|(_, total)| total.calls > total.failed);
+    let errors = shared.stats.errors();
     Figures {
+        by_command: calls
+            .map(|(spec, total)| (spec.full_name.to_owned(), total.calls - total.failed))
+            .collect(),
+        by_error: errors.by_code,
         commands: shared.stats.total(|counters| &counters.commands),
-        errors: shared.stats.errors().total,
+        errors: errors.total,
         latencies: Some(latencies),
         clients: shared.clients.len() as u64,
         ..Figures::default()

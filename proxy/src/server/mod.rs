@@ -57,6 +57,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The addresses that a proxy listens on.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
+    /// The cluster listener, or without one the plain listener.
     pub cluster: SocketAddr,
     pub plain: Option<SocketAddr>,
     /// The plain listener's separate port for TLS.
@@ -98,19 +99,19 @@ async fn run_until_stopped(
     // The link and the commands that change the cluster share one client, so all of them learn when meta's
     // addresses change.
     let meta = MetaClient::new(env.clone(), options.meta.clone());
-    let users = authorization::initial_users(
-        options.aclfile.as_deref(),
-        &options.acl_users,
-        &shared.settings.initial_password(),
-    )?;
+    let users =
+        authorization::initial_users(options.aclfile.as_deref(), &options.acl_users, &shared.settings)?;
     let has_users = !users.is_empty();
     let rules = users.iter().map(|(name, user)| (acl::latin1(name), acl::latin1(&user.stored())));
-    let configured =
-        proto::v1::ConfiguredUsers { rules: rules.collect(), is_shared: options.shared_configuration };
+    let configured = proto::v1::ConfiguredUsers {
+        rules: rules.collect(),
+        is_shared: options.shared_configuration,
+        parameters: shared.settings.configured().collect(),
+    };
     shared.users.install_initial(users);
     let on_state = {
         let shared = shared.clone();
-        Box::new(move |state: &ClusterState| authorization::update(&shared, &state.users))
+        Box::new(move |state: &ClusterState| follow_state(&shared, state))
     };
     let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), configured, on_state);
     spawn_local(keep_link);
@@ -138,6 +139,7 @@ async fn run_until_stopped(
     if has_users {
         spawn_local(authorization::store_initial_users(shared.clone(), cluster.clone()));
     }
+    spawn_local(crate::local::config::keep_sharing(shared.clone(), cluster.clone()));
     spawn_local(sentinel::announce_switches(shared.clone(), cluster.clone()));
     spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
     spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
@@ -169,7 +171,7 @@ async fn run_until_stopped(
     stop.cancelled().await;
     cluster.withdraw().await;
     let noticed_at = tokio::time::Instant::now() + READINESS_GRACE;
-    moving::send_clients_away(&shared, &cluster).await;
+    moving::send_clients_away(&shared, &cluster, options.moving_names_address).await;
     if addresses.http.is_some_and(|at| !at.ip().is_loopback()) || env.parts.is_public() {
         tracing::info!(
             "shutting down: still accepting clients for {} s, until load balancers have noticed",
@@ -182,6 +184,16 @@ async fn run_until_stopped(
     // Each worker holds a sender until it exits, so this waits for all workers.
     while endings.recv().await.is_some() {}
     Ok(())
+}
+
+/// Applies the parameters and the users of a new cluster state. Returns true if the configured password is not in force.
+fn follow_state(shared: &Shared, state: &ClusterState) -> bool {
+    shared.is_converting.store(state.converting.is_some(), std::sync::atomic::Ordering::Relaxed);
+    if shared.settings.follow(&state.parameters) {
+        shared.tracking.trim();
+        shared.clients.wake_all();
+    }
+    authorization::update(shared, &state.users)
 }
 
 /// The inputs needed to start a worker.

@@ -1,4 +1,4 @@
-//! Tells clients that asked for it with CLIENT MAINT_NOTIFICATIONS where to go before this proxy stops.
+//! Tells clients that asked for it with CLIENT MAINT_NOTIFICATIONS that this proxy stops.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,9 +16,11 @@ const GRACE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The seconds for which a client should stay away from this proxy's address.
 const AWAY_S: i64 = 60;
+/// The seconds in a message without an address. Clients connect again after half of them.
+const LEFT_S: i64 = 2;
 
 /// Sends the push message MOVING, and waits until those clients have left. Returns at once if none can be told.
-pub async fn send_clients_away(shared: &Shared, cluster: &Cluster) {
+pub async fn send_clients_away(shared: &Shared, cluster: &Cluster, names_address: bool) {
     let (deadline, mut told) = (Instant::now() + GRACE, BTreeSet::new());
     // Clients ignore a message whose number they have seen.
     let number = (shared.env.clock.now_ms() / 1000).cast_signed();
@@ -28,10 +30,13 @@ pub async fn send_clients_away(shared: &Shared, cluster: &Cluster) {
             let Some(address) = cluster.successor(&client) else { continue };
             let subscriber = Subscriber::new(client);
             if subscriber.is_resp3() {
-                let address =
-                    if notice == MovingNotice::WithAddress { Reply::bulk(address) } else { Reply::Null };
+                let (seconds, address) = if names_address && notice == MovingNotice::WithAddress {
+                    (AWAY_S, Reply::bulk(address))
+                } else {
+                    (LEFT_S, Reply::Null)
+                };
                 let (push, mut bytes) = (
-                    vec![Reply::bulk("MOVING"), Reply::Int(number), Reply::Int(AWAY_S), address],
+                    vec![Reply::bulk("MOVING"), Reply::Int(number), Reply::Int(seconds), address],
                     Vec::new(),
                 );
                 resp::encode(&Reply::Push(push), Protocol::Resp3, &mut bytes);

@@ -1,6 +1,6 @@
 //! The parameters of CONFIG GET and CONFIG SET, under Redis's names.
 //!
-//! There are four kinds: parameters that take effect in this proxy; those of the whole cluster; parameters that are
+//! There are four kinds: parameters that take effect in proxies; those of the whole cluster; parameters that are
 //! stored but ignored, because Redis clients and tools set them; and fixed parameters, which accept only their
 //! current value.
 
@@ -8,6 +8,7 @@ pub mod cluster_wide;
 mod encoding_limits;
 mod file;
 mod parameters;
+mod shared;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use self::{
 use crate::{
     clients::OutputLimits,
     options::{Moved, Options},
+    renames::Renames,
     stats::Percentiles,
 };
 
@@ -127,6 +129,10 @@ pub struct Settings {
     pub sentinel_name: String,
     /// True if clients of the Sentinel listener must log in.
     pub sentinel_auth: bool,
+    /// True if Sentinel clients are told of cluster listeners as the replicas.
+    pub sentinel_cluster_replicas: bool,
+    pub renames: Renames,
+    sharing: shared::Sharing,
 }
 
 impl Settings {
@@ -152,6 +158,10 @@ impl Settings {
             version: options.announce_version.clone(),
             sentinel_name: options.sentinel_name.clone(),
             sentinel_auth: options.sentinel_auth,
+            sentinel_cluster_replicas: options.sentinel_cluster_replicas,
+            // The check of the options has reported any refusal.
+            renames: Renames::parse(&options.rename_commands).unwrap_or_default(),
+            sharing: shared::Sharing::default(),
         };
         for (number, value) in [
             (Number::MaxClients, i64::from(options.maxclients)),
@@ -310,6 +320,14 @@ impl Settings {
             Kind::Number(number, min, max, with_units) => {
                 self.atomic(number).store(parse_number(value, min, max, with_units)?, Relaxed);
             }
+            Kind::EncodingLimit(at) if LIMITS[at].is_fraction => {
+                let fraction =
+                    parse_line(value)?.parse().ok().filter(|number: &f64| *number > 0.0 && *number < 1.0);
+                self.encoding_limits.set(
+                    at,
+                    fraction.ok_or_else(|| refused("argument must be between 0 and 1"))?.to_bits() as i64,
+                );
+            }
             Kind::EncodingLimit(at) => {
                 let Limit { min, max, is_memory, .. } = LIMITS[at];
                 self.encoding_limits.set(at, parse_number(value, min, max, is_memory)?);
@@ -335,13 +353,18 @@ impl Settings {
             }
             Kind::IgnoredNumber(_, min, max, with_units) => {
                 let number = parse_number(value, min, max, with_units)?;
+                if parameter.name.ends_with("-to-write") && number > 1 {
+                    return Err(immutable(parameters::MAJORITY));
+                }
                 if parameter.name == "array-slice-size" && number.count_ones() != 1 {
                     return Err(refused("array-slice-size must be a power of two"));
                 }
                 self.store_ignored(parameter.name, number.to_string());
             }
+            Kind::IgnoredText(_) => self.store_ignored(parameter.name, parse_line(value)?.to_owned()),
+            Kind::IgnoredSecret => {}
             Kind::SavePoints if are_save_points(value) => {
-                self.store_ignored(parameter.name, String::from_utf8_lossy(value).into_owned());
+                self.store_ignored(parameter.name, parse_line(value)?.to_owned());
             }
             Kind::SavePoints => return Err(refused("Invalid save parameters")),
             // The value is only checked here. The CONFIG command and the registration send it to meta.
@@ -368,6 +391,9 @@ impl Settings {
     fn value(&self, parameter: &Parameter) -> Bytes {
         match parameter.kind {
             Kind::Number(number, ..) => self.number(number).to_string().into(),
+            Kind::EncodingLimit(at) if LIMITS[at].is_fraction => {
+                f64::from_bits(self.encoding_limits.get(at) as u64).to_string().into()
+            }
             Kind::EncodingLimit(at) => self.encoding_limits.get(at).to_string().into(),
             Kind::Flag(number) => Bytes::from_static(if self.number(number) != 0 { b"yes" } else { b"no" }),
             Kind::Enum(number, words) => {
@@ -375,13 +401,14 @@ impl Settings {
                 Bytes::from_static(words.get(at).copied().unwrap_or_default().as_bytes())
             }
             // The password is never shown, and the CONFIG command fills in the cluster's values.
-            Kind::Password | Kind::ClusterWide => Bytes::new(),
+            Kind::Password | Kind::IgnoredSecret | Kind::ClusterWide => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
             Kind::Percentiles => self.percentiles.text().into(),
             Kind::Tls(parameter) => self.tls.value(parameter),
-            Kind::IgnoredFlag(default) | Kind::IgnoredEnum(default, _) | Kind::IgnoredNumber(default, ..) => {
-                self.ignored_value(parameter.name, default)
-            }
+            Kind::IgnoredFlag(default)
+            | Kind::IgnoredText(default)
+            | Kind::IgnoredEnum(default, _)
+            | Kind::IgnoredNumber(default, ..) => self.ignored_value(parameter.name, default),
             Kind::SavePoints => self.ignored_value(parameter.name, ""),
             Kind::Hostname => self.hostname.clone(),
             Kind::Zone => self.zone().into(),

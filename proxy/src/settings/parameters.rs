@@ -1,5 +1,7 @@
 //! The table of CONFIG parameters.
 
+use std::sync::LazyLock;
+
 use commands::limits::LIMITS;
 
 use super::{Number, tls::TlsParameter};
@@ -29,6 +31,10 @@ pub enum Kind {
     /// A number that is stored but has no effect; holds the default, the minimum, the maximum and whether it
     /// accepts memory units.
     IgnoredNumber(&'static str, i64, i64, bool),
+    /// A line of text that is stored but has no effect; holds the default.
+    IgnoredText(&'static str),
+    /// A password that has no effect, and is not stored.
+    IgnoredSecret,
     /// Redis's `save` schedule, which is stored but has no effect.
     SavePoints,
     /// The announced host name, which is registered with meta at start-up and cannot be changed.
@@ -46,7 +52,12 @@ impl Kind {
     pub fn is_ignored(self) -> bool {
         matches!(
             self,
-            Self::IgnoredFlag(_) | Self::IgnoredEnum(..) | Self::IgnoredNumber(..) | Self::SavePoints
+            Self::IgnoredFlag(_)
+                | Self::IgnoredEnum(..)
+                | Self::IgnoredNumber(..)
+                | Self::IgnoredText(_)
+                | Self::IgnoredSecret
+                | Self::SavePoints
         )
     }
 }
@@ -67,7 +78,7 @@ pub const INT_MAX: i64 = i32::MAX as i64;
 /// The values of `rdb-version`. With `auto`, an export has the oldest version that can store the data.
 pub const RDB_VERSIONS: &[&str] = &["auto", "10", "11", "12", "14", "80"];
 
-const MAJORITY: &str = "each write waits for a majority of the replicas";
+pub const MAJORITY: &str = "each write waits for a majority of the replicas";
 const NO_DUMPS: &str = "keys are in the data directories of the storage nodes, and there are no dump files";
 const READ_ONLY: &str = "replicas take writes from their leader only";
 
@@ -120,7 +131,7 @@ static PARAMETERS: &[Parameter] = &[
     // These configure Redis's dumps, append-only files and replication. They have no effect, because all data
     // goes through the Raft log.
     parameter("save", Kind::SavePoints),
-    parameter("appendonly", Kind::IgnoredFlag("no")),
+    parameter("appendonly", Kind::IgnoredFlag("yes")),
     parameter("appendfsync", Kind::IgnoredEnum("always", &["everysec", "always", "no"])),
     parameter("stop-writes-on-bgsave-error", Kind::IgnoredFlag("yes")),
     parameter("rdbcompression", Kind::IgnoredFlag("yes")),
@@ -133,13 +144,16 @@ static PARAMETERS: &[Parameter] = &[
     parameter("repl-backlog-ttl", Kind::IgnoredNumber("3600", 0, i64::MAX, false)),
     parameter("repl-ping-replica-period", Kind::IgnoredNumber("10", 1, INT_MAX, false)),
     parameter("repl-diskless-sync", Kind::IgnoredFlag("yes")),
-    // These are fixed, because a stricter value would not be enforced.
-    parameter("min-replicas-to-write", Kind::Fixed("0", MAJORITY)),
-    parameter("min-slaves-to-write", Kind::Fixed("0", MAJORITY)),
-    parameter("min-replicas-max-lag", Kind::Fixed("10", MAJORITY)),
-    parameter("min-slaves-max-lag", Kind::Fixed("10", MAJORITY)),
+    parameter("masterauth", Kind::IgnoredSecret),
+    parameter("primaryauth", Kind::IgnoredSecret),
+    // Each write waits for a majority, which includes one follower. A stricter value would not be enforced.
+    parameter("min-replicas-to-write", Kind::IgnoredNumber("0", 0, i64::MAX, false)),
+    parameter("min-slaves-to-write", Kind::IgnoredNumber("0", 0, i64::MAX, false)),
     // These tune internals of Redis that do not exist here, and have no effect.
     parameter("hz", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
+    parameter("maxmemory-clients", Kind::IgnoredText("0")),
+    parameter("oom-score-adj", Kind::IgnoredText("no")),
+    parameter("oom-score-adj-values", Kind::IgnoredText("0 200 800")),
     parameter("dynamic-hz", Kind::IgnoredFlag("yes")),
     parameter("array-slice-size", Kind::IgnoredNumber("4096", 256, 65536, false)),
     parameter("array-sparse-kmax", Kind::IgnoredNumber("10", 0, 256, false)),
@@ -168,6 +182,7 @@ static PARAMETERS: &[Parameter] = &[
         Kind::Fixed("1", "several announced masters have one database, as in Redis"),
     ),
     parameter("cluster-slot-stats-enabled", Kind::Fixed("no", "CLUSTER SLOT-STATS counts only keys")),
+    parameter("import-mode", Kind::Fixed("no", "keys always expire, also during `miraft import`")),
     parameter("daemonize", Kind::Fixed("no", "a proxy stays in the foreground")),
     parameter(
         "io-threads",
@@ -180,7 +195,46 @@ static PARAMETERS: &[Parameter] = &[
     parameter("client-output-buffer-limit", Kind::OutputLimits),
 ];
 
-/// Returns all parameters: the static table and the encoding limits.
+/// Further parameters of Redis and Valkey about mechanisms that Miraft lacks, with their defaults.
+const WITHOUT_EFFECT: &str = "\
+    active-defrag-cycle-max=25 active-defrag-cycle-min=1 active-defrag-cycle-us=500 \
+    active-defrag-ignore-bytes=104857600 active-defrag-max-scan-fields=1000 active-defrag-threshold-lower=10 \
+    active-defrag-threshold-upper=100 active-expire-effort=1 aof-load-corrupt-tail-max-size=0 aof-load-truncated=yes \
+    aof-rewrite-incremental-fsync=yes aof-timestamp-enabled=no bind-source-addr= \
+    cluster-allow-pubsubshard-when-down=yes cluster-allow-replica-migration=yes cluster-announce-bus-port=0 \
+    cluster-announce-human-nodename= cluster-blacklist-ttl=60 cluster-compatibility-sample-ratio=0 \
+    cluster-config-save-behavior=sync cluster-link-sendbuf-limit=0 cluster-manual-failover-timeout=5000 \
+    cluster-migration-barrier=1 cluster-replica-no-failover=no cluster-replica-validity-factor=10 \
+    cluster-slave-no-failover=no cluster-slave-validity-factor=10 \
+    cluster-slot-migration-handoff-max-lag-bytes=1048576 cluster-slot-migration-log-max-len=1000 \
+    cluster-slot-migration-write-pause-timeout=10000 crash-log-enabled=yes crash-memcheck-enabled=yes \
+    dual-channel-replication-enabled=no hide-user-data-from-log=no ignore-warnings= jemalloc-bg-thread=yes \
+    key-memory-histograms=no locale-collate= log-timestamp-format=legacy lookahead=16 masteruser= \
+    max-new-connections-per-cycle=10 max-new-tls-connections-per-cycle=1 maxmemory-eviction-tenacity=10 \
+    min-replicas-max-lag=10 min-slaves-max-lag=10 prefetch-batch-max-size=16 primaryuser= proc-title-template= \
+    propagation-error-behavior=ignore rdb-del-sync-files=no rdb-save-incremental-fsync=yes rdb-version-check=strict \
+    repl-disable-tcp-nodelay=no repl-diskless-load=disabled repl-diskless-sync-delay=5 \
+    repl-diskless-sync-max-replicas=0 repl-ping-slave-period=10 replica-announce-ip= replica-announce-port=0 \
+    replica-announced=yes replica-full-sync-buffer-limit=0 replica-ignore-disk-write-errors=no \
+    replica-ignore-maxmemory=yes replica-lazy-flush=no replica-priority=100 replica-serve-stale-data=yes \
+    shutdown-on-sigint=default shutdown-on-sigterm=default shutdown-timeout=10 slave-announce-ip= \
+    slave-announce-port=0 slave-ignore-maxmemory=yes slave-lazy-flush=no slave-priority=100 \
+    slave-serve-stale-data=yes slot-migration-max-failover-repl-bytes=0 tls-auto-reload-interval=0 \
+    tls-prefer-server-ciphers=no tls-session-cache-size=20480 tls-session-cache-timeout=300 tls-session-caching=yes \
+    vset-force-single-threaded-execution=no";
+
+/// The parameters of [`WITHOUT_EFFECT`], each with the type of its default.
+static IGNORED: LazyLock<Vec<Parameter>> = LazyLock::new(|| {
+    let kind = |default: &'static str| match default {
+        "yes" | "no" => Kind::IgnoredFlag(default),
+        _ if default.parse::<i64>().is_ok() => Kind::IgnoredNumber(default, -1, i64::MAX, true),
+        _ => Kind::IgnoredText(default),
+    };
+    let pairs = WITHOUT_EFFECT.split(' ').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, default)| parameter(name, kind(default))).collect()
+});
+
+/// Returns all parameters: the static tables and the encoding limits.
 pub fn parameters() -> impl Iterator<Item = Parameter> {
     let encoding_limits = LIMITS.iter().enumerate().flat_map(|(at, limit)| {
         [Some(limit.name), limit.alias]
@@ -188,5 +242,5 @@ pub fn parameters() -> impl Iterator<Item = Parameter> {
             .flatten()
             .map(move |name| parameter(name, Kind::EncodingLimit(at)))
     });
-    PARAMETERS.iter().copied().chain(encoding_limits)
+    PARAMETERS.iter().chain(&*IGNORED).copied().chain(encoding_limits)
 }

@@ -4,7 +4,8 @@
 pub const REDACTED: &[u8] = b"(redacted)";
 
 /// The CONFIG SET parameters whose values are secret.
-const SECRET_PARAMETERS: [&str; 3] = ["requirepass", "masterauth", "masteruser"];
+const SECRET_PARAMETERS: [&str; 5] =
+    ["requirepass", "masterauth", "masteruser", "primaryauth", "primaryuser"];
 
 /// Returns a command's words (name first) with each secret replaced by [`REDACTED`].
 pub fn shown<'a>(argv: &[&'a [u8]]) -> Vec<&'a [u8]> {

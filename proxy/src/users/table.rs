@@ -29,8 +29,18 @@ impl Account {
     }
 
     /// Returns the user's name and rules in the encoding that is sent to a storage node with a script.
-    pub fn for_scripts(&self) -> Bytes {
-        self.for_scripts.get_or_init(|| self.user.named(&self.name).into()).clone()
+    pub fn for_scripts(&self, renames: &crate::renames::Renames) -> Bytes {
+        self.for_scripts
+            .get_or_init(|| {
+                let mut user = self.user.clone();
+                for selector in &mut user.selectors {
+                    renames.hidden().for_each(|name| {
+                        selector.apply(format!("-{name}").as_bytes()).expect("a renamed command exists")
+                    });
+                }
+                user.named(&self.name).into()
+            })
+            .clone()
     }
 
     /// Returns a default user that has all permissions and needs no password.

@@ -17,6 +17,7 @@ const IDLE_WEIGHT: u32 = 10;
 /// giver had, so transfers end for as long as meta's figures stay the same. Only the most burdened store that can transfer
 /// does. Returns `None` while any group has no leader or is changing its members, or slots are moving.
 pub fn next_transfer(
+    now_ms: u64,
     state: &ClusterState,
     leaders: &BTreeMap<GroupId, StoreId>,
     own: StoreId,
@@ -35,7 +36,17 @@ pub fn next_transfer(
         let (before, after) = (burden(giver), (burden(giver) - weight).max(burden(taker) + weight));
         let is_staying = state.stores.get(&taker).is_some_and(|node| !node.gone && !node.draining);
         let helps = after + IDLE_WEIGHT <= before && is_staying && host(state, taker) != host(state, giver);
-        (helps && may_lead(taker)).then_some((Reverse(before), giver, after, burden(taker), id, taker))
+        let rank = |store| {
+            group.replicas.iter().find(|it| it.store == store).map(|it| state.leader_rank(it, now_ms))
+        };
+        (helps && may_lead(taker) && rank(taker) <= rank(giver)).then_some((
+            Reverse(before),
+            giver,
+            after,
+            burden(taker),
+            id,
+            taker,
+        ))
     };
     let all = state
         .groups
@@ -86,7 +97,8 @@ mod tests {
     fn settled(state: &ClusterState, stores: &[u64], may_lead: impl Fn(StoreId) -> bool) -> Vec<usize> {
         let mut leaders = led_by(state, stores);
         let next = |leaders: &BTreeMap<GroupId, StoreId>| {
-            let moves = state.stores.keys().filter_map(|&own| next_transfer(state, leaders, own, &may_lead));
+            let moves =
+                state.stores.keys().filter_map(|&own| next_transfer(0, state, leaders, own, &may_lead));
             let moves: Vec<_> = moves.collect();
             assert!(moves.len() <= 1, "one at a time: {moves:?}");
             moves.first().copied()
@@ -127,7 +139,7 @@ mod tests {
         let mut state = state(&["a", "b", "c"], 3);
         let leaders = led_by(&state, &[1, 1, 1]);
         let moves = |state: &ClusterState, leaders: &BTreeMap<GroupId, StoreId>| {
-            next_transfer(state, leaders, StoreId(1), |_| true).is_some()
+            next_transfer(0, state, leaders, StoreId(1), |_| true).is_some()
         };
         assert!(moves(&state, &leaders));
         assert!(!moves(&state, &led_by(&state, &[1, 1])), "a group has no leader");

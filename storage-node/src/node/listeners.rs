@@ -67,7 +67,13 @@ impl Listeners {
         let cluster = state.registry.cluster().clone();
         let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
         let local = env.local.add(&advertise, Arc::new(local));
-        let server = tokio::spawn(serve(env.clone(), listener, state.clone(), end.clone()));
+        let server = tokio::spawn(serve(
+            env.clone(),
+            listener,
+            standard_services(readiness)?,
+            state.clone(),
+            end.clone(),
+        ));
         Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local, _shown: shown })
     }
 
@@ -77,10 +83,26 @@ impl Listeners {
     }
 }
 
-async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
+/// Returns a server with the health check, and with the reflection by which tools find it.
+fn standard_services(readiness: &Readiness) -> anyhow::Result<grpc::Router> {
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
+        .with_service_name(proto::health::health_server::SERVICE_NAME);
+    Ok(grpc::server()
+        .add_service(daemon::health::service(readiness.clone()))
+        .add_service(reflection.build_v1()?))
+}
+
+async fn serve(
+    env: Env,
+    listener: Box<dyn Listener>,
+    router: grpc::Router,
+    state: NodeState,
+    end: CancellationToken,
+) {
     let NodeState { replicas, registry, events, backups, .. } = state;
     let cluster = registry.cluster().clone();
-    let router = grpc::server()
+    let router = router
         .add_service(
             DataServer::new(DataService::new(replicas.clone(), cluster.clone()))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)

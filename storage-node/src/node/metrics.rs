@@ -105,7 +105,7 @@ impl Machine {
     fn encode_syncs(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let (durations, sum) = self.state.syncs.lock().clone();
         let limits = SYNC_EXPONENTS.map(|exponent| f64::from(1u32 << exponent) / 1e6);
-        let mut buckets: Vec<(f64, u64)> = limits.chain([f64::MAX]).map(|limit| (limit, 0)).collect();
+        let mut buckets: Vec<(f64, u64)> = limits.chain([f64::INFINITY]).map(|limit| (limit, 0)).collect();
         for (longest_us, count) in durations.buckets() {
             let at = buckets.partition_point(|&(limit, _)| limit < longest_us as f64 / 1e6);
             buckets[at].1 += count;

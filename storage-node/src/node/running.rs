@@ -21,8 +21,10 @@ use super::{
     admission::{Admission, Admitted, Approval},
     damage,
     data_dir::DataDir,
+    leader_places::Placer,
     reconcile::{Reconciler, remove_retired},
     report::Reporter,
+    round_trips::RoundTrips,
 };
 use crate::{
     backup::Backups,
@@ -115,6 +117,7 @@ impl Node {
         let (heartbeat, mut updates) = admission.meta.watch(self.reporter.heartbeat());
         let mut renewal = pin!(admission.renew(data_dir));
         let mut reconciler = Reconciler::new(config.clone(), replicas.clone(), *store);
+        let (mut placer, mut round_trips) = (Placer::default(), RoundTrips::default());
         let mut last_update = Instant::now();
         let mut tick = interval(HOUSEKEEPING_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -130,6 +133,7 @@ impl Node {
                     }
                     if !update.state.is_empty() {
                         self.backups.set_state(reconciler.state());
+                        round_trips.follow(config, reconciler.state(), topology::StoreId(*store));
                         // Refresh the replica reports first, so that they are at least as new as the
                         // acknowledged version.
                         self.reporter.update(&heartbeat);
@@ -141,6 +145,8 @@ impl Node {
                     reconciler.drive_moves();
                 }
                 _ = tick.tick() => {
+                    placer.check(reconciler.state(), replicas, config.registry.health());
+                    heartbeat.update(|h| h.round_trips = round_trips.report(config));
                     self.housekeeping(&mut reconciler, &heartbeat, last_update).await?;
                     // An only voter goes on, because its memory has what its log has lost.
                     let has_peers = || replicas.all().iter().all(|replica| replica.summary().has_several_voters);

@@ -44,6 +44,7 @@ async fn sentinel_clients_outlive_each_machine() {
     while !left.is_empty() {
         applications.pause_jobs().await;
         let master = named_master(&hosts, None).await;
+        wait_for_acknowledgements(&hosts, master).await;
         let victim = left.remove(left.iter().position(|&host| host == master).unwrap_or(0));
         eprintln!("host {victim} dies while host {master} is the master");
         hosts.kill(victim);
@@ -66,10 +67,20 @@ async fn sentinel_clients_outlive_each_machine() {
     stop_the_master_in_order(&mut hosts).await;
 }
 
+/// Waits until Celery has acknowledged its jobs. Its worker stalls if the connection breaks during that.
+async fn wait_for_acknowledgements(hosts: &Hosts, host: u8) {
+    let mut client = hosts.client(host).await;
+    wait::until_true("Celery acknowledges its jobs", TIMEOUT, async || {
+        client.run("EXISTS unacked").await.is_ok_and(|reply| reply.int() == Some(0))
+    })
+    .await;
+}
+
 /// Starts the server of `host` with a Sentinel listener.
 fn start(hosts: &mut Hosts, host: u8) {
     let mut command = hosts.server(host);
     command.env("MIRAFT_PROXY_SENTINEL_LISTEN", sentinel(hosts, host));
+    command.env("MIRAFT_PROXY_MOVING_NAMES_ADDRESS", "true");
     hosts.spawn(host, command);
 }
 

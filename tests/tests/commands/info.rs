@@ -76,7 +76,8 @@ async fn every_field_of_redis_is_there() {
         }
         wrong.extend(SINCE_7_2.iter().filter(|name| find(name).is_none()).map(|name| (*name).to_owned()));
         assert!(wrong.is_empty(), "{wrong:#?}");
-        let mut names: Vec<&String> = own.iter().map(|(name, _)| name).collect();
+        let mut names: Vec<&String> =
+            own.iter().map(|(name, _)| name).filter(|name| !name.ends_with("module")).collect();
         names.sort();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "a field is told twice: {names:?}");
     }

@@ -26,7 +26,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("moment", "client daemon proto topology"),
     ("admin", "daemon proto topology"),
     ("doctor", "admin client daemon topology"),
-    ("web-console", "acl admin commands daemon doctor topology"),
+    ("web-console", "acl admin client commands daemon doctor topology"),
     ("proxy", "acl client commands daemon moment proto resp topology"),
     (
         "storage-node",
@@ -39,8 +39,8 @@ const MAY_USE: &[(&str, &str)] = &[
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "acl admin archive daemon datatypes doctor import local-cluster meta planted proxy restore server storage-node \
-         topology web-console",
+        "acl admin archive client daemon datatypes doctor import local-cluster meta planted proxy restore server \
+         storage-node topology web-console",
     ),
 ];
 /// The crates that only tests use.

@@ -33,6 +33,15 @@ pub(crate) struct Grow {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct Shrink {
+    /// The number of groups afterwards.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    groups: u32,
+    #[command(flatten)]
+    how: How,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct Split {
     /// The id of the group, as `miraft cluster groups` shows it.
     group: u64,
@@ -126,7 +135,20 @@ fn parse_slots(text: &str) -> Result<SlotSet, String> {
 
 impl Grow {
     pub async fn run(self) -> anyhow::Result<Outcome> {
+        if let Some(wanted) = self.groups {
+            let groups = admin(&self.how.target)?.snapshot().await?.state.groups_of(&SlotSet::all()).len();
+            ensure!(
+                groups <= wanted as usize,
+                "the cluster has {groups} groups: `miraft cluster shrink --groups {wanted}` makes fewer"
+            );
+        }
         self.how.carry_out(Wish::Grow(self.groups.map(|groups| groups as usize))).await
+    }
+}
+
+impl Shrink {
+    pub async fn run(self) -> anyhow::Result<Outcome> {
+        self.how.carry_out(Wish::Shrink(self.groups as usize)).await
     }
 }
 

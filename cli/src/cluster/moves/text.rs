@@ -15,11 +15,18 @@ const FIRST_SPLIT: &str = "\
 With several groups, for clients that know no slots and for Sentinel clients:
 - A command, transaction or script with keys in different groups fails with CROSSSLOT. Give such keys a common hash tag.
 - MSET, MGET, DEL and FLUSHALL are atomic only within each group, and a pipeline keeps its order only within each group.
-This holds from now on. `miraft cluster moves cancel` or a later `miraft cluster merge` undoes it.
+This holds from now on. `miraft cluster moves cancel` or a later `miraft cluster shrink` undoes it.
 ";
 
+/// Returns A, B, … Z, AA and so on for the new groups of a plan, counted from 1. They have no ids yet.
+fn letters(number: u32) -> String {
+    number
+        .checked_sub(1)
+        .map_or_else(String::new, |at| format!("{}{}", letters(at / 26), char::from(b'A' + (at % 26) as u8)))
+}
+
 fn target(row: &MoveRow) -> String {
-    row.target.map_or_else(|| format!("new {}", row.new_group.unwrap_or(1)), |id| id.to_string())
+    row.target.map_or_else(|| format!("new {}", letters(row.new_group.unwrap_or(1))), |id| id.to_string())
 }
 
 pub(super) fn plan(plan: &Plan) -> String {
@@ -38,7 +45,8 @@ pub(super) fn plan(plan: &Plan) -> String {
     let mut text = table.render();
     for (number, stores) in (1..).zip(&plan.new_groups) {
         text += &format!(
-            "New group {number} is on {}, and led by the first.\n",
+            "New group {} is on {}, and led by the first.\n",
+            letters(number),
             names::list(stores.iter().cloned())
         );
     }

@@ -28,9 +28,13 @@ pub(super) fn find_host(seen: &Overview, name: &str) -> anyhow::Result<String> {
     addresses.extend(seen.members.members.iter().map(|member| member.address.clone()));
     addresses.extend(state.proxies.values().map(names::address));
     let former = state.stores.values().map(|node| &node.rpc_addr);
-    let is_meant = |address: &&String| *address == name || host_of(address) == name.trim_matches(['[', ']']);
-    match by_name.map(|node| &node.rpc_addr).or_else(|| addresses.iter().chain(former).find(is_meant)) {
-        Some(address) => Ok(host_of(address).to_owned()),
+    let all = || addresses.iter().chain(former.clone());
+    let exact = all().find(|address| *address == name || host_of(address) == name);
+    let similar: BTreeSet<&str> =
+        all().filter(|address| names::is_host_of(name, address)).map(|address| host_of(address)).collect();
+    let only = similar.first().copied().filter(|_| similar.len() == 1);
+    match by_name.map(|node| &node.rpc_addr).or(exact).map(|address| host_of(address)).or(only) {
+        Some(host) => Ok(host.to_owned()),
         None => {
             let hosts: BTreeSet<String> =
                 addresses.iter().map(|address| host_of(address).to_owned()).collect();

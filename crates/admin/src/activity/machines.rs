@@ -1,6 +1,6 @@
 //! Arranges the processes of a cluster by their machines, each with its present figures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::{NodeSample, Sample, node_sample::Node};
 use serde::Serialize;
@@ -14,6 +14,8 @@ use crate::{
 #[derive(Debug, Serialize)]
 pub struct Machine {
     pub host: String,
+    /// The versions of its storage nodes and proxies, each with its commit.
+    pub versions: BTreeSet<String>,
     pub processes: Vec<Process>,
 }
 
@@ -59,7 +61,7 @@ impl Machine {
             for same in processes.chunk_by_mut(|one, other| one.role == other.role) {
                 same.sort_by(|one, other| one.name.cmp(&other.name));
             }
-            Self { host, processes }
+            Self { versions: versions_on(seen, &host), host, processes }
         };
         by_host.into_iter().map(machine).collect()
     }
@@ -68,6 +70,14 @@ impl Machine {
     pub fn down(&self) -> usize {
         self.processes.iter().filter(|process| !process.is_up).count()
     }
+}
+
+fn versions_on(Overview { snapshot, health, .. }: &Overview, host: &str) -> BTreeSet<String> {
+    let stores = snapshot.state.stores.iter().filter(|(_, node)| host_of(&node.rpc_addr) == host);
+    let stores = stores.filter_map(|(id, _)| health.as_ref()?.stores.get(id)?.process.as_ref());
+    let proxies = snapshot.state.proxies.iter().filter(|(_, proxy)| proxy.announce_host == host);
+    let proxies = proxies.filter_map(|(id, _)| health.as_ref()?.proxies.get(id)?.process.as_ref());
+    stores.chain(proxies).map(|process| format!("{} ({})", process.version, process.commit)).collect()
 }
 
 impl Process {

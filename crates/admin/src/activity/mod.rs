@@ -7,7 +7,7 @@ mod machines;
 mod slow;
 
 use daemon::grpc;
-pub use proto::v1::{BackupList, History, Sample};
+pub use proto::v1::{BackupList, Breakdown, ClientSet, History, NamedFigure, Sample};
 use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -45,7 +45,7 @@ pub struct Cluster {
     pub moves: Vec<MoveRow>,
 }
 
-/// An election, a step of a move or of a backup, or the coming or going of a process.
+/// An election, a step of a move or of a backup, a flush, or the coming or going of a process.
 #[derive(Debug, Serialize)]
 pub struct Event {
     pub time_ms: u64,
@@ -147,6 +147,19 @@ impl Observation {
                 kind: it.kind().as_str_name().to_lowercase(),
                 text: it.text.clone(),
             })
+            .collect()
+    }
+
+    /// Returns the sets of similar connections, by the address of their proxy.
+    pub fn clients(&self) -> std::collections::BTreeMap<String, Vec<&ClientSet>> {
+        let of = |id: &topology::ProxyId| {
+            self.activity.clients.iter().filter(|set| set.proxy_id == id.as_str()).collect()
+        };
+        self.overview
+            .snapshot
+            .state
+            .live_proxies()
+            .map(|(id, proxy)| (crate::names::address(proxy), of(id)))
             .collect()
     }
 

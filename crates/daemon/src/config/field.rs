@@ -69,7 +69,8 @@ impl Field {
 
     /// Returns true if the option's value must never be shown.
     pub(super) fn is_secret(&self) -> bool {
-        self.rust_type.contains("Secret") || ["requirepass", "acl_users"].contains(&self.name)
+        self.rust_type.contains("Secret")
+            || ["requirepass", "acl_users", "rename_commands"].contains(&self.name)
     }
 
     /// Returns the quantity that the option holds, if it is a size or a time.

@@ -1,6 +1,6 @@
 //! Reads and decodes a configuration file, and explains encoding and copy-paste errors with their line.
 //!
-//! UTF-8 and UTF-16 are read. Other encodings are refused, not guessed.
+//! UTF-8 and UTF-16 are read. Other encodings are refused, not guessed, except in lines that are comments.
 
 use std::{fs::File, io, io::Read as _, os::unix::fs::FileTypeExt as _, path::Path};
 
@@ -68,12 +68,21 @@ fn decode(bytes: &[u8]) -> Result<String, LineProblem> {
         // UTF-16 without a byte order mark is recognised by its first character, which is ASCII in TOML.
         [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?.to_owned(),
+        _ => utf8(&with_valid_comments(bytes))?.to_owned(),
     };
     match text.find('\0') {
         Some(at) => Err(LineProblem::after(&text[..at], "not text; check the path given with --config")),
         None => Ok(normalize_newlines(&text)),
     }
+}
+
+/// Replaces the bytes that are not UTF-8 in each line that is a comment.
+fn with_valid_comments(bytes: &[u8]) -> Vec<u8> {
+    let mend = |line: &[u8]| match line.trim_ascii_start().starts_with(b"#") {
+        true => String::from_utf8_lossy(line).into_owned().into_bytes(),
+        false => line.to_vec(),
+    };
+    bytes.split_inclusive(|byte| b"\r\n".contains(byte)).flat_map(mend).collect()
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, LineProblem> {

@@ -8,6 +8,7 @@
 //! | `GET /metrics` | Prometheus (OpenMetrics text) |
 //! | `GET /log-level`, `PUT /log-level` | the log filter: read, change (body: the new filter; from the same machine) |
 
+mod deadline;
 mod parts;
 mod process_metrics;
 
@@ -199,7 +200,7 @@ impl axum::serve::Listener for AxumListener {
 
     async fn accept(&mut self) -> (BoxIo, Peer) {
         match self.connections.recv().await {
-            Some(connection) => connection,
+            Some((io, peer)) => (Box::new(deadline::WithDeadline::new(io)), peer),
             // The accept loop only ends when the runtime shuts down.
             None => std::future::pending().await,
         }

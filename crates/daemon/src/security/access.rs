@@ -20,6 +20,9 @@ use crate::{
     },
 };
 
+/// The beginning of the methods that anyone may call.
+const HEALTH: &str = "/grpc.health.v1.Health/";
+
 /// The roles that may look at the cluster, because each of them can serve the console.
 const OBSERVERS: &[Role] = &[Admin, Meta, Proxy, Storage];
 
@@ -57,6 +60,8 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.MetaAdmin/MergeGroups", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/MoveSlots", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/Grow", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/Shrink", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/PlaceLeaders", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/ListMoves", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/CancelMove", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/GetCluster", &[Admin]),
@@ -83,6 +88,7 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.Seats/Offer", &[Meta]),
     (Meta, "/miraft.v1.Seats/Spares", &[Admin]),
     (Meta, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
+    (Storage, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
 ];
 
 /// The other side of an accepted gRPC connection.
@@ -135,7 +141,8 @@ impl Caller {
             return Ok(self);
         };
         tokens.check(header.as_bytes()).map_err(Status::unauthenticated)?;
-        match ACCESS.iter().any(|row| row.1 == method && row.2.contains(&Admin)) {
+        match method.starts_with(HEALTH) || ACCESS.iter().any(|row| row.1 == method && row.2.contains(&Admin))
+        {
             true => Ok(Self::clone(caller)),
             false => Err(Status::permission_denied("a token is only for the calls of operators")),
         }
@@ -151,6 +158,9 @@ impl Caller {
     }
 
     fn may_call(&self, method: &str) -> Result<(), Status> {
+        if method.starts_with(HEALTH) {
+            return Ok(());
+        }
         let row = match self {
             Self::Certified { server, .. } => ACCESS.iter().find(|row| (row.0, row.1) == (*server, method)),
             Self::Trusted | Self::Refused(_) | Self::Unproven { .. } => None,

@@ -148,7 +148,9 @@ impl Options {
             inspection.certificate("tls_http", Credentials::load(files, clock));
         }
         if let Err(error) = self.secrets() {
-            inspection.report("cluster_secret_file", error);
+            let is_of_old = Self { old_cluster_secret_file: None, ..self.clone() }.secrets().is_ok();
+            inspection
+                .report(if is_of_old { "old_cluster_secret_file" } else { "cluster_secret_file" }, error);
         }
     }
 

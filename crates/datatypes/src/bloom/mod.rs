@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! head record   payload := id:u64be  bytes:u64be  header          always large; see [`Header`]
-//! part          … id:u64be  block:u32be  →  the bytes from `block · BLOCK_BYTES` on
+//! part          … id:u64be  block:u32be  →  the bytes from `block · BLOCK_BYTES` on; missing ones are 0
 //! ```
 //!
 //! The bits of all layers lie one after another. A block without set bits is not stored, except block 0. So creating
@@ -194,7 +194,10 @@ impl BloomEdit<'_, '_> {
             return false;
         }
         for (block, bytes) in changed {
-            self.keyspace.kv.put(Bytes::copy_from_slice(&self.bloom.key(block)), bytes.into());
+            let last = bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0);
+            self.keyspace
+                .kv
+                .put(Bytes::copy_from_slice(&self.bloom.key(block)), Bytes::copy_from_slice(&bytes[..=last]));
         }
         let Bloom { prefix, header, .. } = self.bloom;
         let bytes = (header.bytes() as u64).to_be_bytes();

@@ -18,7 +18,13 @@ pub(super) fn reachable(seen: &Collected) -> CheckResult {
     if seen.probes.is_empty() {
         return Err(Unknown("no proxy address is known"));
     }
-    Ok(seen.probes.iter().filter_map(|probe| unreached(seen, probe)).collect())
+    let refusing = |is_denial: bool| {
+        let is_meant = |probe: &&Probe| matches!(&probe.reached, ProbeResult::AuthRequired(text) if text.starts_with("DENIED") == is_denial);
+        Some(names::list(seen.probes.iter().filter(is_meant).map(|probe| probe.address.clone())))
+            .filter(|list| !list.is_empty())
+    };
+    let refusals = refusing(true).map(protected).into_iter().chain(refusing(false).map(locked));
+    Ok(seen.probes.iter().filter_map(|probe| unreached(seen, probe)).chain(refusals).collect())
 }
 
 fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
@@ -32,10 +38,11 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
         ProbeResult::NotRedis(message) => {
             format!("{address} is announced, but does not speak Redis: {message:?}")
         }
+        ProbeResult::Plain if lacks_cluster_listener(seen, probe) => return None,
         ProbeResult::Plain => {
             format!("{address} is announced, but is a plain listener, not a cluster listener")
         }
-        ProbeResult::AuthRequired(message) => return Some(locked(address, message)),
+        ProbeResult::AuthRequired(_) => return None,
         ProbeResult::TlsRequired(why) => return Some(encrypted(address, why)),
         ProbeResult::BadCertificate(why) => {
             let fault = Fault::error(format!("{address} is announced, but TLS to it fails: {why}"));
@@ -63,8 +70,22 @@ fn elsewhere(address: &str) -> Fault {
         .next("run the doctor on that machine, outside of containers")
 }
 
-fn locked(address: &str, message: &str) -> Fault {
-    let what = format!("{address} refuses the doctor's connection: {message}");
+fn lacks_cluster_listener(seen: &Collected, probe: &Probe) -> bool {
+    probe
+        .proxy
+        .as_ref()
+        .and_then(|id| seen.state().ok()?.proxies.get(id))
+        .is_some_and(|proxy| proxy.details.lacks_cluster_listener)
+}
+
+fn protected(addresses: String) -> Fault {
+    Fault::warning(format!("clients on other machines are refused at {addresses}"))
+        .because("the cluster has no password, and protected mode is on")
+        .next("on one of the machines: redis-cli CONFIG SET requirepass PASSWORD")
+}
+
+fn locked(addresses: String) -> Fault {
+    let what = format!("the doctor is not logged in at {addresses}, or may not run CLUSTER there");
     Fault::unknown(what)
         .because("its view of the cluster could not be checked")
         .next("give the password with --auth or REDISCLI_AUTH")

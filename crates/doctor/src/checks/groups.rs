@@ -32,7 +32,7 @@ pub(super) fn led(seen: &Collected) -> CheckResult {
     Ok(unserved.map(|(&id, group)| unserved_fault(seen, state, id, group)).collect())
 }
 
-fn is_served(seen: &Collected, group: GroupId) -> bool {
+pub(super) fn is_served(seen: &Collected, group: GroupId) -> bool {
     let leads = seen.snapshot.as_ref().is_some_and(|snapshot| snapshot.leaders.contains_key(&group));
     leads && seen.health.as_ref().is_none_or(|health| health.is_served(group))
 }

@@ -37,6 +37,9 @@ fn frozen(seen: &Collected) -> String {
 }
 
 pub(super) fn quorum(seen: &Collected) -> CheckResult {
+    if let Some(fault) = super::distances::of_meta(seen) {
+        return Ok(vec![fault.because(frozen(seen))]);
+    }
     let Some(members) = seen.members() else {
         let silent = seen.metas.iter().map(|node| match &node.answer {
             Err(why) => format!("{} ({why})", node.address),
@@ -192,7 +195,7 @@ fn odd_number_advice(seen: &Collected, members: &Members) -> String {
     }
 }
 
-fn answers(seen: &Collected, address: &str) -> bool {
+pub(super) fn answers(seen: &Collected, address: &str) -> bool {
     seen.metas.iter().any(|node| node.address == address && node.answer.is_ok())
 }
 

@@ -5,12 +5,14 @@ mod access;
 mod announce;
 mod backups;
 mod certificates;
+mod distances;
 mod format;
 mod groups;
 mod integrity;
 mod machines;
 mod meta;
 mod moves;
+mod outages;
 mod proxies;
 mod restore;
 #[cfg(test)]
@@ -57,9 +59,12 @@ const CHECKS: &[Check] = &[
     check("storage-heard", "every storage node is up and reachable", stores::up),
     check("storage-addresses", "every storage node has its own address", stores::addresses),
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),
+    check("storage-clones", "no clone of a storage node is known", stores::clones),
     check("storage-draining", "every drain can complete", stores::draining),
     check("disks", "disks have free space", machines::disks),
     check("leaders-load", "no leader's thread is nearly full", moves::load),
+    check("leaders-zone", "no leader is outside a chosen zone", distances::leader_zone),
+    check("round-trips", "no round trip is known to be too long", distances::round_trips),
     check("clocks", "clocks agree", machines::clocks),
     check("proxies-live", "every proxy is live", proxies::live),
     check("proxies-acquainted", "all proxies know each other", proxies::acquainted),
@@ -77,7 +82,10 @@ const CHECKS: &[Check] = &[
 ];
 
 pub(super) fn run(seen: &Collected) -> Vec<Finding> {
-    CHECKS.iter().flat_map(|check| Finding::all(check.name, check.title, (check.run)(seen))).collect()
+    let mut findings =
+        CHECKS.iter().flat_map(|check| Finding::all(check.name, check.title, (check.run)(seen))).collect();
+    outages::join(seen, &mut findings);
+    findings
 }
 
 #[cfg(test)]

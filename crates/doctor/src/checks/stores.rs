@@ -149,6 +149,22 @@ pub(super) fn addresses(seen: &Collected) -> CheckResult {
     Ok(shared.map(fault).collect())
 }
 
+pub(super) fn clones(seen: &Collected) -> CheckResult {
+    let state = seen.state()?;
+    let cloned = seen.health()?.stores.iter().filter(|(_, store)| !store.clone_addr.is_empty());
+    Ok(cloned
+        .map(|(&id, store)| {
+            Fault::warning(format!(
+                "{} was started with a copy of the data of {}",
+                store.clone_addr,
+                names::store(state, id)
+            ))
+            .because("it was refused, because two machines must not share one vote")
+            .next("empty the data directory of the copy, and it joins as a new machine")
+        })
+        .collect())
+}
+
 /// Warns about draining storage nodes whose replicas no other node can take.
 pub(super) fn draining(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health.as_ref());

@@ -35,7 +35,7 @@ impl Voters {
     }
 }
 
-const MEND_FIRST: &str = "stop no machine until the other findings are mended";
+pub(super) const MEND_FIRST: &str = "stop no machine until the other findings are mended";
 
 pub(super) fn any_machine(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);

@@ -1,14 +1,15 @@
 //! Translates each directive of redis-server.
 
 use daemon::config::Quantity;
-use proxy::Effect;
+use proxy::{Effect, Renames};
 use serde_json::Value;
+use topology::DATABASES_MAX;
 
-use super::{RedisSettings, source::Directive, vocabulary};
+use super::{RedisSettings, from_dir, source::Directive, vocabulary};
 
 impl RedisSettings {
     /// Adds one directive, which overrides an earlier one of its name. An error says what is wrong and what to do.
-    pub(super) fn add(&mut self, Directive { name, args, .. }: &Directive) -> Result<(), String> {
+    pub(super) fn add(&mut self, Directive { name, args, origin }: &Directive) -> Result<(), String> {
         let one =
             || match args.as_slice() {
                 [value] => Ok(value.as_str()),
@@ -21,14 +22,39 @@ impl RedisSettings {
             "port" => self.port = Some(number()?),
             "tls-port" => self.tls_port = Some(number()?),
             "bind" => self.bind = hosts(args)?,
+            "cluster-announce-ip" if is("") => {}
             "dir" => self.set_own("DATA_DIR", one()?),
             "loglevel" => self.set_own("LOG_LEVEL", log_level(one()?)?),
             "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
-                self.set_own(&name.to_uppercase().replace('-', "_"), one()?);
+                self.set_own(&name.to_uppercase().replace('-', "_"), &from_dir(&self.dir, one()?));
             }
-            "requirepass" | "aclfile" | "unixsocket" => {
-                let is_unset = one()?.is_empty() && name != "requirepass";
-                self.set_for_proxy(name, (!is_unset).then_some(one()?));
+            "requirepass" => self.set_for_proxy(name, one()?),
+            "aclfile" | "unixsocket" => {
+                self.set_for_proxy(name, Some(from_dir(&self.dir, one()?)).filter(|path| !path.is_empty()))
+            }
+            "cluster-enabled" if is("yes") || is("no") => {
+                (self.port_defaults.standalone, self.cluster_enabled) =
+                    (is("no"), is("yes").then(|| origin.clone()))
+            }
+            "cluster-enabled" => return Err("argument must be 'yes' or 'no'".to_owned()),
+            "rename-command" => {
+                let [old, new] = args.as_slice() else {
+                    return Err("give a command and its new name, or \"\" for none".to_owned());
+                };
+                let renames = [&self.renames[..], &[format!("{old} {new}")]].concat();
+                Renames::parse(&renames)?;
+                self.renames = renames;
+            }
+            "loadmodule" if args.first().is_some_and(|path| vocabulary::is_built_in(path)) => {
+                self.add_module_arguments(&args[1..])?
+            }
+            // As parameters, these passwords would show in `--dump-config`.
+            "masterauth" | "primaryauth" => self.ignore(name),
+            "databases" if one()?.parse().is_ok_and(|count: u32| count > DATABASES_MAX.into()) => {
+                self.notices.push(format!(
+                    "{origin}: `databases`: there are {DATABASES_MAX}, which is the most that Miraft has"
+                ));
+                self.add_parameter(name, &DATABASES_MAX.to_string())?;
             }
             // In Redis, 0 leaves the permissions to the umask.
             "unixsocketperm" if is("0") => {}
@@ -48,7 +74,7 @@ impl RedisSettings {
             }
             "replicaof" | "slaveof" if is("no one") => self.ignore(name),
             "tls-cluster" | "tls-replication" if is("no") => self.ignore(name),
-            "tls-protocols" if is("TLSv1.2 TLSv1.3") => self.ignore(name),
+            "tls-protocols" if args.join(" ").to_lowercase().contains("tlsv1.2") => self.ignore(name),
             "databases" if number().is_ok_and(|count| (1..16).contains(&count)) => self.ignore(name),
             // `--save` without a value turns the snapshots off.
             "save" if args.is_empty() => self.ignore(name),
@@ -85,6 +111,18 @@ impl RedisSettings {
                 );
             }
             Effect::Refused(reason) => return Err(format!("{reason}: correct it, or remove it")),
+        }
+        Ok(())
+    }
+
+    /// Adds the settings that follow the path of a module whose commands are built in.
+    fn add_module_arguments(&mut self, args: &[String]) -> Result<(), String> {
+        for pair in args.chunks(2) {
+            match (pair[0].to_uppercase().as_str(), pair.get(1)) {
+                ("ERROR_RATE", Some(value)) => self.add_parameter("bf-error-rate", value)?,
+                ("INITIAL_SIZE", Some(value)) => self.add_parameter("bf-initial-size", value)?,
+                (other, _) => self.ignore(other),
+            }
         }
         Ok(())
     }

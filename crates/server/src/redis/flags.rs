@@ -47,6 +47,7 @@ impl CommandLine {
             // As for redis-server, `--save ""` may be one word.
             let mut words = source::words(flag).unwrap_or_default().into_iter();
             let name = words.next().unwrap_or_default().to_lowercase();
+            let name = if name == "host" { "bind".to_owned() } else { name };
             if is_own(&name) || !vocabulary::is_directive(&name) {
                 line.own.push(word);
                 continue;

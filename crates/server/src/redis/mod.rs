@@ -9,18 +9,21 @@ mod source;
 mod tests;
 mod vocabulary;
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use daemon::config::{ConfigError, Options as _, Origin, Problem};
 use proxy::PortTls;
 
 pub(crate) use self::flags::{CommandLine, HELP};
 use self::source::Directive;
-use crate::{Options, hosts::Host};
+use crate::{Options, hosts::Host, port_defaults::PortDefaults};
 
-/// The port of redis-server, and of the cluster listener.
+/// The port of redis-server, and that of a server's other listener for clients.
 pub(crate) const PORT: u16 = 6379;
-pub(crate) const PLAIN_PORT: u16 = 6380;
+pub(crate) const SECOND_PORT: u16 = 6380;
 
 /// The directives, translated. Those for the proxy override its table and its variables.
 #[derive(Debug, Default, Clone)]
@@ -32,6 +35,14 @@ pub(crate) struct RedisSettings {
     /// The parameters for `config_set`.
     parameters: Vec<String>,
     users: Vec<String>,
+    renames: Vec<String>,
+    /// The value of `dir`, from which relative paths start.
+    dir: PathBuf,
+    pub port_defaults: PortDefaults,
+    /// The place of a `cluster-enabled yes`.
+    cluster_enabled: Option<Origin>,
+    /// The sentences about directives that are honoured only in part.
+    notices: Vec<String>,
     port: Option<u16>,
     tls_port: Option<u16>,
     /// The hosts to listen on; an optional one begins with `-`.
@@ -52,6 +63,13 @@ impl RedisSettings {
             settings.bind = vec!["0.0.0.0".to_owned()];
         }
         source::expand(line.directives.clone(), &mut directives, &mut problems);
+        let last = |name: &str| directives.iter().rfind(|it| it.name == name).and_then(|it| it.args.first());
+        settings.dir = last("dir").map(PathBuf::from).unwrap_or_default();
+        let has_login =
+            ["requirepass", "aclfile", "user"].into_iter().filter_map(last).any(|value| !value.is_empty());
+        let is_unprotected = last("protected-mode").is_some_and(|value| value.eq_ignore_ascii_case("no"));
+        settings.port_defaults.all_interfaces =
+            line.file.is_none() && last("bind").is_none() && (has_login || is_unprotected);
         let mut port_origin = Origin::Default;
         for directive in &directives {
             let Directive { origin, name, .. } = directive;
@@ -62,9 +80,16 @@ impl RedisSettings {
                 problems.push(Problem::Invalid { origin: origin.clone(), key: name.clone(), fix });
             }
         }
-        if settings.client_port().is_none() {
-            let fix =
-                "a server needs a TCP port for clients: choose one, with `bind 127.0.0.1` to keep it local";
+        let conflict = match settings.client_port() {
+            None if last("unixsocket").is_none_or(String::is_empty) => {
+                Some("clients need a listener: choose a port, or add `unixsocket` or `tls-port`")
+            }
+            Some(port) if settings.port == Some(port) && settings.tls_port == Some(port) => {
+                Some("`tls-port` has the same number: write `port 0` for TLS alone")
+            }
+            _ => None,
+        };
+        if let Some(fix) = conflict {
             problems.push(Problem::Invalid {
                 origin: port_origin,
                 key: "port".to_owned(),
@@ -78,7 +103,17 @@ impl RedisSettings {
         }
     }
 
-    /// Returns the port of the cluster listener, or `None` if there is to be none.
+    /// Fails if a directive contradicts the server's own options.
+    pub fn check_against(&self, options: &Options) -> Result<(), ConfigError> {
+        let Some(origin) = self.cluster_enabled.clone().filter(|_| options.standalone) else { return Ok(()) };
+        let fix = "`yes` contradicts the option `standalone`: remove one of the two".to_owned();
+        Err(ConfigError {
+            program: Options::PROGRAM,
+            problems: vec![Problem::Invalid { origin, key: "cluster-enabled".to_owned(), fix }],
+        })
+    }
+
+    /// Returns the first port for clients, or `None` if there is to be none.
     fn client_port(&self) -> Option<u16> {
         [self.port.unwrap_or(PORT), self.tls_port.unwrap_or(0)].into_iter().find(|port| *port != 0)
     }
@@ -91,9 +126,15 @@ impl RedisSettings {
     }
 
     /// Returns the proxy's options with these settings.
-    pub fn apply(&self, options: &proxy::Options, is_alone: bool) -> anyhow::Result<proxy::Options> {
+    pub fn apply(
+        &self,
+        options: &proxy::Options,
+        is_alone: bool,
+        is_standalone: bool,
+    ) -> anyhow::Result<proxy::Options> {
         let mut options = options.clone();
-        self.move_listeners(&mut options, is_alone);
+        self.move_listeners(&mut options, is_alone, is_standalone);
+        options.rename_commands.extend_from_slice(&self.renames);
         options.config_set.extend_from_slice(&self.parameters);
         options.acl_users.extend_from_slice(&self.users);
         let mut document: serde_json::Map<_, _> = serde_json::from_value(serde_json::to_value(options)?)?;
@@ -101,40 +142,40 @@ impl RedisSettings {
         Ok(serde_json::from_value(document.into())?)
     }
 
-    /// Applies `port`, `tls-port` and `bind`.
-    fn move_listeners(&self, options: &mut proxy::Options, is_alone: bool) {
+    /// Applies `port`, `tls-port` and `bind`. `port` is that of the plain listener if the server `is_standalone`.
+    fn move_listeners(&self, options: &mut proxy::Options, is_alone: bool, is_standalone: bool) {
         if self.port.is_none() && self.tls_port.is_none() && self.bind.is_empty() {
             return;
         }
         let port_of = |address: &str| address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
-        let at = |host: &str, port: u16| Host::of(host).address(port);
         let mut hosts: Vec<&str> = self.bind.iter().map(String::as_str).collect();
         hosts.sort_by_key(|host| host.starts_with('-'));
-        let host =
-            hosts.first().map_or(topology::host_of(&options.listen), |host| host.trim_start_matches('-'));
-        let host = host.to_owned();
-        let given = self.client_port().filter(|_| self.port.is_some());
-        let port = given.or(port_of(&options.listen)).unwrap_or(PORT);
-        options.listen = at(&host, port);
-        options.also_listen.extend(hosts.iter().skip(1).map(|other| match other.strip_prefix('-') {
-            Some(optional) => format!("-{}", at(optional, port)),
-            None => at(other, port),
-        }));
+        let host = Host::of(
+            hosts.first().map_or(topology::host_of(&options.listen), |host| host.trim_start_matches('-')),
+        );
+        options.also_bind.extend(hosts.iter().skip(1).map(ToString::to_string));
+
+        let ordered = |one, other| if is_standalone { (other, one) } else { (one, other) };
+        let (first, second) =
+            ordered(port_of(&options.listen), options.plain_listen.as_deref().and_then(port_of));
+        let first = if self.port.is_some() { self.client_port() } else { first.or(Some(PORT)) };
+        // The second listener makes way for the ports that were asked for, and for other lone servers.
+        let is_free = |port: &u16| {
+            let is_default = *port == SECOND_PORT;
+            first.is_some_and(|first| first != *port && !(is_default && is_alone && first != PORT))
+                && Some(*port) != self.tls_port
+        };
+        let (cluster, plain) = ordered(first, second.filter(is_free));
+        options.listen = cluster.map(|port| host.address(port)).unwrap_or_default();
+        options.plain_listen = plain.map(|port| host.address(port));
         match self.tls_port.filter(|port| *port != 0) {
             Some(_) if self.port == Some(0) => {
-                (options.cluster_listener_tls, options.plain_listener_tls) = (PortTls::Yes, PortTls::Yes);
+                (options.cluster_listener_tls, options.plain_listener_tls) = (PortTls::Yes, PortTls::Yes)
             }
-            Some(tls_port) => options.tls_listen = Some(at(&host, tls_port)),
+            Some(tls_port) => options.tls_listen = Some(host.address(tls_port)),
             None => {}
         }
-        // The default plain listener makes way for the ports that were asked for, and for other lone servers.
-        let is_free = |plain: &u16| {
-            let is_default = *plain == PLAIN_PORT;
-            *plain != port && Some(*plain) != self.tls_port && !(is_default && is_alone && port != PORT)
-        };
-        options.plain_listen =
-            options.plain_listen.as_deref().and_then(port_of).filter(is_free).map(|port| at(&host, port));
-        if options.plain_listen.is_none() {
+        if plain.is_none() {
             options.plain_listener_tls = PortTls::No;
         }
         if is_alone {
@@ -147,7 +188,10 @@ impl RedisSettings {
 
     /// Returns the warnings for the start: the directives without effect, and data of Redis that is not loaded.
     pub fn warnings(&self, options: &Options) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let (mut warnings, in_force) = (self.notices.clone(), self.port_defaults.in_force(&options.data_dir));
+        if self.port_defaults.standalone && !in_force.standalone && !options.standalone {
+            warnings.push("`cluster-enabled no` does not move the ports of an existing server: add --standalone for that".to_owned());
+        }
         if !self.ignored.is_empty() {
             warnings
                 .push(format!("these settings of Redis have no effect here: {}", self.ignored.join(", ")));
@@ -163,5 +207,15 @@ impl RedisSettings {
             ));
         }
         warnings
+    }
+}
+
+/// Returns a path of the configuration as Redis reads it, which is from `dir`, unless only the working directory has that file.
+fn from_dir(dir: &Path, path: &str) -> String {
+    let joined = dir.join(path);
+    if path.is_empty() || !joined.exists() && Path::new(path).is_file() {
+        path.to_owned()
+    } else {
+        joined.display().to_string()
     }
 }

@@ -77,7 +77,13 @@ impl Reader<'_> {
 
     fn include(&mut self, args: &[String]) -> Result<(), String> {
         let [pattern] = args else { return Err("give one path".to_owned()) };
-        for path in matching(Path::new(pattern)) {
+        let dir = self.directives.iter().rfind(|it| it.name == "dir").and_then(|it| it.args.first());
+        let mut paths =
+            matching(Path::new(&super::from_dir(Path::new(dir.map_or("", String::as_str)), pattern)));
+        if paths.is_empty() {
+            paths = matching(Path::new(pattern));
+        }
+        for path in paths {
             let shown = path.display();
             let canonical = fs::canonicalize(&path)
                 .map_err(|error| format!("cannot read {shown} ({error}): check the path"))?;

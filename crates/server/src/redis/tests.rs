@@ -11,7 +11,10 @@ fn load(arguments: &[&str]) -> Result<RedisSettings, String> {
 
 fn proxy(arguments: &[&str], is_alone: bool) -> proxy::Options {
     let plain_listen = Some("127.0.0.1:6380".to_owned());
-    load(arguments).unwrap().apply(&proxy::Options { plain_listen, ..Default::default() }, is_alone).unwrap()
+    load(arguments)
+        .unwrap()
+        .apply(&proxy::Options { plain_listen, ..Default::default() }, is_alone, false)
+        .unwrap()
 }
 
 #[test]
@@ -38,7 +41,7 @@ fn own_flags_stay_with_the_server() {
 fn port_and_bind_move_every_listener() {
     let moved = proxy(&["--bind", "-::1", "127.0.0.1", "10.0.0.5"], false);
     assert_eq!((&*moved.listen, moved.plain_listen.as_deref()), ("127.0.0.1:6379", Some("127.0.0.1:6380")));
-    assert_eq!(moved.also_listen, ["10.0.0.5:6379", "-[::1]:6379"]);
+    assert_eq!(moved.also_bind, ["10.0.0.5", "-::1"]);
     let alone = proxy(&["--port", "7000", "--bind", "127.0.0.1 10.0.0.5"], true);
     assert_eq!(
         (&*alone.listen, alone.plain_listen, &*alone.announce_host),
@@ -62,10 +65,14 @@ fn what_cannot_be_honoured_is_refused_by_name() {
         (&["--replicaof", "a", "1"][..], "flag --replicaof: `replicaof`: Miraft replicates by itself"),
         (&["--maxmemory", "4xb"], "argument must be a memory value"),
         (&["--maxmemory-policy", "lru"], "argument(s) must be one of the following: volatile-lru, "),
-        (&["--databases", "256"], "argument must be between 1 and 64"),
+        (&["--databases", "0"], "argument must be between 1 and 64"),
         (&["--appendonly", "maybe"], "argument must be 'yes' or 'no'"),
         (&["--min-replicas-to-write", "2"], "each write waits for a majority"),
-        (&["--port", "0", "--unixsocket", "s"], "needs a TCP port"),
+        (&["--port", "0"], "clients need a listener"),
+        (&["--port", "7", "--tls-port", "7"], "`tls-port` has the same"),
+        (&["--rename-command", "FLUSHAL", ""], "there is no command FLUSHAL"),
+        (&["--rename-command", "KEYS", "get"], "that of another command"),
+        (&["--loadmodule", "/m/redisearch.so"], "only JSON and Bloom"),
     ] {
         let error = load(flags).unwrap_err();
         assert!(error.contains(expected), "{error}");

@@ -5,18 +5,20 @@ use proxy::Effect;
 /// The directives that [`super::directives`] translates.
 const TRANSLATED: &str = "include port tls-port bind dir loglevel unixsocket unixsocketperm requirepass aclfile user \
     io-threads cluster-announce-ip cluster-announce-port cluster-announce-hostname tls-cert-file tls-key-file \
-    tls-ca-cert-file tls-auth-clients tls-auth-clients-user";
+    tls-ca-cert-file tls-auth-clients tls-auth-clients-user rename-command";
 
 const REPLICATION: &str =
     "Miraft replicates by itself: name the hosts with --join, and copy a Redis with `miraft import`";
 const TLS_FIXED: &str = "TLS 1.2 and 1.3 are accepted, with a fixed choice of ciphers: remove the line";
 
 /// The directives that cannot be honoured, and whose absence would change what clients may do or see.
-const REFUSED: [(&str, &str); 12] = [
+const REFUSED: [(&str, &str); 11] = [
     ("replicaof", REPLICATION),
     ("slaveof", REPLICATION),
-    ("loadmodule", "there are no modules, and JSON and Bloom filters are built in: remove the line"),
-    ("rename-command", "commands cannot be renamed: forbid them with an ACL rule such as `-flushall`"),
+    (
+        "loadmodule",
+        "only JSON and Bloom filters are built in: remove the line if no application needs this module",
+    ),
     ("sentinel", "proxies answer as Sentinels by themselves: set `sentinel_listen` in the table [proxy]"),
     ("tls-ca-cert-dir", "put the authorities into one file, and name it with `tls-ca-cert-file`"),
     ("tls-key-file-pass", "keys cannot have a passphrase: remove it with `openssl pkey`"),
@@ -30,18 +32,23 @@ const REFUSED: [(&str, &str); 12] = [
 /// The beginnings of the names of directives about mechanisms that Miraft does not have.
 const IGNORED_FAMILIES: &str = "active- aof- append array- auto-aof- cluster- crash- dual-channel- enable- \
     hotkeys- io-threads- lazyfree- lua- max-new- maxmemory-clients maxmemory-eviction- oom- rdb repl- replica- \
-    shutdown- slave- vset- syslog- tls-client- tls-session- rdma- log-format log-timestamp-";
+    shutdown- slave- vset- syslog- tls-client- tls-session- rdma- log-format log-timestamp- cf- ts- search- \
+    json. bf. min-io-threads- min-string-size- reply-copy-";
 
 /// The other directives without an effect.
-const IGNORED: &str = "always-show-logo bgsave-cpulist bgsave_cpulist bio-cpulist \
-    bio_cpulist bind-source-addr daemonize dbfilename disable-thp dynamic-hz events-per-io-thread \
-    hide-user-data-from-log ignore-warnings jemalloc-bg-thread key-load-delay \
-    key-memory-histograms lazyexpire-nested-arbitrary-keys list-max-ziplist-entries list-max-ziplist-value \
-    loading-process-events-interval-bytes locale-collate logfile lookahead masterauth masteruser min-io-threads-avoid-copy-reply \
-    mptcp pidfile prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior \
-    server-cpulist server_cpulist set-proc-title socket-mark-id supervised \
-    tcp-backlog tls-dh-params-file tls-prefer-server-ciphers unixsocketgroup gopher-enabled aof_rewrite_cpulist \
-    min-replicas-max-lag min-slaves-max-lag";
+const IGNORED: &str = "\
+    always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist bio-cpulist bio_cpulist daemonize dbfilename \
+    debug-context dict-resizing disable-thp events-per-io-thread gopher-enabled hash-seed key-load-delay \
+    lazyexpire-nested-arbitrary-keys list-max-ziplist-entries list-max-ziplist-value \
+    loading-process-events-interval-bytes logfile mptcp pidfile req-res-logfile server-cpulist server_cpulist \
+    set-proc-title socket-mark-id supervised tcp-backlog tls-dh-params-file unixsocketgroup use-exit-on-panic \
+    watchdog-period";
+
+/// Returns true if the commands of the module in this file are built in.
+pub(super) fn is_built_in(path: &str) -> bool {
+    let file = path.rsplit('/').next().unwrap_or_default().to_lowercase();
+    file.contains("json") || file.contains("bloom")
+}
 
 /// Returns the reason why a directive is refused, if it is.
 pub(super) fn refusal(name: &str) -> Option<&'static str> {

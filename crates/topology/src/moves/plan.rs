@@ -26,6 +26,8 @@ pub enum Wish {
     Move(SlotSet, GroupId),
     /// Splits groups until there are this many; by default one for each host.
     Grow(Option<usize>),
+    /// Merges groups into those with the lowest ids, until there are this many.
+    Shrink(usize),
 }
 
 /// The facts from heartbeats that a plan needs.
@@ -96,6 +98,7 @@ pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Re
         Wish::Merge(one, other) => planner.merge(*one.max(other), *one.min(other)),
         Wish::Move(slots, target) => planner.move_to(slots, *target),
         Wish::Grow(groups) => planner.grow(*groups),
+        Wish::Shrink(groups) => planner.shrink(*groups),
     }?;
     planner.check_settled()?;
     planner.check_room()?;
@@ -263,6 +266,31 @@ impl<'a> Planner<'a> {
             for (at, part) in parts {
                 self.add(source, Destination::New(at), SlotSet::from_slots(part))?;
             }
+        }
+        Ok(())
+    }
+
+    fn shrink(&mut self, wanted: usize) -> Planned {
+        let (state, mut kept) = (self.state, self.state.groups_of(&SlotSet::all()));
+        let surplus = kept.split_off(wanted.max(1).min(kept.len()));
+        let is_emptied = |id: &GroupId| {
+            state.moves.listed.values().any(|it| {
+                it.cancel.is_none() && it.slots == state.groups[id].slots && kept.contains(&it.target)
+            })
+        };
+        if surplus.iter().all(is_emptied) && self.adopt(|listed| kept.contains(&listed.target)) {
+            return Ok(());
+        }
+        state.moves.check_none()?;
+        let mut sizes = BTreeSet::new();
+        for id in kept {
+            sizes.insert((self.slots_of(id)?.0.len(), id));
+        }
+        for source in surplus {
+            let (slots, (size, target)) =
+                (self.slots_of(source)?.0, sizes.pop_first().expect("one group is kept"));
+            sizes.insert((size + slots.len(), target));
+            self.add(source, Destination::Group(target), slots.clone())?;
         }
         Ok(())
     }

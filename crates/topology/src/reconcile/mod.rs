@@ -4,6 +4,7 @@
 //! Each command is idempotent and safe on its own, so no state is kept between calls, and a new leader
 //! resumes where the last one stopped.
 
+mod distances;
 mod integrity;
 mod moves;
 mod placement;
@@ -71,6 +72,8 @@ pub struct Observed {
     pub damage: BTreeMap<(GroupId, StoreId), (ReplicaId, String)>,
     /// The digest of each replica that has finished the latest check.
     pub digests: BTreeMap<ReplicaId, u64>,
+    /// The round trip from each healthy store to those with which it shares a group, in microseconds.
+    pub round_trips_us: BTreeMap<(StoreId, StoreId), u64>,
 }
 
 impl Observed {
@@ -132,6 +135,8 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
     steps.extend(namespaces(state, observed));
     steps.extend(moves::next_steps(state, observed));
     steps.extend(stale_proxy_steps(state));
+    steps.extend(moved_proxy_steps(state));
+    steps.extend(distances::next_step(state, observed));
     steps.extend(hand_over_steps(state));
     steps
 }
@@ -318,4 +323,22 @@ fn stale_proxy_steps(state: &ClusterState) -> impl Iterator<Item = Command> {
     };
     let absent = state.proxies.iter().filter(move |(_, proxy)| !has_role(proxy));
     absent.skip(ABSENT_PROXIES_MAX).map(|(id, _)| Command::ForgetProxy { proxy: id.clone() })
+}
+
+/// Returns commands that remove the dead proxies of servers that now run at another address, or with their ports exchanged.
+fn moved_proxy_steps(state: &ClusterState) -> impl Iterator<Item = Command> {
+    let has_moved = |old: &Proxy| {
+        let storage = &old.details.local_storage;
+        let has_its_port = |new: &Proxy| {
+            new.details.local_storage == *storage && new.details.plain_port == old.announce_port
+        };
+        !storage.is_empty()
+            && (state.stores.values().all(|node| node.rpc_addr != *storage)
+                || state.live_proxies().any(|(_, new)| has_its_port(new)))
+    };
+    let moved = state
+        .proxies
+        .iter()
+        .filter(move |(_, proxy)| !proxy.live && !state.slots_by_hand && has_moved(proxy));
+    moved.map(|(id, _)| Command::ForgetProxy { proxy: id.clone() })
 }

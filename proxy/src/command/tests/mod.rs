@@ -66,7 +66,7 @@ impl Fixture {
         let shared = Arc::new(Shared::new(&options, Env::real()));
         let (topologies, health) = (Topologies::new(reader), shared.health.clone());
         let cluster = Cluster::new(Env::real(), topologies, health, &identity(7000), meta);
-        shared.users.install_initial(initial_users(None, &[], options.requirepass.as_bytes()).unwrap());
+        shared.users.install_initial(initial_users(None, &[], &shared.settings).unwrap());
         let worker = Worker::new(shared, backend.clone(), cluster, 0);
         Self { worker, backend, topology: writer }
     }

@@ -20,7 +20,10 @@ use tokio::time::{Duration, timeout};
 use topology::GroupId;
 
 pub use self::process::process_cpu_seconds;
-use super::{is, sentinel};
+use super::{
+    is, sentinel,
+    standalone::{MODULE_VERSION, MODULES},
+};
 use crate::{
     clients::{ClientInfo, Keyspace, ListenerKind},
     connection::ClientContext,
@@ -178,6 +181,12 @@ impl InfoContext {
                 "cluster_enabled",
                 u8::from(self.client.listener == ListenerKind::Cluster).to_string(),
             )]),
+            "modules" => fields(MODULES.map(|name| {
+                (
+                    "module",
+                    format!("name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
+                )
+            })),
             "keyspace" => self.keyspace(group_stats),
             _ => Vec::new(),
         };

@@ -73,6 +73,7 @@ impl Evaluator {
         self.pending.settings().format = format;
         // A step looks after the staged parts itself.
         let staged = self.pending.settings().staged.take();
+        let search = self.pending.settings().search.take();
         self.executor.forget_stored_scripts();
         let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
         let before = self.assignment.in_force(&state.applied).slots.clone();
@@ -87,9 +88,10 @@ impl Evaluator {
             format,
             planted: shared.settings.planted,
             room_bytes,
+            search,
         };
         let answer = step(&mut target);
-        let LoadTarget { slots, time_ms, .. } = target;
+        let LoadTarget { slots, time_ms, search, .. } = target;
         let records = match answer {
             _ if view.is_overfull() => {
                 Err(Status::invalid_argument("it has more than fits into a log entry"))
@@ -120,13 +122,16 @@ impl Evaluator {
         if slots != before {
             self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
         }
+        let is_same_stage = self.move_stage == (record.started, record.stage);
         self.follow_move(record);
+        self.pending.settings().search = search.filter(|_| is_same_stage);
         Ok(())
     }
 
     /// Makes commands follow the record of the group's latest move.
     pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, staged, .. }: MoveRecord) {
         self.move_stage = (started, stage);
+        self.pending.settings().search = None;
         self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
         self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
         self.pending.settings().staged = staged;

@@ -3,7 +3,7 @@
 //! Before each command of a write batch, the leader evicts what the commands before it have added. Any larger
 //! excess, as after a lower bound, goes in slices between which other batches are served.
 
-use std::{collections::VecDeque, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use commands::{Spec, flags::flag};
 use datatypes::{
@@ -14,7 +14,7 @@ use datatypes::{
 use proto::v1::{Allowance, MemoryUse};
 use topology::{EvictionPolicy, Feature, SlotSet};
 
-use super::Execution;
+use super::{Execution, reservoir::Reservoir};
 use crate::group::assignment::Desired;
 
 /// The bytes that an empty group counts as. As in Redis, `used_memory` is never 0, and a bound of a few bytes is
@@ -31,8 +31,8 @@ const VICTIMS: usize = 16;
 const SAMPLES_MAX: usize = 64;
 /// The most samples in a row that may fail to yield a victim.
 const FAILED_SAMPLES_MAX: usize = 64;
-/// The number of recently sampled keys with which a victim is compared.
-const HISTORY: usize = 2048;
+/// The number of entries of the expiry index that are read after a sample without any key.
+const ENTRIES_AFTER_MISS: usize = 128;
 /// The ratio of all keys to those with an expiry above which the latter are sampled from the expiry index.
 const EXPIRING_RARE: u64 = 8;
 
@@ -49,33 +49,19 @@ pub(super) fn allowance(desired: &Desired, slots: &SlotSet, told: Option<Allowan
 /// The leader's state of eviction.
 #[derive(Default)]
 pub struct Evictor {
-    /// The policy by which `victims` and `history` were scored.
+    /// The policy by which `victims` and `reservoir` were chosen.
     policy: EvictionPolicy,
     keys: Sweep,
     expiring_keys: Sweep,
     /// The keys to evict next, with their scores, the best last.
     victims: Vec<(u64, Candidate)>,
-    /// The scores of the most recently sampled keys.
-    history: VecDeque<u64>,
+    reservoir: Reservoir,
+    /// True if the last sample had no key.
+    has_missed: bool,
+    /// The number of entries that `expiring_keys` has passed in vain, and that later samples have not made up for.
+    passed: usize,
     /// The used bytes after the last round.
     level: Option<u64>,
-}
-
-impl Evictor {
-    /// Keeps the highest-scoring keys of a sample as victims. Keys that share a hash tag are sampled in the order
-    /// of their names, and may all be in use, so a victim must also be in the better half of the history.
-    fn choose(&mut self, mut sample: Vec<(u64, Candidate)>, samples: usize) {
-        self.history.extend(sample.iter().map(|(score, _)| *score));
-        self.history.drain(..self.history.len().saturating_sub(HISTORY));
-        let mut scores = Vec::from(self.history.clone());
-        let middle = scores.len() / 2;
-        let median = if scores.is_empty() { 0 } else { *scores.select_nth_unstable(middle).1 };
-        sample.sort_by_key(|(score, _)| *score);
-        self.victims = sample.split_off(sample.len() - sample.len().div_ceil(samples));
-        if self.policy.is_lru() || self.policy.is_lfu() {
-            self.victims.retain(|(score, _)| *score >= median);
-        }
-    }
 }
 
 impl Execution<'_> {
@@ -140,8 +126,7 @@ impl Execution<'_> {
                 }
                 continue;
             };
-            let by_use = policy.is_lru() || policy.is_lfu();
-            if by_use && self.score(&victim) < score {
+            if policy.is_by_use() && self.score(&victim) < score {
                 // The key was accessed after it had been sampled.
                 continue;
             }
@@ -172,19 +157,58 @@ impl Execution<'_> {
         // The expiry index is sorted by time, so its first keys are the best.
         let samples =
             if is_by_ttl { 1 } else { (self.settings.maxmemory_samples as usize).clamp(1, SAMPLES_MAX) };
-        let mut view = self.pending.view(self.state);
+        let (mut view, evictor) = (self.pending.view(self.state), &mut *self.evictor);
+        let wanted = (VICTIMS * samples).max(if evictor.has_missed { ENTRIES_AFTER_MISS } else { 0 });
         let sample = match is_by_ttl || keys / evictable >= EXPIRING_RARE {
-            true => self.evictor.expiring_keys.expiring_keys(&mut view, VICTIMS * samples),
-            false => self.evictor.keys.keys(&mut view, VICTIMS * samples, policy.is_volatile()),
+            true => evictor.expiring_keys.expiring_keys(&mut view, wanted),
+            false => evictor.keys.keys(&mut view, wanted, policy.is_volatile()).map(|sample| (sample, 0)),
         };
-        view.discard();
-        let sample = sample?;
-        if is_by_ttl && !sample.is_empty() {
-            self.evictor.expiring_keys = Sweep::default();
+        if view.is_overfull() || sample.is_err() {
+            view.discard()
+        } else {
+            view.commit()
+        };
+        let (sample, passed) = sample?;
+        evictor.has_missed = sample.is_empty();
+        // The sweep returns to the earliest expiry as often as it can without spending most of its time on the way back.
+        evictor.passed = (evictor.passed + passed).saturating_sub(VICTIMS * sample.len());
+        if is_by_ttl && !evictor.has_missed && evictor.passed == 0 {
+            evictor.expiring_keys = Sweep::default();
         }
-        let scored = sample.into_iter().map(|candidate| (self.score(&candidate), candidate)).collect();
-        self.evictor.choose(scored, samples);
+        let mut scored: Vec<_> =
+            sample.into_iter().map(|candidate| (self.score(&candidate), candidate)).collect();
+        scored.sort_by_key(|(score, _)| *score);
+        let mut victims = scored.len().div_ceil(samples).min(VICTIMS);
+        if policy.is_by_use() {
+            victims = self.count_cold(&scored, evictable, 2 * samples)?.min(2 * victims);
+        }
+        self.evictor.victims = scored.split_off(scored.len() - victims);
         Ok(true)
+    }
+
+    /// Returns the number of keys in a sample that belong to the coldest one in `share` of all `evictable` keys.
+    fn count_cold(
+        &mut self,
+        sample: &[(u64, Candidate)],
+        evictable: u64,
+        share: usize,
+    ) -> Result<usize, StoreError> {
+        let (reservoir, usage) = (&mut self.evictor.reservoir, self.pending.usage());
+        if !reservoir.offer(sample, evictable, self.random) {
+            return Ok(0);
+        }
+        reservoir.rank(|key| usage.coldness(&key.head, self.time_ms));
+        let threshold = reservoir.threshold(share);
+        let cold = sample.iter().filter(|(score, _)| *score >= threshold).count();
+        // Keys that are gone look ever colder, and so would raise the threshold beyond reach.
+        if cold * share < sample.len() {
+            let mut view = self.pending.view(self.state);
+            let pruned =
+                reservoir.prune(share, |key| key.is_there(&mut view, self.evictor.policy.is_volatile()));
+            view.discard();
+            pruned?;
+        }
+        Ok(cold)
     }
 
     /// Returns a number that is higher for a key that the policy evicts earlier.

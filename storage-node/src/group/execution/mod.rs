@@ -9,6 +9,7 @@ mod info;
 mod messages;
 mod prefetch;
 mod replication;
+mod reservoir;
 mod routing;
 pub mod scripts;
 mod tracking;

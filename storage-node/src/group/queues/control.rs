@@ -56,6 +56,8 @@ pub struct LoadTarget<'a> {
     pub planted: planted::Planted,
     /// The bytes that the leader's disk has room for.
     pub room_bytes: u64,
+    /// The search for renamed values that an earlier step has begun in this term and stage of a move.
+    pub search: Option<datatypes::separation::Search>,
 }
 
 /// The requests that wait for an evaluator, oldest first. The mutex is never held across an await.

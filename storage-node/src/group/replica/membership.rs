@@ -123,14 +123,13 @@ impl Replica {
     pub async fn hand_over_if(&self, may_lead: impl Fn(&Member) -> bool) {
         let term = raft_rocks::metrics(&self.raft).current_term;
         let leaving = || self.shared.status.hand_over(term);
-        raft_rocks::transfer_leadership(
-            &self.raft,
-            self.shared.settings.lease,
-            HAND_OVER_TIMEOUT,
-            leaving,
-            may_lead,
-        )
-        .await;
+        raft_rocks::transfer_leadership(&self.raft, self.answer_time(), HAND_OVER_TIMEOUT, leaving, may_lead)
+            .await;
+    }
+
+    /// Returns the time within which even a distant follower has answered a heartbeat, if it runs.
+    pub fn answer_time(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
     /// Returns true if Raft considers this replica the leader of its group.

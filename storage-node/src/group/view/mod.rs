@@ -498,6 +498,9 @@ impl KvMut for View<'_> {
             return;
         }
         self.resize(&key, Some(value.len()));
+        if let Some(search) = &mut self.overlay.settings.search {
+            search.note(&key, &value);
+        }
         let tag = self.tag();
         match &patch {
             Some(patch) => self.effects.patch(&key, patch),
@@ -628,7 +631,13 @@ impl Observer for View<'_> {
     }
 
     fn record_access(&mut self, head: &[u8], now_ms: u64) {
-        if !self.overlay.settings.no_touch {
+        if !self.overlay.usage.is_lrm() {
+            self.record_write(head, now_ms);
+        }
+    }
+
+    fn record_write(&mut self, head: &[u8], now_ms: u64) {
+        if !self.overlay.settings.no_touch || self.overlay.usage.is_lrm() {
             self.overlay.usage.record(head, now_ms);
         }
     }

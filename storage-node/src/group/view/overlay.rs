@@ -51,6 +51,8 @@ pub struct ViewSettings {
     pub hidden: Option<SlotSet>,
     /// The copy of a renamed value on which the writes to that value are repeated.
     pub staged: Option<datatypes::separation::Staged>,
+    /// This leader's search for renamed values, while it is about to give slots up.
+    pub search: Option<datatypes::separation::Search>,
 }
 
 /// The permission of commands to wait for the disk.

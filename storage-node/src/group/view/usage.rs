@@ -70,7 +70,7 @@ impl UsageTable {
     /// Grows the table so that it has room for `keys`, if the policy evicts by accesses.
     pub fn reserve(&mut self, keys: u64) {
         let wanted = (2 * keys as usize / WAYS).next_power_of_two().min(BUCKETS_MAX);
-        let is_used = self.is_lfu() || self.settings.maxmemory_policy.is_lru();
+        let is_used = self.settings.maxmemory_policy.is_by_use();
         if !is_used || self.buckets.is_empty() || wanted <= self.buckets.len() {
             return;
         }
@@ -79,6 +79,12 @@ impl UsageTable {
             let cells = &mut self.buckets[cell.hash as usize & (wanted - 1)].0;
             cells.iter_mut().filter(|free| free.stamp == 0).take(1).for_each(|free| *free = cell);
         }
+    }
+
+    /// Returns true if only writes count as accesses.
+    #[inline]
+    pub fn is_lrm(&self) -> bool {
+        self.settings.maxmemory_policy.is_lrm()
     }
 
     /// Records an access to an existing key.

@@ -203,7 +203,9 @@ impl Reconciler {
     fn balance(&self) {
         let health = self.config.registry.health();
         let may_lead = |store: StoreId| health.is_fit(store.0);
-        let Some((group, store)) = next_transfer(&self.state, &self.leaders, self.store, may_lead) else {
+        let Some((group, store)) =
+            next_transfer(health.now_ms(), &self.state, &self.leaders, self.store, may_lead)
+        else {
             return;
         };
         if let Some(replica) = self.replicas.get(group) {

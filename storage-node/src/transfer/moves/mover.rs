@@ -223,6 +223,7 @@ impl Mover {
         let before = piece.from.as_ref().map_or(0, |from| from.copied_bytes);
         let state = self.link.send(started, Step::Piece(piece)).await?;
         let Some(to) = to.filter(|to| state.position.as_ref() == Some(to)) else { return Ok(state) };
+        self.pieces.note_round(sent_at.elapsed());
         self.sent_scripts.extend(scripts);
         let copied = to.copied_bytes - before;
         if copied > 0 && self.rate > 0 {

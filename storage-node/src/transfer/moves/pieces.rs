@@ -31,6 +31,8 @@ const OPS_MAX: usize = 32 << 10;
 /// The most pairs that a piece copies while clients write, in addition to two for each pair that they have written
 /// since the last piece. A write that waits for a piece then waits about as long as it does for other writes.
 const PAIRS_BESIDE_WRITES: usize = 128;
+/// The time of a round for which that number is meant. Where rounds take longer, so do writes, and pieces grow with them.
+const NEAR_ROUND: Duration = Duration::from_millis(2);
 /// The time without writes after which pieces have their full size.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -44,6 +46,8 @@ pub(super) struct Pieces {
     entries: VecDeque<Option<Effects>>,
     /// The time until which the group counts as written to.
     busy_until: Instant,
+    /// The shortest time in which the target has committed a piece.
+    round: Option<Duration>,
 }
 
 /// Returns the position at which a copy of `state` begins.
@@ -58,7 +62,20 @@ fn term(state: &GroupState) -> u64 {
 
 impl Pieces {
     pub fn new(log: GroupLog, slots: SlotSet, planted: Planted) -> Self {
-        Self { log, planted, slots, first: 0, entries: VecDeque::new(), busy_until: Instant::now() }
+        Self {
+            log,
+            planted,
+            slots,
+            first: 0,
+            entries: VecDeque::new(),
+            busy_until: Instant::now(),
+            round: None,
+        }
+    }
+
+    /// Records the time in which the target has committed a piece.
+    pub fn note_round(&mut self, took: Duration) {
+        self.round = Some(self.round.map_or(took, |shortest| shortest.min(took)));
     }
 
     /// Returns true if a copy was read from the history that `state` has. `miraft recover` may have set that back.
@@ -81,7 +98,9 @@ impl Pieces {
         if written > 0 {
             self.busy_until = now + IDLE_AFTER;
         }
-        let copy_pairs = if now < self.busy_until { PAIRS_BESIDE_WRITES + 2 * written } else { usize::MAX };
+        let distance = (self.round.unwrap_or_default().div_duration_f32(NEAR_ROUND) as usize).max(1);
+        let copy_pairs =
+            if now < self.busy_until { distance * PAIRS_BESIDE_WRITES + 2 * written } else { usize::MAX };
         piece.copied = self.copy(state, &mut to, copy_bytes, copy_pairs)?.into();
         (to.read_index, to.read_term) = (state.applied.index(), term(state));
         Ok(Some(MovePiece { from: Some(from.clone()), to: Some(to), ..piece }))

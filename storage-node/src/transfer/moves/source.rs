@@ -34,7 +34,9 @@ pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake
                 ));
             }
             check_counted(group.kv)?;
-            if !separation::step(group.kv, slots, &mut record.staged, RENAMED_BYTES_MAX).map_err(unusable)? {
+            group.search.take_if(|search| search.slots != *slots);
+            let search = group.search.get_or_insert_with(|| separation::Search::new(slots.clone()));
+            if !separation::step(group.kv, search, &mut record.staged, RENAMED_BYTES_MAX).map_err(unusable)? {
                 record.write(group.kv);
                 return Ok(None);
             }

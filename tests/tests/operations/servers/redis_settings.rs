@@ -115,7 +115,7 @@ fn settings_of_other_servers_get_our_name_or_a_reason() {
         let said = check("miraft.toml", &format!("{key} = 1"), &[]);
         assert!(said.contains("miraft.toml:1: ") && said.contains(expected), "{said}");
     }
-    assert!(check("miraft.toml", "", &["--host", "0.0.0.0"]).contains("`listen` in the table [proxy]"));
+    assert!(check("miraft.toml", "", &["--host", "127.0.0.7", "--dump-config"]).contains("127.0.0.7:6379"));
     let units = "[proxy]\nmaxmemory = '4gb'\ndeadline_ms = '10s'\n[storage]\nblock_cache_bytes = '256MiB'";
     let dump = check("miraft.toml", units, &["--dump-config"]);
     for line in ["maxmemory = 4294967296", "deadline_ms = 10000", "block_cache_bytes = 268435456"] {

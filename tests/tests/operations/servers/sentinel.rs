@@ -61,20 +61,16 @@ async fn sentinels_name_the_proxy_beside_the_leader_and_announce_the_next() {
         let script = [
             ("SENTINEL MASTER other", "ERR No such master with that name"),
             ("SENTINEL CKQUORUM mymaster", "OK 3 usable Sentinels"),
-            ("SENTINEL FAILOVER mymaster", "ERR SENTINEL FAILOVER is not available"),
+            ("SENTINEL FAILOVER other", "ERR No such master with that name"),
             ("SENTINEL NONSENSE", "ERR unknown subcommand"),
         ];
         expect(client, &script).await;
     }
     for replica in own.run("SENTINEL REPLICAS mymaster").await.unwrap().items() {
         let address = format!("{}:{}", replica.items()[3], replica.items()[5]);
-        expect(&mut Connection::open(&address).await.unwrap(), &[("ROLE", "slave")]).await;
+        expect(&mut Connection::open(&address).await.unwrap(), &[("ROLE", "master")]).await;
     }
-    let script = [
-        ("ROLE", "sentinel mymaster"),
-        ("GET a", "ERR unknown command"),
-        ("CLIENT LIST", "ERR unknown command"),
-    ];
+    let script = [("ROLE", "sentinel mymaster"), ("GET a", "ERR unknown command"), ("CLIENT LIST", "id=")];
     expect(&mut own, &script).await;
     let info = run(&mut own, "INFO").await;
     let line = format!("master0:name=mymaster,status=ok,address={named}:6380,slaves=2,sentinels=3");

@@ -28,7 +28,14 @@ struct Parameters {
 }
 
 impl Parameters {
-    const DEFAULT: Self = Self { error_rate: 0.01, capacity: 100, expansion: 2 };
+    fn configured(cx: &Cx) -> Self {
+        let limits = &cx.limits;
+        Self {
+            error_rate: f64::from_bits(limits.bloom_error_rate),
+            capacity: limits.bloom_capacity.into(),
+            expansion: limits.bloom_expansion.into(),
+        }
+    }
 
     fn create<'a, 'kv>(
         self,
@@ -63,7 +70,7 @@ pub fn reserve(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let scales = !options.iter().any(|word| is(word, "NONSCALING"));
     let expansion = match options.iter().position(|word| is(word, "EXPANSION")) {
-        None => Parameters::DEFAULT.expansion * i64::from(scales),
+        None => Parameters::configured(cx).expansion * i64::from(scales),
         Some(at) => parse_i64(options.get(at + 1).ok_or(Specific("ERR no expansion"))?)
             .ok_or(Specific("ERR bad expansion"))?,
     };
@@ -85,19 +92,20 @@ pub fn reserve(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `BF.ADD key item`, and returns true if the item is new.
 pub fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    add_items(kv, args.at(0)?, args.from(1), Some(Parameters::DEFAULT), cx)?
+    add_items(kv, args.at(0)?, args.from(1), Some(Parameters::configured(cx)), cx)?
         .pop()
         .ok_or(CommandError::Syntax)?
 }
 
 pub fn madd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    add_items(kv, args.at(0)?, args.from(1), Some(Parameters::DEFAULT), cx).map(listed)
+    add_items(kv, args.at(0)?, args.from(1), Some(Parameters::configured(cx)), cx).map(listed)
 }
 
 /// Executes `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS item …`.
 pub fn insert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     const ARITY: CommandError = CommandError::WrongArity("bf.insert");
-    let (mut new, mut creates, mut scales, mut rest) = (Parameters::DEFAULT, true, true, args.from(1).iter());
+    let (mut new, mut creates, mut scales, mut rest) =
+        (Parameters::configured(cx), true, true, args.from(1).iter());
     loop {
         let mut next = || rest.next().ok_or(ARITY);
         match next()? {

@@ -1,9 +1,10 @@
 //! The scripts that a group has stored by digest, from SCRIPT LOAD and EVAL. They form a replicated cache
-//! that survives leader changes; when it is full, the oldest scripts are evicted.
+//! that survives leader changes; a script of EVAL makes way for newer ones, and a loaded one only when loaded scripts fill
+//! the cache.
 //!
 //! ```text
 //! FF 04 01  digest in hexadecimal  →  number:u64be  the script
-//! FF 04 02  number:u64be           →  digest                        in order of insertion
+//! FF 04 02  number:u64be           →  digest                        in order of eviction
 //! FF 04 03                         →  scripts:u64be  bytes:u64be  next number:u64be
 //! ```
 
@@ -23,7 +24,11 @@ const TOTALS: u8 = 0x03;
 const NUMBER_BYTES: usize = 8;
 
 /// The most scripts that a group stores.
-const SCRIPTS_MAX: u64 = 4096;
+const SCRIPTS_MAX: u64 = 1 << 16;
+/// The number of newer scripts at which one of EVAL is evicted.
+const NEWER_MAX: u64 = 4096;
+/// The bit that is set in the number of a loaded script.
+const LOADED: u64 = 1 << 63;
 /// The most bytes of scripts that a group stores.
 const SCRIPTS_BYTES_MAX: u64 = 32 << 20;
 
@@ -40,44 +45,70 @@ struct Totals {
 }
 
 impl StoredDigests {
-    /// Stores a script, unless it is already stored or is larger than the whole cache.
+    /// Stores a script of EVAL, unless it is already stored or is larger than the whole cache.
     pub fn store(&mut self, view: &mut dyn KvMut, digest: &str, body: &[u8]) -> Result<(), StoreError> {
+        if self.0.contains(digest) { Ok(()) } else { self.insert(view, digest, body, 0) }
+    }
+
+    /// Stores a script of SCRIPT LOAD.
+    pub fn load(&mut self, view: &mut dyn KvMut, digest: &str, body: &[u8]) -> Result<(), StoreError> {
+        self.insert(view, digest, body, LOADED)
+    }
+
+    /// Stores a script whose `class` is [`LOADED`] or 0. It evicts none of a higher class, and rather exceeds the limits.
+    fn insert(
+        &mut self,
+        view: &mut dyn KvMut,
+        digest: &str,
+        body: &[u8],
+        class: u64,
+    ) -> Result<(), StoreError> {
         let length = body.len() as u64;
-        if self.0.contains(digest) || length > SCRIPTS_BYTES_MAX {
+        if length > SCRIPTS_BYTES_MAX {
             return Ok(());
         }
-        if view.get(&body_key(digest.as_bytes()))?.is_none() {
+        let known = view
+            .get(&body_key(digest.as_bytes()))?
+            .and_then(|stored| stored.first_chunk().copied())
+            .map(u64::from_be_bytes);
+        if known.is_none_or(|number| number & LOADED < class) {
             let mut totals = totals(view)?;
-            while totals.scripts >= SCRIPTS_MAX || totals.bytes + length > SCRIPTS_BYTES_MAX {
-                if !self.evict_oldest(view, &mut totals)? {
+            if let Some(number) = known {
+                self.evict(view, number, digest.as_bytes(), &mut totals)?;
+            }
+            while let Some((number, oldest)) = oldest(view)? {
+                let is_full = totals.scripts >= SCRIPTS_MAX || totals.bytes + length > SCRIPTS_BYTES_MAX;
+                if number + NEWER_MAX > totals.next && (!is_full || number & LOADED > class) {
                     break;
                 }
+                self.evict(view, number, &oldest, &mut totals)?;
             }
-            let number = totals.next.to_be_bytes();
+            let number = (totals.next | class).to_be_bytes();
             view.put(body_key(digest.as_bytes()), [&number, body].concat().into());
             view.put(order_key(number), Bytes::copy_from_slice(digest.as_bytes()));
-            totals =
-                Totals { scripts: totals.scripts + 1, bytes: totals.bytes + length, next: totals.next + 1 };
-            put_totals(view, &totals);
+            put_totals(
+                view,
+                &Totals { scripts: totals.scripts + 1, bytes: totals.bytes + length, next: totals.next + 1 },
+            );
         }
         self.0.insert(digest.to_owned());
         Ok(())
     }
 
-    fn evict_oldest(&mut self, view: &mut dyn KvMut, totals: &mut Totals) -> Result<bool, StoreError> {
-        let mut oldest = None;
-        view.scan(&[PREFIX[0], PREFIX[1], ORDER], &[PREFIX[0], PREFIX[1], TOTALS], &mut |key, digest| {
-            oldest = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(digest)));
-            ControlFlow::Break(())
-        })?;
-        let Some((order, digest)) = oldest else { return Ok(false) };
-        let length = script(view, &digest)?.map_or(0, |body| body.len() as u64);
-        self.0.remove(&*String::from_utf8_lossy(&digest));
-        view.delete(order);
-        view.delete(body_key(&digest));
+    fn evict(
+        &mut self,
+        view: &mut dyn KvMut,
+        number: u64,
+        digest: &[u8],
+        totals: &mut Totals,
+    ) -> Result<(), StoreError> {
+        let length = script(view, digest)?.map_or(0, |body| body.len() as u64);
+        self.0.remove(&*String::from_utf8_lossy(digest));
+        view.delete(order_key(number.to_be_bytes()));
+        view.delete(body_key(digest));
         totals.scripts = totals.scripts.saturating_sub(1);
         totals.bytes = totals.bytes.saturating_sub(length);
-        Ok(true)
+        Ok(())
     }
 
     pub fn contains(&self, digest: &str) -> bool {
@@ -115,6 +146,16 @@ pub fn all(view: &mut dyn Kv) -> Result<Vec<Bytes>, StoreError> {
 /// Returns the number of stored scripts.
 pub fn count(view: &mut dyn Kv) -> Result<u64, StoreError> {
     totals(view).map(|totals| totals.scripts)
+}
+
+/// Returns the number and the digest of the script that is evicted next.
+fn oldest(view: &mut dyn Kv) -> Result<Option<(u64, Bytes)>, StoreError> {
+    let mut oldest = None;
+    view.scan(&[PREFIX[0], PREFIX[1], ORDER], &totals_key(), &mut |key, digest| {
+        oldest = key.last_chunk().map(|number| (u64::from_be_bytes(*number), Bytes::copy_from_slice(digest)));
+        ControlFlow::Break(())
+    })?;
+    Ok(oldest)
 }
 
 fn totals(view: &mut dyn Kv) -> Result<Totals, StoreError> {

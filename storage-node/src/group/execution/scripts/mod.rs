@@ -88,7 +88,7 @@ impl Executor {
 /// Stores scripts as SCRIPT LOAD does, but without compiling them.
 pub fn store_scripts(view: &mut dyn KvMut, bodies: &[Bytes]) -> Result<(), StoreError> {
     let mut digests = cache::StoredDigests::default();
-    bodies.iter().try_for_each(|body| digests.store(view, &sha1_hex(body), body))
+    bodies.iter().try_for_each(|body| digests.load(view, &sha1_hex(body), body))
 }
 
 /// A script that is paused between two time slices.

@@ -117,7 +117,7 @@ impl ScriptRequest<'_> {
         match what {
             ScriptCommand::Store => {
                 let digest = with_engine(|engine| engine.load(self.args[0]))?;
-                digests.store(view, &digest, self.args[0])?;
+                digests.load(view, &digest, self.args[0])?;
                 Ok(Reply::bulk(digest))
             }
             ScriptCommand::Exists => {

@@ -1,0 +1,96 @@
+//! Joins the findings about the processes of a dead machine into one.
+
+use std::collections::BTreeSet;
+
+use admin::{names, replicas::has_target_store};
+use topology::host_of;
+
+use super::{groups, proxies, survival};
+use crate::{
+    collect::Collected,
+    finding::{Finding, Severity},
+    probe::ProbeResult,
+};
+
+/// The checks whose findings about a dead machine only repeat that it is dead.
+const REPEATING: [&str; 8] = [
+    "meta-members",
+    "groups-replicas",
+    "storage-heard",
+    "proxies-live",
+    "proxies-current",
+    "proxies-serve",
+    "announced-reachable",
+    "cluster-nodes",
+];
+
+pub(super) fn join(seen: &Collected, findings: &mut Vec<Finding>) {
+    let processes = processes(seen).unwrap_or_default();
+    let hosts: BTreeSet<&str> = processes.iter().map(|(address, _)| host_of(address)).collect();
+    for host in hosts {
+        let own: Vec<_> = processes.iter().filter(|(address, _)| host_of(address) == host).collect();
+        let is_dead = own.len() > 1 && own.iter().all(|(_, is_down)| *is_down);
+        let Some(outage) = outage(seen, host).filter(|_| is_dead) else { continue };
+        let is_named =
+            |text: &str| text.split([' ', ',']).any(|word| own.iter().any(|(address, _)| address == word));
+        findings.retain(|it| {
+            !(REPEATING.contains(&it.check) && is_named(&it.what) || it.next == survival::MEND_FIRST)
+        });
+        findings.insert(0, outage);
+    }
+}
+
+/// Returns the address of each process, and true if it is down.
+fn processes(seen: &Collected) -> Option<Vec<(String, bool)>> {
+    let (state, health) = (seen.state().ok()?, seen.health().ok()?);
+    let stores = seen.stores.iter().filter_map(|(id, reached)| {
+        Some((state.stores.get(id)?.rpc_addr.clone(), reached.is_err() && !health.is_up(*id)))
+    });
+    let metas = seen
+        .members()?
+        .members
+        .iter()
+        .map(|member| (member.address.clone(), !super::meta::answers(seen, &member.address)));
+    let answers = |id| {
+        seen.probes.iter().any(|probe| {
+            probe.proxy.as_ref() == Some(id) && !matches!(probe.reached, ProbeResult::Unreachable(_))
+        })
+    };
+    let proxies = state.proxies.iter().map(|(id, proxy)| (names::address(proxy), !answers(id)));
+    Some(stores.chain(metas).chain(proxies).collect())
+}
+
+/// Returns the finding for a dead machine, if it has a storage node.
+fn outage(seen: &Collected, host: &str) -> Option<Finding> {
+    let state = seen.state().ok()?;
+    let store = state.present_stores().find(|id| host_of(&state.stores[id].rpc_addr) == host)?;
+    let is_served = state.groups.keys().all(|group| groups::is_served(seen, *group))
+        && state.live_proxies().any(|(_, proxy)| proxy.announce_host != host)
+        && !seen.probes.iter().any(|probe| proxies::serves(probe) == Some(false));
+    let own: Vec<_> = state.groups.values().filter(|group| group.is_on(store)).collect();
+    let first = if own.iter().all(|group| has_target_store(state, seen.health.as_ref(), group)) {
+        ""
+    } else {
+        ", add a server and then"
+    };
+    let (clients, why, next) = match is_served {
+        true => (
+            "clients are served by the others",
+            "the loss of another machine may stop the cluster",
+            format!("start it again; if it will not come back{first}: miraft cluster retire {host}"),
+        ),
+        false => (
+            "not all keys are served",
+            "commands on those keys fail",
+            "start it again with its data directory".to_owned(),
+        ),
+    };
+    let severity = if own.is_empty() { Severity::Warning } else { Severity::Error };
+    Some(Finding {
+        check: "storage-heard",
+        severity,
+        what: format!("the machine {host} is down; {clients}"),
+        why: why.to_owned(),
+        next,
+    })
+}

@@ -1,0 +1,43 @@
+//! Divides the figures of one sample by machine, command and error code.
+
+use std::collections::BTreeMap;
+
+use proto::v1::{Breakdown, Figures, NamedFigure};
+use topology::{ClusterState, host_of};
+
+use super::Node;
+
+/// The most parts of one figure that are kept.
+const PARTS_MAX: usize = 8;
+
+pub(super) fn of(nodes: &BTreeMap<Node, Figures>, state: &ClusterState, time_ms: u64) -> Breakdown {
+    let (mut machines, mut commands, mut errors, mut processes) =
+        (Vec::new(), Vec::new(), Vec::new(), BTreeMap::new());
+    for (node, figures) in nodes {
+        let per_s = |count: u64| count as f64 * 1000.0 / figures.elapsed_ms.max(1) as f64;
+        let host = match node {
+            Node::Store(id) => state.stores.get(id).map(|node| host_of(&node.rpc_addr)),
+            Node::Proxy(id) => state.proxies.get(id).map(|proxy| proxy.announce_host.as_str()),
+        };
+        let Some(host) = host else { continue };
+        machines.extend(matches!(node, Node::Proxy(_)).then(|| (host, per_s(figures.commands))));
+        commands.extend(figures.by_command.iter().map(|(name, count)| (name.as_str(), per_s(*count))));
+        errors.extend(figures.by_error.iter().map(|(code, count)| (code.as_str(), per_s(*count))));
+        processes.entry(figures.process).or_insert((host, per_s(figures.cpu_ms) / 10.0));
+    }
+    let [machines, commands, errors, cpu_percent] =
+        [machines, commands, errors, processes.into_values().collect()].map(largest);
+    Breakdown { time_ms, machines, commands, errors, cpu_percent }
+}
+
+/// Sums the values of each name, and returns the largest sums.
+fn largest(values: Vec<(&str, f64)>) -> Vec<NamedFigure> {
+    let mut sums = BTreeMap::<&str, f64>::new();
+    values.into_iter().for_each(|(name, value)| *sums.entry(name).or_default() += value);
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by(|one, other| other.1.total_cmp(&one.1));
+    sums.into_iter()
+        .take(PARTS_MAX)
+        .map(|(name, value)| NamedFigure { name: name.to_owned(), value })
+        .collect()
+}
