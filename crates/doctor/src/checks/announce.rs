@@ -127,7 +127,7 @@ pub(super) fn sensible(seen: &Collected) -> CheckResult {
     let elsewhere = announced_hosts(state).find(|host| !is_loopback(host) && !is_unspecified_host(host));
     let fault = |proxy: &Proxy| {
         let (address, host) = (names::address(proxy), proxy.announce_host.as_str());
-        if proxy.announce_port == 0 || is_unspecified_host(host) {
+        if (proxy.announce_port == 0 && !proxy.details.lacks_cluster_listener) || is_unspecified_host(host) {
             let fault =
                 Fault::error(format!("{address} is announced, but clients cannot connect to that address"));
             return Some(fault.because(LOST).next(SET));

@@ -262,3 +262,14 @@ async fn the_examples_work_with_tls_and_a_follower_names_the_leader() {
     shell.called = shell.called % 3 + 1;
     shell.expect_refusal("admin GetCluster", &leader);
 }
+
+#[tokio::test]
+async fn health_checks_need_no_login() {
+    let Some(shell) = Shell::start(WITH_SECRET, 1).await else { return };
+    for port in [7300, 7400] {
+        let address = format!("{}:{port}", shell.hosts.address(1));
+        let mut call = Command::new(&shell.grpcurl);
+        let output = call.args(["-plaintext", &address, "grpc.health.v1.Health/Check"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("\"SERVING\""), "{port}: {output:?}");
+    }
+}

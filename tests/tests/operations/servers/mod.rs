@@ -9,6 +9,8 @@ mod directories;
 mod greedy;
 mod growth;
 mod moves;
+mod one_redis;
+mod placement;
 mod redis_settings;
 mod resources;
 mod retire;

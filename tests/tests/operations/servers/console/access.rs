@@ -87,11 +87,16 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
         let shown = view_until(&hosts, 1, (view, &[&all]), |_| true).await.to_string();
         assert!(!shown.contains("sesame") && !shown.contains("~open"), "{view}: {shown}");
     }
-    for path in ["/keys", "/api/keys", "/slow", "/api/slow"] {
+    for path in ["/keys", "/api/keys", "/slow", "/api/slow", "/browse", "/api/browse"] {
         let shown = get(&hosts, 1, path, &[&part]).await.body;
         assert!(shown.contains("open:") && !shown.contains("secret"), "{path}: {shown}");
         assert_eq!(get(&hosts, 1, path, &[&watcher]).await.status, 403);
     }
+    for (key, is_shown) in [("open:2", true), ("secret:3", false)] {
+        let shown = get(&hosts, 1, &format!("/api/browse?key={key}"), &[&part]).await.body;
+        assert_eq!(shown.contains(r#"["value"]"#), is_shown, "{shown}");
+    }
+    assert_eq!(get(&hosts, 1, "/clients", &[&watcher]).await.status, 403);
     assert_eq!(get(&hosts, 1, "/cluster", &[&watcher]).await.status, 200);
 
     send_all(&mut client, ["ACL DELUSER part".to_owned()]).await;

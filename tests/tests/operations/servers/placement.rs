@@ -1,0 +1,57 @@
+//! An operator places leaders, shrinks a cluster and converts a hash, each with one command.
+
+use miraft_tests::{hosts::Hosts, wait};
+
+use super::support::{TIMEOUT, ask, expect, leader, until_healthy};
+
+async fn until_leader(hosts: &Hosts, host: u8) {
+    wait::until_true("that host leads", TIMEOUT, async || leader(hosts, host).await == host).await;
+}
+
+fn start_in_own_zone(hosts: &mut Hosts, host: u8) {
+    let mut server = hosts.server(host);
+    server.env("MIRAFT_STORAGE_ZONE", format!("zone-{host}"));
+    hosts.spawn(host, server);
+}
+
+#[tokio::test]
+async fn leaders_follow_the_zone_and_a_hand_over() {
+    let mut hosts = Hosts::new(3);
+    (1..=3).for_each(|host| start_in_own_zone(&mut hosts, host));
+    until_healthy(&hosts, 1).await;
+    let first = leader(&hosts, 1).await;
+    let chosen = first % 3 + 1;
+    assert!(ask(&hosts, 1, "cluster leaders --zone nowhere").is_err());
+    ask(&hosts, 1, &format!("cluster leaders --zone zone-{chosen}")).unwrap();
+    until_leader(&hosts, chosen).await;
+
+    hosts.kill(chosen);
+    expect(&mut hosts.client(first).await, &[("SET a 1", "OK")]).await;
+    let finding = format!("the machine {} is down; clients are served", hosts.address(chosen));
+    wait::until("the doctor names the machine", TIMEOUT, async || {
+        let said = ask(&hosts, first, "doctor").map_or_else(|said| said, |report| report.to_string());
+        if said.contains(&finding) { Ok(()) } else { Err(said) }
+    })
+    .await;
+    start_in_own_zone(&mut hosts, chosen);
+    until_leader(&hosts, chosen).await;
+
+    ask(&hosts, 1, &format!("cluster leaders --to {}", hosts.address(first))).unwrap();
+    until_leader(&hosts, first).await;
+}
+
+#[tokio::test]
+async fn a_converted_hash_keeps_its_fields_while_the_cluster_shrinks() {
+    let mut hosts = Hosts::new(3);
+    hosts.form().await;
+    until_healthy(&hosts, 1).await;
+    let mut client = hosts.client(1).await;
+    let fields: String = (0..3000).map(|number| format!(" f{number} v{number}")).collect();
+    expect(&mut client, &[(&format!("HSET users{fields}"), "3000")]).await;
+    for change in ["grow --groups 3 --yes", "namespaces add users --convert", "shrink --yes"] {
+        ask(&hosts, 1, &format!("cluster {change}")).unwrap();
+        expect(&mut client, &[("HLEN users", "3000"), ("HGET users f2999", "v2999")]).await;
+    }
+    assert!(ask(&hosts, 1, "cluster namespaces list").unwrap().to_string().contains("users"));
+    assert_eq!(ask(&hosts, 1, "cluster slots").unwrap()["ranges"].as_array().unwrap().len(), 1);
+}
