@@ -27,6 +27,16 @@ pub struct MetaNodeReply {
     pub answer: Result<Members, String>,
 }
 
+const EMPTY_NODE: &str = "a process without its data directory answers in its place";
+const FOREIGN_NODE: &str = "a node of another cluster, or from before a recovery, answers in its place";
+
+impl MetaNodeReply {
+    /// Returns true if nothing replied at the address, not even another node than the member.
+    pub fn is_silent(&self) -> bool {
+        self.answer.as_ref().is_err_and(|reason| reason != EMPTY_NODE && reason != FOREIGN_NODE)
+    }
+}
+
 /// The membership and Raft state of meta's own group, as one meta node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
@@ -114,10 +124,9 @@ impl Members {
     fn impostor(&self, member: &Member, reply: &Self) -> Option<&'static str> {
         let are_known = !self.history_id.is_empty() && !reply.history_id.is_empty();
         if reply.members.is_empty() && member.voter || ![0, member.id].contains(&reply.own_id) {
-            Some("a process without its data directory answers in its place")
+            Some(EMPTY_NODE)
         } else {
-            (are_known && self.history_id != reply.history_id)
-                .then_some("a node of another cluster, or from before a recovery, answers in its place")
+            (are_known && self.history_id != reply.history_id).then_some(FOREIGN_NODE)
         }
     }
 

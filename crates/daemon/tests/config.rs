@@ -239,7 +239,7 @@ fn a_file_may_be_saved_on_any_system() {
     }
     let complaint = error_for(b"whistle = true\rx = 1\r");
     assert!(complaint.contains("kettle.toml:2: unknown key `x`"), "{complaint}");
-    let complaint = error_for(b"whistle = true\r\n# gr\xF6\xDFer\r\n");
+    let complaint = error_for(b"whistle = true\r\ndata_dir = 'gr\xF6\xDFer'\r\n");
     assert!(complaint.contains("kettle.toml:2: the byte 0xF6 is not UTF-8"), "{complaint}");
 }
 

@@ -218,7 +218,11 @@ mod tests {
         let mut from_heads = Sweep::default().keys(&mut kv, 50, true).unwrap();
         from_heads.sort_by_key(|candidate| candidate.expiry_ms);
         assert_eq!(from_heads.len(), 10);
-        assert_eq!(Sweep::default().expiring_keys(&mut kv, 50).unwrap(), (from_heads, 0));
+        assert_eq!(
+            Sweep::default().expiring_keys(&mut kv, 50).unwrap(),
+            (from_heads, 1),
+            "the shard is passed over"
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use commands::table;
 use resp::{Protocol, encode};
 use tokio::sync::watch;
-use topology::{FORMAT, Group, GroupId, SlotSet, Version};
+use topology::{FORMAT, Group, GroupId, Replica, ReplicaId, SlotSet, StoreId, Version};
 
 use super::*;
 use crate::routing::Topology;
@@ -21,7 +21,8 @@ fn id(port: u16) -> ProxyId {
 fn topology(lease_until: Option<Instant>) -> Topology {
     let (version, format) = (Version(5), FORMAT);
     let mut state = ClusterState { version, format, current_epoch: 2, ..ClusterState::default() };
-    state.groups.insert(GroupId(1), Group { formed: true, ..Group::of(SlotSet::all()) });
+    let replicas = (1..=3).map(|id| Replica { id: ReplicaId(id), store: StoreId(id) }).collect();
+    state.groups.insert(GroupId(1), Group { formed: true, replicas, ..Group::of(SlotSet::all()) });
     for (at, port) in [(0, 7000), (1, 7001)] {
         state.proxies.insert(id(port), proxy(port, SlotSet::share(at, 2)));
     }

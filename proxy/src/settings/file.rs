@@ -119,7 +119,7 @@ mod tests {
             ("cluster-node-timeout", &b"4000"[..]),
             ("maxclients", b"17"),
             ("lazyfree-lazy-expire", b"yes"),
-            ("appendonly", b"no"),
+            ("appendonly", b"yes"),
         ] {
             changed.set(name, value).unwrap();
         }

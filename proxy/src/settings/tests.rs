@@ -51,7 +51,7 @@ fn ignored_numbers_are_validated() {
 fn fixed_parameters_accept_only_their_value() {
     let settings = Settings::new(&Options::default());
     for (name, current, other) in
-        [("daemonize", "no", "yes"), ("replica-read-only", "yes", "no"), ("min-replicas-to-write", "0", "1")]
+        [("daemonize", "no", "yes"), ("replica-read-only", "yes", "no"), ("min-replicas-to-write", "0", "2")]
     {
         assert_eq!(settings.set(name, current.as_bytes()), Ok(Bytes::from(current)));
         assert!(matches!(settings.set(name, other.as_bytes()), Err(SetError::Refused(_))), "{name}");

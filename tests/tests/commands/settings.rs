@@ -15,13 +15,18 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 async fn rewritten_settings_survive_a_kill() {
     let mut cluster = TestCluster::start_with(one_server).await;
     let mut client = cluster.connect().await;
-    let settings =
-        [("slowlog-max-len", "77"), ("cluster-node-timeout", "4000"), ("lazyfree-lazy-expire", "yes")];
+    let settings = [
+        ("slowlog-max-len", "77"),
+        ("cluster-node-timeout", "4000"),
+        ("lazyfree-lazy-expire", "yes"),
+        ("availability-zone", "saved"),
+    ];
     for (name, value) in settings {
         assert_eq!(client.run(&format!("CONFIG SET {name} {value}")).await.unwrap().to_string(), "OK");
     }
     assert_eq!(client.run("CONFIG REWRITE").await.unwrap().to_string(), "OK");
-    client.run("CONFIG SET timeout 1000").await.unwrap();
+    // The cluster stores the timeout, whereas the zone belongs to this proxy.
+    client.run("CONFIG SET timeout 1000 availability-zone unsaved").await.unwrap();
 
     let proxy = MemberId::proxy(1);
     cluster.kill(proxy).unwrap();
@@ -33,7 +38,7 @@ async fn rewritten_settings_survive_a_kill() {
         if shown.error().is_none() { Ok(client) } else { Err(shown.to_string()) }
     })
     .await;
-    for (name, value) in [&settings[..], &[("timeout", "0")]].concat() {
+    for (name, value) in [&settings[..], &[("timeout", "1000")]].concat() {
         let shown = client.run(&format!("CONFIG GET {name}")).await.unwrap();
         assert_eq!(shown.items()[1].text(), value, "{name}");
     }

@@ -196,7 +196,8 @@ mod tests {
     #[test]
     fn invalid_unicode_is_reported_with_its_line() {
         let problem = |bytes: &[u8]| decode(bytes).expect_err("no text");
-        let latin = problem(b"a = 1\r\n# gr\xF6\xDFer\r\n");
+        assert!(decode(b"# gr\xF6\xDFer\n").is_ok(), "a comment may be in any encoding");
+        let latin = problem(b"a = 1\r\nb = gr\xF6\xDFer\r\n");
         assert_eq!(latin.line, 2);
         assert!(latin.cause.contains("0xF6 is not UTF-8") && latin.cause.contains("save the file as UTF-8"));
         let mut cut = utf16_of("\u{FEFF}a = 1\nb", u16::to_le_bytes);

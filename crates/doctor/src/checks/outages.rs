@@ -46,11 +46,9 @@ fn processes(seen: &Collected) -> Option<Vec<(String, bool)>> {
     let stores = seen.stores.iter().filter_map(|(id, reached)| {
         Some((state.stores.get(id)?.rpc_addr.clone(), reached.is_err() && !health.is_up(*id)))
     });
-    let metas = seen
-        .members()?
-        .members
-        .iter()
-        .map(|member| (member.address.clone(), !super::meta::answers(seen, &member.address)));
+    let is_silent = |address: &str| seen.metas.iter().all(|node| node.address != address || node.is_silent());
+    let metas =
+        seen.members()?.members.iter().map(|member| (member.address.clone(), is_silent(&member.address)));
     let answers = |id| {
         seen.probes.iter().any(|probe| {
             probe.proxy.as_ref() == Some(id) && !matches!(probe.reached, ProbeResult::Unreachable(_))

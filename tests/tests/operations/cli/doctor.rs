@@ -117,7 +117,8 @@ async fn status_finds_its_cluster_and_names_the_build_of_each_process() {
     assert!(text.contains(&format!("version   {build}: meta ")), "{text}");
     for program in ["miraft", "miraft-meta", "miraft-storage", "miraft-proxy"] {
         let printed = Command::new(binary(program)).arg("--version").output().unwrap().stdout;
-        assert_eq!(String::from_utf8(printed).unwrap(), format!("{program} {build}\n"));
+        let printed = String::from_utf8(printed).unwrap().replace(", a quick build without optimisation", "");
+        assert_eq!(printed, format!("{program} {build}\n"));
     }
 }
 

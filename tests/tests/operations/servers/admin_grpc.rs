@@ -269,6 +269,9 @@ async fn health_checks_need_no_login() {
     for port in [7300, 7400] {
         let address = format!("{}:{port}", shell.hosts.address(1));
         let mut call = Command::new(&shell.grpcurl);
+        // Reflection needs a login.
+        call.args(["-import-path", concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/proto")]);
+        call.args(["-proto", "grpc/health/v1/health.proto"]);
         let output = call.args(["-plaintext", &address, "grpc.health.v1.Health/Check"]).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains("\"SERVING\""), "{port}: {output:?}");
     }

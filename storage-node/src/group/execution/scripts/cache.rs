@@ -197,14 +197,14 @@ mod tests {
     #[test]
     fn the_oldest_scripts_are_evicted_when_the_cache_is_full() {
         let (mut kv, mut known) = (MemKv::default(), StoredDigests::default());
-        for number in 0..SCRIPTS_MAX + 10 {
+        for number in 0..NEWER_MAX + 10 {
             known.store(&mut kv, &digest(number), b"return 1").unwrap();
             known.store(&mut kv, &digest(number), b"return 1").unwrap();
         }
-        for (number, there) in [(0, false), (9, false), (10, true), (SCRIPTS_MAX + 9, true)] {
+        for (number, there) in [(0, false), (9, false), (10, true), (NEWER_MAX + 9, true)] {
             assert_eq!(script(&mut kv, digest(number).as_bytes()).unwrap().is_some(), there, "{number}");
         }
-        assert_eq!(totals(&mut kv).unwrap().scripts, SCRIPTS_MAX);
+        assert_eq!(totals(&mut kv).unwrap().scripts, NEWER_MAX);
         let large = vec![b' '; SCRIPTS_BYTES_MAX as usize];
         known.store(&mut kv, "large", &large).unwrap();
         assert_eq!(totals(&mut kv).unwrap().scripts, 1, "all other scripts were evicted");

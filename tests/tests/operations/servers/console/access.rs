@@ -94,7 +94,8 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
     }
     for (key, is_shown) in [("open:2", true), ("secret:3", false)] {
         let shown = get(&hosts, 1, &format!("/api/browse?key={key}"), &[&part]).await.body;
-        assert_eq!(shown.contains(r#"["value"]"#), is_shown, "{shown}");
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(shown["value"]["rows"][0][0] == "value", is_shown, "{shown}");
     }
     assert_eq!(get(&hosts, 1, "/clients", &[&watcher]).await.status, 403);
     assert_eq!(get(&hosts, 1, "/cluster", &[&watcher]).await.status, 200);
