@@ -195,7 +195,7 @@ fn odd_number_advice(seen: &Collected, members: &Members) -> String {
     }
 }
 
-pub(super) fn answers(seen: &Collected, address: &str) -> bool {
+fn answers(seen: &Collected, address: &str) -> bool {
     seen.metas.iter().any(|node| node.address == address && node.answer.is_ok())
 }
 

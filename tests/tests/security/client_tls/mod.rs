@@ -179,8 +179,11 @@ async fn the_doctor_asks_proxies_over_tls() {
     let flags = files.map(|(key, path)| format!("--{} {path}", key.replace('_', "-"))).join(" ");
     let report = |flags: &str| cluster.miraft(&format!("doctor {flags}")).unwrap_or_else(|report| report);
     let (locked, open) = (report(&flags), report(&format!("{flags} --auth secret")));
-    assert!(locked.contains("NOAUTH"), "{locked}");
-    assert!(!["NOAUTH", "not checked", "only TLS", "ERROR"].iter().any(|text| open.contains(text)), "{open}");
+    assert!(locked.contains("not logged in"), "{locked}");
+    assert!(
+        !["not logged in", "not checked", "only TLS", "ERROR"].iter().any(|text| open.contains(text)),
+        "{open}"
+    );
 }
 
 #[tokio::test]
