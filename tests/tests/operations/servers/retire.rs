@@ -77,7 +77,8 @@ async fn a_running_founder_and_a_dead_server_are_retired() {
     hosts.kill(3);
     until_meta_works(&hosts, 2, "without-the-third").await;
     wait::until_true("it is seen to be down", TIMEOUT, async || {
-        ask(&hosts, 2, "doctor").is_err_and(|said| said.contains(&format!("{}:7400", hosts.address(3))))
+        ask(&hosts, 2, "doctor")
+            .is_err_and(|said| said.contains(&format!("the machine {} is down", hosts.address(3))))
     })
     .await;
     retire(&hosts, 3, 2).unwrap();
