@@ -23,6 +23,8 @@ services:
       MIRAFT_OLD_CLUSTER_SECRET: ${MIRAFT_OLD_CLUSTER_SECRET:-}
       MIRAFT_CLUSTER_SECRET: ${MIRAFT_CLUSTER_SECRET:-}
       MIRAFT_CLUSTER_SECRET_REQUIRED: ${MIRAFT_CLUSTER_SECRET_REQUIRED:-true}
+      # HTTP ports are published on the loopback interface only. With TLS, clients may need a certificate.
+      MIRAFT_PROTECTED_CONSOLE: ${MIRAFT_TLS:-no}
 
   # Storage nodes write the archive, and `miraft backup` reads it in a container with a meta node.
   with-archive:

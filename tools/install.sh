@@ -174,7 +174,7 @@ want_test_tools() {
     ruby -e 'require "redis"' 2>/dev/null || missing+=(ruby ruby-redis)
     has chromedriver || missing+=(chromium chromium-driver)
     for entry in sidekiq:ruby-sidekiq openssl:openssl ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs xz:xz-utils \
-        ps:procps promtool:prometheus; do
+        haproxy:haproxy ps:procps promtool:prometheus; do
         has "${entry%:*}" || missing+=("${entry#*:}")
     done
     want_packages "${missing[@]}"
@@ -184,10 +184,34 @@ want_test_tools() {
     export_test_tools
 }
 
+# Unpacks go-redis 9, which only Debian's unstable suite has, into the cache. This machine's packages stay as they are.
+install_go_redis() (
+    [ ! -d "$cache/go/gocode" ] || exit 0
+    . deploy/debian.sh
+    local scratch package
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    cd "$scratch" && mkdir -p lists/partial || exit
+    echo "deb $(debian_mirror "$(os_release VERSION_CODENAME)") unstable main" >sources.list
+    local apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD")
+    "${apt[@]}" update && "${apt[@]}" download golang-github-{redis-go-redis,cespare-xxhash-v2,dgryski-go-rendezvous}-dev || exit
+    for package in *.deb; do dpkg-deb --extract "$package" . || exit; done
+    mv usr/share/gocode "$cache/go/"
+)
+
+# Installs what only the slow tests use.
+want_slow_test_tools() {
+    from_conda kubernetes kubernetes-{server,node,client}=1.34 kubernetes-helm etcd coredns || say "going on without Kubernetes"
+    { from_conda go go-nocgo && install_go_redis; } || say "going on without Go"
+    export_test_tools
+}
+
 # Names the programs in the cache to the tests, unless the user has named others. It installs nothing.
 export_test_tools() {
     local entry variable
     for entry in MIRAFT_WEED:seaweedfs/bin/weed MIRAFT_GRPCURL:grpcurl/bin/grpcurl \
+        MIRAFT_KUBELET:kubernetes/bin/kubelet MIRAFT_GO:go/bin/go \
         MIRAFT_RECENT_REDIS:redis-8.8/bin/redis-server MIRAFT_VALKEY:valkey-9.1/bin/valkey-server; do
         variable=${entry%:*}
         if [ ! -v "$variable" ] && [ -x "$cache/${entry#*:}" ]; then export "$variable=$cache/${entry#*:}"; fi

@@ -110,7 +110,7 @@ run_tests() {
         want_test_tools
         if $is_whole; then check; fi
     fi
-    if [ "$tier" = slow ]; then export MIRAFT_SLOW_TESTS=1; fi
+    if [ "$tier" = slow ]; then export MIRAFT_SLOW_TESTS=1 && want_slow_test_tools; fi
     if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then options+=(--profile=slow --run-ignored=all); fi
     if [[ ${selection[*]} =~ --workspace|--package=miraft-tests ]]; then
         if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ] && [ -z "${MIRAFT_EARLIER_PROGRAMS:-}" ]; then

@@ -14,7 +14,7 @@ use crate::{
     target::{DEFAULT_DIR, parse_address},
 };
 
-/// The plain listener of `miraft server` on this machine.
+/// The second port of `miraft server` on this machine. At the first, the Redis that is replaced may still run.
 const SERVER: &str = "127.0.0.1:6380";
 
 #[derive(Debug, clap::Args)]

@@ -55,11 +55,13 @@ for part in "meta:Meta node" "storage:Storage node" "proxy:Proxy"; do
     unit "miraft-$name" "/usr/bin/miraft-$name --config /etc/miraft/$name.toml" "${part#*:} of Miraft"
 done
 
+# Messages name pages of the manual.
+(cd "$here/../.." && find ./*.md docs \( -name '*.md' -o -name '*.png' \) -exec install -D --mode=0644 {} "$documents/{}" \;)
 "$here/copyright.sh" >"$documents/copyright"
 cat >"$documents/changelog" <<END
 miraft ($version) unstable; urgency=medium
 
-  * The changes and upgrade notes are in CHANGELOG.md of the sources.
+  * The changes and upgrade notes are in CHANGELOG.md.
 
  -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
 END

@@ -44,13 +44,14 @@ DAY_SECONDS = 24 * 60 * 60
 # The ports of meta and storage nodes, which only the release's own pods may reach.
 INNER_PORTS = {7300, 7400}
 AUTHORITY = "demo-miraft-authority"
+CLUSTER_SECRET = "demo-miraft-cluster"
 # The authority of the release in the mock Kubernetes API.
 AUTHORITY_DATA = {"ca.crt": "b2xk", "ca.key": "a2VwdA=="}
 
 CASES = {
     "defaults": "",
     "values from before there was a mode": """
-{mode: null, servers: null, tls: null, archive: null, extraEnv: null, proxy: {sentinelPort: null}}
+{clusterSecret: null, mode: null, servers: null, tls: null, archive: null, extraEnv: null, proxy: {sentinelPort: null}}
 """,
     "everything set": """
 image: {repository: registry.example/miraft, tag: v9, pullPolicy: Always}
@@ -115,6 +116,7 @@ meta: {replicas: 5, groups: 6, options: {proxy_lease_ms: 4000}}
 storage: {options: {block_cache_bytes: 8589934592}}
 proxy: {announce: ip, clusterPort: 7000, plainPort: 7001, options: {workers: 4}}
 auth: {existingSecret: mine}
+clusterSecret: {existingSecret: shared}
 tls: {cluster: "yes", issuerRef: {name: ours}}
 archive: {existingClaim: backups}
 extraEnv: [{name: AWS_REGION, value: eu}]
@@ -357,7 +359,7 @@ def check_probes(name, container, ports):
         # Probes that execute a command are tested in containers by compose.sh.
         asked[probe] = get["path"] if get else container[probe]["exec"]["command"]
         require(not get or get["port"] in ports, f"{name}: {probe}: no such port")
-    require(asked["readinessProbe"] == "/readyz", f"{name} gets clients when {asked['readinessProbe']} says so")
+    require(asked["readinessProbe"] == "/readyz?partly", f"{name} gets clients when {asked['readinessProbe']} says so")
     require(asked["livenessProbe"] == "/healthz", f"{name} is restarted when {asked['livenessProbe']} fails")
     starting = container["startupProbe"]
     patience = starting["periodSeconds"] * starting["failureThreshold"]
@@ -372,7 +374,7 @@ def check_secret(objects, values):
         for entry in only_container(item)["env"]
         if entry["name"] == "MIRAFT_PROXY_REQUIREPASS"
     }
-    own = set(of_kind(objects, "Secret")) - {AUTHORITY}
+    own = set(of_kind(objects, "Secret")) - {AUTHORITY, CLUSTER_SECRET}
     auth = values.get("auth", {})
     given, wanted = auth.get("existingSecret"), auth.get("enabled", True)
     require(len(own) == (1 if wanted and not given else 0), f"secrets made: {own}")
@@ -381,6 +383,15 @@ def check_secret(objects, values):
         require(annotations.get("helm.sh/resource-policy") == "keep", f"{name} does not stay with the volumes")
     expected = {given} if given else own
     require(secrets == expected, f"secrets asked for: {secrets}, expected: {expected}")
+
+
+def check_cluster_secret(objects, case):
+    expected = {"defaults": CLUSTER_SECRET, "servers": CLUSTER_SECRET, "servers, everything set": "shared"}.get(case)
+    require((CLUSTER_SECRET in of_kind(objects, "Secret")) == (expected == CLUSTER_SECRET), "the cluster's Secret")
+    for name, item in of_kind(objects, "StatefulSet").items():
+        entries = [entry for entry in only_container(item)["env"] if entry["name"].endswith("_CLUSTER_SECRET")]
+        sources = [entry["valueFrom"]["secretKeyRef"]["name"] for entry in entries]
+        require(sources == ([expected] * 4 if expected else []), f"{name} takes the cluster's secret from {sources}")
 
 
 def check_certificates(objects, values):
@@ -506,6 +517,7 @@ def environment_of(stateful_set, ordinal):
     pod_name = f"{stateful_set['metadata']['name']}-{ordinal}"
     fields = {
         "metadata.name": pod_name,
+        "metadata.uid": "a-pod",
         "status.podIP": "10.0.0.7",
         "metadata.labels['apps.kubernetes.io/pod-index']": str(ordinal),
     }
@@ -515,7 +527,7 @@ def environment_of(stateful_set, ordinal):
         if "fieldRef" in source:
             value = fields[source["fieldRef"]["fieldPath"]]
         elif "secretKeyRef" in source:
-            value = "a password"
+            value = "a password of some length"
         else:
             value = re.sub(r"\$\((\w+)\)", lambda found: environment[found[1]], entry["value"])
         require(entry["name"] not in environment, f"{entry['name']} is set twice")
@@ -618,7 +630,7 @@ class Kubernetes(http.server.BaseHTTPRequestHandler):
     """A mock Kubernetes API for helm, in which the release `demo` runs in mode parts."""
 
     KINDS = {
-        "v1": ["ConfigMap", "Secret", "Service"],
+        "v1": ["ConfigMap", "PersistentVolumeClaim", "Secret", "Service"],
         "apps/v1": ["StatefulSet"],
         "networking.k8s.io/v1": ["NetworkPolicy"],
         "policy/v1": ["PodDisruptionBudget"],
@@ -665,7 +677,9 @@ def check_release_is_kept(helm, scratch):
         generating = "tls: {cluster: yes, generate: true}"
         kept = run_helm(helm, scratch, generating, "template", "demo", "--namespace", "shop", *asking)
         changed = run_helm(helm, scratch, "mode: servers", "template", "demo", "--namespace", "shop", *asking)
+        upgraded = run_helm(helm, scratch, "", "template", "demo", "--is-upgrade", "--namespace", "shop", *asking)
         server.shutdown()
+    require(upgraded.returncode == 0 and CLUSTER_SECRET not in upgraded.stdout, "an upgrade adds a secret")
     require(kept.returncode == 0, f"the mode that the release has: {kept.stderr}")
     authority = of_kind(filter(None, yaml.safe_load_all(kept.stdout)), "Secret")[AUTHORITY]["data"]
     require(authority == AUTHORITY_DATA, "an upgrade replaces the authority")
@@ -697,6 +711,7 @@ def main():
                 check_sentinel(objects, case)
                 check_pods(objects)
                 check_secret(objects, values)
+                check_cluster_secret(objects, case)
                 check_certificates(objects, values)
                 check_archive(objects, values)
                 if given.bin and AUTHORITY in of_kind(objects, "Secret"):

@@ -193,10 +193,20 @@ while_writing() {
 
 # ---- what is checked -----------------------------------------------------------------------------
 
+console_answers() (
+    exec 3<>"/dev/tcp/127.0.0.1/$MIRAFT_ADMIN_PORT_1"
+    printf 'GET /api/cluster HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3
+    [[ $(head -n 1 <&3) == *" $1 "* ]]
+)
+
 check_clients() {
     local proxy outside seen
     step "clients outside and inside"
     [[ $(redis 1 CLUSTER INFO) == *cluster_state:ok* ]] || die "CLUSTER INFO is not ok"
+    local console=200
+    ! uses_tls || console=403
+    [ -z "$MIRAFT_PASSWORD" ] || console=401
+    wait_until 60 "the console answers" console_answers $console || die "the console does not answer $console"
     docker exec "$(container_of "$inner")" miraft-health log-level "$MIRAFT_LOG_LEVEL" || die "the log level stays as it is"
     write 60 1
     read_all 2

@@ -98,6 +98,7 @@ check_install() {
     step "install"
     install_package 1.0
     ! inside systemctl --quiet is-active miraft || die "the service runs before anybody has started it"
+    inside test -s /usr/share/doc/miraft/docs/guarantees.md || die "the manual is missing"
     inside systemd-analyze verify --man=no miraft.service miraft-meta.service miraft-storage.service miraft-proxy.service ||
         die "a unit file is wrong"
     # shellcheck disable=SC2016  # of the container

@@ -26,6 +26,7 @@ pub mod clock;
 pub mod cluster;
 pub mod damage;
 pub mod disk;
+pub mod distance;
 pub mod formats;
 pub mod history;
 pub mod hosts;

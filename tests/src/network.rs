@@ -39,8 +39,8 @@ impl Network {
         run(&mut command("ip link set lo up"))?;
         run(&mut command("ip link add switch up type bridge"))?;
         run(&mut command(&format!("ip address add {CLIENTS}/24 dev switch")))?;
-        for (host, namespace) in (1..).zip(&network.namespaces) {
-            let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+        for host in 1..=hosts {
+            let path = network.path(host);
             run(&mut command(&format!("ip link add host{host} type veth peer name eth0 netns {path}")))?;
             run(&mut command(&format!("ip link set host{host} master switch up")))?;
             network.run_on(host, &format!("ip address add {PREFIX}{host}/24 dev eth0"))?;
@@ -49,6 +49,11 @@ impl Network {
             network.run_on(host, "nft add table ip faults")?;
         }
         Ok(network)
+    }
+
+    /// Returns a path of the namespace of `host`.
+    pub(crate) fn path(&self, host: u8) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.namespaces[usize::from(host) - 1].as_raw_fd())
     }
 
     /// Makes `command` run on `host`, and die with the calling thread.
@@ -91,7 +96,7 @@ impl Network {
         self.run_on(host, "nft flush table ip faults").unwrap();
     }
 
-    fn run_on(&self, host: u8, words: &str) -> io::Result<()> {
+    pub(crate) fn run_on(&self, host: u8, words: &str) -> io::Result<()> {
         let mut command = command(words);
         self.place(host, &mut command);
         run(&mut command)
@@ -106,18 +111,18 @@ fn enter_new_namespace() -> io::Result<File> {
     File::open("/proc/thread-self/ns/net")
 }
 
-fn checked(status: libc::c_int) -> io::Result<()> {
+pub(crate) fn checked(status: libc::c_int) -> io::Result<()> {
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn command(words: &str) -> Command {
+pub(crate) fn command(words: &str) -> Command {
     let mut words = words.split_whitespace();
     let mut command = Command::new(words.next().unwrap());
     command.args(words);
     command
 }
 
-fn run(command: &mut Command) -> io::Result<()> {
+pub(crate) fn run(command: &mut Command) -> io::Result<()> {
     let reason = match command.output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),

@@ -1,13 +1,16 @@
 //! The steps that turn a filled hash into a namespace of the same name, in every database.
 //!
-//! The hash gets another name, so that the rule can be added, and its fields then move over. Each field is deleted only after
-//! it was copied, so every step can be repeated. The caller makes proxies refuse the name to other clients meanwhile.
+//! The pending rule keeps all other commands away from the hash. The hash then gets another name, so that the rule can take
+//! effect, and its fields move over. Each field is deleted only after it was copied, so every step can be repeated.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use client::{Connection, Limits};
-use topology::{ClusterState, namespace::CONVERTER, slot_of};
+use topology::{
+    ClusterState,
+    namespace::{CONVERTER, aside_name},
+};
 
 use crate::{
     login::{self, Login},
@@ -33,10 +36,7 @@ impl<'a> Conversion<'a> {
         target: &Target,
         state: &ClusterState,
     ) -> anyhow::Result<Self> {
-        let mut names = (0..).map(|tag| format!("{{{tag}}}converting:{key}"));
-        let aside = names
-            .find(|name| slot_of(name.as_bytes()) == slot_of(key.as_bytes()))
-            .expect("every slot has a tag");
+        let aside = aside_name(key);
         let mut failure = anyhow!("no proxy is running: start one");
         for (addresses, tls) in state.live_proxies().map(|(_, proxy)| login::ways_to(proxy, target)) {
             for address in addresses {
@@ -52,9 +52,9 @@ impl<'a> Conversion<'a> {
         Err(failure)
     }
 
-    /// Returns the databases that have the hash. Fails if one has a key of its name that cannot become a namespace.
-    pub async fn check(&mut self) -> anyhow::Result<Vec<u8>> {
-        let (key, mut found) = (self.key, Vec::new());
+    /// Fails if a database has a key of the hash's name that cannot become a namespace.
+    pub async fn check(&mut self) -> anyhow::Result<()> {
+        let (key, aside) = (self.key, &self.aside.clone());
         for db in 0..self.databases {
             self.ask(&["SELECT", &db.to_string()]).await?;
             let kind = self.ask(&["TYPE", key]).await?;
@@ -64,19 +64,23 @@ impl<'a> Conversion<'a> {
                     self.ask(&["TTL", key]).await? == "-1",
                     "'{key}' in database {db} expires, which a namespace cannot: PERSIST it first"
                 );
-                found.push(db);
+                ensure!(
+                    self.ask(&["EXISTS", aside]).await? == "0",
+                    "an earlier conversion has left '{aside}' in database {db}: rename it first"
+                );
             }
         }
-        Ok(found)
+        Ok(())
     }
 
-    /// Gives the hash its other name. Fields that a late command has written under the old one join it.
+    /// Gives the hash its other name.
     pub async fn set_aside(&mut self) -> anyhow::Result<()> {
         let (key, aside) = (self.key, &self.aside.clone());
-        for db in self.check().await? {
+        for db in 0..self.databases {
             self.ask(&["SELECT", &db.to_string()]).await?;
-            if self.ask(&["RENAMENX", key, aside]).await? == "0" {
-                self.move_fields(key, aside).await?;
+            match self.ask(&["RENAMENX", key, aside]).await {
+                Err(error) if error.to_string().contains("ERR no such key") => {}
+                renamed => ensure!(renamed? == "1", "'{aside}' exists in database {db}: rename it"),
             }
         }
         Ok(())
@@ -86,14 +90,15 @@ impl<'a> Conversion<'a> {
     pub async fn fill(&mut self) -> anyhow::Result<()> {
         for db in 0..self.databases {
             self.ask(&["SELECT", &db.to_string()]).await?;
-            self.move_fields(&self.aside.clone(), self.key).await?;
+            self.move_fields().await?;
         }
         Ok(())
     }
 
-    /// Moves all fields of a hash to another, with their expiry times.
-    async fn move_fields(&mut self, from: &str, to: &str) -> anyhow::Result<()> {
-        let (mut cursor, proxy, from, to) = (b"0".to_vec(), &mut self.proxy, from.as_bytes(), to.as_bytes());
+    /// Moves the fields of the selected database, with their expiry times.
+    async fn move_fields(&mut self) -> anyhow::Result<()> {
+        let (mut cursor, proxy, from, to) =
+            (b"0".to_vec(), &mut self.proxy, self.aside.as_bytes(), self.key.as_bytes());
         loop {
             let page = proxy.list(&[b"HSCAN", from, &cursor, b"COUNT", b"256"]).await?;
             let (next, pairs) = page.split_first().context("HSCAN has no cursor")?;

@@ -67,6 +67,8 @@ struct Report {
 struct Row {
     rule: String,
     phase: Phase,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    converting: bool,
 }
 
 impl Report {
@@ -74,6 +76,7 @@ impl Report {
         let row = |(text, rule): (&str, topology::namespace::Rule)| Row {
             rule: text.to_owned(),
             phase: rule.phase,
+            converting: rule.is_converting,
         };
         Self { namespaces: state.namespaces.rules().map(row).collect() }
     }
@@ -82,6 +85,9 @@ impl Report {
         let mut table = Table::new(["NAMESPACES", "STATE"]);
         for row in &self.namespaces {
             let phase = match row.phase {
+                _ if row.converting => {
+                    Cell::styled(styles::WARNING, "blocked until `add --convert` finishes")
+                }
                 Phase::Active => Cell::styled(styles::GOOD, "in force"),
                 Phase::Adding => Cell::styled(styles::WARNING, "being added (keys blocked)"),
                 Phase::Removing => Cell::styled(styles::WARNING, "being removed (keys blocked)"),
@@ -121,18 +127,13 @@ async fn convert(named: &RuleArgs, login: &Login) -> anyhow::Result<()> {
     let (key, admin) = (&named.rule, super::admin(&named.target)?);
     ensure!(!key.ends_with('*'), "--convert takes one hash: give its name, without `*`");
     let state = admin.snapshot().await?.state;
-    // Meta would refuse the rule only after the hash has lost its name.
-    state.clone().apply(&Change::AddNamespace { rule: key.clone() })?;
     let mut conversion = Conversion::connect(key, login, &named.target, &state).await?;
-    let has_rule = state.namespaces.get(key).is_some();
-    if !has_rule {
+    if state.namespaces.get(key).is_none() {
         conversion.check().await?;
     }
     let guard = |is_converting| Change::SetConverting { key: key.clone(), is_converting };
     let steps = async {
-        if !has_rule {
-            conversion.set_aside().await?;
-        }
+        conversion.set_aside().await?;
         add(named).await?;
         conversion.fill().await?;
         anyhow::Ok(admin.apply(&guard(false)).await.map(drop)?)

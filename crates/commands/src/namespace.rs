@@ -9,7 +9,10 @@
 use datatypes::{ReadView, Reader, Slot, Type, WriteView};
 use resp::Reply;
 use smallvec::SmallVec;
-use topology::namespace::{SHARDS, shard_key, shards_between};
+use topology::{
+    Namespaces,
+    namespace::{SHARDS, is_aside_name, shard_key, shards_between},
+};
 
 use crate::{
     Args, CommandError, Cx, Handler, Id, Merge, Spec, by_id,
@@ -249,6 +252,22 @@ pub fn counted_fields(args: &[&[u8]], step: usize) -> Option<usize> {
 
 /// The id of the internal command that carries a [`Task`] to a storage node.
 pub const TASK: Id = Id::Spread;
+
+/// Returns true if the command gives a hash the name that it has while it becomes a namespace. It is the only command
+/// that reaches the hash under its rule, and it is refused without the rule, which keeps all others away.
+pub fn sets_aside(id: Id, args: &[&[u8]]) -> bool {
+    id == Id::Renamenx && matches!(args, [key, name] if is_aside_name(name, key))
+}
+
+/// Returns true if a command on whole databases must wait for a change of the rules. SWAPDB could move keys into a
+/// database that was already searched for conflicts, and a conversion could bring flushed fields back.
+pub fn disturbs_change(rules: &Namespaces, id: Id) -> bool {
+    match id {
+        Id::Swapdb => rules.changing().next().is_some() || rules.is_converting(),
+        Id::Flushdb | Id::Flushall => rules.is_converting(),
+        _ => false,
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -89,6 +89,10 @@ impl Restore {
                 "group {id} has {keys} keys, but {sent} were sent; abort, and restore again"
             );
         }
+        // Such a hash stays blocked, as it was at the backup, until its conversion is run again.
+        for key in loaded.converting {
+            cluster.apply(&topology::Command::SetConverting { key, is_converting: true }).await?;
+        }
         let kept_users = settings::restore(cluster, &plan.settings, loaded.libraries.1).await?;
         finish(cluster, attempt).await.map(|()| kept_users)
     }

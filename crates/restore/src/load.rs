@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     ops::ControlFlow,
     sync::Arc,
 };
@@ -30,6 +30,8 @@ pub(super) struct Loaded {
     pub keys: BTreeMap<GroupId, u64>,
     /// The version and the contents of the newest function libraries in any group of the backup.
     pub libraries: (u64, Vec<LibraryRecord>),
+    /// The hashes that were becoming namespaces in any group of the backup.
+    pub converting: BTreeSet<String>,
 }
 
 /// One attempt to fill the groups of a cluster, which have begun to load.
@@ -53,6 +55,8 @@ impl Loader<'_> {
 
             // A change of rules or libraries reaches the groups one by one, and the first may have used it.
             settings::add_namespaces(cluster, rebuilt.namespaces()).await?;
+            let converting = rebuilt.namespaces().rules().filter(|(_, rule)| rule.is_converting);
+            loaded.converting.extend(converting.map(|(key, _)| key.to_owned()));
             let libraries = rebuilt.libraries()?;
             if libraries.0 > loaded.libraries.0 {
                 loaded.libraries = libraries;

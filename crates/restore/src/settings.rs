@@ -25,7 +25,9 @@ fn in_force(namespaces: &Namespaces) -> impl Iterator<Item = &str> {
 
 /// Fails if the cluster has a namespace rule that could hide keys of the backup.
 pub(super) fn check_namespaces(own: &Namespaces, backup: &Namespaces) -> anyhow::Result<()> {
-    match own.rules().find(|(text, _)| !in_force(backup).any(|known| known == *text)) {
+    match own.rules().find(|(text, _)| {
+        backup.get(text).is_none_or(|known| known.phase == Phase::Adding && !known.is_converting)
+    }) {
         Some((rule, _)) => bail!(
             "the cluster has the namespace rule {rule}, which would hide keys of the backup; remove it with `miraft \
              cluster namespaces remove '{rule}'`"

@@ -50,6 +50,12 @@ impl Config {
             config::load_matched::<Options>(&matches, &variables, &roles::TABLES)
                 .map_err(hints::above_tables)?;
         redis.check_against(&options)?;
+        // Older images refuse the option's own variable, and so the chart sets this one.
+        if let Some((_, id)) =
+            variables.iter().find(|(name, _)| name == "MIRAFT_INSTANCE" && options.instance.is_empty())
+        {
+            options.instance.clone_from(id);
+        }
         // A server with peers listens on all interfaces anyway.
         redis.port_defaults.all_interfaces &= options.join.is_empty();
         if options.join.is_empty() && options.advertise.is_empty() {

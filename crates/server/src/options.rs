@@ -63,7 +63,7 @@ daemon::server_options! {
         /// disabled if not set.
         pub http_listen: Option<String> = None,
         /// Id of this installation, such as the UID of a pod. A retired server that starts under another id moves its data
-        /// aside, and joins as a new one.
+        /// aside, and joins as a new one. Empty: the variable `MIRAFT_INSTANCE`.
         #[advanced]
         pub instance: String = String::new(),
     }

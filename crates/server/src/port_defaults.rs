@@ -1,4 +1,4 @@
-//! The two defaults of Redis that decide about a server's ports, and that only a new data directory adopts (ADR 68).
+//! The rules of Redis that decide where a server listens, and that only a new data directory adopts (ADR 68).
 //!
 //! Earlier versions ignored them, and an upgrade must neither move nor open a port. A file records what was adopted.
 
@@ -15,6 +15,10 @@ pub(crate) struct PortDefaults {
     pub standalone: bool,
     /// True if a lone server listens on all interfaces, because Redis's flags give it a password.
     pub all_interfaces: bool,
+    /// True if the further addresses of `bind` get every port for clients, and not only the first.
+    pub all_addresses: bool,
+    /// True if a relative `unixsocket` starts from `dir`, and not from the working directory.
+    pub socket_in_dir: bool,
 }
 
 impl PortDefaults {
@@ -26,6 +30,8 @@ impl PortDefaults {
         Self {
             standalone: self.standalone && adopted.standalone,
             all_interfaces: self.all_interfaces && adopted.all_interfaces,
+            all_addresses: self.all_addresses && adopted.all_addresses,
+            socket_in_dir: self.socket_in_dir && adopted.socket_in_dir,
         }
     }
 

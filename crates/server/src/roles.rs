@@ -87,11 +87,14 @@ impl Roles {
             ..storage_node::Options::default().with_security(options.security())
         });
         let storage = load(storage, file, variables)?.map(|storage| reachable(storage, own)).transpose()?;
-        let defaults = given.redis.port_defaults.in_force(&options.data_dir);
-        let is_standalone = options.standalone || defaults.standalone;
+        let mut defaults = given.redis.port_defaults.in_force(&options.data_dir);
+        defaults.standalone |= options.standalone;
         let outer = |port| if defaults.all_interfaces { format!("0.0.0.0:{port}") } else { listen(port) };
-        let (cluster_port, plain_port) =
-            if is_standalone { (redis::SECOND_PORT, redis::PORT) } else { (redis::PORT, redis::SECOND_PORT) };
+        let (cluster_port, plain_port) = if defaults.standalone {
+            (redis::SECOND_PORT, redis::PORT)
+        } else {
+            (redis::PORT, redis::SECOND_PORT)
+        };
         let proxy = runs(Role::Proxy).then(|| proxy::Options {
             local_storage: storage.as_ref().map(|storage| storage.advertise.clone()).unwrap_or_default(),
             listen: outer(cluster_port),
@@ -103,7 +106,7 @@ impl Roles {
         });
 
         let (meta, proxy) = (load(meta, file, variables)?, load(proxy, file, variables)?);
-        let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone, is_standalone)).transpose()?;
+        let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone, defaults)).transpose()?;
         let conflicts = proxy.iter().flat_map(config::Options::check);
         refuse(conflicts.map(|(key, fix)| problem("proxy", key, fix)).collect())?;
         let roles = Self { meta, storage, proxy, meta_addresses };

@@ -219,7 +219,7 @@ pub enum Command {
     SetDistant {
         replicas: BTreeSet<ReplicaId>,
     },
-    /// Begins or ends the time in which proxies refuse commands on a hash that is becoming a namespace.
+    /// Begins or ends the conversion of a hash into a namespace. Its rule stays pending until the hash is set aside.
     SetConverting {
         key: String,
         is_converting: bool,
@@ -436,8 +436,6 @@ pub enum Refused {
     UnknownZone(String),
     #[error("ERR No storage node names a zone: set their option `zone` first")]
     NoZones,
-    #[error("ERR The hash {0} is still becoming a namespace: run that command again first")]
-    Converting(String),
     #[error("ERR {0}")]
     Move(#[from] MoveRefused),
     #[error(transparent)]

@@ -28,6 +28,8 @@ pub const RULES_MAX: usize = 64;
 pub const RULE_BYTES_MAX: usize = 256;
 /// The name of the one client whose commands reach a hash while it becomes a namespace.
 pub const CONVERTER: &str = "miraft-convert";
+/// The text between the hash tag and the hash's own name in the name that it has meanwhile.
+const ASIDE: &str = "}miraft-converting:";
 /// The length in bytes of the hash tag at the start of a shard's key.
 const TAG_BYTES: usize = 3;
 const TAG_LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -51,6 +53,9 @@ pub struct Rule {
     /// ignored.
     #[serde(default)]
     pub since: Version,
+    /// True while an ordinary hash of this name is becoming the namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_converting: bool,
 }
 
 /// All namespace rules by their text, which is a key name, or a prefix followed by `*`.
@@ -83,6 +88,11 @@ impl Namespaces {
         self.of(key).map(|(_, rule)| rule.phase)
     }
 
+    /// Returns true if any hash is becoming a namespace.
+    pub fn is_converting(&self) -> bool {
+        self.rules.values().any(|rule| rule.is_converting)
+    }
+
     /// Returns the rules that are being added or removed.
     pub fn changing(&self) -> impl Iterator<Item = (&str, Rule)> {
         self.rules().filter(|(_, rule)| rule.phase != Phase::Active)
@@ -104,6 +114,17 @@ fn overlap(one: &str, other: &str) -> bool {
         (None, Some(_)) => covers(other, one.as_bytes()),
         (None, None) => one == other,
     }
+}
+
+/// Returns the name that a hash has while it becomes a namespace, which is in the same slot.
+pub fn aside_name(key: &str) -> String {
+    let mut names = (0..).map(|tag| format!("{{{tag}{ASIDE}{key}"));
+    names.find(|name| slot_of(name.as_bytes()) == slot_of(key.as_bytes())).expect("every slot has a tag")
+}
+
+/// Returns true if `name` has the form of the [`aside_name`] of `key`.
+pub fn is_aside_name(name: &[u8], key: &[u8]) -> bool {
+    name.strip_suffix(key).is_some_and(|rest| rest.ends_with(ASIDE.as_bytes()))
 }
 
 /// Returns the slot of the shard that stores `field`.
@@ -170,7 +191,10 @@ impl ClusterState {
         let since = Version(self.version.0 + 1);
         if let Some(rule) = self.namespaces.rules.get_mut(text) {
             if rule.phase == Phase::Removing {
-                *rule = Rule { phase: Phase::Active, since };
+                *rule = Rule { phase: Phase::Active, since, ..*rule };
+            } else if rule.phase == Phase::Adding && rule.is_converting {
+                // The hash has been set aside, so the groups search again.
+                rule.since = since;
             }
             return Ok(());
         }
@@ -180,7 +204,21 @@ impl ClusterState {
         if self.namespaces.rules.len() >= RULES_MAX {
             return Err(Refused::NamespaceCount { max: RULES_MAX });
         }
-        self.namespaces.rules.insert(text.to_owned(), Rule { phase: Phase::Adding, since });
+        self.namespaces
+            .rules
+            .insert(text.to_owned(), Rule { phase: Phase::Adding, since, is_converting: false });
+        Ok(())
+    }
+
+    /// Begins the conversion of the hash `key`, which adds its rule, or ends it.
+    pub(crate) fn set_converting(&mut self, key: &str, is_converting: bool) -> Result<(), Refused> {
+        if is_converting && self.namespaces.get(key).is_none() {
+            self.moves.check_none()?;
+            self.add_namespace(key)?;
+        }
+        if let Some(rule) = self.namespaces.rules.get_mut(key) {
+            rule.is_converting = is_converting;
+        }
         Ok(())
     }
 
@@ -189,7 +227,9 @@ impl ClusterState {
     pub(crate) fn remove_namespace(&mut self, text: &str) {
         let since = Version(self.version.0 + 1);
         match self.namespaces.rules.get_mut(text) {
-            Some(rule) if rule.phase == Phase::Active => *rule = Rule { phase: Phase::Removing, since },
+            Some(rule) if rule.phase == Phase::Active => {
+                *rule = Rule { phase: Phase::Removing, since, ..*rule }
+            }
             Some(rule) if rule.phase == Phase::Adding => {
                 self.namespaces.rules.remove(text);
             }
@@ -204,7 +244,7 @@ impl ClusterState {
         match self.namespaces.get(text) {
             Some(rule) if rule.since != since || rule.phase == Phase::Active => {}
             Some(rule) if (rule.phase == Phase::Adding) != in_use => {
-                let active = Rule { phase: Phase::Active, since: now };
+                let active = Rule { phase: Phase::Active, since: now, ..rule };
                 self.namespaces.rules.insert(text.to_owned(), active);
             }
             _ => {

@@ -83,9 +83,6 @@ pub struct ClusterState {
     pub parameters: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "LeaderPlaces::is_unused")]
     pub leader_places: LeaderPlaces,
-    /// The key of the hash that is becoming a namespace. Proxies refuse commands on it meanwhile.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub converting: Option<String>,
 }
 
 impl Default for ClusterState {
@@ -96,7 +93,6 @@ impl Default for ClusterState {
             shared_configuration: None,
             parameters: BTreeMap::new(),
             leader_places: LeaderPlaces::default(),
-            converting: None,
             version: Version::default(),
             cluster_id: String::new(),
             format: FORMAT,

@@ -150,10 +150,7 @@ impl ClusterState {
                 self.leader_places.distant.clone_from(replicas);
                 Ok(())
             }
-            Command::SetConverting { key, is_converting } => {
-                let before = std::mem::replace(&mut self.converting, is_converting.then(|| key.clone()));
-                before.filter(|other| other != key).map_or(Ok(()), |other| Err(Refused::Converting(other)))
-            }
+            Command::SetConverting { key, is_converting } => self.set_converting(key, *is_converting),
             Command::AddNamespace { .. } | Command::RemoveNamespace { .. }
                 if !self.moves.listed.is_empty() =>
             {

@@ -56,12 +56,16 @@ impl fmt::Display for Refusal {
 /// Returns true if a request comes from this machine, and not from a foreign page whose name resolves to it.
 pub fn is_local(peer: Peer, headers: &HeaderMap) -> bool {
     let (remote, local) = (peer.remote.ip().to_canonical(), peer.local.ip().to_canonical());
+    (remote.is_loopback() || remote == local) && is_direct(headers)
+}
+
+/// Returns true if a request names the server by its address or as localhost, and has passed no reverse proxy.
+pub fn is_direct(headers: &HeaderMap) -> bool {
     let authority = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let is_plain = |host: &str| {
         host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     };
-    (remote.is_loopback() || remote == local)
-        && authority.is_some_and(|authority| is_plain(authority.host()))
+    authority.is_some_and(|authority| is_plain(authority.host()))
         && !FORWARDING.iter().any(|name| headers.contains_key(*name))
 }
 

@@ -100,7 +100,8 @@ async fn answer(
     form: Form,
     (peer, uri, headers): (Peer, &Uri, &HeaderMap),
 ) -> Result<Response, Refusal> {
-    let is_local = access::is_local(peer, headers);
+    let is_local =
+        access::is_local(peer, headers) || source.env.security.has_open_console && access::is_direct(headers);
     let observation = source.observe().await.map_err(|cause| Refusal::NoMeta(is_local.then_some(cause)))?;
     let viewer = Viewer::admit(&observation.overview.snapshot.state.users, is_local, headers);
     if let (Err(Refusal::NoLogin), Some((name, password))) = (&viewer, access::credentials(headers)) {

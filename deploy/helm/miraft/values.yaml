@@ -83,6 +83,11 @@ auth:
   password: ""               # empty: generated at the first installation and kept
   existingSecret: ""         # your own Secret, with the key `password`
 
+# The secret with which the pods recognise each other (docs/operating/kubernetes.md).
+clusterSecret:
+  generate: true             # made by an installation without `tls`, and kept; an upgrade never adds one
+  existingSecret: ""         # your own Secret, with the key `secret`
+
 # Mutual TLS between the pods (docs/operating/security.md). Give one of the three sources of certificates.
 tls:
   cluster: "no"              # "yes"; for a running release, first "optional" and then "yes"
@@ -109,7 +114,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Without `tls`, meta and storage nodes obey every caller, so only pods of this release may reach them.
+# Only pods of this release may reach the meta and storage nodes.
 networkPolicy:
   enabled: true
 

@@ -1,10 +1,8 @@
 //! The checks that every request passes before it runs: arity, ACL, the client's mode, BUSY and CLIENT PAUSE.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use commands::{CommandError, Id, Kind, Spec, flags::flag};
 use resp::Reply;
-use topology::{namespace::CONVERTER, slot_of};
+use topology::slot_of;
 
 use crate::{
     clients::{Keyspace, ListenerKind, pause::replicates},
@@ -27,9 +25,6 @@ pub fn admit(ctx: &ClientContext, argv: &[&[u8]]) -> Result<&'static Spec, Reply
         ctx.check_permissions(spec, args)?;
     }
     check_users_are_known(ctx, spec)?;
-    if ctx.worker.shared.is_converting.load(Relaxed) {
-        check_conversion(ctx, spec, args)?;
-    }
     if ctx.session.keyspace == Keyspace::Announced {
         spec.check_one_database(args)?;
     }
@@ -80,21 +75,6 @@ fn require_known_users(ctx: &ClientContext) -> Result<(), Reply> {
     match ctx.worker.shared.users.are_known() && !ctx.conn.info.is_killed() {
         true => Ok(()),
         false => Err(Reply::error("LOADING Miraft has not heard from its meta service yet")),
-    }
-}
-
-/// Refuses a command on the hash that is becoming a namespace, unless the client is the one that converts it.
-fn check_conversion(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
-    let routes = ctx.worker.cluster.routes();
-    let is_meant =
-        |key: &String| spec.id == Id::Swapdb || spec.key_positions(args).any(|at| args[at] == key.as_bytes());
-    match routes.state.converting.as_ref().is_some_and(is_meant)
-        && ctx.conn.info.names.lock().name != CONVERTER
-    {
-        true => Err(Reply::error(
-            "TRYAGAIN A hash is becoming a namespace, until `miraft cluster namespaces add --convert` has finished",
-        )),
-        false => Ok(()),
     }
 }
 

@@ -188,7 +188,6 @@ async fn run_until_stopped(
 
 /// Applies the parameters and the users of a new cluster state. Returns true if the configured password is not in force.
 fn follow_state(shared: &Shared, state: &ClusterState) -> bool {
-    shared.is_converting.store(state.converting.is_some(), std::sync::atomic::Ordering::Relaxed);
     if shared.settings.follow(&state.parameters) {
         shared.tracking.trim();
         shared.clients.wake_all();
@@ -305,7 +304,11 @@ async fn follow_readiness(
     loop {
         let routes = topologies.newest().routes;
         let serves_all = |silent: Arc<BTreeSet<_>>| routes.state.unserved_slots(&silent).is_empty();
-        readiness.set(health.silent().is_some_and(serves_all));
+        let serves_any = |silent: Arc<BTreeSet<_>>| routes.serving().any(|group| !silent.contains(&group.id));
+        match health.silent().is_some_and(serves_all) {
+            false if health.silent().is_some_and(serves_any) => readiness.set_partly(),
+            is_ready => readiness.set(is_ready),
+        }
         tokio::select! {
             true = topologies.changed() => {}
             Ok(()) = changes.changed() => {}

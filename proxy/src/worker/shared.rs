@@ -43,8 +43,6 @@ pub struct Shared {
     pub migrations: Mutex<MigrationHistory>,
     /// True once a client has sent the command SENTINEL.
     pub is_sentinel: AtomicBool,
-    /// True while a hash is becoming a namespace.
-    pub is_converting: AtomicBool,
 }
 
 impl Shared {
@@ -74,7 +72,6 @@ impl Shared {
             contacts: Contacts::default(),
             migrations: Mutex::default(),
             is_sentinel: AtomicBool::default(),
-            is_converting: AtomicBool::default(),
         }
     }
 

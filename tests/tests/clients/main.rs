@@ -4,6 +4,7 @@
 mod example;
 mod jobs;
 mod page;
+mod pauses;
 mod program;
 mod python;
 mod redis_rs;

@@ -19,7 +19,11 @@ fn block(heading: &str) -> String {
 /// Writes the example under the heading to a file, with the addresses of `hosts`. Returns the file's path.
 pub(super) fn example(heading: &str, hosts: &Hosts) -> PathBuf {
     // The page assumes `--standalone`, whereas the cluster listeners of `hosts` are at the first port.
-    let mut code = block(heading).replace(":6380", ":6379");
+    let mut code = block(heading)
+        .split(":6380")
+        .map(|part| part.replace(":6379", ":6380"))
+        .collect::<Vec<_>>()
+        .join(":6379");
     for host in 1..=3 {
         let address = format!("{NETWORK}{host}");
         assert!(code.contains(&address), "the example for {heading} lacks {address}");

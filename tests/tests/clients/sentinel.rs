@@ -22,7 +22,7 @@ use super::{
     read_back, redis_rs,
 };
 
-const HOSTS: [u8; 3] = [1, 2, 3];
+pub(super) const HOSTS: [u8; 3] = [1, 2, 3];
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of further writes or job runs that shows that a client works.
 const PROGRESS: usize = 10;
@@ -84,16 +84,16 @@ fn start(hosts: &mut Hosts, host: u8) {
     hosts.spawn(host, command);
 }
 
-fn sentinel(hosts: &Hosts, host: u8) -> String {
+pub(super) fn sentinel(hosts: &Hosts, host: u8) -> String {
     format!("{}:26379", hosts.address(host))
 }
 
-fn sentinel_urls(hosts: &Hosts) -> Vec<String> {
+pub(super) fn sentinel_urls(hosts: &Hosts) -> Vec<String> {
     HOSTS.map(|host| format!("redis://{}", sentinel(hosts, host))).into()
 }
 
 /// Waits until the cluster can lose another host than `host`.
-async fn wait_until_back(hosts: &Hosts, host: u8) {
+pub(super) async fn wait_until_back(hosts: &Hosts, host: u8) {
     let mut client = hosts.client(host).await;
     wait::until("both followers have a write", TIMEOUT, async || {
         client.run("SET written now").await?;
@@ -107,7 +107,7 @@ async fn wait_until_back(hosts: &Hosts, host: u8) {
 }
 
 /// Returns the host that the Sentinels of all hosts but `dead` name as the master, which is not `dead`.
-async fn named_master(hosts: &Hosts, dead: Option<u8>) -> u8 {
+pub(super) async fn named_master(hosts: &Hosts, dead: Option<u8>) -> u8 {
     let live = || HOSTS.into_iter().filter(|&host| Some(host) != dead);
     wait::until("the Sentinels agree", TIMEOUT, async || {
         let mut named = Vec::new();

@@ -1,14 +1,14 @@
-//! The operator's work that runs into the faults: moves of slots, and backups.
+//! The operator's work that runs into the faults: moves of slots and leaders, settings, and backups.
 
 use miraft_tests::sim::rng::Rng;
 use topology::slot_of;
 
 use crate::{
-    machines::{Machines, try_to_operate},
+    machines::{Machines, address, ask, try_to_operate},
     workload::TAG,
 };
 
-/// Asks for a split, a merge or a move of the model's slot, and sometimes for a backup. Does not wait for them.
+/// Asks for a split, a merge or a move of the model's slot, and sometimes for other work. Does not wait for them.
 pub async fn begin(machines: &Machines, rng: &mut Rng) {
     let report = machines.operate("cluster groups").await;
     let serving = report["groups"].as_array().unwrap().iter().filter(|group| group["slots"] != 0);
@@ -23,6 +23,15 @@ pub async fn begin(machines: &Machines, rng: &mut Rng) {
     // A move is refused while an earlier one has the same slots.
     let refusal = try_to_operate(&format!("cluster {change} --force --yes --no-wait")).await.err();
     eprintln!("{change} {}", refusal.unwrap_or_default().trim());
+    if rng.one_in(4) {
+        let host = 1 + rng.below(3) as u8;
+        let refusal = try_to_operate(&format!("cluster leaders --to {}", address(host, 7400))).await.err();
+        eprintln!("leaders to {host} {}", refusal.unwrap_or_default().trim());
+        eprintln!(
+            "CONFIG SET {}",
+            ask(host, &format!("CONFIG SET slowlog-max-len {}", 100 + rng.below(100))).await
+        );
+    }
     if rng.one_in(3) {
         machines.operate("backup now --no-wait").await;
     }

@@ -54,7 +54,10 @@ pub struct Machines {
 impl Machines {
     /// Forms the cluster. Returns `None` if this machine does not allow namespaces or mounts.
     pub async fn start(setup: Setup) -> Option<Self> {
-        let network = Network::new(SPARE)?;
+        Self::start_in(Network::new(SPARE)?, setup).await
+    }
+
+    pub async fn start_in(network: Network, setup: Setup) -> Option<Self> {
         let hosts = Hosts::at(PREFIX, 3);
         let mut disks = Vec::new();
         for host in ALL.into_iter().filter(|_| setup.has_disks) {

@@ -2,6 +2,7 @@
 //! machine at a time.
 
 mod chores;
+mod distances;
 mod failover_times;
 mod full_load;
 mod half_dead;

@@ -133,3 +133,9 @@ fn the_chart_is_valid() {
     let script = deploy().join("tests/chart.py");
     run_script(Command::new(python()).arg(script).arg("--bin").arg(binaries()));
 }
+
+#[test]
+#[ignore = "installs and runs a Kubernetes node"]
+fn the_chart_works_on_kubernetes() {
+    run_packing_script("kubernetes/test.sh", &[]);
+}

@@ -17,7 +17,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 use axum::{
     Router,
     extract::{ConnectInfo, connect_info::Connected},
-    http::{StatusCode, header},
+    http::{StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::{get, put},
     serve::IncomingStream,
@@ -32,7 +32,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::parts::Shown;
+use self::parts::{Degree, Shown};
 pub use self::parts::{Part, Parts, Readiness};
 use crate::{
     host::{Accepted, BoxIo, Clock, Net},
@@ -101,7 +101,11 @@ fn router(shown: Shown) -> Router {
         .route("/log-level", get(log_level));
     for role in shown.roles.iter().copied().map(Some).chain([None]) {
         let (path, shown) = (role.map(|role| format!("/{role}")).unwrap_or_default(), shown.clone());
-        router = router.route(&format!("/readyz{path}"), get(async move || readyz(shown.obstacle(role))));
+        let handler = async move |uri: Uri| {
+            let wanted = if uri.query() == Some("partly") { Degree::Partly } else { Degree::Fully };
+            readyz(shown.obstacle(role, wanted))
+        };
+        router = router.route(&format!("/readyz{path}"), get(handler));
     }
     router
 }

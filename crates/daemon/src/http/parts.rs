@@ -19,15 +19,29 @@ use crate::{
 
 /// A shared flag that says whether the process is ready to serve (`/readyz`). It is initially false.
 #[derive(Debug, Clone, Default)]
-pub struct Readiness(Arc<AtomicBool>);
+pub struct Readiness(Arc<Mutex<Degree>>);
+
+/// The share of its work that a role can do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Degree {
+    #[default]
+    Nothing,
+    Partly,
+    Fully,
+}
 
 impl Readiness {
     pub fn set(&self, ready: bool) {
-        self.0.store(ready, Ordering::Release);
+        *self.0.lock() = if ready { Degree::Fully } else { Degree::Nothing };
+    }
+
+    /// Records that a proxy is not ready, but serves some keys (`/readyz?partly`).
+    pub fn set_partly(&self) {
+        *self.0.lock() = Degree::Partly;
     }
 
     pub fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        *self.0.lock() == Degree::Fully
     }
 }
 
@@ -86,7 +100,7 @@ pub(super) struct Shown {
 impl Shown {
     /// Returns the reply that says why a role is not ready, or `None` if it is. Without a role, the proxy decides if
     /// there is one, because clients go by it, and otherwise all roles do.
-    pub fn obstacle(&self, role: Option<Role>) -> Option<String> {
+    pub fn obstacle(&self, role: Option<Role>, wanted: Degree) -> Option<String> {
         let role = role.or(self.roles.contains(&Role::Proxy).then_some(Role::Proxy));
         let (parts, now_s) = (self.parts.all(), self.clock.now_ms() / 1000);
         self.roles.iter().filter(|&&own| role.is_none_or(|role| role == own)).find_map(|&role| {
@@ -98,7 +112,9 @@ impl Shown {
                     file.display(),
                     tls::date(not_after_s)
                 )),
-                None => part.is_none_or(|part| !part.readiness.get()).then(|| "not ready\n".to_owned()),
+                None => part
+                    .is_none_or(|part| *part.readiness.0.lock() < wanted)
+                    .then(|| "not ready\n".to_owned()),
             }
         })
     }

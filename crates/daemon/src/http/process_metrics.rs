@@ -9,7 +9,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use super::parts::Shown;
+use super::parts::{Degree, Shown};
 use crate::{
     tls::Expiry,
     usage::{cpu_seconds, open_fds, resident_bytes},
@@ -33,12 +33,12 @@ impl Collector for Process {
         let help = "Always 1; the label is the version of the program";
         let mut build = encoder.encode_descriptor("miraft_build_info", help, None, MetricType::Gauge)?;
         ConstGauge::new(1i64).encode(build.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?)?;
-        let ready = Some(self.shown.obstacle(None).is_none().into());
+        let ready = Some(self.shown.obstacle(None, Degree::Fully).is_none().into());
         gauge(&mut encoder, "miraft_ready", "1 while /readyz returns 200", None, ready)?;
         let help = "1 while /readyz/ROLE returns 200";
         let mut roles = encoder.encode_descriptor("miraft_role_ready", help, None, MetricType::Gauge)?;
         for &role in &self.shown.roles {
-            let ready = i64::from(self.shown.obstacle(Some(role)).is_none());
+            let ready = i64::from(self.shown.obstacle(Some(role), Degree::Fully).is_none());
             ConstGauge::new(ready).encode(roles.encode_family(&[("role", role.name())])?)?;
         }
         expiries(&mut encoder, &self.shown.expiries())?;

@@ -40,6 +40,8 @@ pub struct Security {
     inner: Option<Arc<Inner>>,
     /// Every certificate in use. The mutex lets a listener add its own after the environment was cloned.
     certificates: Arc<Mutex<Vec<Credentials>>>,
+    /// True if other machines see the console of a cluster without a password.
+    pub has_open_console: bool,
 }
 
 #[derive(Debug)]
@@ -97,7 +99,7 @@ impl Security {
         let (tls, http) = (options.cluster_files(), options.http_files());
         let tls = tls.map(|files| Credentials::load_for(role, files, clock.clone())).transpose()?;
         let http = http.map(|files| Credentials::load(files, clock.clone())).transpose()?;
-        let mut security = Self::default();
+        let mut security = Self { has_open_console: !options.protected_console, ..Self::default() };
         tls.iter().chain(&http).for_each(|credentials| security.watch(credentials));
         let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
         let secrets = Some(options.secrets()?).filter(|secrets| !secrets.is_empty());

@@ -47,6 +47,9 @@ macro_rules! server_options {
             tls_cluster_ca_cert_file: Option<std::path::PathBuf> = None,
             /// Serve `http_listen` as HTTPS, with `tls_cert_file`. Its clients need no certificate.
             tls_http: bool = false,
+            /// While the cluster has no password, show the console only to this machine. Turn this off in a container
+            /// whose port is published only on its host's loopback interface.
+            protected_console: bool = true,
             /// Secret of at least 16 characters that all processes of the cluster share. Other users of the
             /// machine can see a flag, so prefer the variable or a file.
             cluster_secret: Option<$crate::security::Secret> = None,

@@ -139,7 +139,7 @@ pub(super) fn sensible(seen: &Collected) -> CheckResult {
     };
     let mut faults: Vec<Fault> = state.live_proxies().filter_map(|(_, proxy)| fault(proxy)).collect();
     if announces_loopback_only(seen) {
-        let fault = Fault::warning("only clients on the proxies' own machine can use the cluster listeners");
+        let fault = Fault::notice("only clients on the proxies' own machine can use the cluster listeners");
         let next = "if there are others, set announce_host of every proxy to an address that they all reach";
         faults.push(fault.because("every proxy announces a loopback address").next(next));
     }

@@ -27,12 +27,19 @@ const REPEATING: [&str; 8] = [
 pub(super) fn join(seen: &Collected, findings: &mut Vec<Finding>) {
     let processes = processes(seen).unwrap_or_default();
     let hosts: BTreeSet<&str> = processes.iter().map(|(address, _)| host_of(address)).collect();
-    for host in hosts {
+    let is_dead = |host: &str| {
         let own: Vec<_> = processes.iter().filter(|(address, _)| host_of(address) == host).collect();
-        let is_dead = own.len() > 1 && own.iter().all(|(_, is_down)| *is_down);
-        let Some(outage) = outage(seen, host).filter(|_| is_dead) else { continue };
-        let is_named =
-            |text: &str| text.split([' ', ',']).any(|word| own.iter().any(|(address, _)| address == word));
+        own.len() > 1 && own.iter().all(|(_, is_down)| *is_down) && outage(seen, host).is_some()
+    };
+    for outage in hosts.into_iter().filter(|host| is_dead(host)).filter_map(|host| outage(seen, host)) {
+        // A finding that also names a process elsewhere says more than that.
+        let is_named = |text: &str| {
+            let mut named = text
+                .split([' ', ','])
+                .filter(|word| processes.iter().any(|(address, _)| address == word))
+                .peekable();
+            named.peek().is_some() && named.all(|address| is_dead(host_of(address)))
+        };
         findings.retain(|it| {
             !(REPEATING.contains(&it.check) && is_named(&it.what) || it.next == survival::MEND_FIRST)
         });

@@ -29,7 +29,8 @@ impl RedisSettings {
                 self.set_own(&name.to_uppercase().replace('-', "_"), &from_dir(&self.dir, one()?));
             }
             "requirepass" => self.set_for_proxy(name, one()?),
-            "aclfile" | "unixsocket" => {
+            "unixsocket" => self.set_for_proxy(name, Some(one()?).filter(|path| !path.is_empty())),
+            "aclfile" => {
                 self.set_for_proxy(name, Some(from_dir(&self.dir, one()?)).filter(|path| !path.is_empty()))
             }
             "cluster-enabled" if is("yes") || is("no") => {

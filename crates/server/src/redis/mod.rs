@@ -80,6 +80,8 @@ impl RedisSettings {
                 problems.push(Problem::Invalid { origin: origin.clone(), key: name.clone(), fix });
             }
         }
+        settings.port_defaults.all_addresses = settings.bind.len() > 1;
+        settings.port_defaults.socket_in_dir = last("unixsocket").is_some_and(|path| !path.starts_with('/'));
         let conflict = match settings.client_port() {
             None if last("unixsocket").is_none_or(String::is_empty) => {
                 Some("clients need a listener: choose a port, or add `unixsocket` or `tls-port`")
@@ -130,20 +132,24 @@ impl RedisSettings {
         &self,
         options: &proxy::Options,
         is_alone: bool,
-        is_standalone: bool,
+        in_force: PortDefaults,
     ) -> anyhow::Result<proxy::Options> {
         let mut options = options.clone();
-        self.move_listeners(&mut options, is_alone, is_standalone);
+        self.move_listeners(&mut options, is_alone, in_force);
         options.rename_commands.extend_from_slice(&self.renames);
         options.config_set.extend_from_slice(&self.parameters);
         options.acl_users.extend_from_slice(&self.users);
         let mut document: serde_json::Map<_, _> = serde_json::from_value(serde_json::to_value(options)?)?;
         document.extend(self.proxy.clone());
-        Ok(serde_json::from_value(document.into())?)
+        let mut options: proxy::Options = serde_json::from_value(document.into())?;
+        if in_force.socket_in_dir {
+            options.unixsocket = options.unixsocket.map(|path| self.dir.join(path).display().to_string());
+        }
+        Ok(options)
     }
 
-    /// Applies `port`, `tls-port` and `bind`. `port` is that of the plain listener if the server `is_standalone`.
-    fn move_listeners(&self, options: &mut proxy::Options, is_alone: bool, is_standalone: bool) {
+    /// Applies `port`, `tls-port` and `bind`. `port` is that of the plain listener if the server is standalone.
+    fn move_listeners(&self, options: &mut proxy::Options, is_alone: bool, in_force: PortDefaults) {
         if self.port.is_none() && self.tls_port.is_none() && self.bind.is_empty() {
             return;
         }
@@ -153,9 +159,8 @@ impl RedisSettings {
         let host = Host::of(
             hosts.first().map_or(topology::host_of(&options.listen), |host| host.trim_start_matches('-')),
         );
-        options.also_bind.extend(hosts.iter().skip(1).map(ToString::to_string));
 
-        let ordered = |one, other| if is_standalone { (other, one) } else { (one, other) };
+        let ordered = |one, other| if in_force.standalone { (other, one) } else { (one, other) };
         let (first, second) =
             ordered(port_of(&options.listen), options.plain_listen.as_deref().and_then(port_of));
         let first = if self.port.is_some() { self.client_port() } else { first.or(Some(PORT)) };
@@ -168,6 +173,16 @@ impl RedisSettings {
         let (cluster, plain) = ordered(first, second.filter(is_free));
         options.listen = cluster.map(|port| host.address(port)).unwrap_or_default();
         options.plain_listen = plain.map(|port| host.address(port));
+        for other in hosts.iter().skip(1) {
+            if in_force.all_addresses || in_force.standalone {
+                options.also_bind.push((*other).to_owned());
+            } else {
+                let (mark, other) = other.split_at(usize::from(other.starts_with('-')));
+                options
+                    .also_listen
+                    .extend(first.map(|port| format!("{mark}{}", Host::of(other).address(port))));
+            }
+        }
         match self.tls_port.filter(|port| *port != 0) {
             Some(_) if self.port == Some(0) => {
                 (options.cluster_listener_tls, options.plain_listener_tls) = (PortTls::Yes, PortTls::Yes)
@@ -192,6 +207,10 @@ impl RedisSettings {
         if self.port_defaults.standalone && !in_force.standalone && !options.standalone {
             warnings.push("`cluster-enabled no` does not move the ports of an existing server: add --standalone for that".to_owned());
         }
+        let has_all_ports = in_force.all_addresses || in_force.standalone || options.standalone;
+        if self.port_defaults.all_addresses && !has_all_ports && !options.join.is_empty() {
+            warnings.push("on an existing server, the further addresses of `bind` get only the first port: for all ports, move them to `also_bind` in [proxy]".to_owned());
+        }
         if !self.ignored.is_empty() {
             warnings
                 .push(format!("these settings of Redis have no effect here: {}", self.ignored.join(", ")));
@@ -210,12 +229,12 @@ impl RedisSettings {
     }
 }
 
-/// Returns a path of the configuration as Redis reads it, which is from `dir`, unless only the working directory has that file.
+/// Returns the path of a file that the configuration names. It starts from `dir`, as in Redis, unless the working
+/// directory has that file.
 fn from_dir(dir: &Path, path: &str) -> String {
-    let joined = dir.join(path);
-    if path.is_empty() || !joined.exists() && Path::new(path).is_file() {
+    if path.is_empty() || Path::new(path).is_file() {
         path.to_owned()
     } else {
-        joined.display().to_string()
+        dir.join(path).display().to_string()
     }
 }

@@ -78,10 +78,9 @@ impl Reader<'_> {
     fn include(&mut self, args: &[String]) -> Result<(), String> {
         let [pattern] = args else { return Err("give one path".to_owned()) };
         let dir = self.directives.iter().rfind(|it| it.name == "dir").and_then(|it| it.args.first());
-        let mut paths =
-            matching(Path::new(&super::from_dir(Path::new(dir.map_or("", String::as_str)), pattern)));
-        if paths.is_empty() {
-            paths = matching(Path::new(pattern));
+        let mut paths = matching(Path::new(pattern));
+        if let Some(dir) = dir.filter(|_| !paths.iter().any(|path| path.exists())) {
+            paths = matching(&Path::new(dir).join(pattern));
         }
         for path in paths {
             let shown = path.display();

@@ -11,9 +11,9 @@ fn load(arguments: &[&str]) -> Result<RedisSettings, String> {
 
 fn proxy(arguments: &[&str], is_alone: bool) -> proxy::Options {
     let plain_listen = Some("127.0.0.1:6380".to_owned());
-    load(arguments)
-        .unwrap()
-        .apply(&proxy::Options { plain_listen, ..Default::default() }, is_alone, false)
+    let settings = load(arguments).unwrap();
+    settings
+        .apply(&proxy::Options { plain_listen, ..Default::default() }, is_alone, settings.port_defaults)
         .unwrap()
 }
 
@@ -102,4 +102,17 @@ fn mistakes_in_files_are_named_with_file_and_line() {
     fs::write(&main, "port 7000\nport 7001\n").unwrap();
     assert_eq!(load(&["--config", &main]).unwrap().port, Some(7001));
     assert_eq!(load(&[&main, "--port", "7002"]).unwrap().port, Some(7002));
+}
+
+#[test]
+fn an_existing_server_listens_where_it_did() {
+    let flags = ["--bind", "127.0.0.1", "-::1", "--dir", "/data", "--unixsocket", "redis.sock"];
+    assert_eq!(proxy(&flags, false).unixsocket.unwrap(), "/data/redis.sock");
+    let (settings, dir) = (load(&flags).unwrap(), tempfile::tempdir().unwrap());
+    fs::create_dir(dir.path().join("storage")).unwrap();
+    let old = settings
+        .apply(&proxy::Options::default(), false, settings.port_defaults.in_force(dir.path()))
+        .unwrap();
+    assert_eq!((old.also_listen, old.also_bind), (vec!["-[::1]:6379".to_owned()], Vec::new()));
+    assert_eq!(old.unixsocket.unwrap(), "redis.sock");
 }

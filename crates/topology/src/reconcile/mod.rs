@@ -300,7 +300,12 @@ fn namespaces<'a>(state: &'a ClusterState, observed: &'a Observed) -> impl Itera
             }
             in_use |= found.in_use.contains(text);
         }
-        Some(Command::SettleNamespace { rule: text.to_owned(), since: rule.since, in_use })
+        let awaits_converter = in_use && rule.is_converting && rule.phase == crate::namespace::Phase::Adding;
+        (!awaits_converter).then(|| Command::SettleNamespace {
+            rule: text.to_owned(),
+            since: rule.since,
+            in_use,
+        })
     })
 }
 

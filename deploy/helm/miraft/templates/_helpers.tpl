@@ -219,7 +219,8 @@ startupProbe:
   failureThreshold: 150
 {{- end }}
 readinessProbe:
-  httpGet: {path: /readyz, port: http}
+  # A group without a leader must not take the other groups' keys out of the service.
+  httpGet: {path: "/readyz?partly", port: http}
   periodSeconds: 3
 livenessProbe:
   httpGet: {path: /healthz, port: http}
@@ -271,7 +272,32 @@ volumeClaimTemplates:
 {{ .part }}{{ if has .part (list "meta" "server") }} admin{{ end }}
 {{- end }}
 
-{{- define "miraft.tlsEnvironment" -}}
+{{- /* The name of the Secret that the chart makes for the cluster's secret, or nothing. Running pods without a secret
+would refuse those with one, so only an installation begins it. `helm template` cannot tell an installation from an
+upgrade, and its lookups are empty: it makes one only if it makes a new password too. */ -}}
+{{- define "miraft.ownSecret" -}}
+{{- $name := printf "%s-cluster" (include "miraft.name" .) -}}
+{{- $values := .Values.clusterSecret | default dict -}}
+{{- $isGiven := or $values.existingSecret (regexMatch "(?i)\"(miraft_[a-z]+_)?cluster_secret(_file)?\"" (toJson .Values)) -}}
+{{- if and $values.generate (not $isGiven) -}}
+{{- $hasNewPassword := and .Values.auth.enabled (not .Values.auth.password) (not .Values.auth.existingSecret) -}}
+{{- $isNew := and .Release.IsInstall (or $hasNewPassword (lookup "v1" "Service" .Release.Namespace "")) -}}
+{{- $isNeeded := and (ne (include "miraft.tlsMode" .) "yes") (not (regexMatch "^v?0\\.1($|[^0-9])" (.Values.image.tag | default ""))) -}}
+{{- if or (and $isNew $isNeeded) (lookup "v1" "Secret" .Release.Namespace $name) }}{{ $name }}{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{- /* The variables with which a pod's process and its command line log in to the other pods. */ -}}
+{{- define "miraft.securityEnvironment" -}}
+{{- with (.root.Values.clusterSecret | default dict).existingSecret | default (include "miraft.ownSecret" .root) }}
+{{- $secret := . }}
+{{- range list "MIRAFT" (printf "MIRAFT_%s" (upper $.part)) }}
+- name: {{ . }}_CLUSTER_SECRET
+  valueFrom: {secretKeyRef: {name: {{ $secret }}, key: secret}}
+- name: {{ . }}_OLD_CLUSTER_SECRET
+  valueFrom: {secretKeyRef: {name: {{ $secret }}, key: old, optional: true}}
+{{- end }}
+{{- end }}
 {{- with include "miraft.tlsMode" .root }}
 - {name: MIRAFT_{{ upper $.part }}_TLS_CLUSTER, value: {{ quote . }} }
 {{- range splitList " " (include "miraft.certificates" $) }}

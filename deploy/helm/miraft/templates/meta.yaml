@@ -36,7 +36,7 @@ spec:
             - name: MIRAFT_META_PEERS
               value: {{ include "miraft.metaPeers" . }}
             {{- include "miraft.metaEnvironment" (dict "root" . "nodes" .Values.storage.replicas) | nindent 12 }}
-            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.securityEnvironment" $part | trim | nindent 12 }}
             {{- include "miraft.archiveEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}

@@ -32,7 +32,7 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- include "miraft.proxyEnvironment" $part | nindent 12 }}
-            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.securityEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             {{- include "miraft.tlsMount" $part | trim | nindent 12 }}

@@ -38,6 +38,9 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # A new pod on the volume of a retired server joins as a new server.
+            - name: MIRAFT_INSTANCE
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
             - name: MIRAFT_SERVER_ADVERTISE
               value: $(POD_NAME).{{ include "miraft.domain" $part }}
             - name: MIRAFT_SERVER_JOIN
@@ -46,7 +49,7 @@ spec:
             {{- include "miraft.metaEnvironment" (dict "root" . "nodes" $nodes) | nindent 12 }}
             {{- include "miraft.options" (dict "part" "storage" "options" .Values.storage.options) | nindent 12 }}
             {{- include "miraft.proxyEnvironment" $part | nindent 12 }}
-            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.securityEnvironment" $part | trim | nindent 12 }}
             {{- include "miraft.archiveEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}

@@ -32,7 +32,7 @@ spec:
             - name: MIRAFT_STORAGE_META
               value: {{ include "miraft.metaAddresses" . }}
             {{- include "miraft.options" (dict "part" "storage" "options" .Values.storage.options) | nindent 12 }}
-            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.securityEnvironment" $part | trim | nindent 12 }}
             {{- include "miraft.archiveEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}

@@ -7,17 +7,17 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use commands::{
-    CommandError, Id, Merge, Spec,
+    CommandError, Merge, Spec,
     args::cursor,
     error::NamespaceError,
-    namespace::{Spread, TASK, counted_fields, encode_shards},
+    namespace::{Spread, TASK, counted_fields, disturbs_change, encode_shards, sets_aside},
     wire::FLAG_SHARD,
 };
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{
     Namespaces, Slot,
-    namespace::{Phase, shard_key, shard_of, shards_between},
+    namespace::{CONVERTER, Phase, shard_key, shard_of, shards_between},
 };
 
 use super::{fan_out, send_with_flags};
@@ -36,7 +36,7 @@ use crate::{
 /// Executes a command if one of its keys is a namespace. Returns false, and does nothing, otherwise.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool {
     let Some(rules) = ctx.worker.backend.namespaces() else { return false };
-    match has_namespace_key(&rules, args, call.spec) {
+    match has_namespace_key(&rules, args, call.spec, || is_converter(ctx)) {
         Ok(false) => return false,
         Err(error) => ctx.reject(&Reply::from(CommandError::from(error))),
         Ok(true) => execute(ctx, &rules, args, call),
@@ -46,29 +46,38 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool {
 
 /// Returns true if one of the command's keys is a namespace, or an error if the command does not support
 /// namespaces or the key's rule is changing.
-fn has_namespace_key(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, NamespaceError> {
-    // A group refuses SWAPDB while a rule changes. Refuse it here, so that it cannot succeed in only some
-    // groups.
-    if spec.id == Id::Swapdb && rules.changing().next().is_some() {
+fn has_namespace_key(
+    rules: &Namespaces,
+    args: &[&[u8]],
+    spec: &Spec,
+    is_converter: impl Fn() -> bool,
+) -> Result<bool, NamespaceError> {
+    // Groups refuse such a command too. Refuse it here, so that it cannot succeed in only some of them.
+    if disturbs_change(rules, spec.id) {
         return Err(NamespaceError::Changing);
     }
     let mut found = false;
-    for at in spec.key_positions(args) {
-        match rules.phase_of(args[at]) {
-            None => {}
-            Some(Phase::Active) if spec.spread.is_some() => found = true,
-            Some(Phase::Active) => return Err(NamespaceError::Refused(spec.full_name)),
-            Some(Phase::Adding | Phase::Removing) => return Err(NamespaceError::Changing),
+    for (_, rule) in spec.key_positions(args).filter_map(|at| rules.of(args[at])) {
+        match rule.phase {
+            _ if rule.is_converting && !is_converter() => return Err(NamespaceError::Changing),
+            _ if sets_aside(spec.id, args) => {}
+            Phase::Active if spec.spread.is_some() => found = true,
+            Phase::Active => return Err(NamespaceError::Refused(spec.full_name)),
+            Phase::Adding | Phase::Removing => return Err(NamespaceError::Changing),
         }
     }
     Ok(found)
+}
+
+fn is_converter(ctx: &ClientContext) -> bool {
+    ctx.conn.info.names.lock().name == CONVERTER
 }
 
 /// Returns an error if a command that needs ordinary keys names a namespace, or must wait for a change of the
 /// namespace rules.
 pub fn refusal(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     let rules = ctx.worker.backend.namespaces()?;
-    let error = match has_namespace_key(&rules, args, spec) {
+    let error = match has_namespace_key(&rules, args, spec, || is_converter(ctx)) {
         Ok(false) => return None,
         Ok(true) => NamespaceError::Refused(spec.full_name),
         Err(error) => error,
@@ -85,7 +94,7 @@ pub fn in_transaction(
 ) -> Result<Option<(Slot, Vec<u8>)>, Reply> {
     let Some(rules) = ctx.worker.backend.namespaces() else { return Ok(None) };
     let refused = |error: NamespaceError| Reply::from(CommandError::from(error));
-    if !has_namespace_key(&rules, args, spec).map_err(refused)? {
+    if !has_namespace_key(&rules, args, spec, || is_converter(ctx)).map_err(refused)? {
         return Ok(None);
     }
     let parts = match spec.spread {
@@ -223,7 +232,7 @@ mod tests {
         let mut state = ClusterState::default();
         let mut refusal = |command: Command| {
             state.apply(&command).unwrap();
-            has_namespace_key(&state.namespaces, &[b"0", b"1"], Id::Swapdb.spec()).err()
+            has_namespace_key(&state.namespaces, &[b"0", b"1"], commands::Id::Swapdb.spec(), || false).err()
         };
         let rule = || "users".to_owned();
         assert_eq!(

@@ -2,6 +2,7 @@
 
 use commands::{
     GroupCommand, Id, Reach, ScriptCommand, Spec,
+    namespace::{disturbs_change, sets_aside},
     wire::{self, FLAG_SHARD, WireCommand},
 };
 use planted::{Bug, Planted};
@@ -16,12 +17,6 @@ use crate::group::{
     slot_states::{SlotState, SlotStates},
     view::{Scope, reach},
 };
-
-/// Returns true if the command is SWAPDB and the group is searching for keys that conflict with a namespace
-/// rule. SWAPDB could move keys from a database not yet searched into one already searched.
-pub fn evades_search(rules: &Namespaces, spec: &Spec) -> bool {
-    spec.id == Id::Swapdb && rules.changing().next().is_some()
-}
 
 /// Returns true if the command may access a slot that is loading.
 pub fn reaches_loading(states: &SlotStates, spec: &Spec, command: &WireCommand<'_>) -> bool {
@@ -146,6 +141,9 @@ impl<'a> Routing<'a> {
     /// rule is being added or removed. The batch's topology version is ignored, because the proxy may have
     /// built the command under an older one.
     pub fn violates_namespaces(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
+        if sets_aside(spec.id, &command.args) {
+            return !self.group.namespaces.of(command.args[0]).is_some_and(|(_, rule)| rule.is_converting);
+        }
         let is_shard = command.flags & FLAG_SHARD != 0;
         if self.group.namespaces.is_empty() && !is_shard {
             return false;
@@ -154,7 +152,7 @@ impl<'a> Routing<'a> {
             true => name_of(command.args[at]).is_none_or(|name| !self.is_namespace(name)),
             false => self.group.namespaces.of(command.args[at]).is_some(),
         };
-        evades_search(self.group.namespaces, spec) || spec.key_positions(&command.args).any(violates)
+        disturbs_change(self.group.namespaces, spec.id) || spec.key_positions(&command.args).any(violates)
     }
 
     /// Returns true if the command conflicts with the group's namespace rules and the proxy has newer rules,

@@ -272,7 +272,15 @@ async fn health_checks_need_no_login() {
         // Reflection needs a login.
         call.args(["-import-path", concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/proto")]);
         call.args(["-proto", "grpc/health/v1/health.proto"]);
-        let output = call.args(["-plaintext", &address, "grpc.health.v1.Health/Check"]).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stdout).contains("\"SERVING\""), "{port}: {output:?}");
+        call.args(["-plaintext", &address, "grpc.health.v1.Health/Check"]);
+        wait::until("it is ready", TIMEOUT, async || {
+            let output = call.output().unwrap();
+            assert!(output.status.success(), "{port}: {output:?}");
+            String::from_utf8_lossy(&output.stdout)
+                .contains("\"SERVING\"")
+                .then_some(())
+                .ok_or(format!("{output:?}"))
+        })
+        .await;
     }
 }

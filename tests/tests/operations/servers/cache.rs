@@ -5,6 +5,7 @@ use std::ops::Range;
 use miraft_tests::{
     cluster::info_field,
     hosts::{Hosts, text},
+    real_redis::RealRedis,
     resp::{Connection, encode, run},
     wait,
 };
@@ -260,4 +261,67 @@ async fn a_far_lower_bound_is_reached_in_slices_and_holds_on_all_machines_after_
     hosts.flags = ["--maxmemory", "2mb"].map(String::from).into();
     hosts.start(2);
     expect(&mut hosts.client(2).await, &[("CONFIG GET maxmemory", "maxmemory 2097152")]).await;
+}
+
+/// Fills a cache, uses a quarter of its keys, and adds as many. Returns the share of the used keys that are lost, in percent.
+async fn loss_of_used_keys(client: &mut Connection, policy: &str, [idle, used]: [&str; 2]) -> f64 {
+    const USED: u64 = 4000;
+    let value = &VALUE[..500];
+    expect(client, &[("FLUSHALL", "OK")]).await;
+    bound(client, 1 << 30, policy).await;
+    each(client, "SET", used, 0..USED, &[value, b"EX", b"9000"]).await;
+    each(client, "SET", idle, 0..3 * USED, &[value, b"EX", b"1000"]).await;
+    // Redis counts idle times in seconds.
+    tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+    if policy.ends_with("lrm") {
+        each(client, "SET", used, 0..USED, &[value, b"KEEPTTL"]).await;
+        each(client, "STRLEN", idle, 0..3 * USED, &[]).await;
+    } else {
+        each(client, "STRLEN", used, 0..USED, &[]).await;
+    }
+    let full = number(client, "used_memory").await;
+    bound(client, full, policy).await;
+    for first in (0..USED).step_by(200) {
+        each(client, "SET", "new", first..first + 200, &[value, b"EX", b"2000"]).await;
+    }
+    assert!(client.run("DBSIZE").await.unwrap().int() < Some(USED as i64 * 9 / 2), "{policy}");
+    100.0 - each(client, "EXISTS", used, 0..USED, &[]).await as f64 * 100.0 / USED as f64
+}
+
+#[tokio::test]
+async fn keys_in_use_stay_as_in_redis() {
+    let Some(redis) = RealRedis::start_named("MIRAFT_RECENT_REDIS", &[]).await else { return };
+    let ((_hosts, mut own), mut real) = (alone().await, Connection::open(&redis.address).await.unwrap());
+    let policies = [
+        "allkeys-lru",
+        "allkeys-lfu",
+        "allkeys-lrm",
+        "volatile-lru",
+        "volatile-lfu",
+        "volatile-lrm",
+        "volatile-ttl",
+    ];
+    let names = [["idle", "{jobs}"], ["{idle}", "used"], ["idle", "used"], ["{one}idle", "{one}used"]];
+    for (at, policy) in policies.into_iter().enumerate() {
+        for names in names.into_iter().cycle().skip(at).take(test_kit::by_tier(1, names.len())) {
+            let (own, real) = tokio::join!(
+                loss_of_used_keys(&mut own, policy, names),
+                loss_of_used_keys(&mut real, policy, names)
+            );
+            println!("{policy} {names:?}: {own:.2} % lost, and {real:.2} % in Redis");
+            assert!(own <= real + 1.0);
+        }
+    }
+}
+
+#[tokio::test]
+async fn flushed_keys_do_not_hold_up_eviction() {
+    let (_hosts, mut client) = alone().await;
+    expect(&mut client, &[("SET lasting 1", "OK"), ("SELECT 3", "OK")]).await;
+    each(&mut client, "SET", "old", 0..30_000, &[b"1", b"EX", b"3600"]).await;
+    expect(&mut client, &[("FLUSHDB", "OK")]).await;
+    bound(&mut client, 1_000_000, "volatile-ttl").await;
+    each(&mut client, "SET", "new", 0..3000, &[&VALUE, b"EX", b"3600"]).await;
+    let left = each(&mut client, "EXISTS", "new", 0..3000, &[]).await;
+    assert!((800..1100).contains(&left), "{left}");
 }

@@ -179,3 +179,12 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
         play(&mut server.client, "FLUSHALL => OK").await;
     }
 }
+
+#[tokio::test]
+async fn many_items_fit_into_a_large_bloom_filter() {
+    let Some(mut server) = Server::start("64MiB").await else { return };
+    let items: String = (0..10_000).map(|item| format!(" {item}")).collect();
+    let (reply, _) = server.send(&["BF.RESERVE k 0.01 100000000", &format!("BF.MADD k{items}")]).await;
+    assert_eq!(reply.error(), None);
+    assert_eq!(server.send(&["BF.CARD k"]).await.0.int(), Some(10_000));
+}

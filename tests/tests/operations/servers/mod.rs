@@ -3,11 +3,13 @@
 mod admin_grpc;
 mod any_client;
 mod cache;
+mod configurations;
 mod console;
 mod damage;
 mod directories;
 mod greedy;
 mod growth;
+mod identities;
 mod moves;
 mod one_redis;
 mod placement;

@@ -1,6 +1,7 @@
 //! Several servers look like one standalone Redis: at its port, in its parameters and in its scripts.
 
 use miraft_tests::{
+    cluster::info_field,
     hosts::Hosts,
     resp::{Connection, run},
     wait,
@@ -41,6 +42,44 @@ async fn the_first_port_is_standalone_only_on_request() {
             std::fs::remove_file(hosts.log(host)).unwrap();
             start(&mut hosts, host, &["--cluster-enabled", "no"]);
         }
+    }
+}
+
+/// The replies come from the source code of StackExchange.Redis, Jedis, Redisson, rueidis and JuiceFS.
+#[tokio::test]
+async fn clients_that_ask_what_the_server_is_get_the_replies_that_they_need() {
+    let mut hosts = Hosts::new(3);
+    (1..=4).for_each(|host| start(&mut hosts, host, &["--standalone"]));
+    for host in 1..=4 {
+        assert!(info(&hosts, host, 6379).await.contains("aof_enabled:1"));
+        let mut client = Connection::open(&format!("{}:6379", hosts.address(host))).await.unwrap();
+        let script = [
+            ("CLIENT SETINFO lib-name SE.Redis", "OK"),
+            ("CONFIG GET databases", "databases 16"),
+            ("CONFIG GET appendonly", "appendonly yes"),
+            ("INFO replication", "# Replication\r\nrole:master"),
+            ("CLUSTER NODES", "ERR This instance has cluster support disabled"),
+            ("CLUSTER SLOTS", "ERR This instance has cluster support disabled"),
+            ("CLUSTER INFO", "ERR"),
+            ("ECHO tracer", "tracer"),
+            ("SELECT 1", "OK"),
+            ("MSET a 1 b 2", "OK"),
+            ("MGET a b", "1 2"),
+        ];
+        expect(&mut client, &script).await;
+        assert!(flat(&client.run("HELLO 2").await.unwrap()).contains("mode standalone role master"));
+        assert!(flat(&client.run("MODULE LIST").await.unwrap()).contains("ReJSON"));
+        let master = client.run("SENTINEL get-master-addr-by-name mymaster").await.unwrap();
+        assert_eq!(master.items()[1].text(), "6379");
+
+        // Redisson waits for as many replicas as INFO counts.
+        let mut client = Connection::open(&format!("{}:6380", hosts.address(host))).await.unwrap();
+        let replicas = info_field(&mut client, "INFO replication", "connected_slaves").await.unwrap();
+        expect(&mut client, &[("SET lock 1", "OK")]).await;
+        assert!(
+            client.run(&format!("WAIT {replicas} 30000")).await.unwrap().int() >= replicas.parse().ok(),
+            "{replicas}"
+        );
     }
 }
 

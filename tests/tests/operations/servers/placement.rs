@@ -1,6 +1,6 @@
 //! An operator places leaders, shrinks a cluster and converts a hash, each with one command.
 
-use miraft_tests::{hosts::Hosts, wait};
+use miraft_tests::{hosts::Hosts, resp::run, wait};
 
 use super::support::{TIMEOUT, ask, expect, leader, until_healthy};
 
@@ -21,7 +21,7 @@ async fn leaders_follow_the_zone_and_a_hand_over() {
     until_healthy(&hosts, 1).await;
     let first = leader(&hosts, 1).await;
     let chosen = first % 3 + 1;
-    assert!(ask(&hosts, 1, "cluster leaders --zone nowhere").is_err());
+    assert!(ask(&hosts, 1, "cluster leaders --zone nowhere").unwrap_err().contains("zone-1, zone-2, zone-3"));
     ask(&hosts, 1, &format!("cluster leaders --zone zone-{chosen}")).unwrap();
     until_leader(&hosts, chosen).await;
 
@@ -54,4 +54,44 @@ async fn a_converted_hash_keeps_its_fields_while_the_cluster_shrinks() {
     }
     assert!(ask(&hosts, 1, "cluster namespaces list").unwrap().to_string().contains("users"));
     assert_eq!(ask(&hosts, 1, "cluster slots").unwrap()["ranges"].as_array().unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_keeps_the_writes_of_commands_and_of_scripts_without_keys() {
+    let mut hosts = Hosts::new(1);
+    hosts.form().await;
+    let mut client = hosts.client(1).await;
+    let fields: String = (0..3000).map(|number| format!(" f{number} v")).collect();
+    expect(&mut client, &[(&format!("HSET users{fields}"), "3000"), ("HEXPIRE users 9000 FIELDS 1 f7", "1")])
+        .await;
+    let counter = tokio::spawn(async move {
+        let mut count = 0;
+        while run(&mut client, "EXISTS stop").await == "0" {
+            for command in ["HINCRBY users count 1", "EVAL return(redis.call('hincrby','users','count',1)) 0"]
+            {
+                let reply = client.run(command).await.unwrap();
+                if reply.error().is_none_or(|error| !error.contains("namespace")) {
+                    count += 1;
+                    assert_eq!(reply.int(), Some(count), "{command}: {reply}");
+                }
+            }
+        }
+        count
+    });
+    // The second run finds nothing to do.
+    for _ in 0..2 {
+        ask(&hosts, 1, "cluster namespaces add users --convert").unwrap();
+    }
+    let mut client = hosts.client(1).await;
+    expect(
+        &mut client,
+        &[
+            ("SET stop now", "OK"),
+            ("DBSIZE", "1"),
+            ("HLEN users", "3001"),
+            ("HPERSIST users FIELDS 1 f7", "1"),
+        ],
+    )
+    .await;
+    assert_eq!(counter.await.unwrap().to_string(), run(&mut client, "HGET users count").await);
 }

@@ -6,7 +6,7 @@ use miraft_tests::{
     wait,
 };
 
-use super::support::{TIMEOUT, expect, flat, leader};
+use super::support::{TIMEOUT, expect, flat, leader, until_healthy};
 
 const ASK: &str = "SENTINEL get-master-addr-by-name mymaster";
 
@@ -118,4 +118,30 @@ async fn the_sentinel_listener_asks_for_the_password_unless_told_not_to() {
     expect(&mut sentinel(&hosts, 1).await, &[("HELLO 2", "server redis"), ("GET a", "ERR unknown command")])
         .await;
     expect(&mut Connection::open(&hosts.plain(1)).await.unwrap(), &[("SENTINEL MASTERS", "NOAUTH")]).await;
+}
+
+#[tokio::test]
+async fn a_failover_on_request_names_another_master() {
+    let mut hosts = Hosts::new(3);
+    (1..=3).for_each(|host| start(&mut hosts, host, &[("MIRAFT_PROXY_SENTINEL_CLUSTER_REPLICAS", "true")]));
+    until_healthy(&hosts, 1).await;
+    let mut client = sentinel(&hosts, 1).await;
+    let first = until_named(&hosts, 1, &mut client).await;
+    expect(
+        &mut client,
+        &[
+            ("CLIENT TRACKING ON OPTIN", "OK"),
+            ("CLIENT NO-EVICT on", "OK"),
+            ("SENTINEL FAILOVER mymaster", "OK"),
+        ],
+    )
+    .await;
+    wait::until_true("another is named", TIMEOUT, async || {
+        until_named(&hosts, 1, &mut client).await != first
+    })
+    .await;
+    wait::until_true("the replicas are cluster listeners", TIMEOUT, async || {
+        flat(&client.run("SENTINEL REPLICAS mymaster").await.unwrap()).matches(" port 6379 ").count() == 2
+    })
+    .await;
 }

@@ -8,13 +8,14 @@ use bytes::Bytes;
 use commands::{
     CommandError, Spec,
     error::NamespaceError,
+    namespace::disturbs_change,
     wire::{FLAG_USER, WireCommand},
 };
 use proto::v1::{DeniedCall, denied_call::Reason};
 use scripting::Rights;
 use topology::Namespaces;
 
-use crate::group::{execution::routing::evades_search, view::Scope};
+use crate::group::view::Scope;
 
 /// The most parsed users that are cached. The cache is cleared when it is full.
 const USERS_MAX: usize = 256;
@@ -119,7 +120,7 @@ impl Rights for Restrictions<'_> {
         if spec.is_database_wide() && !self.scope.is_here() {
             return Err(CommandError::SeveralGroups(spec.full_name));
         }
-        if evades_search(self.namespaces, spec) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
+        if disturbs_change(self.namespaces, spec.id) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
     }
 
     fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {

@@ -94,6 +94,17 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
         start(&mut hosts, host, 0);
         until_logged(&hosts, host, "ready: ").await;
     }
+    // A server's proxy can serve before its storage node has reported to meta.
+    wait::until_true("meta hears all six", TIMEOUT, async || {
+        cluster(&hosts, 1, "nodes").await["storage"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["disk_total_bytes"].as_u64() > Some(0))
+            .count()
+            == 6
+    })
+    .await;
     let writers = Writers::start(&[hosts.plain(1), hosts.plain(2)], count);
     let plan = cluster(&hosts, 1, "grow --dry-run").await;
     assert!(plan["is_first_split"] == true && plan["new_groups"].as_array().unwrap().len() == 5, "{plan}");

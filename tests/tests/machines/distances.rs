@@ -1,0 +1,60 @@
+//! Machines that are far apart, with the default timeouts.
+
+use std::time::{Duration, Instant};
+
+use miraft_tests::{distance::Distance, network::Network, wait};
+
+use crate::machines::{ALL, Machines, SPARE, Setup, TIMEOUT, ask, others, try_to_operate};
+
+fn separate(network: &Network, pairs: &[(u8, u8)], round_trip_ms: u64) -> Option<Vec<Distance>> {
+    let distances: Result<Vec<_>, _> =
+        pairs.iter().map(|&(one, other)| Distance::between(network, one, other)).collect();
+    let distances =
+        distances.inspect_err(|error| test_kit::skip(format_args!("no tunnel can be made: {error}"))).ok()?;
+    distances.iter().for_each(|distance| distance.set(Duration::from_millis(round_trip_ms)));
+    Some(distances)
+}
+
+async fn until_doctor_says(words: &str) {
+    wait::until(words, TIMEOUT, async || {
+        let said = try_to_operate("doctor").await.map_or_else(|said| said, |report| report.to_string());
+        if said.contains(words) { Ok(()) } else { Err(said) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_leader_far_from_its_majority_hands_over() {
+    let Some(machines) = Machines::start(Setup::default()).await else { return };
+    let (far, since) = (machines.leader().await, Instant::now());
+    let Some(_) = separate(&machines.network, &others(far).map(|near| (far, near)), 60) else { return };
+    machines.leader_among(&others(far)).await;
+    println!("a near machine leads after {:.1?}", since.elapsed());
+    assert_eq!(ask(far, "INCR counter").await, "1");
+    until_doctor_says("the longest round trips are").await;
+}
+
+#[tokio::test]
+async fn a_cluster_forms_and_fails_over_at_250_ms() {
+    let Some(network) = Network::new(SPARE) else { return };
+    let Some(distances) = separate(&network, &[(1, 2), (1, 3), (2, 3)], 250) else { return };
+    let Some(mut machines) = Machines::start_in(network, Setup::default()).await else { return };
+    for (count, host) in (1..=9).zip(ALL.into_iter().cycle()) {
+        let since = Instant::now();
+        assert_eq!(ask(host, "INCR counter").await, count.to_string());
+        println!("a write at machine {host}: {:.2?}", since.elapsed());
+    }
+    let (dead, since) = (machines.leader().await, Instant::now());
+    machines.hosts.kill(dead);
+    wait::until_true("it is served again", TIMEOUT, async || {
+        ask(others(dead)[0], "GET counter").await == "9"
+    })
+    .await;
+    println!("the failover: {:.1?}", since.elapsed());
+    machines.operate("cluster namespaces add changed").await;
+    machines.boot(dead);
+    machines.wait_until_whole().await;
+
+    distances.iter().for_each(|distance| distance.set(Duration::from_millis(330)));
+    until_doctor_says("round trips are too long").await;
+}

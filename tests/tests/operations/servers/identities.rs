@@ -1,0 +1,64 @@
+//! Servers that are cloned, get other addresses, or come back after their retirement.
+
+use std::process::Command;
+
+use miraft_tests::{hosts::Hosts, resp::run, wait};
+
+use super::support::{TIMEOUT, ask, expect, until_healthy, until_logged, until_members};
+
+#[tokio::test]
+async fn a_clone_is_refused_and_reported_and_joins_as_another_instance() {
+    let mut hosts = Hosts::new(3);
+    hosts.form().await;
+    until_healthy(&hosts, 1).await;
+    hosts.signal(3, "STOP");
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([3, 4].map(|host| hosts.data_dir(host)))
+            .status()
+            .unwrap()
+            .success()
+    );
+    hosts.signal(3, "CONT");
+    until_healthy(&hosts, 1).await;
+    hosts.start(4);
+    until_logged(&hosts, 4, "has a copy of another server's data").await;
+    assert_eq!(hosts.ended(4).await, Some(2));
+    let said = ask(&hosts, 1, "doctor").map_or_else(|said| said, |report| report.to_string());
+    assert!(said.contains("was started with a copy of the data of"), "{said}");
+
+    // It stays out while the original is away.
+    hosts.kill(3);
+    hosts.start(4);
+    assert_eq!(hosts.ended(4).await, Some(2));
+    hosts.start(3);
+    until_members(&hosts, &[1, 2, 3], &[]).await;
+
+    let mut server = hosts.server(4);
+    server.env("MIRAFT_INSTANCE", "another");
+    hosts.spawn(4, server);
+    wait::until_true("it is a fourth storage node", TIMEOUT, async || {
+        ask(&hosts, 1, "cluster nodes").is_ok_and(|nodes| nodes["storage"][3].is_object())
+    })
+    .await;
+    assert!(hosts.data_dir(4).join("retired/storage").exists());
+}
+
+#[tokio::test]
+async fn new_addresses_leave_no_dead_proxies() {
+    let mut hosts = Hosts::new(3);
+    hosts.form().await;
+    expect(&mut hosts.client(1).await, &[("SET a 1", "OK")]).await;
+    until_healthy(&hosts, 1).await;
+    (1..=3).for_each(|host| hosts.kill(host));
+    hosts.move_elsewhere();
+    hosts.form().await;
+    until_healthy(&hosts, 1).await;
+    let mut client = hosts.client(2).await;
+    wait::until_true("three are left", TIMEOUT, async || {
+        run(&mut client, "CLUSTER NODES").await.lines().count() == 3
+    })
+    .await;
+    expect(&mut client, &[("GET a", "1")]).await;
+}
