@@ -197,6 +197,7 @@ install_go_redis() (
         -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD")
     "${apt[@]}" update && "${apt[@]}" download golang-github-{redis-go-redis,cespare-xxhash-v2,dgryski-go-rendezvous}-dev || exit
     for package in *.deb; do dpkg-deb --extract "$package" . || exit; done
+    ln -sfT . usr/share/gocode/src/github.com/redis/go-redis/v9
     mv usr/share/gocode "$cache/go/"
 )
 

@@ -61,7 +61,7 @@ summarise() {
             fflush()
             for (name in outcome) {
                 printf "%7.1f s  %s\n", seconds[name], name | slowest
-                if (outcome[name] !~ /^(PASS|LEAK)$/) {
+                if (outcome[name] !~ /^(PASS|LEAK|SLOW)$/) {
                     failures = failures "  " name (outcome[name] == "TIMEOUT" ? ": it hung, and was ended" : "") "\n"
                     failed++
                     delete is_skipped[name]

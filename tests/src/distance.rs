@@ -30,6 +30,7 @@ impl Distance {
         *self.0.lock() = round_trip;
     }
 
+    #[allow(clippy::disallowed_methods, reason = "the sleep is the delay")]
     fn forward(&self, mut from: File, mut to: File) {
         let ((sender, packets), round_trip) = (mpsc::channel(), self.0.clone());
         thread::spawn(move || {

@@ -81,6 +81,16 @@ pub fn holds_lease<SM: RaftStateMachine<TypeConfig>>(
     current.last_quorum_acked().is_some_and(is_fresh) || votes_alone(&metrics)
 }
 
+/// Returns true if this replica leads, and its quorum's last acknowledgement is older than `age` but still lets it write.
+pub(crate) fn awaits_quorum<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>, age: Duration) -> bool {
+    let (now, lease) =
+        (<TypeConfig as TypeConfigExt>::now(), Duration::from_millis(raft.config().election_timeout_max));
+    leading(raft)
+        .and_then(|leader| leader.last_quorum_acked())
+        .is_some_and(|at| at + age < now && now < at + lease)
+        && !votes_alone(&raft.metrics().borrow_watched())
+}
+
 /// Returns true if this replica is the only voter of its group.
 fn votes_alone(metrics: &RaftMetrics) -> bool {
     let configs = metrics.membership_config.membership().get_joint_config();

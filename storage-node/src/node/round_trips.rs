@@ -25,6 +25,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The fewest and the most measurements of which the shortest counts. The others may have waited for a busy thread.
 const SAMPLES_MIN: usize = 3;
 const SAMPLES_MAX: usize = 6;
+/// The delay on this thread up to which even a short measurement counts.
+const OWN_DELAY_MAX: Duration = Duration::from_millis(5);
+/// The number of times that a call waits for this thread's other tasks, generously counted.
+const TASK_HOPS: usize = 16;
 
 /// The measurements, by the id and the address of each peer.
 #[derive(Default)]
@@ -84,11 +88,25 @@ async fn measure(channel: Channel, shortest: watch::Sender<Option<Duration>>) {
     loop {
         let sent = Instant::now();
         match timeout(TIMEOUT, client.check(HealthCheckRequest::default())).await {
-            Ok(Ok(_)) => recent.push_front(sent.elapsed()),
+            Ok(Ok(_)) => {
+                let trip = sent.elapsed();
+                if own_delay().await < OWN_DELAY_MAX.max(trip / 4) {
+                    recent.push_front(trip);
+                }
+            }
             _ => recent.clear(),
         }
         recent.truncate(SAMPLES_MAX);
         shortest.send_replace(recent.iter().copied().min().filter(|_| recent.len() >= SAMPLES_MIN));
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns the time that this thread's other work adds to a call. A busy leader must not be taken for a distant one.
+async fn own_delay() -> Duration {
+    let begun = Instant::now();
+    for _ in 0..TASK_HOPS {
+        tokio::task::yield_now().await;
+    }
+    begun.elapsed()
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use miraft_tests::{distance::Distance, network::Network, wait};
 
-use crate::machines::{ALL, Machines, SPARE, Setup, TIMEOUT, ask, others, try_to_operate};
+use crate::machines::{ALL, Machines, SPARE, Setup, TIMEOUT, ask, block, others, try_to_operate};
 
 fn separate(network: &Network, pairs: &[(u8, u8)], round_trip_ms: u64) -> Option<Vec<Distance>> {
     let distances: Result<Vec<_>, _> =
@@ -38,12 +38,21 @@ async fn a_leader_far_from_its_majority_hands_over() {
 async fn a_cluster_forms_and_fails_over_at_250_ms() {
     let Some(network) = Network::new(SPARE) else { return };
     let Some(distances) = separate(&network, &[(1, 2), (1, 3), (2, 3)], 250) else { return };
-    let Some(mut machines) = Machines::start_in(network, Setup::default()).await else { return };
+    // The secret costs each new connection further round trips.
+    let variables = vec![
+        ("MIRAFT_SERVER_CLUSTER_SECRET", "a secret of some length"),
+        ("MIRAFT_SERVER_CLUSTER_SECRET_REQUIRED", "false"),
+    ];
+    let setup = Setup { variables, archive: Some(tempfile::tempdir().unwrap()), ..Setup::default() };
+    let Some(mut machines) = Machines::start_in(network, setup).await else { return };
+    let mut worker = block(1, "BLPOP jobs 0").await;
     for (count, host) in (1..=9).zip(ALL.into_iter().cycle()) {
         let since = Instant::now();
         assert_eq!(ask(host, "INCR counter").await, count.to_string());
         println!("a write at machine {host}: {:.2?}", since.elapsed());
     }
+    assert_eq!(ask(2, "RPUSH jobs job").await, "1");
+    assert_eq!(worker.read().await.unwrap().items()[1].text(), "job");
     let (dead, since) = (machines.leader().await, Instant::now());
     machines.hosts.kill(dead);
     wait::until_true("it is served again", TIMEOUT, async || {
@@ -54,6 +63,12 @@ async fn a_cluster_forms_and_fails_over_at_250_ms() {
     machines.operate("cluster namespaces add changed").await;
     machines.boot(dead);
     machines.wait_until_whole().await;
+    for words in ["cluster grow --groups 2 --yes", "backup now"] {
+        let since = Instant::now();
+        machines.operate(words).await;
+        println!("{words}: {:.1?}", since.elapsed());
+    }
+    assert_eq!(ask(dead, "GET counter").await, "9");
 
     distances.iter().for_each(|distance| distance.set(Duration::from_millis(330)));
     until_doctor_says("round trips are too long").await;

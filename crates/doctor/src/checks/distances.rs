@@ -20,7 +20,10 @@ pub(super) fn round_trips(seen: &Collected) -> CheckResult {
     for (&from, store) in seen.health()?.stores.iter().filter(|(_, store)| store.is_up()) {
         for trip in &store.round_trips {
             let to = StoreId(trip.store_id);
-            pairs.insert((from.min(to), from.max(to)), (trip.is_too_long, trip.duration_us));
+            let measured = (trip.is_too_long, trip.duration_us);
+            // A busy node lengthens the measurement of its peer.
+            let shorter = pairs.entry((from.min(to), from.max(to))).or_insert(measured);
+            *shorter = measured.min(*shorter);
         }
     }
     let mut pairs = Vec::from_iter(pairs);

@@ -1,7 +1,7 @@
 //! A type-erased handle to a Raft instance, through which the peer server and the heartbeat timer call a
 //! replica.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use openraft::{
@@ -39,6 +39,8 @@ fn leadership(metrics: &RaftMetrics) -> Option<Leadership> {
 /// machine.
 pub trait RaftHandle: Send + Sync + 'static {
     fn leads(&self) -> bool;
+    /// Returns true if this replica leads, and has waited for its quorum for longer than `age` without having lost it.
+    fn awaits_quorum(&self, age: Duration) -> bool;
     /// Returns the vote and followers of this replica, or `None` if it does not lead. May be called from any
     /// thread.
     fn leadership(&self) -> Option<Leadership>;
@@ -84,6 +86,10 @@ struct Handle<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>>(Raf
 impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle for Handle<SM> {
     fn leads(&self) -> bool {
         self.0.server_metrics().borrow_watched().state.is_leader()
+    }
+
+    fn awaits_quorum(&self, age: Duration) -> bool {
+        crate::status::awaits_quorum(&self.0, age)
     }
 
     fn leadership(&self) -> Option<Leadership> {

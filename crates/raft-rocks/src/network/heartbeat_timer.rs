@@ -6,21 +6,28 @@
 //! replica hears from no leader.
 
 use std::{
-    sync::atomic::{AtomicU32, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
 use futures::future::join_all;
 use tokio::{
     sync::Notify,
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
-use super::registry::{LocalReplica, Registry};
+use super::{
+    handle::RaftHandle,
+    registry::{LocalReplica, Registry},
+};
 
 /// The number of heartbeat intervals without a message from a leader after which openraft's timer is turned
 /// on. openraft waits much longer before it starts an election: a lease plus an election timeout.
 const SILENT_TICKS_MAX: u32 = 2;
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Counts the heartbeat intervals since a replica last heard from a leader.
 pub(crate) struct LeaderContact {
@@ -62,13 +69,33 @@ impl LeaderContact {
 pub async fn run_heartbeat_timer(registry: Registry, heartbeat: Duration) {
     let mut ticks = interval(heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut distant = Vec::new();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {}
+            () = renew_heartbeats(&mut distant, heartbeat), if !distant.is_empty() => continue,
+        }
         registry.count_tick();
         let replicas = registry.all();
+        let late = if distant.is_empty() { heartbeat * 5 / 4 } else { heartbeat };
+        distant = replicas
+            .iter()
+            .map(|hosted| &hosted.raft)
+            .filter(|raft| raft.awaits_quorum(late))
+            .cloned()
+            .collect();
         // The timeout keeps one stuck replica from delaying the next heartbeats of the others.
         let _ = timeout(heartbeat, join_all(replicas.iter().map(tick))).await;
     }
+}
+
+/// Keeps the next heartbeats of these leaders fresh, while their followers take longer than `heartbeat` to answer.
+/// openraft sends one at a time, and dates the answer by the heartbeat's trigger, however long it then had to wait.
+async fn renew_heartbeats(distant: &mut Vec<Arc<dyn RaftHandle>>, heartbeat: Duration) {
+    sleep(RENEWAL_INTERVAL).await;
+    distant.retain(|raft| raft.awaits_quorum(heartbeat));
+    join_all(distant.iter().map(|raft| raft.heartbeat())).await;
 }
 
 async fn tick(hosted: &LocalReplica) {
@@ -118,6 +145,10 @@ mod tests {
     impl RaftHandle for Replica {
         fn leads(&self) -> bool {
             self.leads.load(Ordering::Relaxed)
+        }
+
+        fn awaits_quorum(&self, _: Duration) -> bool {
+            false
         }
 
         fn leadership(&self) -> Option<Leadership> {

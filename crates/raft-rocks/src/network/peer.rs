@@ -32,6 +32,9 @@ type RpcError = RPCError<TypeConfig>;
 /// The initial delay between attempts to send a snapshot. It doubles up to the maximum below.
 const SNAPSHOT_BACKOFF_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The time for which a connection stays open after a call. openraft makes a client for each vote, and to a distant peer,
+/// connecting takes longer than it waits for the answer.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// The factory that creates openraft's network clients for one group.
 pub struct GroupNetwork {
@@ -111,6 +114,11 @@ impl PeerNetwork {
         let item = self.calls.item(0, kind, payload);
         let (stream, reply) = self.calls.mux.call(item).map_err(unreachable)?;
         let _pending = PendingCall(&self.calls, stream);
+        let kept = self.calls.mux.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(LINGER).await;
+            drop(kept);
+        });
         match tokio::time::timeout(option.hard_ttl(), reply).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) => Err(unreachable(Disconnected)),

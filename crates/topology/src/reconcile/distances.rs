@@ -26,7 +26,10 @@ pub(super) fn next_step(state: &ClusterState, observed: &Observed) -> Option<Com
 
 /// Returns the microseconds in which a replica hears from enough others for a majority, if that is known.
 fn to_majority(observed: &Observed, group: &Group, from: &Replica) -> Option<u64> {
-    let to = |other: &Replica| observed.round_trips_us.get(&(from.store, other.store)).copied();
+    // A node notices its own load, but not that of its peer. So both ends must have measured, and the shorter time counts.
+    let measured =
+        |one: &Replica, other: &Replica| observed.round_trips_us.get(&(one.store, other.store)).copied();
+    let to = |other: &Replica| Some(measured(from, other)?.min(measured(other, from)?));
     let mut round_trips: Vec<u64> = group.replicas.iter().filter_map(to).chain([0]).collect();
     round_trips.sort_unstable();
     round_trips.get(group.replicas.len() / 2).copied()

@@ -48,6 +48,10 @@ impl Suspended {
         self.batch.settle(entry_seq);
     }
 
+    pub fn runs_script(&self) -> bool {
+        self.batch.script().is_some()
+    }
+
     /// Records that the client tracking table was cleared, including the keys that this batch has read.
     pub fn lose_tracking(&mut self) {
         self.lost_tracking = true;

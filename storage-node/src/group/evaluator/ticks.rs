@@ -22,7 +22,9 @@ impl Evaluator {
         }
         self.stop_stale_tracking();
         if !self.is_at_rest() && !self.holds_lease() {
-            self.release_stuck();
+            if self.has_lost_quorum() {
+                self.release_stuck();
+            }
             return;
         }
         if self.suspended.is_some() {
@@ -61,6 +63,15 @@ impl Evaluator {
     /// Returns true if no entry is in flight, no batch is suspended and no command is blocked.
     fn is_at_rest(&self) -> bool {
         self.proposals.is_empty() && self.suspended.is_none() && self.observers.waiting.is_empty()
+    }
+
+    /// Returns true if the lease is not merely late, as it often is with distant followers or between the long commands
+    /// of a transaction.
+    fn has_lost_quorum(&self) -> bool {
+        let Role::Serving(leader) = &self.role else { return true };
+        let is_late = self.suspended.as_ref().is_some_and(|batch| !batch.runs_script())
+            || raft_rocks::holds_lease(&self.raft, leader, 2 * self.shared.settings.lease);
+        !is_late || self.shared.status.has_handed_over(leader.term)
     }
 
     /// Refuses all waiting batches after the quorum was lost, so that proxies look for another leader. The

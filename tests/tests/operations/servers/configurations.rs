@@ -20,7 +20,7 @@ fn server(hosts: &Hosts, conf: &[u8]) -> Command {
 
 async fn start(hosts: &mut Hosts, conf: &[u8]) {
     hosts.spawn(1, server(hosts, conf));
-    until_logged(hosts, 1, "ready: ").await;
+    until_logged(hosts, 1, "ready: redis-cli").await;
 }
 
 #[tokio::test]

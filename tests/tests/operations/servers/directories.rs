@@ -79,7 +79,7 @@ async fn servers_without_their_disks_create_nothing_and_go_on_once_they_are_moun
     (1..=3).for_each(|host| hosts.start(host));
     for host in 1..=3 {
         until_logged(&hosts, host, "begins a new, empty cluster").await;
-        until_logged(&hosts, host, "ready: ").await;
+        until_logged(&hosts, host, "ready: redis-cli").await;
     }
     for host in 1..=3 {
         mount(&hosts, host);

@@ -59,7 +59,7 @@ async fn a_founder_without_its_disk_keeps_no_cluster_of_its_own_while_a_second_s
     hosts.signal(2, "STOP");
     fs::remove_file(hosts.log(1)).unwrap();
     hosts.start(1);
-    until_logged(&hosts, 1, "ready: ").await;
+    until_logged(&hosts, 1, "ready: redis-cli").await;
     hosts.signal(2, "CONT");
     until_logged(&hosts, 1, "gives up the empty cluster").await;
     until_logged(&hosts, 1, "waits because its cluster exists").await;

@@ -18,7 +18,7 @@ fn start(hosts: &mut Hosts, host: u8, flags: &[&str]) {
 }
 
 async fn info(hosts: &Hosts, host: u8, port: u16) -> String {
-    until_logged(hosts, host, "ready: ").await;
+    until_logged(hosts, host, "ready: redis-cli").await;
     let address = format!("{}:{port}", hosts.address(host));
     let mut client = wait::until("it listens", TIMEOUT, async || Connection::open(&address).await).await;
     run(&mut client, "INFO").await

@@ -44,7 +44,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
     let file = format!("{dir}/redis.conf");
     fs::write(&file, conf).unwrap();
     hosts.spawn(1, server(&[&file, "--port", &port]));
-    until_logged(&hosts, 1, "ready: ").await;
+    until_logged(&hosts, 1, "ready: redis-cli").await;
     let log = text(&hosts.log(1));
     assert!(
         log.contains("these settings of Redis have no effect here: daemonize, save, appendonly\n"),
@@ -77,7 +77,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
         2,
         server(&["--port", &other, "--dir", &format!("{dir}/2"), "--save", "", "--appendonly", "no"]),
     );
-    until_logged(&hosts, 2, "ready: ").await;
+    until_logged(&hosts, 2, "ready: redis-cli").await;
     expect(
         &mut Connection::open(&format!("127.0.0.1:{other}")).await.unwrap(),
         &[("SELECT 1", "OK"), ("DBSIZE", "0")],
@@ -88,7 +88,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
     hosts.kill(1);
     fs::remove_file(hosts.log(1)).unwrap();
     hosts.spawn(1, server(&[&file, "--port", &port]));
-    until_logged(&hosts, 1, "ready: ").await;
+    until_logged(&hosts, 1, "ready: redis-cli").await;
     let socket = format!("{dir}/redis.sock");
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o770);
     let words = ["-s", &socket, "-a", "two words", "--no-auth-warning", "-n", "63", "HLEN", "h"];
@@ -140,7 +140,7 @@ async fn edits_of_a_redis_conf_take_effect_or_are_named() {
         )
         .unwrap();
         hosts.spawn(1, server(&[file.to_str().unwrap()]));
-        until_logged(&hosts, 1, "ready: ").await;
+        until_logged(&hosts, 1, "ready: redis-cli").await;
         expect(&mut Connection::open(&format!("127.0.0.1:{port}")).await.unwrap(), script).await;
         hosts.kill(1);
         let log = text(&hosts.log(1));
@@ -181,7 +181,7 @@ async fn a_new_server_applies_its_password_only_if_the_configuration_is_shared()
             .env("MIRAFT_PROXY_REQUIREPASS", password)
             .env("MIRAFT_PROXY_SHARED_CONFIGURATION", is_shared.to_string());
         hosts.spawn(host, server);
-        until_logged(&hosts, host, "ready: ").await;
+        until_logged(&hosts, host, "ready: redis-cli").await;
         expect(
             &mut Connection::open(&hosts.plain(host)).await.unwrap(),
             &[(&format!("AUTH {in_force}"), "OK")],

@@ -52,7 +52,7 @@ async fn a_running_founder_and_a_dead_server_are_retired() {
 
     // The founder leads meta, and is the only host in everybody's `join`.
     hosts.start(4);
-    until_logged(&hosts, 4, "ready: ").await;
+    until_logged(&hosts, 4, "ready: redis-cli").await;
     until_healthy(&hosts, 4).await;
     interrupt_retirement(&hosts, 1);
     keys.write(&hosts.plain(2)).await;
@@ -72,7 +72,7 @@ async fn a_running_founder_and_a_dead_server_are_retired() {
     // With an empty directory the founder returns as a spare, and takes the place of a dead server.
     fs::remove_dir_all(hosts.data_dir(1)).unwrap();
     hosts.start(1);
-    until_logged(&hosts, 1, "ready: ").await;
+    until_logged(&hosts, 1, "ready: redis-cli").await;
     until_healthy(&hosts, 1).await;
     hosts.kill(3);
     until_meta_works(&hosts, 2, "without-the-third").await;

@@ -455,7 +455,7 @@ async fn miraft_dev_serves_the_cli_and_redis_cli_with_tls() {
     let words =
         format!("dev --tls --meta 1 --nodes 1 --proxies 1 --port 0 --plain-port 0 --dir {}", data.display());
     let _dev = Running::start(&words, &log);
-    until_logged(&log, "ready: ").await;
+    until_logged(&log, "ready: redis-cli").await;
     let printed = text(&log);
     let (_, command) = printed.split_once("ready: redis-cli ").unwrap();
     let flags = command.split(' ').take_while(|word| *word != "(cluster)");

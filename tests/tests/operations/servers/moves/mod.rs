@@ -92,7 +92,7 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
     fill(&mut client, keys).await;
     for host in 4..=6 {
         start(&mut hosts, host, 0);
-        until_logged(&hosts, host, "ready: ").await;
+        until_logged(&hosts, host, "ready: redis-cli").await;
     }
     // A server's proxy can serve before its storage node has reported to meta.
     wait::until_true("meta hears all six", TIMEOUT, async || {
