@@ -61,6 +61,10 @@ async fn a_cluster_forms_and_fails_over_at_250_ms() {
     .await;
     println!("the failover: {:.1?}", since.elapsed());
     machines.operate("cluster namespaces add changed").await;
+    // The rest takes a minute.
+    if test_kit::by_tier(true, false) {
+        return;
+    }
     machines.boot(dead);
     machines.wait_until_whole().await;
     for words in ["cluster grow --groups 2 --yes", "backup now"] {
