@@ -37,7 +37,7 @@ async fn every_parameter_of_redis_and_valkey_is_a_known_directive() {
     }
 }
 
-/// These are the unusual directives of GitLab and OpenVAS.
+/// Uses the unusual directives of GitLab and OpenVAS.
 #[tokio::test]
 async fn a_server_has_only_a_unix_socket() {
     let (mut hosts, mut client) = (Hosts::new(1), test_kit::tool("redis-cli"));
@@ -60,7 +60,7 @@ async fn a_server_has_only_a_unix_socket() {
     }
 }
 
-/// These are the unusual directives of Bitnami's chart, of Redis's image and of a server with users.
+/// Uses the unusual directives of Bitnami's chart, of Redis's image and of a server with users.
 #[tokio::test]
 async fn modules_users_and_further_addresses_are_honoured() {
     let mut hosts = Hosts::new(1);
