@@ -236,7 +236,7 @@ mod tests {
         let state = sample::state(&mut seen);
         state.proxies.values_mut().for_each(|proxy| proxy.announce_host = "localhost".to_owned());
         let faults = sensible(&seen).unwrap();
-        assert!(faults.len() == 1 && faults[0].severity == Severity::Warning, "{faults:?}");
+        assert!(faults.len() == 1 && faults[0].severity == Severity::Notice, "{faults:?}");
         seen.probes[0].reached = ProbeResult::Unreachable("connection refused".to_owned());
         assert_eq!(reachable(&seen).unwrap()[0].severity, Severity::Unknown, "the doctor is elsewhere");
         let stores = sample::state(&mut seen).stores.values_mut();
