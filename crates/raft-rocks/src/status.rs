@@ -91,6 +91,13 @@ pub(crate) fn awaits_quorum<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>, a
         && !votes_alone(&raft.metrics().borrow_watched())
 }
 
+/// Returns the longest time for which openraft holds back this leader's heartbeats, if its lease has lapsed.
+pub(crate) fn heartbeat_pause<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Duration> {
+    let lease = Duration::from_millis(raft.config().election_timeout_max);
+    let has_lapsed = leading(raft)?.last_quorum_acked()? + lease <= <TypeConfig as TypeConfigExt>::now();
+    raft.config().quorum_loss_probe_interval.filter(|_| has_lapsed).map(Duration::from_millis)
+}
+
 /// Returns true if this replica is the only voter of its group.
 fn votes_alone(metrics: &RaftMetrics) -> bool {
     let configs = metrics.membership_config.membership().get_joint_config();

@@ -151,6 +151,10 @@ mod tests {
             false
         }
 
+        fn heartbeat_pause(&self) -> Option<Duration> {
+            None
+        }
+
         fn leadership(&self) -> Option<Leadership> {
             None
         }

@@ -5,14 +5,16 @@
 //! too. The watchdog therefore sends heartbeats for the node's leaders when the heartbeat timer stalls, but
 //! only while one of these threads is using the CPU: a leader that waits for its disk should be replaced.
 //!
-//! These heartbeats carry no entries and commit nothing, and their replies renew no lease.
+//! These heartbeats carry no entries and commit nothing, and their replies renew no lease. A long command
+//! therefore lets the lease lapse, and openraft then pauses its own heartbeats, as it must for a leader that can
+//! send but not receive. The watchdog also covers that pause if it follows a stall.
 
 use std::{
     fs, io,
     path::PathBuf,
     sync::Arc,
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::future::join_all;
@@ -111,6 +113,7 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
     // Keep the clients between ticks: a connection closes with its last client, and reconnecting may take
     // several ticks.
     let mut followers = None;
+    let mut busy_at = None;
     let (mut ticks, mut calm, mut missing) = (registry.ticks(), 0, 0);
     loop {
         sleep(heartbeat).await;
@@ -120,13 +123,25 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
             false if calm + 1 < RESPONSIVE_TICKS => (calm + 1, missing),
             false => (RESPONSIVE_TICKS, 0),
         };
-        if missing < MISSED_TICKS_MIN || heartbeat * missing > STALL_MAX {
-            followers = None;
-            continue;
+        let is_stalled = missing >= MISSED_TICKS_MIN && heartbeat * missing <= STALL_MAX;
+        let is_busy = is_stalled && threads.is_any_runnable();
+        if is_busy {
+            busy_at = Some(Instant::now());
         }
-        let leader = |hosted: LocalReplica| Some((hosted.group, hosted.raft.leadership()?));
-        let leaders: Vec<_> = registry.all().into_iter().filter_map(leader).collect();
-        if leaders.is_empty() || !threads.is_any_runnable() {
+        let Some(since_busy) = busy_at.map(|at| at.elapsed()) else { continue };
+        let is_paused = |hosted: &LocalReplica| {
+            calm > 0 && hosted.raft.heartbeat_pause().is_some_and(|pause| since_busy < pause)
+        };
+        let leaders: Vec<_> = registry
+            .all()
+            .into_iter()
+            .filter(|hosted| is_busy || is_paused(hosted))
+            .filter_map(|hosted| Some((hosted.group, hosted.raft.leadership()?)))
+            .collect();
+        if leaders.is_empty() {
+            if !is_stalled {
+                (followers, busy_at) = (None, None);
+            }
             continue;
         }
         if followers.is_none() {
