@@ -11,7 +11,7 @@ use miraft_tests::{
     wait,
 };
 
-use super::support::{TIMEOUT, ask, leader, until_healthy, until_logged, until_members};
+use super::support::{TIMEOUT, ask, leader, until_doctor_says, until_healthy, until_logged, until_members};
 
 const KEYS: u64 = 2000;
 const TABLE: &str = "storage/groups///.sst";
@@ -89,14 +89,6 @@ fn plant_difference(hosts: &Hosts, host: u8) {
     stored[500] ^= 1;
     db.put(key, stored).unwrap();
     db.flush().unwrap();
-}
-
-async fn until_doctor_says(hosts: &Hosts, host: u8, words: &[&str]) {
-    wait::until("the doctor says so", TIMEOUT, async || {
-        let said = ask(hosts, host, "doctor").map_or_else(|said| said, |report| report.to_string());
-        if words.iter().all(|words| said.contains(words)) { Ok(()) } else { Err(said) }
-    })
-    .await;
 }
 
 // covers: R11

@@ -1,11 +1,24 @@
 //! An operator places leaders, shrinks a cluster and converts a hash, each with one command.
 
-use miraft_tests::{hosts::Hosts, resp::run, wait};
+use std::process::Command;
 
-use super::support::{TIMEOUT, ask, expect, leader, until_healthy};
+use miraft_tests::{binary, hosts::Hosts, resp::run, wait};
+
+use super::support::{TIMEOUT, ask, expect, leader, until_doctor_says, until_healthy};
 
 async fn until_leader(hosts: &Hosts, host: u8) {
     wait::until_true("that host leads", TIMEOUT, async || leader(hosts, host).await == host).await;
+}
+
+/// Returns the doctor's warnings and errors.
+fn warnings(hosts: &Hosts, host: u8) -> Vec<String> {
+    let doctor =
+        Command::new(binary("miraft")).args(["doctor", "--json", "--meta", &hosts.meta(host)]).output();
+    let report: serde_json::Value = serde_json::from_slice(&doctor.unwrap().stdout).unwrap();
+    let findings = report["findings"].as_array().unwrap().iter();
+    let serious =
+        findings.filter(|finding| finding["severity"] == "warning" || finding["severity"] == "error");
+    serious.map(|finding| finding["what"].to_string()).collect()
 }
 
 fn start_in_own_zone(hosts: &mut Hosts, host: u8) {
@@ -28,9 +41,11 @@ async fn leaders_follow_the_zone_and_a_hand_over() {
     hosts.kill(chosen);
     expect(&mut hosts.client(first).await, &[("SET a 1", "OK")]).await;
     let finding = format!("the machine {} is down; clients are served", hosts.address(chosen));
-    wait::until("the doctor names the machine", TIMEOUT, async || {
-        let said = ask(&hosts, first, "doctor").map_or_else(|said| said, |report| report.to_string());
-        if said.contains(&finding) { Ok(()) } else { Err(said) }
+    until_doctor_says(&hosts, first, &[&finding]).await;
+    wait::until("no other warning names the machine", TIMEOUT, async || {
+        let named = warnings(&hosts, first).into_iter().filter(|what| what.contains(&hosts.address(chosen)));
+        let named: Vec<_> = named.collect();
+        if named.len() == 1 { Ok(()) } else { Err(named.join("; ")) }
     })
     .await;
     start_in_own_zone(&mut hosts, chosen);

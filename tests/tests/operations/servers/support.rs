@@ -20,6 +20,14 @@ pub fn ask(hosts: &Hosts, host: u8, words: &str) -> Result<Value, String> {
     serde_json::from_str(&shown).map_err(|error| format!("{error}: {shown}"))
 }
 
+pub async fn until_doctor_says(hosts: &Hosts, host: u8, words: &[&str]) {
+    wait::until("the doctor says so", TIMEOUT, async || {
+        let said = ask(hosts, host, "doctor").map_or_else(|said| said, |report| report.to_string());
+        if words.iter().all(|words| said.contains(words)) { Ok(()) } else { Err(said) }
+    })
+    .await;
+}
+
 /// Returns the host whose storage node leads the first group, asked at `host`.
 pub async fn leader(hosts: &Hosts, host: u8) -> u8 {
     wait::until("a storage node leads", TIMEOUT, async || {
