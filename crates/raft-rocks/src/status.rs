@@ -91,10 +91,15 @@ pub(crate) fn awaits_quorum<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>, a
         && !votes_alone(&raft.metrics().borrow_watched())
 }
 
-/// Returns the longest time for which openraft holds back this leader's heartbeats, if its lease has lapsed.
-pub(crate) fn heartbeat_pause<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Duration> {
+/// Returns the longest pause of this leader's heartbeats, if its lease has lapsed less than `recent` ago.
+pub(crate) fn heartbeat_pause<SM: RaftStateMachine<TypeConfig>>(
+    raft: &Raft<SM>,
+    recent: Duration,
+) -> Option<Duration> {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
-    let has_lapsed = leading(raft)?.last_quorum_acked()? + lease <= <TypeConfig as TypeConfigExt>::now();
+    let end = leading(raft)?.last_quorum_acked()? + lease;
+    let has_lapsed = (end..end + recent).contains(&<TypeConfig as TypeConfigExt>::now())
+        && !votes_alone(&raft.metrics().borrow_watched());
     raft.config().quorum_loss_probe_interval.filter(|_| has_lapsed).map(Duration::from_millis)
 }
 

@@ -156,10 +156,19 @@ fn announced_slots(nodes: &str) -> u32 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_leader_of_data() {
     let cluster = TestCluster::start().await;
+    // A comparison takes from less than one heartbeat interval to more than one.
+    for repeats in [750, 1000, 1250] {
+        keep_busy(&cluster, repeats).await;
+    }
+}
+
+/// Compares two texts of `repeats` words again and again in one transaction, and asserts that no election follows.
+async fn keep_busy(cluster: &TestCluster, repeats: usize) {
     let mut connection = cluster.connect().await;
     for (key, text) in [("{busy}:a", "miraft"), ("{busy}:b", "storage")] {
-        assert_eq!(connection.call(["SET", key, &text.repeat(1000)]).await.unwrap().text(), "OK");
+        assert_eq!(connection.call(["SET", key, &text.repeat(repeats)]).await.unwrap().text(), "OK");
     }
+    connection.call(["DEL", "{busy}:runs"]).await.unwrap();
     let compare = ["LCS", "{busy}:a", "{busy}:b", "LEN"];
     let mut shortest = BUSY;
     for _ in 0..3 {
@@ -174,12 +183,12 @@ async fn busy_leader_of_data() {
     transaction.push(encode(["EXEC"]));
     for runs in 1..=3 {
         let meter = StallMeter::start();
-        let (before, begun) = (terms(&cluster).await, Instant::now());
+        let (before, begun) = (terms(cluster).await, Instant::now());
         let replies = connection.pipeline(&transaction).await.unwrap();
         eprintln!("a node was busy for {} ms", begun.elapsed().as_millis());
         let results = replies.last().unwrap().items();
         assert_eq!((results.len(), results[0].int()), (comparisons + 1, Some(runs)));
-        if terms(&cluster).await == before {
+        if terms(cluster).await == before {
             return;
         }
         let stall = meter.longest();

@@ -41,8 +41,8 @@ pub trait RaftHandle: Send + Sync + 'static {
     fn leads(&self) -> bool;
     /// Returns true if this replica leads, and has waited for its quorum for longer than `age` without having lost it.
     fn awaits_quorum(&self, age: Duration) -> bool;
-    /// Returns the longest time for which openraft holds back this leader's heartbeats, if its lease has lapsed.
-    fn heartbeat_pause(&self) -> Option<Duration>;
+    /// Returns the longest pause of this leader's heartbeats, if its lease has lapsed less than `recent` ago.
+    fn heartbeat_pause(&self, recent: Duration) -> Option<Duration>;
     /// Returns the vote and followers of this replica, or `None` if it does not lead. May be called from any
     /// thread.
     fn leadership(&self) -> Option<Leadership>;
@@ -94,8 +94,8 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         crate::status::awaits_quorum(&self.0, age)
     }
 
-    fn heartbeat_pause(&self) -> Option<Duration> {
-        crate::status::heartbeat_pause(&self.0)
+    fn heartbeat_pause(&self, recent: Duration) -> Option<Duration> {
+        crate::status::heartbeat_pause(&self.0, recent)
     }
 
     fn leadership(&self) -> Option<Leadership> {

@@ -151,7 +151,7 @@ mod tests {
             false
         }
 
-        fn heartbeat_pause(&self) -> Option<Duration> {
+        fn heartbeat_pause(&self, _: Duration) -> Option<Duration> {
             None
         }
 

@@ -5,9 +5,10 @@
 //! too. The watchdog therefore sends heartbeats for the node's leaders when the heartbeat timer stalls, but
 //! only while one of these threads is using the CPU: a leader that waits for its disk should be replaced.
 //!
-//! These heartbeats carry no entries and commit nothing, and their replies renew no lease. A long command
-//! therefore lets the lease lapse, and openraft then pauses its own heartbeats, as it must for a leader that can
-//! send but not receive. The watchdog also covers that pause if it follows a stall.
+//! These heartbeats carry no entries and commit nothing, and their replies renew no lease. A series of
+//! commands can also let the lease lapse while the timer still ticks. openraft then pauses its own heartbeats, so
+//! the watchdog covers a busy node's leaders until their lease is back. A leader that can send but not receive is
+//! still replaced, because the watchdog cannot open its connections there.
 
 use std::{
     fs, io,
@@ -124,28 +125,29 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
             false => (RESPONSIVE_TICKS, 0),
         };
         let is_stalled = missing >= MISSED_TICKS_MIN && heartbeat * missing <= STALL_MAX;
-        let is_busy = is_stalled && threads.is_any_runnable();
-        if is_busy {
-            busy_at = Some(Instant::now());
+        let pause = |hosted: &LocalReplica| hosted.raft.heartbeat_pause(STALL_MAX);
+        let mut silent = registry.all();
+        silent.retain(|hosted| is_stalled || pause(hosted).is_some());
+        if silent.is_empty() {
+            (followers, busy_at) = (None, None);
+            continue;
         }
-        let Some(since_busy) = busy_at.map(|at| at.elapsed()) else { continue };
-        let is_paused = |hosted: &LocalReplica| {
-            calm > 0 && hosted.raft.heartbeat_pause().is_some_and(|pause| since_busy < pause)
-        };
-        let leaders: Vec<_> = registry
-            .all()
-            .into_iter()
-            .filter(|hosted| is_busy || is_paused(hosted))
-            .filter_map(|hosted| Some((hosted.group, hosted.raft.leadership()?)))
-            .collect();
+        if threads.is_any_runnable() {
+            busy_at = Some(Instant::now());
+        } else {
+            // A pause outlasts the command that caused it.
+            let since_busy = busy_at.filter(|_| calm > 0).map_or(Duration::MAX, |at| at.elapsed());
+            silent.retain(|hosted| pause(hosted).is_some_and(|pause| since_busy < pause));
+        }
+        let leader = |hosted: LocalReplica| Some((hosted.group, hosted.raft.leadership()?));
+        let leaders: Vec<_> = silent.into_iter().filter_map(leader).collect();
         if leaders.is_empty() {
-            if !is_stalled {
-                (followers, busy_at) = (None, None);
-            }
             continue;
         }
         if followers.is_none() {
-            tracing::warn!("this node is busy: a second thread sends its leaders' heartbeats");
+            tracing::warn!(
+                "this node is busy or its lease is late: a second thread sends its leaders' heartbeats"
+            );
         }
         // Create the new clients before dropping the old ones, so that the connections stay open.
         let followers = followers.insert(followers_of(leaders, peers).await);

@@ -164,6 +164,10 @@ impl Evaluator {
                 Event::Tick => {
                     self.on_tick();
                     sources.tick_in(self.tick_interval());
+                    // After a long slice a tick is always due, and has cut the pause before the next one short.
+                    if self.is_between_slices() {
+                        yield_between_slices().await;
+                    }
                 }
             }
             self.work().await;
@@ -188,8 +192,12 @@ impl Evaluator {
             () = self.shared.node.commit_delay.opened(delay_timer), if self.has_entry() => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
             () = throttle(), if self.is_throttled => Event::Work,
-            () = yield_between_slices(), if self.suspended.is_some() || self.can_continue_read() => Event::Work,
+            () = yield_between_slices(), if self.is_between_slices() => Event::Work,
         }
+    }
+
+    fn is_between_slices(&self) -> bool {
+        self.suspended.is_some() || self.can_continue_read()
     }
 
     fn is_serving(&self) -> bool {
