@@ -1,6 +1,6 @@
 //! Tests log recovery after crashes, power losses, corruption and disk errors.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use raft_rocks::*;
@@ -247,6 +247,27 @@ async fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
     drop((log, store));
     let mut log = open(&disk).group(GroupId(1));
     assert_eq!(entries(&mut log).await.len() as u64, acknowledged);
+}
+
+#[tokio::test]
+async fn the_log_waits_for_room_without_blocking_the_runtime_or_its_closing() {
+    let disk = SimDisk::default();
+    let store = LogStore::open_on(Arc::new(disk.clone()), small(), AdaptiveExecutor).expect("opened");
+    let mut log = store.group(GroupId(1));
+    for (index, gets_room) in [(0, true), (1, true), (2, false)] {
+        disk.set_capacity(Some(0));
+        let mut appended = std::pin::pin!(append(&mut log, vec![entry(1, index, &[7; 5000])]));
+        let early = tokio::time::timeout(Duration::from_millis(300), &mut appended).await;
+        assert!(early.is_err() && !store.is_failed(), "{early:?}");
+        if gets_room {
+            disk.set_capacity(None);
+            appended.await.expect("appended");
+        }
+    }
+    drop((log, store));
+    disk.power_loss();
+    disk.set_capacity(None);
+    assert_eq!(entries(&mut open(&disk).group(GroupId(1))).await.len(), 2);
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ pub trait LogDriver: Send + Sync {
 
 /// Runs the log writer on the runtime that opened the store while syncs are fast, because switching threads
 /// would cost more than the sync. Uses a dedicated thread while syncs are slow, or if there is no runtime.
+/// That thread also creates the segments, because it can wait for room on a full disk.
 ///
 /// In both cases a write round starts only after the runtime's other ready tasks have run, so that the
 /// entries of all groups share one sync.
@@ -45,6 +46,9 @@ pub struct TimedExecutor(pub Box<dyn Fn(Duration) + Send + Sync>);
 const SLOW_SYNC: Duration = Duration::from_millis(3);
 /// The inverse weight of the newest sample in the moving average of sync times.
 const AVERAGE_OVER: u32 = 8;
+/// The pause between attempts to create a segment on a full disk.
+const ROOM_PAUSE: Duration = Duration::from_millis(100);
+const THREAD_NAME: &str = "raft-log";
 
 /// The shared log writer. It becomes `None` when the store is closed, which releases the log directory.
 type WriterCell = Mutex<Option<LogWriter>>;
@@ -55,7 +59,7 @@ struct SharedWriter {
     /// The moving average of the sync time. Only accessed while the writer's lock is held.
     average: Mutex<Duration>,
     slow: AtomicBool,
-    stop: AtomicBool,
+    stop: Arc<AtomicBool>,
     on_sync: Box<dyn Fn(Duration) + Send + Sync>,
 }
 
@@ -78,6 +82,12 @@ impl SharedWriter {
         true
     }
 
+    /// Returns true if the next round could block its thread for long.
+    fn may_block(&self) -> bool {
+        self.is_slow()
+            || self.writer.try_lock().is_none_or(|writer| writer.as_ref().is_some_and(LogWriter::may_rotate))
+    }
+
     fn is_slow(&self) -> bool {
         self.slow.load(Ordering::Relaxed)
     }
@@ -97,12 +107,15 @@ impl LogExecutor for AdaptiveExecutor {
 }
 
 impl LogExecutor for TimedExecutor {
-    fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
+    fn start(self: Box<Self>, mut writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = stop.clone();
+        writer.wait_for_room = Box::new(move || wait_for_room(&stopped));
         let shared = Arc::new(SharedWriter {
             writer: Mutex::new(Some(writer)),
             average: Mutex::default(),
             slow: AtomicBool::new(false),
-            stop: AtomicBool::new(false),
+            stop,
             on_sync: self.0,
         });
         let of_thread = shared.clone();
@@ -111,9 +124,18 @@ impl LogExecutor for TimedExecutor {
             let runtime = runtime.clone();
             move || run_in_thread(&of_thread, runtime.as_ref())
         };
-        let join = std::thread::Builder::new().name("raft-log".to_owned()).spawn(run)?;
+        let join = std::thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(run)?;
         Ok(Box::new(Adaptive { shared, runtime, thread: join.thread().clone(), join: Some(join) }))
     }
+}
+
+/// Pauses and returns true, unless the store is being closed or the pause would block the runtime.
+fn wait_for_room(stop: &AtomicBool) -> bool {
+    let may_wait = std::thread::current().name() == Some(THREAD_NAME) && !stop.load(Ordering::Acquire);
+    if may_wait {
+        std::thread::park_timeout(ROOM_PAUSE);
+    }
+    may_wait
 }
 
 fn run_in_thread(shared: &Arc<SharedWriter>, runtime: Option<&Handle>) {
@@ -142,7 +164,7 @@ async fn run_on_runtime(shared: Arc<SharedWriter>, thread: Thread) {
         // Let other ready tasks run first, so that their appends join this round and their messages travel
         // during the sync.
         tokio::task::yield_now().await;
-        if shared.is_slow() {
+        if shared.may_block() {
             return thread.unpark();
         }
         if !shared.run_round() {

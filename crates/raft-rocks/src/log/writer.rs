@@ -79,6 +79,8 @@ pub struct LogWriter {
     failure: Option<Failure>,
     /// True if a purge, a group removal or a new segment may have made old segments unnecessary.
     may_free: bool,
+    /// Pauses when the disk has no room for the next segment, and returns true if the writer should try again.
+    pub(super) wait_for_room: Box<dyn Fn() -> bool + Send>,
 }
 
 /// A group and the locations at which its entries were written.
@@ -112,6 +114,7 @@ impl LogWriter {
             placed: Vec::new(),
             failure: None,
             may_free: true,
+            wait_for_room: Box::new(|| false),
         };
         match start.last {
             None => writer.rotate()?,
@@ -144,6 +147,14 @@ impl LogWriter {
         }
         self.current = Some(OpenSegment { number, file, bytes, salt, end: end.offset, durable: end.offset });
         self.checkpoint()
+    }
+
+    /// Returns true if the queued operations may need a new segment.
+    pub(super) fn may_rotate(&self) -> bool {
+        // This is generous, because only entries are counted, and without their padding.
+        let others = (self.logged.len() + 1) * 4 * record::padded(0);
+        let queued = 2 * self.shared.unsynced_bytes.load(Ordering::Relaxed) + others as u64;
+        self.current.as_ref().is_none_or(|open| open.end + queued > open.bytes - open.bytes / KEPT_DIVISOR)
     }
 
     /// Writes all queued operations to the log, without syncing them. Returns false if none was queued.
@@ -359,7 +370,7 @@ impl LogWriter {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "log segment would be too large"));
         }
         let number = self.next;
-        let file = self.disk.create(&file_name(number), bytes)?;
+        let file = self.create(&file_name(number), bytes)?;
         self.disk.sync_dir()?;
         self.next += 1;
         self.sizes.insert(number, bytes);
@@ -374,6 +385,21 @@ impl LogWriter {
         self.sync_current()?;
         self.may_free = true;
         self.checkpoint()
+    }
+
+    /// Creates a segment's file. Another program can fill the disk at any moment, so this may have to wait for room.
+    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        let is_full = |error: &io::Error| {
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        };
+        let mut created = self.disk.create(name, bytes);
+        if created.as_ref().is_err_and(is_full) {
+            tracing::error!(bytes, "the disk has no room for the next segment of the log: free some space");
+        }
+        while created.as_ref().is_err_and(is_full) && (self.wait_for_room)() {
+            created = self.disk.create(name, bytes);
+        }
+        created
     }
 
     /// Writes the vote, purge and commit state of all groups, so that recovery does not need older segments
