@@ -33,7 +33,7 @@ fn suite(seeds: u64, arguments: &[&str]) -> Suite {
 #[test]
 fn seeds_are_fine_and_repeat_themselves() {
     // The first seeds run twice, and must give the same trace.
-    let (repeated, seeds) = by_tier((3, 12), (30, 100));
+    let (repeated, seeds) = by_tier((4, 18), (30, 100));
     let mut verdicts = run(&Suite { repeats: 2, ..suite(repeated, &[]) });
     verdicts.extend(run(&Suite { seeds: (repeated + 1..=seeds).collect(), ..suite(0, &[]) }));
     let bad: Vec<&Verdict> = verdicts.iter().filter(|verdict| !verdict.is_fine()).collect();
@@ -58,7 +58,7 @@ fn only_the_seeds_with_servers_take_the_in_memory_path() {
 
 #[test]
 fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
-    let verdicts = run(&suite(by_tier(2, 12), &["--menu", "clocks"]));
+    let verdicts = run(&suite(by_tier(3, 12), &["--menu", "clocks"]));
     assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
 }
 
@@ -74,7 +74,6 @@ fn slots_move_under_all_faults() {
 }
 
 #[test]
-#[ignore = "searches seeds for five planted bugs, which takes minutes"]
 fn bugs_of_moves_are_caught() {
     for fault in ["early-take", "skipped-entry", "skipped-range", "repeated-piece", "missed-slots"] {
         is_caught_with(fault, &["--moves", "yes"]);

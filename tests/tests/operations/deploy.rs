@@ -102,13 +102,12 @@ fn the_compose_layout_of_servers_works() {
 
 // covers: O1, T18
 #[test]
-#[ignore = "takes minutes, and the layout of servers is the recommended one"]
 fn the_compose_layout_of_six_nodes_works() {
     run_packing_script("compose.sh", &["6node"]);
 }
 
 #[test]
-#[ignore = "takes minutes, and the layout of servers is the recommended one"]
+#[ignore = "the other two layouts cover its features"]
 fn the_compose_layout_of_separate_programs_works() {
     run_packing_script("compose.sh", &["parts"]);
 }

@@ -117,13 +117,13 @@ fn arguments(args: &[Arg], is_repeated: bool, rng: &mut Rng) -> String {
 }
 
 #[tokio::test]
-#[ignore = "sends many large variants of every command, which takes minutes"]
 async fn no_command_of_the_table_takes_much_more_than_its_memory() {
     let Some(mut server) = Server::start("8MiB").await else { return };
     let (mut greedy, mut refused) = (Vec::new(), std::collections::BTreeSet::new());
     for spec in commands::table::all().filter(|spec| spec.handler().is_some() && !spec.keys.is_empty()) {
         let (mut rng, name) = (Rng::new(0, spec.full_name), spec.full_name.replace('|', " "));
-        let variants = (0..80).map(|_| format!("{name} {}", arguments(spec.doc.args, false, &mut rng)));
+        let variants = (0..test_kit::by_tier(12, 300))
+            .map(|_| format!("{name} {}", arguments(spec.doc.args, false, &mut rng)));
         for (at, command) in variants.collect::<std::collections::BTreeSet<_>>().iter().enumerate() {
             if at == 0 || spec.is_write() {
                 let (stored, _) =
