@@ -54,7 +54,9 @@ impl TestCluster {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let mode = Mode::Processes { binaries: crate::binary("miraft").with_file_name("") };
         let config = Config { mode, ..Config::on_free_ports(dir.path().join("cluster")) };
-        let config = Config { start_timeout: START_TIMEOUT, ..change(config.with_servers(3)) };
+        // A stored cluster has fixed ports, which another test may hold until it ends.
+        let port_timeout = Duration::from_secs(300);
+        let config = Config { start_timeout: START_TIMEOUT, port_timeout, ..change(config.with_servers(3)) };
         let has_equal_roles = config.meta == config.nodes && config.nodes == config.proxies;
         assert!(
             !config.servers || has_equal_roles,

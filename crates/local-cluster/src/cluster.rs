@@ -26,7 +26,6 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 const META_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running local cluster. Dropping it stops every thread and kills every child process.
@@ -418,12 +417,12 @@ fn ended(running: &mut Running) -> Option<String> {
     }
 }
 
-/// Loads or creates the layout and reserves its ports. It retries briefly, because children of a killed
+/// Loads or creates the layout and reserves its ports. It retries, because children of a killed
 /// cluster in this directory may still hold them.
 async fn reserve_layout(config: &Config, dir: &Path) -> anyhow::Result<(Layout, Ports)> {
     let known = Layout::load(dir)?;
     known.check(config)?;
-    let time_limit = if known.members.is_empty() { Duration::ZERO } else { PORT_TIMEOUT };
+    let time_limit = if known.members.is_empty() { Duration::ZERO } else { config.port_timeout };
     let deadline = Instant::now() + time_limit;
     loop {
         let (mut layout, mut ports) = (known.clone(), Ports::default());

@@ -71,6 +71,8 @@ pub struct Config {
     pub operator: security::Options,
     /// The time after which starting the cluster fails if it is not ready.
     pub start_timeout: Duration,
+    /// The time for which an existing cluster waits until its ports are free.
+    pub port_timeout: Duration,
 }
 
 impl Config {
@@ -96,6 +98,7 @@ impl Config {
             variables: Vec::new(),
             operator: security::Options::default(),
             start_timeout: Duration::from_secs(120),
+            port_timeout: Duration::from_secs(3),
         }
     }
 

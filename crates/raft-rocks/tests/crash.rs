@@ -271,6 +271,28 @@ async fn the_log_waits_for_room_without_blocking_the_runtime_or_its_closing() {
 }
 
 #[tokio::test]
+async fn reserved_entries_are_logged_on_a_full_disk() {
+    let disk = SimDisk::default();
+    let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
+    let open = || open_with(&disk, options.clone()).expect("opened");
+    let store = open();
+    let mut log = store.group(GroupId(1));
+    let sizes = [900_000, 300_000, 2_000_000, 100];
+    let rooms = sizes.map(|bytes| store.room().reserve(bytes).expect("there is room"));
+    disk.set_capacity(Some(0));
+    assert!(store.room().reserve(500_000).is_none());
+    for (index, bytes) in (0..).zip(sizes) {
+        append(&mut log, vec![entry(1, index, &vec![7; bytes as usize])]).await.expect("appended");
+    }
+    drop(rooms);
+    assert!(store.room().reserve(1).is_none() && store.room().reserve_last(10_000).is_some());
+    disk.power_loss();
+    drop((log, store));
+    disk.set_capacity(None);
+    assert_eq!(entries(&mut open().group(GroupId(1))).await.len(), sizes.len());
+}
+
+#[tokio::test]
 async fn a_failed_write_is_reported_to_the_caller() {
     let disk = SimDisk::default();
     let store = open(&disk);

@@ -49,6 +49,9 @@ impl Disk for Watched {
     fn remove(&self, name: &str) -> io::Result<()> {
         self.disk.remove(name)
     }
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
     fn sync_dir(&self) -> io::Result<()> {
         self.disk.sync_dir()
     }
@@ -66,6 +69,9 @@ impl DiskFile for WatchedFile {
     }
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.0.read_at(offset, buf)
+    }
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        self.0.grow(bytes)
     }
     fn reset_tail(&self, keep: u64, bytes: u64) -> io::Result<()> {
         self.0.reset_tail(keep, bytes)

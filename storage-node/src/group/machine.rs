@@ -17,7 +17,10 @@ use raft_rocks::{
     ApplyItem, CommittedLeaderId, EntryPayload, LogId, Raft, RaftSnapshotBuilder, RaftStateMachine, Response,
     Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::{
+    sync::{OwnedMutexGuard, oneshot},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -35,6 +38,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The number of consecutive failed writes to RocksDB after which the replica stops, so that the node
 /// restarts it.
 const FAILURES_MAX: u32 = 5;
+/// The time that RocksDB gets to resume after a full disk has room again. It looks every five seconds.
+const RESUME_WITHIN: Duration = Duration::from_secs(20);
 
 /// The way in which work that may block on the disk is run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +88,8 @@ pub struct StateMachine {
     stop: CancellationToken,
     /// The number of consecutive failed writes to RocksDB.
     failures: Arc<AtomicU32>,
+    /// The last time at which a write to RocksDB failed on a full disk.
+    full_at: Arc<Mutex<Option<Instant>>>,
     /// The last check whose entry was applied, until the scrub takes it.
     begun_check: Arc<Mutex<Option<BegunCheck>>>,
 }
@@ -95,7 +102,7 @@ impl StateMachine {
         stop: CancellationToken,
     ) -> Self {
         let durable = Arc::new(Mutex::new(shared.state.lock().applied.clone()));
-        let (checkpointing, flushing, sending, failures, begun_check) = Default::default();
+        let (checkpointing, flushing, sending, failures, full_at, begun_check) = Default::default();
         Self {
             shared,
             engine,
@@ -106,6 +113,7 @@ impl StateMachine {
             sending,
             stop,
             failures,
+            full_at,
             begun_check,
         }
     }
@@ -136,8 +144,13 @@ impl StateMachine {
             Ok(()) => self.failures.store(0, Relaxed),
             Err(error) => {
                 self.shared.damage().note(error);
-                self.failures.fetch_add(1, Relaxed);
-                if self.shared.is_serving() && !self.shared.node.disk_space.is_used_up() {
+                let is_first = self.failures.fetch_add(1, Relaxed) == 0;
+                if self.shared.node.disk_space.is_used_up()
+                    || is_first && error.as_ref().contains("No space left")
+                {
+                    *self.full_at.lock() = Some(Instant::now());
+                }
+                if self.shared.is_serving() && !self.awaits_room() {
                     self.shared.state.lock().note_disk_failure();
                 }
             }
@@ -148,7 +161,13 @@ impl StateMachine {
     /// Returns true if writes to RocksDB keep failing although the disk has space. After some errors RocksDB
     /// refuses all writes until it is reopened.
     pub fn is_stuck(&self) -> bool {
-        self.failures.load(Relaxed) >= FAILURES_MAX && !self.shared.node.disk_space.is_used_up()
+        self.failures.load(Relaxed) >= FAILURES_MAX && !self.awaits_room()
+    }
+
+    /// Returns true if the disk is full, or RocksDB may not have noticed yet that it has room again.
+    fn awaits_room(&self) -> bool {
+        self.shared.node.disk_space.is_used_up()
+            || self.full_at.lock().is_some_and(|at| at.elapsed() < RESUME_WITHIN)
     }
 
     /// Returns the index of the last entry whose effects survive a crash without the log.

@@ -18,9 +18,6 @@ const LITTLE_ROOM_BYTES: u64 = 512 << 20;
 /// moving back and forth.
 const ROOM_AGAIN_BYTES: u64 = 64 << 20;
 
-/// The bytes of the log that are kept for votes and the first entries of new leaders.
-const ELECTION_BYTES: u64 = 32 << 10;
-
 /// The number of unsynced log bytes above which the disk counts as lagging. A leader's log can lag because
 /// its followers commit entries without it.
 const BEHIND_MAX: u64 = 64 << 20;
@@ -97,9 +94,7 @@ fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let reserve = config.options.disk_reserve_bytes;
     config.registry.set_room(left.saturating_sub(reserve / 2));
     let room = left.saturating_sub(reserve);
-    let log_room = config.log.room().saturating_sub(ELECTION_BYTES);
-    config.log.set_disk_full(room == 0);
-    config.registry.set_log_room(log_room);
+    let log_room = config.log.room().last_bytes();
     config
         .disk_space
         .set_last_room((space.free < config.options.log_segment_bytes && room == 0).then_some(log_room));

@@ -71,6 +71,7 @@ impl NodeState {
             Engine::new(options.data_dir.join(GROUPS), cache_bytes, memtable_bytes, &options.compression)
                 .map(|engine| engine.with_memtables_within(memory.memtables));
         let registry = self.registry.clone();
+        registry.set_log_room(log.room());
         let peers =
             Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
         let slack = if switches.planted.has(Bug::OldLeases) { Duration::MAX } else { options.slack() };

@@ -92,6 +92,41 @@ async fn reads_go_on_when_all_disks_are_full_to_the_last_byte() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn reads_go_on_when_all_disks_fill_while_the_logs_grow() {
+    let Some(machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else { return };
+    let mut reader = connect(1).await.unwrap();
+    assert_eq!(run(&mut reader, "SET key value").await, "OK");
+    // Nearly every second write needs a new segment.
+    let write = encode(["SET", "large", &"x".repeat(1_500_000)]);
+    // The last round is long enough for RocksDB's flushes to fail repeatedly.
+    for seconds in [1, 1, 1, 7] {
+        let mut writer = connect(1).await.unwrap();
+        let (write, (written, mut count)) = (write.clone(), tokio::sync::watch::channel(0));
+        let writing = tokio::spawn(async move {
+            while writer.pipeline(std::slice::from_ref(&write)).await.unwrap()[0].to_string() == "OK" {
+                written.send_modify(|count| *count += 1);
+            }
+        });
+        count.wait_for(|count| *count >= 3).await.unwrap();
+        std::thread::scope(|scope| {
+            for disk in ALL.map(|host| machines.disk(host)) {
+                scope.spawn(|| disk.leave(0));
+            }
+        });
+        let mut pace = tokio::time::interval(Duration::from_millis(100));
+        for _ in 0..10 * seconds + 10 {
+            pace.tick().await;
+            assert_eq!(run(&mut reader, "GET key").await, "value", "{}", machines.hosts.logs());
+        }
+        writing.abort();
+        ALL.iter().for_each(|&host| machines.disk(host).resize(DISK_BYTES));
+        wait::until_true("writes work again", TIMEOUT, async || ask(1, "SET other 2").await == "OK").await;
+    }
+    let logs = machines.hosts.logs();
+    assert!(!logs.contains("no room for the next segment") && !logs.contains("replica failed"), "{logs}");
+}
+
 #[tokio::test]
 async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
     let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "6000")], ..Setup::default() };

@@ -20,7 +20,8 @@ pub trait Disk: Send + Sync + 'static {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes earlier creations and deletions of files durable.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Makes earlier creations, renamings and deletions of files durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// Returns a new random number, which clients cannot guess, to salt the checksums of a segment.
     fn salt(&self) -> u64;
@@ -34,6 +35,8 @@ pub trait DiskFile: Send + Sync + 'static {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
     /// Truncates the file to `keep` bytes and then extends it with reserved zeros to `bytes`.
     fn reset_tail(&self, keep: u64, bytes: u64) -> io::Result<()>;
+    /// Extends the file with reserved zeros to `bytes`, or leaves it as it is.
+    fn grow(&self, bytes: u64) -> io::Result<()>;
     /// Makes the file's contents durable.
     fn sync(&self) -> io::Result<()>;
 }
@@ -75,7 +78,7 @@ impl Disk for RealDisk {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.dir.join(name);
         let file = OpenOptions::new().create_new(true).read(true).write(true).open(&path)?;
-        if let Err(error) = reserve(&file, bytes) {
+        if let Err(error) = reserve(&file, bytes).and_then(|()| file.sync_all()) {
             // Deleting is best effort, because the next start removes an unfinished segment.
             let _ = std::fs::remove_file(&path);
             return Err(error);
@@ -90,6 +93,10 @@ impl Disk for RealDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         std::fs::remove_file(self.dir.join(name))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        std::fs::rename(self.dir.join(from), self.dir.join(to))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -149,7 +156,14 @@ impl DiskFile for RealFile {
     fn reset_tail(&self, keep: u64, bytes: u64) -> io::Result<()> {
         self.file.set_len(keep)?;
         self.filled.store(keep, Ordering::Relaxed);
-        reserve(&self.file, bytes)
+        reserve(&self.file, bytes)?;
+        self.file.sync_all()
+    }
+
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        let size = self.size()?;
+        // A reservation that fails may keep the blocks that it got.
+        reserve(&self.file, bytes).or_else(|error| self.file.set_len(size).and(Err(error)))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -163,7 +177,7 @@ fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let len = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
     // SAFETY: the descriptor is open for the duration of the call, which touches no memory of ours.
     match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, len) } {
-        0 => file.sync_all(),
+        0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
 }

@@ -31,6 +31,7 @@ mod recovery;
 mod scan;
 mod segments;
 pub mod sim;
+mod spare;
 mod store;
 mod writer;
 
@@ -40,5 +41,6 @@ pub use group::GroupLog;
 pub use scan::Corruption;
 pub use segments::is_lost;
 pub use sim::SimDisk;
+pub use spare::{LogRoom, Reservation};
 pub use store::{Durability, LogOptions, LogStore, LogUsage};
 pub use writer::LogWriter;

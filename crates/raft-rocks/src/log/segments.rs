@@ -28,9 +28,14 @@ pub(super) fn parse_file_name(name: &str) -> Option<u32> {
 
 /// Returns true if `dir` has no file that is long enough for a record, as every log has that was ever opened.
 pub fn is_lost(dir: &std::path::Path) -> bool {
-    let is_short = |file: std::fs::DirEntry| file.metadata().is_ok_and(|it| it.len() <= HEADER_BYTES as u64);
-    std::fs::read_dir(dir)
-        .map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |files| files.flatten().all(is_short))
+    let is_segment = |file: std::fs::DirEntry| {
+        file.file_name() != super::spare::FILE_NAME
+            && !file.metadata().is_ok_and(|it| it.len() <= HEADER_BYTES as u64)
+    };
+    std::fs::read_dir(dir).map_or_else(
+        |error| error.kind() == io::ErrorKind::NotFound,
+        |files| !files.flatten().any(is_segment),
+    )
 }
 
 #[derive(Clone)]

@@ -195,6 +195,13 @@ impl Disk for SimDisk {
         self.0.lock().files.remove(name).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.0.lock();
+        let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        state.files.insert(to.to_owned(), file);
+        Ok(())
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.0.lock();
         state.durable_files = state.files.clone();
@@ -252,6 +259,10 @@ impl DiskFile for SimFile {
         self.disk.lock().reserve(bytes.saturating_sub(size))?;
         self.change(Change::Reset { keep, size: bytes });
         Ok(())
+    }
+
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        self.reset_tail(self.size()?, bytes)
     }
 
     fn sync(&self) -> io::Result<()> {

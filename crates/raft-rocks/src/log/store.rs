@@ -23,6 +23,7 @@ use super::{
     queue::{GroupShared, Op, Queue},
     recovery,
     segments::Segments,
+    spare::{LogRoom, Spare},
     writer::LogWriter,
 };
 
@@ -83,8 +84,7 @@ pub(super) struct Shared {
     pub segment_bytes: AtomicU64,
     /// The number of the open segment, and the offset up to which it is written.
     pub written: Mutex<(u32, u64)>,
-    /// True while the disk has no room for another segment.
-    pub is_disk_full: AtomicBool,
+    pub spare: Spare,
     /// The first damage that a read has met.
     pub damage: std::sync::OnceLock<String>,
 }
@@ -162,7 +162,7 @@ impl LogStore {
             unsynced_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             written: Mutex::default(),
-            is_disk_full: AtomicBool::new(false),
+            spare: Spare::new(disk.clone())?,
             damage: Default::default(),
         });
         let writer = LogWriter::start(shared.clone(), disk, recovered.writer)?;
@@ -256,16 +256,8 @@ impl LogStore {
             .inspect_err(|error| shared.note(error))
     }
 
-    /// Sets whether the disk is full. Only then is the end of the open segment used.
-    pub fn set_disk_full(&self, is_full: bool) {
-        self.0.shared.is_disk_full.store(is_full, Ordering::Relaxed);
-    }
-
-    /// Returns the bytes that can be logged on a full disk, because the open segment already has them.
-    pub fn room(&self) -> u64 {
-        let (open, end) = *self.0.shared.written.lock();
-        let bytes = self.0.shared.segments.get(open).map_or(0, |segment| segment.bytes);
-        bytes.saturating_sub(end + self.unsynced_bytes())
+    pub fn room(&self) -> LogRoom {
+        LogRoom(Arc::downgrade(&self.0.shared))
     }
 
     fn of_group<T: Default>(&self, group: GroupId, read: impl FnOnce(&GroupState) -> T) -> T {

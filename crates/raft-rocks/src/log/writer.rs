@@ -26,9 +26,6 @@ use crate::types::{Entry, IOFlushed, LogId};
 /// The size in bytes at which the write buffer is written out. A buffer that has grown larger is shrunk
 /// afterwards.
 const BUFFER_BYTES: usize = 8 << 20;
-/// The size from which on a segment keeps its end free, and the divisor of its size that gives that end.
-const KEPT_FROM_BYTES: u64 = 1 << 20;
-const KEPT_DIVISOR: u64 = 16;
 /// The chunk size in bytes for rewriting the possibly unsynced end of the log when it is opened.
 const REWRITE_CHUNK_BYTES: u64 = 1 << 20;
 
@@ -123,6 +120,7 @@ impl LogWriter {
         writer.write_buffer()?;
         writer.sync_current()?;
         writer.free_segments()?;
+        writer.shared.make_room(0);
         Ok(writer)
     }
 
@@ -133,11 +131,18 @@ impl LogWriter {
     /// treats their pages as clean.
     fn resume(&mut self, number: u32, end: &SegmentEnd) -> io::Result<()> {
         let Segment { file, salt, .. } = self.shared.segments.get(number)?;
-        let bytes = match end.is_sealed {
+        let mut bytes = match end.is_sealed {
             true => end.offset,
             false => self.shared.options.segment_bytes.max(end.offset + record::padded(0) as u64),
         };
-        file.reset_tail(end.offset, bytes)?;
+        let size = file.size()?;
+        if let Err(error) = file.reset_tail(end.offset, bytes) {
+            if !is_full(&error) {
+                return Err(error);
+            }
+            bytes = size.max(end.offset + record::padded(0) as u64);
+            file.reset_tail(end.offset, bytes)?;
+        }
         rewrite(&*file, end.durable, end.offset)?;
         file.sync()?;
         self.sizes.insert(number, bytes);
@@ -151,10 +156,10 @@ impl LogWriter {
 
     /// Returns true if the queued operations may need a new segment.
     pub(super) fn may_rotate(&self) -> bool {
-        // This is generous, because only entries are counted, and without their padding.
+        // This is generous, because only entries are counted, without their padding, and more may be queued meanwhile.
         let others = (self.logged.len() + 1) * 4 * record::padded(0);
         let queued = 2 * self.shared.unsynced_bytes.load(Ordering::Relaxed) + others as u64;
-        self.current.as_ref().is_none_or(|open| open.end + queued > open.bytes - open.bytes / KEPT_DIVISOR)
+        self.current.as_ref().is_none_or(|open| open.end + queued > open.bytes - open.bytes / 16)
     }
 
     /// Writes all queued operations to the log, without syncing them. Returns false if none was queued.
@@ -315,11 +320,7 @@ impl LogWriter {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "an entry is too large for the log"));
         }
         let needed = record::padded(payload.len()) + record::padded(0);
-        // The end of a large segment is kept for a full disk, on which no further one can be created.
-        let keeps_end =
-            |bytes: u64| bytes >= KEPT_FROM_BYTES && !self.shared.is_disk_full.load(Ordering::Relaxed);
-        let usable = |bytes: u64| if keeps_end(bytes) { bytes - bytes / KEPT_DIVISOR } else { bytes };
-        if self.current.as_ref().is_none_or(|current| current.end + needed as u64 > usable(current.bytes)) {
+        if self.current.as_ref().is_none_or(|current| current.end + needed as u64 > current.bytes) {
             self.seal()?;
             self.rotate_for(needed)?;
         }
@@ -370,7 +371,8 @@ impl LogWriter {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "log segment would be too large"));
         }
         let number = self.next;
-        let file = self.create(&file_name(number), bytes)?;
+        let file = self.create(&file_name(number), (checkpoint + needed) as u64, bytes)?;
+        let bytes = file.size()?;
         self.disk.sync_dir()?;
         self.next += 1;
         self.sizes.insert(number, bytes);
@@ -384,20 +386,18 @@ impl LogWriter {
         self.write_buffer()?;
         self.sync_current()?;
         self.may_free = true;
+        self.shared.make_room(0);
         self.checkpoint()
     }
 
-    /// Creates a segment's file. Another program can fill the disk at any moment, so this may have to wait for room.
-    fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let is_full = |error: &io::Error| {
-            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        };
-        let mut created = self.disk.create(name, bytes);
+    /// Creates a segment's file. For an entry without a reservation, this may have to wait for room.
+    fn create(&self, name: &str, needed: u64, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        let mut created = self.shared.spare.take(name, needed, bytes);
         if created.as_ref().is_err_and(is_full) {
             tracing::error!(bytes, "the disk has no room for the next segment of the log: free some space");
         }
         while created.as_ref().is_err_and(is_full) && (self.wait_for_room)() {
-            created = self.disk.create(name, bytes);
+            created = self.shared.spare.take(name, needed, bytes);
         }
         created
     }
@@ -489,6 +489,10 @@ impl LogWriter {
         }
         self.disk.sync_dir()
     }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Reads the bytes of `file` between two offsets and writes them back to the same place.

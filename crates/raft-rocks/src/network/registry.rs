@@ -18,7 +18,7 @@ use super::{
     handle::RaftHandle, heartbeat_timer::LeaderContact, heartbeat_watchdog::WatchedThreads,
     node_health::NodeHealth, vote_gate::VoteGate,
 };
-use crate::NodeId;
+use crate::{NodeId, log::LogRoom};
 
 /// A replica that runs on this node, with its state for heartbeats and voting.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ struct Inner {
     groups: RwLock<BTreeMap<GroupId, LocalReplica>>,
     spool: PathBuf,
     room: AtomicU64,
-    log_room: AtomicU64,
+    log_room: RwLock<LogRoom>,
     ticks: AtomicU64,
     threads: WatchedThreads,
     cluster: OwnCluster,
@@ -79,7 +79,7 @@ impl Registry {
             groups: RwLock::default(),
             spool: directory.into(),
             room: AtomicU64::new(u64::MAX),
-            log_room: AtomicU64::new(0),
+            log_room: RwLock::default(),
             ticks: AtomicU64::new(0),
             threads: WatchedThreads::default(),
             cluster: OwnCluster::default(),
@@ -110,14 +110,13 @@ impl Registry {
         self.inner.room.store(bytes, Ordering::Relaxed);
     }
 
-    /// Sets the bytes that the log can still take on a full disk. They are for the few entries of a leader whose disk is full
-    /// too, without which it could not serve reads.
-    pub fn set_log_room(&self, bytes: u64) {
-        self.inner.log_room.store(bytes, Ordering::Relaxed);
+    /// Sets the log in which followers reserve room before they accept entries.
+    pub fn set_log_room(&self, room: LogRoom) {
+        *self.inner.log_room.write() = room;
     }
 
-    pub(super) fn log_room(&self) -> u64 {
-        self.inner.log_room.load(Ordering::Relaxed)
+    pub(super) fn log_room(&self) -> LogRoom {
+        self.inner.log_room.read().clone()
     }
 
     pub(super) fn room(&self) -> u64 {

@@ -31,6 +31,7 @@ use super::{
     snapshot, vote_gate,
 };
 use crate::NodeId;
+use crate::log::Reservation;
 use crate::types::{EntryPayload, Vote};
 
 /// The capacity of the queue of requests on one append stream. It is larger than the sender's window.
@@ -84,7 +85,7 @@ impl RaftPeer for PeerService {
 struct AppendQueue {
     group: GroupId,
     replica: NodeId,
-    requests: mpsc::Sender<Append>,
+    requests: mpsc::Sender<(Append, Option<Reservation>)>,
 }
 
 struct Connection {
@@ -157,13 +158,8 @@ impl Connection {
     fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
-        // Entries need twice their size on disk: once in the log and later in the state machine.
-        let needed = 2 * item.payload.len() as u64;
-        let may_use_log_room = || {
-            needed < self.registry.log_room()
-                && self.peer.is_some_and(|leader| !self.registry.health().has_room(leader))
-        };
-        let is_full = self.registry.room() <= needed && carries_data(&request) && !may_use_log_room();
+        let room = carries_data(&request).then(|| self.reserve(item.payload.len() as u64));
+        let is_full = matches!(room, Some(None));
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
             self.outbox.push(closed(&item));
@@ -173,7 +169,7 @@ impl Connection {
         if queue.group != GroupId(item.group) || queue.replica != item.to_replica {
             return Err(Malformed);
         }
-        match queue.requests.try_send(request) {
+        match queue.requests.try_send((request, room.flatten())) {
             Ok(()) => Ok(()),
             // A full queue means that the peer has exceeded its window.
             Err(mpsc::error::TrySendError::Full(_)) => Err(Malformed),
@@ -184,6 +180,16 @@ impl Connection {
                 Ok(())
             }
         }
+    }
+
+    /// Reserves room for entries. The log's last room is for a leader whose disk is full too, which could not serve reads
+    /// without it.
+    fn reserve(&self, bytes: u64) -> Option<Reservation> {
+        let log = self.registry.log_room();
+        // Entries need twice their size on disk: once in the log and later in the state machine.
+        let room = (2 * bytes < self.registry.room()).then(|| log.reserve(bytes)).flatten();
+        let is_leader_full = || self.peer.is_some_and(|leader| !self.registry.health().has_room(leader));
+        room.or_else(|| is_leader_full().then(|| log.reserve_last(bytes)).flatten())
     }
 
     /// Opens an append stream to its local replica. Returns false if the replica is not here or there are too
@@ -272,24 +278,28 @@ fn closed(item: &RaftItem) -> RaftItem {
 /// stream closes.
 async fn serve_append(
     hosted: LocalReplica,
-    queued: mpsc::Receiver<Append>,
+    queued: mpsc::Receiver<(Append, Option<Reservation>)>,
     outbox: Outbox,
     closed: RaftItem,
 ) {
     let committed = Arc::new(OnceLock::new());
-    let input = stream::unfold((queued, committed.clone()), |(mut queued, seen)| async move {
-        let request = queued.recv().await?;
+    // Each request keeps its room until it is answered. The leader's window bounds their number.
+    let (rooms, mut unanswered) = mpsc::unbounded_channel();
+    let input = stream::unfold((queued, committed.clone(), rooms), |(mut queued, seen, rooms)| async move {
+        let (request, room) = queued.recv().await?;
+        rooms.send(room).ok()?;
         if seen.get().is_none()
             && let Some(committed) = vote_gate::committed(&request)
         {
             seen.get_or_init(|| committed);
         }
-        Some((request, (queued, seen)))
+        Some((request, (queued, seen, rooms)))
     });
     let mut results = hosted.raft.stream_append(input.boxed());
     let (leader_contact, mut vote_gate) = (hosted.leader_contact, hosted.vote_gate);
     drop(hosted.raft);
     while let Some(Ok(result)) = results.next().await {
+        drop(unanswered.try_recv());
         if result.is_ok() {
             leader_contact.record();
             if let Some(committed) = committed.get()

@@ -61,6 +61,7 @@ impl Evaluator {
             }
             return self.evaluate(state, incoming);
         }
+        self.make_room_for(&incoming.batch);
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
         let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed);
@@ -90,6 +91,17 @@ impl Evaluator {
             }
         } else if !self.proposals.attach_retry(&incoming) {
             incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
+        }
+    }
+
+    /// Lets the log allocate room for a write batch. If it cannot, the disk has filled since the node last looked.
+    fn make_room_for(&self, batch: &Batch) {
+        let node = &self.shared.node;
+        let bytes = self.pending.len() + batch.commands.len();
+        if disk_bytes(bytes) < node.disk_space.bytes() && node.log_room.reserve(bytes as u64).is_none() {
+            tracing::warn!("the disk has no room for the log: writes are refused");
+            node.disk_space.set(0);
+            node.disk_space.set_last_room(Some(node.log_room.last_bytes()));
         }
     }
 

@@ -84,6 +84,7 @@ impl ReplicaConfig {
             entropy: self.env.entropy.clone(),
             health: self.registry.health().clone(),
             disk_space: self.disk_space.clone(),
+            log_room: self.log.room(),
             delta_share: self.delta.share(),
             scan_share: self.scan_cache.share(),
             fetcher: (self.blocking == Blocking::Threads).then(|| self.fetcher.clone()),

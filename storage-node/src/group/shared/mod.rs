@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU64};
 
 use daemon::env::Entropy;
 use parking_lot::Mutex;
-use raft_rocks::NodeHealth;
+use raft_rocks::{NodeHealth, log::LogRoom};
 use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, ReplicaId};
 
@@ -60,6 +60,7 @@ pub struct NodeServices {
     /// The agreed time, and the disk status that other nodes have reported.
     pub health: NodeHealth,
     pub disk_space: Arc<DiskSpace>,
+    pub log_room: LogRoom,
     /// This group's share of the memory for changes that are not in RocksDB yet.
     pub delta_share: Share,
     /// This group's share of the memory for scanned ranges.

@@ -36,6 +36,10 @@ impl Disk for ReadOnlyDisk {
         Ok(())
     }
 
+    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         Ok(())
     }
@@ -69,6 +73,10 @@ impl DiskFile for ReadOnlyFile {
     }
 
     fn reset_tail(&self, _: u64, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn grow(&self, _: u64) -> io::Result<()> {
         Ok(())
     }
 
