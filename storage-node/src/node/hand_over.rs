@@ -56,6 +56,10 @@ impl Fitness {
             let Some(reason) = self.unfit(&replica, is_full) else { continue };
             let health = self.health.clone();
             tokio::spawn(async move {
+                // The other disks may have filled too. No later leader could serve reads behind an entry that they cannot take.
+                if reason == Unfit::Full && !(replica.commits_its_log().await && replica.keeps_leading()) {
+                    return;
+                }
                 replica.hand_over_if(|member| reason.allows(member, &health)).await;
                 if reason == Unfit::Unreachable && !replica.keeps_leading() {
                     tracing::warn!(

@@ -127,6 +127,16 @@ impl Replica {
             .await;
     }
 
+    /// Waits until the entries that the log has now are applied. Returns false if the followers do not take them in time.
+    pub async fn commits_its_log(&self) -> bool {
+        let last = raft_rocks::metrics(&self.raft).last_log_index;
+        self.raft
+            .wait(Some(self.answer_time()))
+            .applied_index_at_least(last, "the log is applied")
+            .await
+            .is_ok()
+    }
+
     /// Returns the time within which even a distant follower has answered a heartbeat, if it runs.
     pub fn answer_time(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.raft.config().election_timeout_max)
