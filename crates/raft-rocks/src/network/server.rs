@@ -158,7 +158,7 @@ impl Connection {
     fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
-        let room = carries_data(&request).then(|| self.reserve(item.payload.len() as u64));
+        let room = self.bytes_to_log(&item, &request).map(|bytes| self.reserve(bytes));
         let is_full = matches!(room, Some(None));
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
@@ -180,6 +180,21 @@ impl Connection {
                 Ok(())
             }
         }
+    }
+
+    /// Returns the bytes by which a request extends the log, or `None` if it adds no data. A full disk accepts such a request,
+    /// because a new leader first sends entries that the follower has, and must then commit an empty one.
+    fn bytes_to_log(&self, item: &RaftItem, request: &Append) -> Option<u64> {
+        let last = self.registry.get(GroupId(item.group), item.to_replica)?.raft.last_index();
+        let (mut known_bytes, mut adds_data) = (0, false);
+        for entry in &request.entries {
+            match &entry.payload {
+                EntryPayload::Normal(data) if Some(entry.log_id.index) <= last => known_bytes += data.0.len(),
+                EntryPayload::Normal(_) => adds_data = true,
+                _ => {}
+            }
+        }
+        adds_data.then(|| item.payload.len().saturating_sub(known_bytes) as u64)
     }
 
     /// Reserves room for entries. The log's last room is for a leader whose disk is full too, which could not serve reads
@@ -258,12 +273,6 @@ impl Connection {
             });
         });
     }
-}
-
-/// Returns true if the request has entries with data. Other entries are accepted even on a full disk, because
-/// they are small and a new leader must commit one.
-fn carries_data(request: &Append) -> bool {
-    request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
 }
 
 fn reply(item: &RaftItem, kind: RaftKind, payload: Bytes) -> RaftItem {
