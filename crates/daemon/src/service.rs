@@ -1,12 +1,14 @@
 //! The way to start any of Miraft's servers inside a process, and a handle to one that runs in the background.
 
-use std::{io, pin::Pin, thread};
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, Waker, ready},
+    thread,
+};
 
 use anyhow::anyhow;
-use tokio::{
-    sync::oneshot::{self, error::TryRecvError},
-    task::spawn_local,
-};
+use tokio::{sync::oneshot, task::spawn_local};
 use tokio_util::sync::CancellationToken;
 
 use crate::env::Env;
@@ -85,13 +87,18 @@ impl Handle {
 
     /// Returns the server's result if it has ended. The result is returned only once.
     pub fn ended(&mut self) -> Option<anyhow::Result<()>> {
-        let result = match self.result.as_mut()?.try_recv() {
-            Ok(result) => result,
-            Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Closed) => Err(anyhow!("panicked")),
-        };
+        match self.poll_end(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => Some(result),
+            Poll::Pending => None,
+        }
+    }
+
+    /// Polls for the result that [`ended`](Self::ended) returns.
+    pub fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
+        let Some(receiver) = &mut self.result else { return Poll::Pending };
+        let result = ready!(Pin::new(receiver).poll(context));
         self.result = None;
-        Some(result)
+        Poll::Ready(result.unwrap_or_else(|_| Err(anyhow!("panicked"))))
     }
 
     /// Stops the server and waits for its result, unless [`ended`](Self::ended) has returned that.

@@ -9,11 +9,15 @@ use std::{
 };
 
 use daemon::reminder::Reminder;
-use tokio::time::sleep;
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    time::{sleep, timeout},
+};
 
 use crate::{options::Options, roles::Roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MOUNTS: &str = "/proc/self/mounts";
 /// The data directory of the package's service.
 const PACKAGE_DIR: &str = "/var/lib/miraft";
 
@@ -22,7 +26,7 @@ const PACKAGE_DIR: &str = "/var/lib/miraft";
 pub(crate) async fn wait_until_mounted(options: &Options, roles: &Roles) {
     let mut reminder = Reminder::default();
     while !has_data(roles) {
-        let [Ok(promised), Ok(mounted)] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string) else {
+        let [Ok(promised), Ok(mounted)] = ["/etc/fstab", MOUNTS].map(fs::read_to_string) else {
             return;
         };
         let missing = |dir: &PathBuf| missing_mount(&promised, &mounted, &resolved(dir));
@@ -72,20 +76,46 @@ impl Directories {
         )
     }
 
-    /// Waits until another directory is at one of the paths, and returns that path.
-    pub async fn until_exchanged(mut self) -> PathBuf {
-        let inode = |file: &File| file.metadata().map(|it| (it.dev(), it.ino())).ok();
+    /// Waits until another directory is at one of the paths, and returns that path. With `watches_mounts`, which needs a
+    /// runtime with I/O, the kernel reports each mount at once.
+    pub async fn until_exchanged(&mut self, watches_mounts: bool) -> PathBuf {
+        let mounts = watches_mounts.then(watch_mounts).flatten();
         loop {
-            for (path, held) in &mut self.0 {
-                let Ok(current) = File::open(&*path) else { continue };
-                if held.as_ref().and_then(inode).zip(inode(&current)).is_some_and(|(old, new)| old != new) {
-                    return path.clone();
-                }
-                *held = Some(current);
+            if let Some(path) = self.exchanged() {
+                return path;
             }
-            sleep(POLL_INTERVAL).await;
+            match mounts.as_ref().filter(|_| self.0[0].1.is_some()) {
+                Some(mounts) => {
+                    if let Ok(Ok(mut change)) =
+                        timeout(10 * POLL_INTERVAL, mounts.ready(Interest::PRIORITY)).await
+                    {
+                        change.clear_ready();
+                    }
+                }
+                None => sleep(POLL_INTERVAL).await,
+            }
         }
     }
+
+    /// Returns a path at which there is now another directory.
+    pub fn exchanged(&mut self) -> Option<PathBuf> {
+        let inode = |file: &File| file.metadata().map(|it| (it.dev(), it.ino())).ok();
+        for (path, held) in &mut self.0 {
+            let Ok(current) = File::open(&*path) else { continue };
+            if held.as_ref().and_then(inode).zip(inode(&current)).is_some_and(|(old, new)| old != new) {
+                return Some(path.clone());
+            }
+            *held = Some(current);
+        }
+        None
+    }
+}
+
+#[allow(unsafe_code)]
+fn watch_mounts() -> Option<AsyncFd<File>> {
+    let table = File::open(MOUNTS).ok()?;
+    // SAFETY: the file owns its descriptor, and nothing replaces the file.
+    unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }.ok()
 }
 
 fn directories(options: &Options, roles: &Roles) -> Vec<PathBuf> {

@@ -107,7 +107,11 @@ impl Membership {
                 if mending.is_due() {
                     daemon::checked_file::mend(&self.data_dir);
                 }
-                sleep(SAVE_INTERVAL).await;
+                if self.has_file {
+                    contacts.until_surveyed().await;
+                } else {
+                    sleep(SAVE_INTERVAL).await;
+                }
             }
         };
         tokio::select! {

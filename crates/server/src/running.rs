@@ -1,6 +1,6 @@
 //! Starts the roles of a server, watches them, and stops them in order.
 
-use std::{path::Path, time::Duration};
+use std::{future::poll_fn, path::Path, task::Poll};
 
 use anyhow::{Context as _, anyhow};
 use daemon::{
@@ -13,7 +13,7 @@ use daemon::{
     service::{Handle, Service, Serving, Started},
 };
 use meta::combined;
-use tokio::{sync::oneshot, time::sleep};
+use tokio::sync::oneshot;
 
 use crate::{
     config::Config,
@@ -27,7 +27,6 @@ use crate::{
 };
 
 const META: &str = "meta node";
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The settings of a server that depend on the process around it.
 #[derive(Default)]
@@ -96,7 +95,7 @@ async fn run(
     let membership = Membership::prepare(&mut roles, &options, &own, &given);
     let contacts = membership.server.contacts.clone();
     contacts.stored_cluster().into_iter().for_each(|id| env.local.set_cluster_id(id));
-    let directories = Directories::open(&options, &roles);
+    let mut directories = Directories::open(&options, &roles);
     let false_start = FalseStart::of(&options, &roles);
 
     let ended = CancellationToken::new();
@@ -122,14 +121,16 @@ async fn run(
     let announcing = ready::announce(&roles, &options, env.clone(), is_listening, started);
     let mut running = Running::start(roles, membership.server.clone(), env, switches, listening)?;
     let end = tokio::select! {
-        // The directories come first, because their exchange may make the roles fail.
         biased;
-        exchanged = directories.until_exchanged() => start_anew_with(&exchanged),
+        exchanged = directories.until_exchanged(process_restart.is_some()) => start_anew_with(&exchanged),
         mounted = membership.keep(secured) => start_anew_with(&mounted),
         () = stop.cancelled() => Ok(End::Stopped),
-        error = running.first_end() => {
-            if retirement.mark_if_removed(&error) { Ok(End::Retired) } else { Err(error) }
-        }
+        error = running.first_end() => match directories.exchanged() {
+            // The exchange may have made the role fail.
+            Some(exchanged) => start_anew_with(&exchanged),
+            None if retirement.mark_if_removed(&error) => Ok(End::Retired),
+            None => Err(error),
+        },
         () = contacts.until_contested() => Ok(End::Contested),
         never = announcing => match never {},
     };
@@ -207,15 +208,16 @@ impl Running {
 
     /// Waits until any role ends and returns that as an error, because roles should run until they are stopped.
     async fn first_end(&mut self) -> anyhow::Error {
-        loop {
+        poll_fn(|context| {
             for (name, handle) in &mut self.roles {
-                if let Some(end) = handle.ended() {
+                if let Poll::Ready(end) = handle.poll_end(context) {
                     let error = end.err().unwrap_or_else(|| anyhow!("it was not asked to stop"));
-                    return error.context(format!("the {name} ended"));
+                    return Poll::Ready(error.context(format!("the {name} ended")));
                 }
             }
-            sleep(POLL_INTERVAL).await;
-        }
+            Poll::Pending
+        })
+        .await
     }
 
     /// Stops one role after another. The proxy is first, so that its clients still get their pending replies.

@@ -32,6 +32,8 @@ const META_NODES_KEY: &str = "miraft-meta-nodes";
 const ADDRESSES_MAX: usize = 16;
 /// The pause between two rounds of queries.
 const INTERVAL: Duration = Duration::from_millis(400);
+/// The pause while meta has a leader and all addresses answer. A host that has lost its disk listens twice as long.
+const INTERVAL_SETTLED: Duration = Duration::from_secs(1);
 /// The pause between two rounds during the first [`STARTUP`] of a process.
 const INTERVAL_SHORT: Duration = Duration::from_millis(100);
 const STARTUP: Duration = Duration::from_secs(10);
@@ -115,8 +117,10 @@ impl Contacts {
             if let Some((_, leader)) = survey.leader() {
                 self.known.lock().members = addresses_in(leader).collect();
             }
+            let is_settled = survey.leader().is_some() && survey.replies.values().all(Result::is_ok);
             self.surveys.send_replace(Arc::new(survey));
-            sleep(if started.elapsed() < STARTUP { INTERVAL_SHORT } else { INTERVAL }).await;
+            let pause = if is_settled { INTERVAL_SETTLED } else { INTERVAL };
+            sleep(if started.elapsed() < STARTUP { INTERVAL_SHORT } else { pause }).await;
         }
     }
 
@@ -158,6 +162,11 @@ impl Contacts {
 
     pub(crate) fn latest(&self) -> Arc<Survey> {
         self.surveys.borrow().clone()
+    }
+
+    /// Waits for the end of a round of queries.
+    pub async fn until_surveyed(&self) {
+        self.surveys.subscribe().changed().await.expect("this value holds the sender");
     }
 
     /// Waits for a round of queries that begins after this call.
