@@ -39,9 +39,14 @@ build_manual() {
     python3 -B docs/book/build.py "${1:-$target/manual}"
 }
 
-check() {
+check_rust() {
     need_lint_tools
     cargo fmt --all --check
+    cargo clippy "${quick[@]}" --workspace --all-targets -- -D warnings
+}
+
+# Checks the scripts, the workflows and the manual.
+check_other_files() {
     check_scripts
     if has actionlint || find_tool actionlint 1.7.12; then
         actionlint .github/workflows/*.yml
@@ -53,7 +58,6 @@ check() {
     else
         skip_check "the manual" "mdbook is missing; ./run docs installs it"
     fi
-    cargo clippy "${quick[@]}" --workspace --all-targets -- -D warnings
 }
 
 # Checks the dependencies against deny.toml and the public security advisories, which it downloads.

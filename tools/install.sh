@@ -148,6 +148,13 @@ need_recent_redis() {
     is_at_least "$version" 7.2 || die "this comparison needs Redis 7.2 or newer, not $version: install that, or micromamba"
 }
 
+# Installs BullMQ and Sidekiq for the benchmark.
+need_job_frameworks() {
+    has sidekiq || need_packages ruby-sidekiq
+    make_venv venv/redis5 tests/python/requirements-redis5.txt || die "pip cannot install BullMQ; see its message above"
+    export MIRAFT_BULLMQ_PYTHON="$cache/venv/redis5/bin/python"
+}
+
 # Installs what makes and tries a release: redis-cli, helm, and the tools for images if there is a Docker engine.
 want_release_tools() {
     local missing=()

@@ -107,8 +107,14 @@ run_tests() {
         if [ "$(id -u)" = 0 ] && has micromamba && docker info >/dev/null 2>&1; then
             export MIRAFT_SKIPS="${MIRAFT_SKIPS:-fail}"
         fi
-        want_test_tools
-        if $is_whole; then check; fi
+        if $is_whole; then
+            # Installing leaves a core idle. The two sides of a pipeline run at once, and both end on Ctrl-C.
+            want_test_tools >&2 | check_rust
+            export_test_tools
+            check_other_files
+        else
+            want_test_tools
+        fi
     fi
     if [ "$tier" = slow ]; then export MIRAFT_SLOW_TESTS=1 && want_slow_test_tools; fi
     if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then options+=(--profile=slow --run-ignored=all); fi

@@ -6,8 +6,7 @@
 On both sides a write is on two of three disks before its client goes on. Miraft has its default options, and the
 clients use the leader's port 6379. Every Redis has `appendfsync always`, and each pipeline ends with WAITAOF 1 1 0.
 
-SET overwrites 100,000 keys with 100 bytes, and HSET the 100 fields of each of 1,000 hashes. ZADD gives new scores to
-the 1,000 members of each of 100 sorted sets. EVALSHA runs a script with a GET and a SET of one key.
+The frameworks BullMQ and Sidekiq run unchanged and send no WAITAOF, so for them Redis waits only for its own disk.
 
 The sides take turns, and each figure is the median of the rounds. So is the ratio, which therefore need not be the
 quotient of the two rates beside it. Latency is that of a whole pipeline, with its wait.
@@ -16,9 +15,10 @@ the rate. A single client is not among the default columns, because its WAITAOF 
 """
 
 import contextlib
-import hashlib
 import json
+import os
 import random
+import re
 import select
 import socket
 import statistics
@@ -28,7 +28,9 @@ import time
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass
 from itertools import cycle, islice
+from pathlib import Path
 
+from chart import ratio_chart
 from servers import (
     TIMEOUT_S,
     Address,
@@ -41,23 +43,22 @@ from servers import (
     print_row,
     redis_name,
 )
+from workloads import KEYS, SCRIPTS, WORKLOADS
 
-KEYS = 100_000
-VALUE_BYTES = 100
-HASHES = 1_000
-SORTED_SETS = 100
-SCRIPT = "redis.call('GET', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])"
-SCRIPT_SHA = hashlib.sha1(SCRIPT.encode()).hexdigest()
-# The reply to the command of each test, once its key, field or member exists.
-REPLIES = {"SET": b"+OK\r\n", "HSET": b":0\r\n", "ZADD": b":1\r\n", "EVALSHA": b"+OK\r\n"}
+RATES = Path(__file__).absolute().parents[1] / "clients/rates"
+FRAMEWORKS = {
+    "BULLMQ": [os.environ.get("MIRAFT_BULLMQ_PYTHON", sys.executable), str(RATES / "bullmq_rate.py")],
+    "SIDEKIQ": ["sidekiq", "--concurrency", "10", "--require", str(RATES / "sidekiq_rate.rb")],
+}
+JOBS = 3000
 
 
 @dataclass(frozen=True)
 class Side:
     address: Address
-    # The command that ends each pipeline, and its valid replies, which all have the same length.
+    # The command that ends each pipeline, and a regular expression for its reply.
     wait: bytes = b""
-    wait_replies: tuple[bytes, ...] = (b"",)
+    wait_reply: bytes = b""
 
 
 @dataclass(frozen=True)
@@ -108,38 +109,25 @@ def start_redis(bench: Bench) -> Side:
     for _ in range(2):
         replica = bench.start_redis(*durable, "--replicaof", *master.address)
         replica.wait_for("INFO replication", "master_link_status:up")
-    return Side(master.address, encode("WAITAOF", 1, 1, 0), (b"*2\r\n:1\r\n:1\r\n", b"*2\r\n:1\r\n:2\r\n"))
-
-
-def write_command(test: str, item: int, source: random.Random) -> bytes:
-    """Returns a command that gives a random value to the key, field or member with the number `item`."""
-    name, value = f"key:{item:012}", source.randbytes(VALUE_BYTES)
-    match test:
-        case "HSET":
-            return encode("HSET", f"hash:{item % HASHES}", name, value)
-        case "ZADD":
-            # With CH, the reply proves that the score has changed. Otherwise neither side would write anything.
-            return encode("ZADD", f"zset:{item % SORTED_SETS}", "CH", source.getrandbits(48), name)
-        case "EVALSHA":
-            return encode("EVALSHA", SCRIPT_SHA, 1, name, value)
-        case _:
-            return encode("SET", name, value)
+    return Side(master.address, encode("WAITAOF", 1, 1, 0), b"\\*2\r\n:1\r\n:[12]\r\n")
 
 
 def commands(test: str) -> list[bytes]:
     """Returns two passes over all items, so that every command changes its item when the list is repeated."""
-    source = random.Random(0)
-    return [write_command(test, item, source) for item in 2 * source.sample(range(KEYS), KEYS)]
+    random.seed(0)
+    return [WORKLOADS[test].operation(item) for item in 2 * random.sample(range(KEYS), KEYS)]
 
 
-def fill(side: Side, writes: Iterator[bytes]) -> None:
-    """Loads the script, and writes every item once."""
+def fill(side: Side, test: str, writes: Iterator[bytes]) -> None:
+    """Loads the scripts, and writes every item once."""
     with contextlib.closing(Client(side.address)) as client:
-        client.run("SCRIPT", "LOAD", SCRIPT)
+        for script in SCRIPTS.values():
+            client.run("SCRIPT", "LOAD", script)
+        client.socket.sendall(WORKLOADS[test].setup)
         for _ in range(KEYS // 1000):
-            client.socket.sendall(b"".join(islice(writes, 1000)))
-            for _ in range(1000):
-                client.read()
+            client.socket.sendall(b"".join(islice(writes, 1000)) + encode("PING"))
+            while client.read() != b"PONG":
+                pass
 
 
 def pipelines(writes: Iterator[bytes], depth: int, side: Side) -> Iterator[bytes]:
@@ -149,8 +137,8 @@ def pipelines(writes: Iterator[bytes], depth: int, side: Side) -> Iterator[bytes
 
 def measure(side: Side, test: str, writes: Iterator[bytes], clients: int, depth: int, seconds: float) -> Figures:
     """Keeps one pipeline of each client in flight for `seconds`, and checks every reply."""
-    requests, valid = pipelines(writes, depth, side), [REPLIES[test] * depth + reply for reply in side.wait_replies]
-    latencies = []
+    requests, valid = pipelines(writes, depth, side), re.compile(WORKLOADS[test].replies * depth + side.wait_reply)
+    lines, latencies = valid.pattern.count(b"\n"), []
     with contextlib.ExitStack() as stack:
         poll, waiting = stack.enter_context(select.epoll()), {}
         for _ in range(clients):
@@ -169,9 +157,9 @@ def measure(side: Side, test: str, writes: Iterator[bytes], clients: int, depth:
                 connection = waiting[descriptor]
                 chunk = connection.socket.recv(1 << 16)
                 connection.received += chunk
-                if connection.received not in valid:
-                    if chunk and any(reply.startswith(connection.received) for reply in valid):
-                        continue
+                if chunk and connection.received.count(b"\n") < lines and b"\n-" not in b"\n" + connection.received:
+                    continue
+                if not valid.fullmatch(connection.received):
                     sys.exit(f"{side.address} replies {connection.received!r}")
                 now = time.perf_counter()
                 latencies.append(now - connection.sent_at)
@@ -191,44 +179,62 @@ def median(rounds: list[Figures]) -> Figures:
     return Figures(*(statistics.median(column) for column in zip(*map(astuple, rounds), strict=True)))
 
 
-def ratio_cells(ours: list[Figures], theirs: list[Figures]) -> list[str]:
-    pairs = zip(ours, theirs, strict=True)
-    ratios = [our.writes_per_s / their.writes_per_s if their.writes_per_s else float("inf") for our, their in pairs]
-    return [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
+def jobs_per_s(side: Side, framework: str) -> float:
+    host, port = side.address
+    variables = {**os.environ, "REDIS_URL": f"redis://{host}:{port}", "JOBS": str(JOBS)}
+    return float(subprocess.check_output(FRAMEWORKS[framework], env=variables, timeout=TIMEOUT_S).split()[-1])
+
+
+def print_ratio(cells: list[str], rates: list[tuple[float, float]]) -> float:
+    """Prints a row that ends with the ratios of each round's two rates, and returns their median."""
+    ratios = [ours / theirs if theirs else float("inf") for ours, theirs in rates]
+    print_row(*cells, f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}")
+    return statistics.median(ratios)
 
 
 def main() -> None:
-    parser = argument_parser(__doc__)
-    parser.add_argument("--only", default=",".join(REPLIES), help="tests, with commas; default: %(default)s")
+    parser, known = argument_parser(__doc__), [*WORKLOADS, *FRAMEWORKS]
+    parser.add_argument("--only", default=",".join(known), help="tests, with commas; default: %(default)s")
     parser.add_argument("--columns", default="10:1,50:1,200:1,50:16", help="clients:pipeline, with commas")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2, help="of one side in one round")
+    parser.add_argument("--chart", type=Path, help="an SVG file for the ratios")
     args = parser.parse_args()
     columns = [tuple(map(int, column.split(":"))) for column in args.columns.split(",")]
     tests = args.only.upper().split(",")
-    if not set(tests) <= set(REPLIES):
-        parser.error(f"--only takes {', '.join(REPLIES)}")
+    if not set(tests) <= set(known):
+        parser.error(f"--only takes {', '.join(known)}")
 
     with open_bench(args) as bench:
         meta, redis = start_miraft(bench), start_redis(bench)
         print(f"Durable writes: 3 Miraft servers, and {redis_name(args)} with 2 replicas and WAITAOF\n")
         each = ["p50 ms", "p99 ms", "client CPU"]
         print_header("test", "clients, pipeline", "miraft op/s", *each, "redis op/s", *each, "ratio", "in the rounds")
+        ratios = {}
         for test in tests:
+            if test in FRAMEWORKS:
+                leader = miraft_leader(bench, meta)
+                rates = [(jobs_per_s(leader, test), jobs_per_s(redis, test)) for _ in range(args.rounds)]
+                our_rate, their_rate = (f"{statistics.median(side):,.0f}" for side in zip(*rates, strict=True))
+                ratios[test] = print_ratio([test, "", our_rate, "", "", "", their_rate, "", "", ""], rates)
+                continue
             # The commands are encoded beforehand to keep the client light. Each side keeps its position in them.
             encoded = commands(test)
             our_writes, their_writes = cycle(encoded), cycle(encoded)
             # New keys and freshly allocated memory cost more.
             for side, writes in ((miraft_leader(bench, meta), our_writes), (redis, their_writes)):
-                fill(side, writes)
+                fill(side, test, writes)
                 measure(side, test, writes, 50, 16, args.seconds)
             for clients, depth in columns:
                 ours, theirs = [], []
                 for _ in range(args.rounds):
                     ours.append(measure(miraft_leader(bench, meta), test, our_writes, clients, depth, args.seconds))
                     theirs.append(measure(redis, test, their_writes, clients, depth, args.seconds))
-                cells = [*median(ours).cells(), *median(theirs).cells(), *ratio_cells(ours, theirs)]
-                print_row(test, f"({clients},{depth})", *cells)
+                cells = [test, f"({clients},{depth})", *median(ours).cells(), *median(theirs).cells()]
+                rates = [(our.writes_per_s, their.writes_per_s) for our, their in zip(ours, theirs, strict=True)]
+                ratios[" ".join(cells[:2])] = print_ratio(cells, rates)
+        if args.chart:
+            args.chart.write_text(ratio_chart(f"Rate of Miraft divided by that of {redis_name(args)}", ratios))
 
 
 if __name__ == "__main__":
