@@ -63,7 +63,7 @@ daemon::server_options! {
         /// use the same value on all storage nodes, and change it node by node in steps of at most a quarter.
         #[advanced]
         pub election_max_ms: u64 = ELECTION_MAX_MS,
-        /// Size of the RocksDB block cache that all groups share, bytes. Unset: a fifth of the memory budget.
+        /// Size of the caches of records and RocksDB blocks that all groups share, bytes. Unset: a fifth of the memory budget.
         pub block_cache_bytes: Option<usize> = None,
         /// Memory in which all groups together buffer changes before writing them to RocksDB, bytes. The most
         /// recently written changes stay there as a read cache. Unset: 128 MiB, or less within a small

@@ -16,7 +16,7 @@ const SPARE_BYTES_MIN: usize = 128 * MIB;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     pub total: usize,
-    /// RocksDB's blocks, filters and indexes.
+    /// The cached records, and RocksDB's blocks, filters and indexes.
     pub block_cache: usize,
     /// The recently scanned ranges of all groups.
     pub scan_cache: usize,

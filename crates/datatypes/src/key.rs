@@ -229,6 +229,11 @@ pub fn parse_part(stored: &[u8]) -> Option<PartKey<'_>> {
     (prefix[3] == KIND_PART).then_some(PartKey { slot, db: prefix[2], id, part })
 }
 
+/// Returns the id of the collection whose parts contain all keys `from <= key < to`, if there is one.
+pub fn collection_of_range(from: &[u8], to: &[u8]) -> Option<u64> {
+    parse_part(from).map(|part| part.id).filter(|&id| to <= &parts(from, id).to[..])
+}
+
 /// Returns the key of the expiry index entry at `when_ms` for the head record stored under `head`. See
 /// [`crate::Record::next_expiry`].
 pub fn expiry(when_ms: u64, head: &[u8]) -> Bytes {

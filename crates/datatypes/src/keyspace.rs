@@ -257,7 +257,9 @@ impl<'a> Keyspace<'a> {
     fn put_in_place(&mut self, entry: Entry, record: &Record) {
         let expiry = Expiry { key_ms: record.expiry_ms, next_ms: record.next_expiry() };
         let parts = record.parts(&entry.head);
-        self.put_encoded(entry, record.encode(), expiry, parts);
+        if let Some(head) = self.prepare_put(entry, expiry, parts) {
+            self.kv.amend(head, record.encode());
+        }
     }
 
     /// Sets or removes the expiry time of a live key. A time in the past deletes the key.
@@ -336,14 +338,21 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Stores an encoded head record, whose value has the range `parts` if it is large.
-    pub(crate) fn put_encoded(&mut self, entry: Entry, encoded: Bytes, expiry: Expiry, parts: Option<Parts>) {
+    /// Updates all that depends on a head record, whose new value has the range `parts` if it is large. Returns the key under
+    /// which the caller must store the record, unless that has already expired.
+    pub(crate) fn prepare_put(
+        &mut self,
+        entry: Entry,
+        expiry: Expiry,
+        parts: Option<Parts>,
+    ) -> Option<Bytes> {
         let stored_parts = entry.stored.as_ref().and_then(|stored| stored.parts(&entry.head));
         if expiry.key_ms.is_some_and(|when| when <= self.now_ms) {
             if let Some(parts) = parts.filter(|_| stored_parts != parts) {
                 self.kv.delete_range(Bytes::copy_from_slice(&parts.from), Bytes::copy_from_slice(&parts.to));
             }
-            return self.remove(entry);
+            self.remove(entry);
+            return None;
         }
         if let Some(replaced) = entry.stored.as_ref().filter(|_| stored_parts != parts) {
             drop_parts(self.kv, &entry.head, replaced);
@@ -359,7 +368,7 @@ impl<'a> Keyspace<'a> {
             self.notify_for(&entry, event::NEW);
             self.kv.set_usage(&entry.head, self.now_ms, Usage::New);
         }
-        self.kv.put(entry.head, encoded);
+        Some(entry.head)
     }
 
     /// Emits a `new` event if the entry's key exists, for commands that Redis implements by deleting the key

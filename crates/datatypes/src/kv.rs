@@ -64,6 +64,11 @@ pub trait KvMut: Kv {
     /// Stores `value` under `key`.
     fn put(&mut self, key: Bytes, value: Bytes);
 
+    /// Stores a value that was made by editing the one under `key`. A replicated store then logs only the difference.
+    fn amend(&mut self, key: Bytes, value: Bytes) {
+        self.put(key, value);
+    }
+
     /// Deletes `key`. Deleting a missing key is not an error.
     fn delete(&mut self, key: Bytes);
 

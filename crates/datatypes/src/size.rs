@@ -9,6 +9,8 @@ use crate::record::{Record, Type};
 
 /// The assumed overhead of each key: first in the node's memory, later in the store's indexes and filters.
 const KEY_OVERHEAD_BYTES: usize = 48;
+/// The bytes that the pages of a sorted set take for a member, in addition to two copies of its name.
+const MEMBER_OVERHEAD_BYTES: u64 = 29;
 
 /// Returns the bytes with which a head record or part counts towards `maxmemory`.
 #[inline]
@@ -35,6 +37,14 @@ pub fn stored_bytes(
     let parts = match record.kind {
         Type::String | Type::Json | Type::Bloom => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
+        Type::SortedSet if large.pages().is_some() => {
+            let (mut seen, mut bytes) = (0, 0);
+            large.scan(kv, 0, &mut |_, member, _| {
+                (seen, bytes) = (seen + 1, bytes + MEMBER_OVERHEAD_BYTES + 2 * member.len() as u64);
+                if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            (bytes / seen.max(1)).saturating_mul(large.len())
+        }
         // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {
             let index = [&range.from[..], &OTHER_PARTS].concat();

@@ -136,7 +136,9 @@ impl<'kv> Keyspace<'kv> {
                 return self.put(entry, &chunks.record(expiry_ms));
             }
         }
-        self.put_encoded(entry, encode_string(value, form, expiry_ms), expiry_ms.into(), None);
+        if let Some(head) = self.prepare_put(entry, expiry_ms.into(), None) {
+            self.kv.put(head, encode_string(value, form, expiry_ms));
+        }
     }
 
     /// Opens the string at the entry's key for editing, or an empty one if the key is missing. The caller must

@@ -14,29 +14,30 @@ pub fn put(out: &mut impl BufMut, mut number: u64) {
 
 /// Decodes a variable-length integer from the front of `rest` and advances `rest`. Returns `None` if the
 /// integer is truncated or overflows 64 bits.
-#[inline]
+#[inline(always)]
 pub fn take(rest: &mut &[u8]) -> Option<u64> {
-    // Fast path: nearly all numbers fit in one byte, and this runs for every argument and element.
-    let (&byte, tail) = rest.split_first()?;
-    if byte < 0x80 {
-        *rest = tail;
-        return Some(byte.into());
-    }
-    take_long(rest)
+    // Fast path: nearly all numbers fit in two bytes, and this runs for every argument and element.
+    let number;
+    (number, *rest) = match **rest {
+        [byte @ ..0x80, ref tail @ ..] => (byte.into(), tail),
+        [low, high @ ..0x80, ref tail @ ..] => (u64::from(low & 0x7F) | u64::from(high) << 7, tail),
+        _ => take_long(rest)?,
+    };
+    Some(number)
 }
 
-fn take_long(rest: &mut &[u8]) -> Option<u64> {
+fn take_long(mut rest: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0u64;
     for shift in (0..u64::BITS).step_by(7) {
         let (&byte, tail) = rest.split_first()?;
-        *rest = tail;
+        rest = tail;
         let low = u64::from(byte & 0x7F);
         if low << shift >> shift != low {
             return None;
         }
         number |= low << shift;
         if byte & 0x80 == 0 {
-            return Some(number);
+            return Some((number, rest));
         }
     }
     None

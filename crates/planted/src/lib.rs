@@ -10,6 +10,8 @@ pub enum Bug {
     StaleRead,
     /// Executes a resent batch a second time.
     LostSession,
+    /// Answers a resent batch that changes nothing without logging it, so that its first attempt can still take effect.
+    UnloggedRetry,
     /// Sends replies before their log entry is committed.
     EarlyReply,
     /// Reports log writes as durable without syncing them.

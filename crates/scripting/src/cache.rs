@@ -7,7 +7,6 @@ use mlua::Function;
 use crate::flags::ScriptFlags;
 
 /// A compiled script with the flags that it declares.
-#[derive(Clone)]
 pub struct Script {
     pub function: Function,
     /// The flags of the script's shebang line; `None` without one, in which case Redis's legacy rules apply.
@@ -30,11 +29,11 @@ impl Cache {
         Self { entries: HashMap::new(), scripts_max: scripts_max.max(1), uses: 0 }
     }
 
-    pub fn get(&mut self, digest: &str) -> Option<Script> {
+    pub fn get(&mut self, digest: &str) -> Option<&Script> {
         self.uses += 1;
         let entry = self.entries.get_mut(digest)?;
         entry.used_at = self.uses;
-        Some(entry.script.clone())
+        Some(&entry.script)
     }
 
     pub fn contains(&self, digest: &str) -> bool {

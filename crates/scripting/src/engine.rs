@@ -4,14 +4,13 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use datatypes::number::parse_i64;
-use mlua::{Function, MultiValue, Value};
+use mlua::{Function, Value};
 use resp::Reply;
 
-use crate::api::CallSettings;
 use crate::cache::{Cache, Script};
 use crate::error::{ScriptError, Stopped, flatten};
 use crate::flags::ScriptFlags;
-use crate::host::{Call, Host, LogLevel};
+use crate::host::{Call, CallSettings, Host, LogLevel};
 use crate::interrupt::Supervisor;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
@@ -167,15 +166,8 @@ impl Engine {
         let script = self.cache.get(&digest).ok_or(ScriptError::NoScript)?;
         let settings = settings(script.flags, request)?;
         self.scripts.start(request.seed, Rc::clone(&request.supervisor), self.limits.steps_max);
-        self.scripts.set_arguments(request.keys, request.args)?;
-        let call = MultiValue::from_vec(vec![Value::Function(script.function)]);
-        match self.scripts.begin(settings, call) {
-            Ok(coroutine) => Ok(Run { coroutine, vm_kind: VmKind::Scripts, name: digest }),
-            Err(error) => {
-                self.scripts.clear_arguments()?;
-                Err(error.into())
-            }
-        }
+        let coroutine = self.scripts.begin(settings, &script.function, request.keys, request.args)?;
+        Ok(Run { coroutine, vm_kind: VmKind::Scripts, name: digest })
     }
 
     /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended
@@ -189,10 +181,9 @@ impl Engine {
     }
 
     fn resume_script(&mut self, run: &mut Run, host: &mut dyn Host) -> Result<Option<Reply>, ScriptError> {
-        let ran = self.scripts.resume(&mut run.coroutine, host).transpose();
+        let ran = self.scripts.resume(&mut run.coroutine, host, self.limits.reply_bytes_max).transpose();
         let Some(ran) = ran else { return Ok(None) };
-        self.scripts.clear_arguments()?;
-        let reply = reply(&self.scripts, host, ran?, &run.name, self.limits.reply_bytes_max);
+        let reply = reply(&self.scripts, host, ran, &run.name);
         self.reclaim_script_memory();
         reply.map(Some)
     }
@@ -200,8 +191,8 @@ impl Engine {
     fn resume_function(&mut self, run: &mut Run, host: &mut dyn Host) -> Result<Option<Reply>, ScriptError> {
         let bytes_max = self.limits.reply_bytes_max;
         let vm = self.function_vm()?;
-        let Some(ran) = vm.resume(&mut run.coroutine, host)? else { return Ok(None) };
-        let reply = reply(vm, host, ran, &run.name, bytes_max);
+        let Some(ran) = vm.resume(&mut run.coroutine, host, bytes_max).transpose() else { return Ok(None) };
+        let reply = reply(vm, host, ran, &run.name);
         self.reclaim_function_memory();
         reply.map(Some)
     }
@@ -249,11 +240,10 @@ impl Engine {
         let code = compiled.map_err(|CompileError(message)| LibraryError::Compile(message))?;
         vm.start(0, supervisor, steps_max);
         let (ran, registered) = vm.register(&mut NoHost, code)?;
-        let (stopped, result) = vm.finish(0, ran.map(|_| Value::Nil));
-        if stopped.is_some() {
+        if vm.finish().is_some() {
             return Err(LibraryError::Register(b"ERR FUNCTION LOAD timeout".to_vec()));
         }
-        if let Err(failure) = result {
+        if let Err(failure) = ran {
             return Err(LibraryError::Register(failure_text(&failure)));
         }
         if registered.is_empty() {
@@ -304,9 +294,7 @@ impl Engine {
         let steps_max = self.limits.steps_max;
         let vm = self.function_vm()?;
         vm.start(request.seed, Rc::clone(&request.supervisor), steps_max);
-        let (keys, args) = (vm.strings(request.keys)?, vm.strings(request.args)?);
-        let call = vec![Value::Function(function), Value::Table(keys), Value::Table(args)];
-        let coroutine = vm.begin(settings, MultiValue::from_vec(call))?;
+        let coroutine = vm.begin(settings, &function, request.keys, request.args)?;
         let name = String::from_utf8_lossy(name).into_owned();
         Ok(Run { coroutine, vm_kind: VmKind::Functions, name })
     }
@@ -370,14 +358,8 @@ fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSet
 }
 
 /// Ends a run and returns its reply, or the error for which its effects must be rolled back.
-fn reply(
-    vm: &Vm,
-    host: &dyn Host,
-    ran: RunResult,
-    name: &str,
-    bytes_max: usize,
-) -> Result<Reply, ScriptError> {
-    let (stopped, result) = vm.finish(bytes_max, ran);
+fn reply(vm: &Vm, host: &dyn Host, ran: mlua::Result<RunResult>, name: &str) -> Result<Reply, ScriptError> {
+    let (stopped, result) = (vm.finish(), ran?);
     let place = result.as_ref().err().and_then(place);
     if let Some(why) = stopped {
         return Err(ScriptError::Stopped(Stopped { why, name: name.to_owned(), place }));

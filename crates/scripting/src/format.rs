@@ -8,6 +8,9 @@ pub fn general(value: f64, precision: usize) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
+    if value != 0.0 && value.trunc() == value && value.abs() < 10f64.powi(precision.min(15) as i32) {
+        return (value as i64).to_string();
+    }
     let scientific = format!("{value:.*e}", precision - 1);
     let (mantissa, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
@@ -34,12 +37,11 @@ pub fn lua_number(value: f64) -> String {
 
 /// Formats a Lua number as a command argument. Integers keep all their digits.
 pub fn argument(value: f64) -> Vec<u8> {
-    let mut text = Vec::new();
     if value.trunc() == value && value.abs() <= i64::MAX as f64 / 2.0 {
-        text.extend_from_slice((value as i64).to_string().as_bytes());
-    } else {
-        resp::number::put_double(&mut text, value);
+        return (value as i64).to_string().into_bytes();
     }
+    let mut text = Vec::new();
+    resp::number::put_double(&mut text, value);
     text
 }
 

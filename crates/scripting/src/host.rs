@@ -43,6 +43,15 @@ pub trait Rights {
     }
 }
 
+/// The restrictions that apply to all commands of one script run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallSettings {
+    pub read_only: bool,
+    pub cross_slot: bool,
+    /// True if `maxmemory` refuses the script's first write.
+    pub is_out_of_memory: bool,
+}
+
 /// The options under which one command of a script is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {

@@ -141,6 +141,11 @@ impl Interrupter {
         }
     }
 
+    /// Notes a call of a command, after at most four of which the caller is polled.
+    pub fn charge_call(&self) {
+        self.steps.set(self.steps.get() | (STEPS_PER_POLL / 4 - 1));
+    }
+
     /// Counts one step of Lua code, and returns true if the script should be suspended here. If `can_suspend`
     /// refuses, the next step tries again.
     pub fn on_interrupt(&self, can_suspend: impl FnOnce() -> bool) -> Result<bool, StopReason> {

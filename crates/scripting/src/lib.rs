@@ -6,6 +6,7 @@
 //! libraries     the set of loaded libraries, for FUNCTION DUMP and LIST
 //! host          the interface by which a script calls commands; table_host implements it on a store
 //! vm            one sandboxed Lua VM: read-only globals, limits, time slices
+//! stack         Luau's C API, behind a safe interface
 //! prelude.luau  Lua glue between scripts and the native functions
 //! api/          the libraries that scripts can call: redis, cjson, cmsgpack, struct, bit, math.random
 //! to_lua, to_reply, dialect   convert between replies and Lua values, and Luau's messages to Lua 5.1's
@@ -35,6 +36,7 @@ mod library;
 mod library_error;
 mod random;
 mod shebang;
+mod stack;
 mod table_host;
 mod to_lua;
 mod to_reply;
@@ -56,5 +58,6 @@ pub use vm::Limits;
 /// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.
 pub fn sha1_hex(text: &[u8]) -> String {
     use sha1::Digest;
-    format!("{:x}", sha1::Sha1::digest(text))
+    let digits = sha1::Sha1::digest(text).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }

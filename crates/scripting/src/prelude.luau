@@ -6,7 +6,7 @@
 -- A native function returns `failure, results...` and never raises. `settle` raises the failure with the
 -- caller's source position, as luaL_error does.
 
-local bridge, lib, api = ...
+local bridge, lib = ...
 
 local error, type, select, rawget, pairs = error, type, select, rawget, pairs
 local tostring, tonumber, xpcall, pcall = tostring, tonumber, xpcall, pcall
@@ -17,7 +17,6 @@ local running, isyieldable = coroutine.running, coroutine.isyieldable
 local translate = bridge.explain
 local compile = bridge.compile
 
-local HOST_CALL, HOST_PCALL, HOST_ACL, HOST_LOG = 1, 2, 3, 4
 local HERE = "prelude"
 -- The maximum number of results of a C function in Lua 5.1, and the slightly higher limit on the arguments of
 -- a native call. Rust holds a reference for each value, so they must be bounded.
@@ -66,6 +65,11 @@ local function guard_all(natives)
 			natives[name] = guard(native)
 		end
 	end
+	-- These functions raise their own errors.
+	for name, native in pairs(natives.direct or {}) do
+		natives[name] = native
+	end
+	natives.direct = nil
 	return natives
 end
 
@@ -78,17 +82,15 @@ local function in_servers_name(failure, ...)
 end
 
 -- The functions of `server` that differ from those of `redis`, because their errors name them.
-local server = {}
+local server = lib.server
 for name, native in pairs({
 	register_function = lib.loading.register_function,
 	set_repl = lib.redis.set_repl,
 	setresp = lib.redis.setresp,
-	acl_check_cmd = function(...) return bridge.dispatch(HOST_ACL, ...) end,
-	log = function(...) return bridge.dispatch(HOST_LOG, ...) end,
 }) do
-	server[name] = guard(function(...)
+	server[name] = function(...)
 		return in_servers_name(native(...))
-	end)
+	end
 end
 
 for _, natives in pairs(lib) do
@@ -109,23 +111,6 @@ lib.math.log = function(...)
 	end
 	return log(...)
 end
-
--- The functions of `redis` that call the server: call, pcall, acl_check_cmd and log.
-
--- This repeats `guard`, because every Lua call on the way to a command costs a call of the interrupt handler.
-local function host(wanted)
-	return function(...)
-		if select("#", ...) > ARGUMENTS_MAX then
-			error("stack overflow (too many arguments)", 2)
-		end
-		return settle(bridge.dispatch(wanted, ...))
-	end
-end
-
-api.call = host(HOST_CALL)
-api.pcall = host(HOST_PCALL)
-api.acl_check_cmd = host(HOST_ACL)
-api.log = host(HOST_LOG)
 
 -- Replacements for the Luau functions that differ from Lua 5.1's.
 

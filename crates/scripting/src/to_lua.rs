@@ -3,114 +3,108 @@
 //! In RESP2, null becomes `false`, and there are no maps, sets, doubles or booleans. In RESP3, null becomes
 //! `nil`, and maps, sets and doubles become tables with one field that names their type.
 
-use mlua::{Lua, Result, Table, Value};
+use std::ffi::CStr;
+
 use resp::{Aggregate, Protocol, Reply};
 
-/// Converts a reply to the Lua value that `redis.call` returns.
-pub fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
+use crate::stack::{Item, Stack};
+
+/// Pushes the Lua value that `redis.call` returns for a reply.
+pub fn push(stack: &mut Stack<'_>, reply: &Reply, protocol: Protocol) {
     let resp3 = protocol == Protocol::Resp3;
-    let inner = |item| value(lua, item, protocol);
+    let inner = |stack: &mut Stack<'_>, item: &Reply| push(stack, item, protocol);
+    let shown = |kind| if resp3 { kind } else { Aggregate::Array };
     match reply {
-        Reply::Int(number) => Ok(Value::Number(*number as f64)),
-        Reply::Bulk(text) => string(lua, text),
-        Reply::Simple(text) => tagged(lua, "ok", string(lua, text.as_bytes())?),
-        Reply::Status(text) => tagged(lua, "ok", string(lua, text)?),
-        Reply::Error(text) => Ok(Value::Table(reply_error(lua, text)?)),
-        Reply::Null | Reply::NullArray => Ok(if resp3 { Value::Nil } else { Value::Boolean(false) }),
-        Reply::Set(items) if resp3 => set(lua, items.len(), items.iter().map(inner)),
-        Reply::Array(items) | Reply::Push(items) | Reply::Set(items) => {
-            array(lua, items.len(), items.iter().map(inner))
+        Reply::Int(number) => stack.push_number(*number as f64),
+        Reply::Simple(text) => tagged(stack, c"ok", |stack| stack.push_text(text.as_bytes())),
+        Reply::Status(text) => tagged(stack, c"ok", |stack| stack.push_text(text)),
+        Reply::Error(text) => reply_error(stack, text),
+        Reply::Null | Reply::NullArray if resp3 => stack.push_nil(),
+        Reply::Null | Reply::NullArray => stack.push_boolean(false),
+        Reply::Array(items) | Reply::Push(items) => {
+            aggregate(stack, Aggregate::Array, items.len(), items.iter(), inner)
         }
+        Reply::Set(items) => aggregate(stack, shown(Aggregate::Set), items.len(), items.iter(), inner),
         Reply::Map(pairs) => {
-            let (len, items) = (pairs.len() * 2, pairs.iter().flat_map(|(key, item)| [key, item]).map(inner));
-            if resp3 { map(lua, len, items) } else { array(lua, len, items) }
+            let items = pairs.iter().flat_map(|(key, item)| [key, item]);
+            aggregate(stack, shown(Aggregate::Map), 2 * pairs.len(), items, inner);
         }
-        Reply::Bulks(aggregate, bulks) => {
-            let (len, items) = (bulks.len(), bulks.iter().map(|text| string(lua, text)));
-            match aggregate {
-                Aggregate::Set if resp3 => set(lua, len, items),
-                Aggregate::Map if resp3 => map(lua, len, items),
-                _ => array(lua, len, items),
-            }
+        Reply::Bulks(kind, bulks) => {
+            aggregate(stack, shown(*kind), bulks.len(), bulks.iter(), |stack, text| stack.push_text(text))
         }
-        Reply::Double(number) if resp3 => tagged(lua, "double", Value::Number(*number)),
+        Reply::Double(number) if resp3 => tagged(stack, c"double", |stack| stack.push_number(*number)),
         Reply::Double(number) => {
             let mut text = Vec::new();
             resp::number::put_double(&mut text, *number);
-            string(lua, &text)
+            stack.push_text(&text);
         }
-        Reply::Bool(yes) if resp3 => Ok(Value::Boolean(*yes)),
-        Reply::Bool(yes) => Ok(Value::Number(f64::from(u8::from(*yes)))),
-        Reply::BigNumber(digits) if resp3 => tagged(lua, "big_number", string(lua, digits)?),
-        Reply::BigNumber(digits) => string(lua, digits),
-        Reply::Verbatim(format, text) if resp3 => verbatim(lua, format, text),
-        Reply::Verbatim(_, text) => string(lua, text),
+        Reply::Bool(yes) if resp3 => stack.push_boolean(*yes),
+        Reply::Bool(yes) => stack.push_number(u8::from(*yes).into()),
+        Reply::BigNumber(digits) if resp3 => tagged(stack, c"big_number", |stack| stack.push_text(digits)),
+        Reply::Verbatim(format, text) if resp3 => tagged(stack, c"verbatim_string", |stack| {
+            tagged(stack, c"string", |stack| stack.push_text(text));
+            stack.push_text(format);
+            stack.set_field(c"format");
+        }),
+        Reply::Bulk(text) | Reply::BigNumber(text) | Reply::Verbatim(_, text) => stack.push_text(text),
         Reply::Raw(bytes) => match resp::parse(bytes, protocol) {
-            Ok(Some((reply, _))) => value(lua, &reply, protocol),
-            _ => Ok(Value::Nil),
+            Ok(Some((reply, _))) => push(stack, &reply, protocol),
+            _ => stack.push_nil(),
         },
     }
 }
 
-/// Builds the Lua table `{err = text}` for an error; `text` begins with the error code.
-pub fn error(lua: &Lua, text: &[u8]) -> Result<Table> {
-    let table = lua.create_table()?;
-    table.raw_set("err", lua.create_string(text)?)?;
-    Ok(table)
+/// Pushes an array of strings.
+pub fn strings(stack: &mut Stack<'_>, texts: &[&[u8]]) {
+    aggregate(stack, Aggregate::Array, texts.len(), texts.iter(), |stack, text| stack.push_text(text));
 }
 
-/// Builds the error table for a command's error reply, marked so that the error statistics do not count it
-/// twice.
-pub fn reply_error(lua: &Lua, text: &[u8]) -> Result<Table> {
-    let table = error(lua, text)?;
-    table.raw_set("ignore_error_stats_update", true)?;
-    Ok(table)
+/// Pushes the table `{err = text}` for an error; `text` begins with the error code.
+pub fn error(stack: &mut Stack<'_>, text: &[u8]) {
+    tagged(stack, c"err", |stack| stack.push_text(text));
 }
 
-fn string(lua: &Lua, text: &[u8]) -> Result<Value> {
-    lua.create_string(text).map(Value::String)
+/// Pushes the error table for a command's error reply, marked so that the error statistics do not count it twice.
+pub fn reply_error(stack: &mut Stack<'_>, text: &[u8]) {
+    error(stack, text);
+    stack.push_boolean(true);
+    stack.set_field(c"ignore_error_stats_update");
 }
 
-fn tagged(lua: &Lua, tag: &str, inner: Value) -> Result<Value> {
-    let table = lua.create_table()?;
-    table.raw_set(tag, inner)?;
-    Ok(Value::Table(table))
+fn tagged(stack: &mut Stack<'_>, tag: &CStr, push: impl FnOnce(&mut Stack<'_>)) {
+    stack.push_table(0, 1);
+    push(stack);
+    stack.set_field(tag);
 }
 
-fn array(lua: &Lua, len: usize, items: impl Iterator<Item = Result<Value>>) -> Result<Value> {
-    let table = lua.create_table_with_capacity(len, 0)?;
-    for (at, item) in items.enumerate() {
-        table.raw_set(at + 1, item?)?;
-    }
-    Ok(Value::Table(table))
-}
-
-/// Builds the Lua form of a RESP3 map from alternating keys and values.
-fn map(lua: &Lua, len: usize, mut items: impl Iterator<Item = Result<Value>>) -> Result<Value> {
-    let table = lua.create_table_with_capacity(0, len / 2)?;
-    while let (Some(key), Some(item)) = (items.next(), items.next()) {
-        let (key, item) = (key?, item?);
-        if !matches!(key, Value::Nil) {
-            table.raw_set(key, item)?;
+/// Pushes the Lua form of `len` items, which for a map are alternating keys and values.
+fn aggregate<T>(
+    stack: &mut Stack<'_>,
+    kind: Aggregate,
+    len: usize,
+    mut items: impl Iterator<Item = T>,
+    push: impl Fn(&mut Stack<'_>, T),
+) {
+    let (tag, is_map) = match kind {
+        Aggregate::Map => (c"map", true),
+        Aggregate::Set => (c"set", false),
+        _ => {
+            stack.push_table(len, 0);
+            return (1..).zip(items).for_each(|(index, item)| {
+                push(stack, item);
+                stack.set_element(index);
+            });
         }
-    }
-    tagged(lua, "map", Value::Table(table))
-}
-
-fn set(lua: &Lua, len: usize, items: impl Iterator<Item = Result<Value>>) -> Result<Value> {
-    let table = lua.create_table_with_capacity(0, len)?;
-    for member in items {
-        let member = member?;
-        if !matches!(member, Value::Nil) {
-            table.raw_set(member, true)?;
+    };
+    tagged(stack, tag, |stack| {
+        stack.push_table(0, if is_map { len / 2 } else { len });
+        while let Some(key) = items.next() {
+            push(stack, key);
+            match is_map.then(|| items.next()).flatten() {
+                Some(value) => push(stack, value),
+                None => stack.push_boolean(true),
+            }
+            if stack.get(stack.top() - 1) == Item::Nil { stack.pop(2) } else { stack.set_pair() }
         }
-    }
-    tagged(lua, "set", Value::Table(table))
-}
-
-fn verbatim(lua: &Lua, format: &[u8; 3], text: &[u8]) -> Result<Value> {
-    let table = lua.create_table()?;
-    table.raw_set("string", string(lua, text)?)?;
-    table.raw_set("format", string(lua, format)?)?;
-    tagged(lua, "verbatim_string", Value::Table(table))
+    });
 }

@@ -11,6 +11,7 @@ use resp::{Protocol, Reply};
 use crate::error::flatten;
 use crate::format::{lua_number, to_integer};
 use crate::interrupt::Interrupter;
+use crate::stack::{Item, Slot, Stack};
 
 /// The maximum nesting depth of tables in a script's reply.
 const DEPTH_MAX: usize = 255;
@@ -36,24 +37,23 @@ impl<'a> Builder<'a> {
         Self { interrupter, protocol, bytes_left: bytes_max, depth: 0 }
     }
 
-    /// Converts `value` to a reply, or to an error reply if it is too large.
-    pub fn build(mut self, value: &Value) -> Reply {
+    /// Converts the top value to a reply, or to an error reply if it is too large.
+    pub fn build(mut self, stack: &mut Stack<'_>) -> Reply {
         const TOO_LARGE: &str = "ERR the reply of the script is too large";
-        self.value(value).unwrap_or_else(|TooLarge| {
+        self.value(stack, stack.top()).unwrap_or_else(|TooLarge| {
             self.interrupter.note_refusal(TOO_LARGE);
             Reply::error(TOO_LARGE)
         })
     }
 
-    fn value(&mut self, value: &Value) -> Built {
+    fn value(&mut self, stack: &mut Stack<'_>, slot: Slot) -> Built {
         self.spend(ELEMENT_BYTES)?;
         self.interrupter.step().map_err(|_| TooLarge)?;
-        match value {
-            Value::String(text) => Ok(Reply::Bulk(self.text(&text.as_bytes())?)),
-            Value::Boolean(yes) => Ok(self.boolean(*yes)),
-            Value::Integer(number) => Ok(Reply::Int(*number)),
-            Value::Number(number) => Ok(Reply::Int(to_integer(*number))),
-            Value::Table(table) => self.nested(table),
+        match stack.get(slot) {
+            Item::Text(text) => Ok(Reply::Bulk(self.text(text)?)),
+            Item::Boolean(yes) => Ok(self.boolean(yes)),
+            Item::Number(number) => Ok(Reply::Int(to_integer(number))),
+            Item::Table => self.nested(stack, slot),
             _ => Ok(Reply::Null),
         }
     }
@@ -66,81 +66,77 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn nested(&mut self, table: &Table) -> Built {
+    fn nested(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
         if self.depth == DEPTH_MAX {
             return Ok(Reply::error("ERR reached lua stack limit"));
         }
         self.depth += 1;
-        let reply = self.table(table);
+        let top = stack.top();
+        let reply = self.table(stack, table);
+        stack.pop(stack.top() - top);
         self.depth -= 1;
         reply
     }
 
-    fn table(&mut self, table: &Table) -> Built {
-        if let Value::String(text) = field(table, "err") {
-            return Ok(Reply::Error(self.line(&text.as_bytes())?));
+    fn table(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
+        if let Item::Text(text) = stack.push_field(table, c"err") {
+            return Ok(Reply::Error(self.line(text)?));
         }
-        if let Value::String(text) = field(table, "ok") {
-            return Ok(Reply::Status(self.line(&text.as_bytes())?));
+        if let Item::Text(text) = stack.push_field(table, c"ok") {
+            return Ok(Reply::Status(self.line(text)?));
         }
-        if let Some(number) = number(&field(table, "double")) {
+        if let Item::Number(number) = stack.push_field(table, c"double") {
             return Ok(Reply::Double(number));
         }
-        if let Value::String(digits) = field(table, "big_number") {
-            return Ok(Reply::BigNumber(self.line(&digits.as_bytes())?));
+        if let Item::Text(digits) = stack.push_field(table, c"big_number") {
+            return Ok(Reply::BigNumber(self.line(digits)?));
         }
-        if let Value::Table(verbatim) = field(table, "verbatim_string")
-            && let Some(reply) = self.verbatim(&verbatim)?
+        if stack.push_field(table, c"verbatim_string") == Item::Table
+            && let Some(reply) = self.verbatim(stack, stack.top())?
         {
             return Ok(reply);
         }
-        if let Value::Table(map) = field(table, "map") {
-            return self.map(&map);
+        if stack.push_field(table, c"map") == Item::Table {
+            return self.map(stack, stack.top());
         }
-        if let Value::Table(set) = field(table, "set") {
-            return self.set(&set);
+        if stack.push_field(table, c"set") == Item::Table {
+            return self.set(stack, stack.top());
         }
-        self.array(table)
+        self.array(stack, table)
     }
 
-    fn verbatim(&mut self, table: &Table) -> Result<Option<Reply>, TooLarge> {
-        let (Value::String(format), Value::String(text)) = (field(table, "format"), field(table, "string"))
-        else {
-            return Ok(None);
-        };
+    fn verbatim(&mut self, stack: &mut Stack<'_>, table: Slot) -> Result<Option<Reply>, TooLarge> {
+        let Item::Text(format) = stack.push_field(table, c"format") else { return Ok(None) };
         let mut name = [b' '; 3];
-        for (to, from) in name.iter_mut().zip(format.as_bytes().iter()) {
-            *to = *from;
-        }
+        name.iter_mut().zip(format).for_each(|(to, from)| *to = *from);
         flatten(&mut name);
-        Ok(Some(Reply::Verbatim(name, self.text(&text.as_bytes())?)))
+        let Item::Text(text) = stack.push_field(table, c"string") else { return Ok(None) };
+        Ok(Some(Reply::Verbatim(name, self.text(text)?)))
     }
 
-    fn map(&mut self, table: &Table) -> Built {
-        let mut pairs = Vec::new();
-        for pair in table.pairs::<Value, Value>() {
-            let Ok((key, value)) = pair else { break };
-            pairs.push((self.value(&key)?, self.value(&value)?));
+    fn map(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
+        let (mut pairs, mut cursor) = (Vec::new(), 0);
+        while stack.push_next(table, &mut cursor) {
+            pairs.push((self.value(stack, stack.top() - 1)?, self.value(stack, stack.top())?));
+            stack.pop(2);
         }
         Ok(Reply::Map(pairs))
     }
 
-    fn set(&mut self, table: &Table) -> Built {
-        let mut members = Vec::new();
-        for pair in table.pairs::<Value, Value>() {
-            let Ok((member, _)) = pair else { break };
-            members.push(self.value(&member)?);
+    fn set(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
+        let (mut members, mut cursor) = (Vec::new(), 0);
+        while stack.push_next(table, &mut cursor) {
+            members.push(self.value(stack, stack.top() - 1)?);
+            stack.pop(2);
         }
         Ok(Reply::Set(members))
     }
 
-    fn array(&mut self, table: &Table) -> Built {
-        let mut items = Vec::new();
-        loop {
-            match table.raw_get::<Value>(items.len() + 1) {
-                Ok(Value::Nil) | Err(_) => break,
-                Ok(item) => items.push(self.value(&item)?),
-            }
+    fn array(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
+        let mut items = Vec::with_capacity(stack.length(table).min(64));
+        while stack.push_element(table, items.len() + 1) != Item::Nil {
+            items.push(self.value(stack, stack.top())?);
+            stack.pop(1);
         }
         Ok(Reply::Array(items))
     }

@@ -3,22 +3,19 @@
 //! The globals are those of Redis and Lua 5.1, and scripts cannot change them: every reachable table is
 //! read-only, including metatables. A VM runs one script at a time to completion, in time slices.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use mlua::{
-    ChunkMode, Compiler, Function, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Thread, ThreadStatus,
-    Value, VmState,
-};
+use mlua::{ChunkMode, Compiler, Function, Lua, LuaOptions, Result, StdLib, Table, Thread, Value};
 use resp::Reply;
 
 use crate::api::run_state::{Registered, RunState};
-use crate::api::{self, API_CONSTANTS, CallSettings, LOG_CONSTANTS};
-use crate::dialect;
+use crate::api::{self, API_CONSTANTS, LOG_CONSTANTS};
 use crate::error::StopReason;
-use crate::host::Host;
+use crate::host::{CallSettings, Host};
 use crate::interrupt::Supervisor;
-use crate::to_reply;
+use crate::stack::{self, Context, Item, Stack};
+use crate::{dialect, to_lua, to_reply};
 
 /// The resource limits of scripts.
 #[derive(Debug, Clone, Copy)]
@@ -106,8 +103,6 @@ const UNLIMITED_BYTES_MAX: usize = 16 << 10;
 pub struct Vm {
     lua: Lua,
     state: Rc<RunState>,
-    /// The table through which the prelude calls into Rust, including the current run's host.
-    bridge: Table,
     /// The prelude's `run` function, which calls a function and returns a success flag and its result.
     runner: Function,
     /// The environment table of compiled code. For scripts it is the globals table itself.
@@ -115,14 +110,6 @@ pub struct Vm {
     loading: Option<LibraryGlobals>,
     /// The Lua coroutine of the last completed run, kept for reuse.
     spare_thread: Cell<Option<Thread>>,
-    names: Names,
-}
-
-/// The table keys that every run sets, as Lua strings.
-struct Names {
-    keys: mlua::String,
-    argv: mlua::String,
-    dispatch: mlua::String,
 }
 
 /// The two sets of globals between which a function VM switches: one for loading libraries, one for calling
@@ -133,15 +120,14 @@ struct LibraryGlobals {
     load_globals: Table,
 }
 
-/// The result of a run: the returned Lua value, or an error table with `err` and the source position.
-pub type RunResult = std::result::Result<Value, Value>;
+/// The result of a run: the reply for its returned value, or an error table with `err` and the source position.
+pub type RunResult = std::result::Result<Reply, Value>;
 
 /// A run in progress, held as a Lua coroutine so that it can be suspended and resumed.
 pub struct Coroutine {
-    thread: Thread,
+    /// The coroutine; `None` after the run.
+    thread: Option<Thread>,
     settings: CallSettings,
-    /// The function and arguments for the coroutine's first resume; `None` after that.
-    call: Option<MultiValue>,
 }
 
 /// A compilation failure, with the compiler's message.
@@ -155,13 +141,7 @@ impl Vm {
         lua.set_compiler(compiler());
         let state = Rc::new(RunState::new());
         state.json.bytes_max.set(limits.memory_bytes);
-        let interrupter = Rc::clone(&state);
-        lua.set_interrupt(move |lua| match interrupter.interrupter.on_interrupt(|| is_in_script_code(lua)) {
-            Ok(false) => Ok(VmState::Continue),
-            // Luau ignores the yield where it cannot suspend, such as inside a metamethod.
-            Ok(true) => Ok(VmState::Yield),
-            Err(reason) => Err(mlua::Error::runtime(reason.text())),
-        });
+        stack::set_interrupt(&lua)?;
         Builder::new(&lua, &state)?.build(vm_kind)
     }
 
@@ -178,44 +158,21 @@ impl Vm {
         chunk.into_function().map_err(|error| CompileError(dialect::message(&error).into_bytes()))
     }
 
-    /// Sets the globals `KEYS` and `ARGV` for a script.
-    pub fn set_arguments(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<()> {
-        let set = || self.set_globals(Value::Table(self.strings(keys)?), Value::Table(self.strings(args)?));
-        let bytes: usize = keys.iter().chain(args).map(|word| word.len() + size_of::<Value>()).sum();
-        if bytes <= UNLIMITED_BYTES_MAX { self.without_limit(set) } else { set() }
-    }
-
     /// Removes the globals `KEYS` and `ARGV`. They must be unset while a script is compiled, or Luau would
     /// cache their values.
-    pub fn clear_arguments(&self) -> Result<()> {
-        self.without_limit(|| self.set_globals(Value::Nil, Value::Nil))
+    fn clear_arguments(&self, stack: &mut Stack<'_>) {
+        for name in [c"KEYS", c"ARGV"].into_iter().filter(|_| self.loading.is_none()) {
+            stack.push_nil();
+            stack.set_global(name);
+        }
     }
 
-    /// Lifts the memory limit for `work`, which allocates little and runs no Lua code. Under a limit, mlua makes a
-    /// protected call for each string and each write to a table, which costs more than a short script.
+    /// Lifts the memory limit for `work`, which allocates little and runs no Lua code.
     fn without_limit<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let limit = self.lua.set_memory_limit(0)?;
         let result = work();
         self.lua.set_memory_limit(limit)?;
         result
-    }
-
-    fn set_globals(&self, keys: Value, args: Value) -> Result<()> {
-        let globals = &self.environment;
-        globals.set_readonly(false);
-        let result =
-            globals.raw_set(&self.names.keys, keys).and_then(|()| globals.raw_set(&self.names.argv, args));
-        globals.set_readonly(true);
-        globals.set_safeenv(true);
-        result
-    }
-
-    pub fn strings(&self, texts: &[&[u8]]) -> Result<Table> {
-        let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
-        for (at, text) in texts.iter().enumerate() {
-            table.raw_set(at + 1, self.lua.create_string(text)?)?;
-        }
-        Ok(table)
     }
 
     /// Resets the per-run state, and starts counting steps for a new run.
@@ -224,67 +181,100 @@ impl Vm {
         self.state.interrupter.start(supervisor, steps_max);
     }
 
-    /// Creates the coroutine for a run. `call` holds the Lua function followed by its arguments.
-    pub fn begin(&self, settings: CallSettings, call: MultiValue) -> Result<Coroutine> {
-        let thread = match self.spare_thread.take() {
-            Some(thread) => {
-                thread.reset(self.runner.clone())?;
-                thread
-            }
-            None => self.lua.create_thread(self.runner.clone())?,
+    /// Creates the coroutine for a run. A script gets its keys and arguments as globals, and a function as parameters.
+    pub fn begin(
+        &self,
+        settings: CallSettings,
+        function: &Function,
+        keys: &[&[u8]],
+        args: &[&[u8]],
+    ) -> Result<Coroutine> {
+        let begin = || {
+            let thread =
+                self.spare_thread.take().map_or_else(|| self.lua.create_thread(self.runner.clone()), Ok)?;
+            stack::protected::<()>(&self.lua, (&thread, &self.runner, function), |stack| {
+                stack.push_copy(2);
+                stack.push_copy(3);
+                to_lua::strings(stack, keys);
+                to_lua::strings(stack, args);
+                if self.loading.is_none() {
+                    stack.set_global(c"ARGV");
+                    stack.set_global(c"KEYS");
+                }
+                stack.start(1, stack.top() - stack.args());
+            })?;
+            Ok(Coroutine { thread: Some(thread), settings })
         };
-        Ok(Coroutine { thread, settings, call: Some(call) })
+        let bytes: usize = keys.iter().chain(args).map(|word| word.len() + size_of::<Value>()).sum();
+        if bytes <= UNLIMITED_BYTES_MAX {
+            self.without_limit(begin)
+        } else {
+            begin().or_else(|error| self.abandon().and(Err(error)))
+        }
+    }
+
+    /// Cleans up after a run that an error of the VM has ended.
+    fn abandon(&self) -> Result<()> {
+        self.without_limit(|| stack::protected(&self.lua, (), |stack| self.clear_arguments(stack)))
     }
 
     /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended.
-    pub fn resume(&self, coroutine: &mut Coroutine, host: &mut dyn Host) -> Result<Option<RunResult>> {
-        self.state.interrupter.begin_slice();
-        let call = coroutine.call.take().unwrap_or_default();
-        let thread = &coroutine.thread;
-        let results = self.with_host(host, coroutine.settings, || thread.resume::<MultiValue>(call));
-        if results.is_ok() && thread.status() == ThreadStatus::Resumable {
-            return Ok(None);
+    pub fn resume(
+        &self,
+        coroutine: &mut Coroutine,
+        host: &mut dyn Host,
+        reply_bytes_max: usize,
+    ) -> Result<Option<RunResult>> {
+        let interrupter = &self.state.interrupter;
+        interrupter.begin_slice();
+        let thread = coroutine.thread.take().ok_or(mlua::Error::CoroutineUnresumable)?;
+        let (mut has_ended, mut reply) = (false, None);
+        let run = |stack: &mut Stack<'_>| {
+            has_ended = stack.resume(1);
+            if has_ended {
+                self.clear_arguments(stack);
+            }
+            if stack.get(2) == Item::Boolean(true) {
+                reply = Some(
+                    to_reply::Builder::new(interrupter, self.state.protocol.get(), reply_bytes_max)
+                        .build(stack),
+                );
+                stack.pop(2);
+            }
+        };
+        match self.with_host(host, coroutine.settings, || stack::protected(&self.lua, &thread, run)) {
+            Ok(_) if !has_ended => {
+                coroutine.thread = Some(thread);
+                Ok(None)
+            }
+            Ok(results) => {
+                self.spare_thread.set(Some(thread));
+                reply.map_or_else(|| self.ran(Ok(results)), |reply| Ok(Ok(reply))).map(Some)
+            }
+            failed => self.abandon().and(self.ran(failed)).map(Some),
         }
-        if results.is_ok() {
-            self.spare_thread.set(Some(thread.clone()));
-        }
-        self.ran(results).map(Some)
     }
 
     /// Runs `work` with `host` installed as the target of `redis.call` and the other host functions.
-    fn with_host(
-        &self,
-        host: &mut dyn Host,
-        settings: CallSettings,
-        work: impl FnOnce() -> Result<MultiValue>,
-    ) -> Result<MultiValue> {
-        let state = &self.state;
-        self.lua.scope(|scope| {
-            let dispatch = |lua: &Lua, args: MultiValue| {
-                let args = args.into_vec();
-                api::settle(lua, api::dispatch(lua, state, host, settings, &args))
-            };
-            self.without_limit(|| {
-                self.bridge.raw_set(&self.names.dispatch, scope.create_function_mut(dispatch)?)
-            })?;
-            work()
-        })
+    fn with_host<T>(&self, host: &mut dyn Host, settings: CallSettings, work: impl FnOnce() -> T) -> T {
+        stack::with_context(
+            &Context { interrupter: &self.state.interrupter, host: RefCell::new(host), settings },
+            work,
+        )
     }
 
-    fn ran(&self, results: Result<MultiValue>) -> Result<RunResult> {
-        let results = match results {
+    /// Interprets the results of the prelude's `run`, leaving out a returned value.
+    fn ran(&self, results: Result<(bool, Value)>) -> Result<RunResult> {
+        let (done, value) = match results {
             // The run was stopped inside the prelude, outside any error handler.
-            Err(_) if self.state.interrupter.is_stopped() => MultiValue::new(),
+            Err(_) if self.state.interrupter.is_stopped() => (false, Value::Nil),
             results => results?,
         };
-        let mut results = results.into_iter();
-        let done = matches!(results.next(), Some(Value::Boolean(true)));
-        let value = results.next().unwrap_or(Value::Nil);
         if !done && !value.is_table() {
             // The prelude's error handler returns a table, unless it has run out of memory or stack itself.
             self.state.interrupter.note_refusal(format!("ERR {}", dialect::NO_MEMORY));
         }
-        Ok(if done { Ok(value) } else { Err(value) })
+        Ok(if done { Ok(Reply::Null) } else { Err(value) })
     }
 
     /// Runs a library's code, and returns its result with the functions that it registered.
@@ -311,18 +301,9 @@ impl Vm {
         result
     }
 
-    /// Ends a run and converts its value to a reply. Also returns the reason if the run was stopped, even
-    /// during the conversion.
-    pub fn finish(
-        &self,
-        bytes_max: usize,
-        ran: RunResult,
-    ) -> (Option<StopReason>, std::result::Result<Reply, Value>) {
-        let protocol = self.state.protocol.get();
-        let build =
-            |value: Value| to_reply::Builder::new(&self.state.interrupter, protocol, bytes_max).build(&value);
-        let reply = ran.map(build);
-        (self.state.interrupter.end(), reply)
+    /// Ends a run. Returns the reason if it was stopped, even while its reply was built.
+    pub fn finish(&self) -> Option<StopReason> {
+        self.state.interrupter.end()
     }
 
     /// Takes the error text of the last run's first refusal.
@@ -338,13 +319,6 @@ impl Vm {
         // This can fail only for lack of memory, which the next allocation reports anyway.
         let _ = self.lua.gc_collect();
     }
-}
-
-/// Returns true if the VM is executing the script's own code. A run must not be suspended in the prelude,
-/// which may be about to call the current slice's host.
-fn is_in_script_code(lua: &Lua) -> bool {
-    let is_prelude = |debug: &mlua::Debug<'_>| debug.source().short_src.as_deref() == Some("prelude");
-    lua.inspect_stack(0, is_prelude).is_some_and(|is_prelude| !is_prelude)
 }
 
 fn compiler() -> Compiler {
@@ -386,7 +360,7 @@ impl<'a> Builder<'a> {
         // environment.
         bridge.raw_set("compile", compile_function(lua, state, None)?)?;
         let prelude = lua.load(PRELUDE).set_name("=prelude").into_function()?;
-        let prelude = prelude.call((&bridge, &libraries, &api))?;
+        let prelude = prelude.call((&bridge, &libraries))?;
         Ok(Self { lua, state, bridge, libraries, api, prelude })
     }
 
@@ -407,15 +381,9 @@ impl<'a> Builder<'a> {
             runner: self.prelude.raw_get("run")?,
             lua: self.lua.clone(),
             state: Rc::clone(self.state),
-            bridge: self.bridge,
             environment,
             loading,
             spare_thread: Cell::default(),
-            names: Names {
-                keys: self.lua.create_string("KEYS")?,
-                argv: self.lua.create_string("ARGV")?,
-                dispatch: self.lua.create_string("dispatch")?,
-            },
         })
     }
 

@@ -6,4 +6,5 @@ mod limits;
 mod memory;
 mod restore;
 mod slices;
+mod stack;
 mod table_host;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -62,6 +62,14 @@ pub enum Feature {
     Parameters,
     /// The cluster state says where leaders should be.
     LeaderPlaces,
+    /// A small collection may have long elements.
+    LongElements,
+    /// Large sorted sets are stored in pages.
+    SortedPages,
+    /// A large JSON array may begin after its first stored position.
+    ArrayOffsets,
+    /// A write batch that changes nothing may be answered without a log entry.
+    UnloggedBatches,
 }
 
 impl Feature {
@@ -81,13 +89,16 @@ impl Feature {
             | Self::DiskFull
             | Self::Configurations => 8,
             Self::Parameters | Self::LeaderPlaces => 9,
+            Self::LongElements | Self::SortedPages | Self::ArrayOffsets | Self::UnloggedBatches => 10,
         })
     }
 }
 
 /// The version that introduced each format, by the format's number.
-const INTRODUCED_BY: [&str; FORMAT as usize + 1] =
-    [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0", "0.9.0"];
+const INTRODUCED_BY: [&str; FORMAT as usize + 1] = [
+    UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0", "0.9.0",
+    "0.10.0",
+];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
 const UNNUMBERED: &str = "0.1.0";

@@ -295,6 +295,7 @@ impl LoneCommand {
             session: self.session,
             seq: self.seq,
             commands,
+            is_only_attempt: self.delivery != Delivery::InDoubt,
             in_doubt_ms: if self.delivery == Delivery::InDoubt {
                 self.unserved_at.elapsed().as_millis() as u64
             } else {

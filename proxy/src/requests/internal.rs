@@ -112,16 +112,21 @@ pub fn send_request(
     request: &Request,
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
-    let Request { caller, target, spec, args, writes, announced, slots } = request;
     let (to, reply) = oneshot_target();
+    submit_request(backend, request, flags, Sink { to, token: 0, origin: request.caller.origin });
+    await_reply(reply)
+}
+
+/// Sends a command like [`send_request`], and its reply to `sink`.
+pub fn submit_request(backend: &dyn Submit, request: &Request, flags: Flags, sink: Sink) {
+    let Request { caller, target, spec, args, writes, announced, slots } = request;
     let args = borrow_args(args);
     let mut command = caller.outgoing(*target, spec, &args);
     command.flags |= wire::flags_in(backend.format(), flags);
     command.write = *writes;
     command.announced = *announced;
     command.slots = slots.as_ref();
-    backend.submit(command, Sink { to, token: 0, origin: caller.origin });
-    await_reply(reply)
+    backend.submit(command, sink);
 }
 
 /// Sends a command like [`send_request`], for a caller that handles outcomes other than a reply.

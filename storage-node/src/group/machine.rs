@@ -189,10 +189,26 @@ impl StateMachine {
         let job = self.shared.state.lock().start_flush();
         let running = job.clone();
         self.record_write(self.blocking.run(move || running.run()).await?)?;
-        let mut state = self.shared.state.lock();
-        state.finish_flush();
-        self.shared.status.publish(&state);
-        Ok(job.applied.clone())
+        {
+            let mut state = self.shared.state.lock();
+            state.finish_flush();
+            self.shared.status.publish(&state);
+        }
+        // Freeing the layer takes milliseconds.
+        self.blocking.run(move || job.applied.clone()).await
+    }
+
+    /// Reads the values that an entry patches on other threads, so that applying it does not wait for the disk.
+    async fn fetch_patched(&self, entry: &Bytes) {
+        let Some(fetcher) = &self.shared.node.fetcher else { return };
+        let misses = self.shared.state.lock().misses(entry);
+        if misses.is_empty() {
+            return;
+        }
+        let (db, done) = (self.shared.state.lock().db().clone(), Arc::new(tokio::sync::Notify::new()));
+        if let Some(_fetch) = fetcher.start(&db, misses, done.clone()) {
+            done.notified().await;
+        }
     }
 
     /// Applies an entry. Returns true if it begins a check.
@@ -453,16 +469,11 @@ impl FlushPermit {
     /// Freezes the state at once and returns its applied record. The state is flushed only after the returned
     /// channel is used or dropped; using it also asks for a copy.
     pub fn freeze(self) -> (Applied, oneshot::Sender<FreezeResult>) {
-        let mut state = self.machine.shared.state.lock();
-        // Freeing the previous layer takes milliseconds, and writes are waiting now.
-        let previous = state.flushed_layer();
-        let applied = state.start_flush().applied.clone();
-        drop(state);
+        let applied = self.machine.shared.state.lock().start_flush().applied.clone();
         let (keep, kept) = oneshot::channel::<FreezeResult>();
         tokio::spawn(async move {
             let (permit, result) = (self, kept.await);
             let machine = &permit.machine;
-            let _ = machine.blocking.run(move || drop(previous)).await;
             match (machine.flush_layer().await, result) {
                 (Ok(_), Ok(result)) => drop(result.send(machine.copy_database().await)),
                 (Err(error), Ok(result)) => drop(result.send(Err(error))),
@@ -510,6 +521,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (place, mut is_finished) = (&self.shared.place, false);
         while let Some(item) = entries.next().await {
             let item = item?;
+            // A leader has read the values of its own entries.
+            if let (EntryPayload::Normal(payload), None) = (&item.0.payload, &item.1) {
+                self.fetch_patched(&payload.0).await;
+            }
             is_finished = place.worker() > 0;
             let begins_check = if is_finished {
                 let machine = self.clone();
@@ -548,6 +563,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Err(io::Error::other("the snapshot's data does not match its announced log id"));
         }
         *self.durable.lock() = state.applied.clone();
+        state.records = Some(self.shared.node.records.open());
         self.shared.status.attach(&mut state);
         *self.shared.state.lock() = state;
         self.shared.applied.notify_one();

@@ -40,6 +40,7 @@ pub use store::effects::EffectsBuilder;
 pub use store::{
     effects::{Effects, Op},
     memory::Budget,
+    record_cache::RecordCache,
     sizes::is_size_record,
     state::{Applied, GroupState, applied_record, is_applied_record, stored_applied},
 };

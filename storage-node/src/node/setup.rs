@@ -19,7 +19,7 @@ use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Budget, CommitDelay, Damaged, DiskSpace, ReplicaConfig, Scrubs, Workers},
+    group::{Budget, CommitDelay, Damaged, DiskSpace, RecordCache, ReplicaConfig, Scrubs, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,
@@ -65,11 +65,16 @@ impl NodeState {
         let memory = memory::Budget::of_process();
         allocator::fit_to(memory);
         let cache_bytes = options.block_cache_bytes.unwrap_or(memory.block_cache);
+        let record_bytes = cache_bytes / 5 * 3;
         let memtable_bytes = options.memtable_bytes.unwrap_or(memory.memtable);
         tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
-        let engine =
-            Engine::new(options.data_dir.join(GROUPS), cache_bytes, memtable_bytes, &options.compression)
-                .map(|engine| engine.with_memtables_within(memory.memtables));
+        let engine = Engine::new(
+            options.data_dir.join(GROUPS),
+            cache_bytes - record_bytes,
+            memtable_bytes,
+            &options.compression,
+        )
+        .map(|engine| engine.with_memtables_within(memory.memtables));
         let registry = self.registry.clone();
         registry.set_log_room(log.room());
         let peers =
@@ -78,6 +83,7 @@ impl NodeState {
         Ok(ReplicaConfig {
             delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
             scan_cache: Budget::new(memory.scan_cache),
+            records: RecordCache::new(record_bytes),
             fetcher: self.fetcher.clone(),
             scrubs: Arc::new(Scrubs::new(options.scrub_rate)),
             damaged: Arc::default(),

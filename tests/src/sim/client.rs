@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     io,
     rc::Rc,
     time::Duration,
@@ -62,6 +63,8 @@ pub struct Shared {
     pub metas: Vec<String>,
     /// The host of each proxy.
     proxies: Vec<String>,
+    /// The value of each register's last acknowledged SET.
+    registers: RefCell<BTreeMap<String, i64>>,
     pub trace: Trace,
     pub phase: Cell<Phase>,
     /// True once the supervising client has reached every group through every proxy.
@@ -84,6 +87,7 @@ impl Shared {
             seed,
             metas: cluster.meta_addrs(),
             proxies: cluster.of(Role::Proxy).map(|proxy| proxy.name.clone()).collect(),
+            registers: RefCell::default(),
             trace,
             phase: Cell::new(Phase::Forming),
             formed: Cell::default(),
@@ -167,20 +171,37 @@ impl Client {
     /// Runs a pipeline of operations and records their outcomes. Returns true if all succeeded.
     async fn ask(&mut self, key: &str, operations: &[Operation]) -> bool {
         let called = self.shared.moment();
-        let encoded = |operation: &Operation| {
-            let life = ["EX", LIFE_S].into_iter().filter(|_| matches!(operation, Operation::Set(_)));
-            encode(operation.command(key).into_iter().chain(life.map(str::to_owned)))
-        };
-        let replies = self.pipeline(&operations.iter().map(encoded).collect::<Vec<_>>()).await;
+        let commands: Vec<_> = operations.iter().map(|operation| self.command(key, *operation)).collect();
+        let replies = self.pipeline(&commands).await;
         let mut are_done = true;
         for (at, &operation) in operations.iter().enumerate() {
             let reply =
                 replies.as_ref().map(|replies| replies[at].clone()).map_err(|error| error.kind().into());
-            let outcome = outcome_of(operation, reply);
+            let is_unmet = matches!((operation, &reply), (Operation::Set(_), Ok(Value::Nil)));
+            let outcome = if is_unmet { Outcome::Refused } else { outcome_of(operation, reply) };
             self.shared.record(self.id, key, operation, called, outcome);
-            are_done &= matches!(outcome, Outcome::Done(_));
+            are_done &= matches!(outcome, Outcome::Done(_)) || is_unmet;
+            if let (Operation::Set(value), Outcome::Done(_)) = (operation, outcome) {
+                self.shared.registers.borrow_mut().insert(key.to_owned(), value);
+            }
         }
         are_done
+    }
+
+    /// Encodes an operation. Some become writes that change nothing, but would if they ran again after another write.
+    fn command(&self, key: &str, operation: Operation) -> Vec<u8> {
+        let mut words = operation.command(key);
+        match operation {
+            Operation::Set(value) => {
+                words.extend(["EX", LIFE_S].map(str::to_owned));
+                if let Some(latest) = self.shared.registers.borrow().get(key).filter(|_| value % 3 == 0) {
+                    words.extend(["IFNE".to_owned(), latest.to_string()]);
+                }
+            }
+            Operation::Get if self.id % 2 == 1 && self.id < FIRST_READER => words[0] = "GETEX".to_owned(),
+            Operation::Get | Operation::Incr => {}
+        }
+        encode(words)
     }
 }
 

@@ -81,7 +81,9 @@ async fn next_moment(client: &mut Connection, archive: &TempDir) -> String {
     let known = moments(archive).len();
     until("two moments are recorded", TIMEOUT, async || {
         // An idle cluster records none.
-        run(client, "DEL nothing").await;
+        for command in ["MULTI", "SET passing 1", "DEL passing", "EXEC"] {
+            run(client, command).await;
+        }
         moments(archive).get(known + 1).cloned().ok_or("too few")
     })
     .await

@@ -8,6 +8,7 @@ mod diagnostics;
 mod info;
 mod keyspace;
 mod large;
+mod log_costs;
 mod migrate;
 mod namespaces;
 mod notifications;

@@ -143,10 +143,16 @@ impl Opened {
 /// Stores the document at the entry's key and keeps the key's expiry.
 fn put(keyspace: &mut Keyspace<'_>, entry: Entry, document: Document) -> Result<(), CommandError> {
     let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
-    keyspace.put_document(entry, document, expiry_ms).map_err(|error| match error {
-        DocumentError::Json(error) => error.into(),
-        DocumentError::Store(error) => error.into(),
-    })
+    Ok(keyspace.put_document(entry, document, expiry_ms)?)
+}
+
+impl From<DocumentError> for CommandError {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Json(error) => error.into(),
+            DocumentError::Store(error) => error.into(),
+        }
+    }
 }
 
 /// The order in which the values that match a path are changed.

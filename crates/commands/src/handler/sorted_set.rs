@@ -84,10 +84,10 @@ pub(super) fn store(
     keyspace.notify_overwritten(cx.db, key, entry.kind(), Type::SortedSet);
     let limits = cx.limits.sorted_set;
     let mut set = keyspace.create_sorted(entry, limits, None);
-    let is_large = elements.len() as u64 > limits.entries;
-    if is_large || elements.iter().any(|element| limits.is_long(element.member.len())) {
+    if elements.len() as u64 > limits.entries {
         set.convert_to_large()?;
     }
+    set.admit(elements.iter().map(|element| element.member.len()).max().unwrap_or(0))?;
     for element in elements {
         set.replace(&element.member, None, element.score)?;
     }

@@ -139,6 +139,9 @@ fn documents_in_parts_behave_as_whole_ones() {
         "$.items[*].id",
         "$.map..tags",
         "$.items[1,2]",
+        "$.items[-3:]",
+        "$.items[30:70:9].id",
+        "$.deep[0][:2]",
         "$.items[?(@.id==$.n)]",
         "$.new",
         "$[",
@@ -152,16 +155,22 @@ fn documents_in_parts_behave_as_whole_ones() {
             let (path, other, value) = (pair.pick(&paths), pair.pick(&paths), pair.pick(&values));
             // Replacing the root would end the test of parts.
             let inner = if path.len() > 1 { path } else { "$.map.f1" };
-            let line = match pair.1.below(16) {
+            let line = match pair.1.below(20) {
                 0 | 1 => format!("JSON.SET d {inner} {value}{}", pair.pick(&["", "", " NX", " XX"])),
                 2 | 3 => format!("JSON.DEL d {inner}"),
                 4 => format!("JSON.MERGE d {inner} {value}"),
                 5 | 6 => format!("JSON.ARRAPPEND d {path} {value} 2"),
-                7 => format!("JSON.ARRPOP d {path}{}", pair.pick(&["", "", " 3"])),
+                7 => format!("JSON.ARRPOP d {path}{}", pair.pick(&["", " 0", " 3", " -1"])),
                 8 => format!("JSON.NUMINCRBY d {path} 99"),
                 9 => format!(r#"JSON.STRAPPEND d {path} "more""#),
                 10 => format!("JSON.GET d {path} {other}"),
                 11 => format!("JSON.MSET d {inner} {value}"),
+                13 | 14 => format!(
+                    "JSON.ARRTRIM d {path} {}",
+                    pair.pick(&["0 -1", "1 -1", "40 -2", "-150 999", "0 170", "5 2"])
+                ),
+                15 => format!("JSON.ARRTRIM d $.items {} -1", pair.1.below(40)),
+                16 => format!(r#"JSON.MERGE d $ {{"n":{value},"map":{{"f{}":{value}}}}}"#, pair.1.below(210)),
                 12 => format!("JSON.ARRINSERT d {path} 1 {value}"),
                 _ => format!(
                     "JSON.{} d {path}",
@@ -207,6 +216,9 @@ fn a_small_change_of_a_large_value_writes_little() {
         "JSON.NUMINCRBY d $.items[7777].id 1000000",
         "JSON.ARRAPPEND d $.items 1",
         "JSON.ARRPOP d $.deep[0]",
+        "JSON.ARRPOP d $.items 0",
+        "JSON.ARRTRIM d $.items 3 -1",
+        r#"JSON.MERGE d $ {"n":2}"#,
         "JSON.SET d $.map.new 1",
         "JSON.DEL d $.map.f5",
         "RENAME d elsewhere",
@@ -297,4 +309,77 @@ fn renamed_values_survive_flushes_and_swaps_of_their_old_place() {
             keys.iter().for_each(|key| drop(pair.run(&format!("DUMP {key}"))));
         }
     }
+}
+
+#[test]
+fn a_job_with_long_fields_is_one_record_and_reports_the_encoding_of_redis() {
+    let mut pair = Pair::new(0);
+    let long = "x".repeat(400);
+    for (write, undo) in
+        [("HSET k a 1 b #", "HDEL k b"), ("SADD k a #", "SREM k #"), ("ZADD k 1 a 2 #", "ZREM k #")]
+    {
+        for line in [write, undo] {
+            pair.run(&line.replace('#', &long));
+            pair.run("OBJECT ENCODING k");
+            assert_eq!(pair.0[0].kv.len(), 1, "{line}");
+            pair.0[0].check_invariants();
+        }
+        pair.run("DEL k");
+    }
+}
+
+#[test]
+fn a_value_that_keeps_crossing_the_inline_limit_is_converted_once() {
+    let mut shard = Shard::default();
+    run(&mut shard, &format!("HSET k a {}", "x".repeat(7_900)));
+    let grow = format!("HSET k b {}", "x".repeat(500));
+    assert!(written_by(&mut shard, &grow) > 7_900);
+    for line in ["HDEL k b", &grow, "HDEL k b"] {
+        assert!(written_by(&mut shard, line) < 1_000);
+    }
+}
+
+fn add_members(pair: &mut Pair, count: usize) {
+    let members: Vec<_> = (0..count).map(|n| format!("{} member:{n}", n * 7919 % 1000)).collect();
+    pair.run(&format!("ZADD z {}", members.join(" ")));
+}
+
+#[test]
+fn a_sorted_set_costs_pages_and_not_members() {
+    let mut pair = Pair::new(0);
+    add_members(&mut pair, 10_000);
+    pair.run("COPY z copy");
+    assert!(pair.0[0].kv.len() < 2 * 10_000 / 8, "{} records", pair.0[0].kv.len());
+    assert!(written_by(&mut pair.0[0], "ZADD copy 5 member:77") < 20_000);
+    pair.run("ZREMRANGEBYRANK z 100 -100");
+    pair.run("ZRANGE z 0 -1 WITHSCORES");
+    pair.0[0].check_invariants();
+}
+
+#[test]
+fn a_sorted_set_of_an_earlier_format_gets_its_pages_in_slices() {
+    let mut pair = Pair::new(0);
+    pair.0[0].kv.format = Some(Format(3));
+    add_members(&mut pair, 4_000);
+    pair.0[0].kv.format = None;
+    for step in 0..80 {
+        let (score, n, before) = (pair.1.below(1000), pair.1.below(4_200), pair.0[0].kv.len());
+        let write = match step % 5 {
+            0 => format!("ZREM z member:{n}"),
+            1 => format!("ZREMRANGEBYSCORE z {score} {}", score + 2),
+            2 => format!("{} z 2", pair.pick(&["ZPOPMIN", "ZPOPMAX"])),
+            _ => format!("ZADD z {score} member:{n}"),
+        };
+        pair.run(&write);
+        assert!(step > 5 || pair.0[0].kv.len() + 2_000 > before, "{write}");
+        for read in [
+            format!("ZRANK z member:{}", n / 2),
+            format!("ZCOUNT z {score} +inf"),
+            format!("ZREVRANGE z {n} -1"),
+        ] {
+            pair.run(&read);
+        }
+        pair.0[0].check_invariants();
+    }
+    assert!(pair.0[0].kv.len() < 500, "{} records", pair.0[0].kv.len());
 }

@@ -160,7 +160,10 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         value: &[u8],
         expiry_ms: Option<u64>,
     ) -> Result<bool, StoreError> {
-        if self.limits.is_long(name.len()) || self.limits.is_long(value.len()) {
+        if let Body::Small(small) = &mut self.body
+            && self.limits.is_long(name.len().max(value.len()))
+            && !small.admit_long(name.len() + value.len(), self.keyspace.format())
+        {
             self.convert_to_large()?;
         }
         let is_new = match &mut self.body {
@@ -178,7 +181,8 @@ impl<'a, 'kv> Edit<'a, 'kv> {
                 is_new
             }
         };
-        if self.len() > self.limits.entries {
+        if self.len() > self.limits.entries || matches!(&self.body, Body::Small(small) if small.is_overfull())
+        {
             self.convert_to_large()?;
         }
         Ok(is_new)

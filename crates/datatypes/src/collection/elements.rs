@@ -83,6 +83,11 @@ impl Elements {
         }
     }
 
+    /// Returns true if Redis would keep the collection as a listpack or an intset.
+    pub fn is_compact(&self) -> bool {
+        matches!(self, Self::Small(payload) if !layout::has_long(payload))
+    }
+
     pub fn len(&self) -> Result<u64, StoreError> {
         match self {
             Self::None => Ok(0),

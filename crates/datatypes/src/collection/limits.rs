@@ -1,6 +1,6 @@
 //! The size limits up to which collections use their compact encoding.
 
-/// The size limits up to which a collection is stored inside its head record.
+/// The size limits of Redis's compact encoding, within which a collection is always stored inside its head record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListpackLimits {
     /// The maximum number of elements in the compact encoding.

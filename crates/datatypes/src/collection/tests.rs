@@ -254,7 +254,7 @@ impl World {
             assert_eq!(elements.get(&mut self.kv, name).unwrap().as_deref(), Some(&value[..]));
         }
         assert_eq!(elements.get(&mut self.kv, b"none").unwrap(), None);
-        Value::Hash { fields, large: record.large }
+        Value::Hash { fields, large: !elements.is_compact() }
     }
 }
 

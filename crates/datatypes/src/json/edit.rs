@@ -65,19 +65,19 @@ pub fn pop(items: &mut Vec<Json>, index: i64) -> Option<Json> {
 
 /// Trims an array to the elements in the inclusive index range from `start` to `stop`.
 pub fn trim(items: &mut Vec<Json>, start: i64, stop: i64) {
-    let len = items.len();
-    if len == 0 {
-        return;
-    }
-    let beyond = usize::try_from(start).is_ok_and(|start| start >= len);
-    let (start, stop) = (nearest(start, len), nearest(stop, len));
-    if beyond || start > stop {
-        items.clear();
-    } else {
-        items.truncate(stop + 1);
-        items.drain(..start);
-    }
+    let kept = kept_by_trim(items.len(), start, stop);
+    items.truncate(kept.end);
+    items.drain(..kept.start);
     items.shrink_to_fit();
+}
+
+/// Returns the positions that [`trim`] keeps of `len` elements.
+pub(super) fn kept_by_trim(len: usize, start: i64, stop: i64) -> std::ops::Range<usize> {
+    if len == 0 || usize::try_from(start).is_ok_and(|start| start >= len) {
+        return 0..0;
+    }
+    let (start, stop) = (nearest(start, len), nearest(stop, len));
+    if start > stop { 0..0 } else { start..stop + 1 }
 }
 
 /// Returns the index of the first element in `start..stop` that equals `wanted`; an integer never equals a
@@ -115,7 +115,7 @@ pub fn clear(value: &mut Json) {
 }
 
 /// Resolves a possibly negative `index` and clamps it to a non-empty array of `len` elements.
-fn nearest(index: i64, len: usize) -> usize {
+pub(super) fn nearest(index: i64, len: usize) -> usize {
     match usize::try_from(index) {
         Ok(at) => at.min(len - 1),
         Err(_) => from_end(index, len),

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::edit::nearest;
 use super::memory::{member_bytes, parsed_bytes};
 use super::query::{Selector, Step};
 use super::select::from_start;
@@ -16,6 +17,10 @@ use crate::kv::{Kv, KvMut, StoreError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     Whole,
+    /// All that the path matches, which is not edited. A slice of an array is then loaded without the other elements.
+    Matches,
+    /// The element of an array that is nearest to this index, which may only be removed.
+    Element(i64),
     /// The type, the length, and the last element of an array, which is the only thing that may be edited. Elements
     /// may be appended.
     End,
@@ -23,10 +28,10 @@ pub enum Need {
 
 /// One step of the way through the tree.
 #[derive(Debug)]
-struct Hop {
+pub(super) struct Hop {
     container: Container,
     /// The quoted name that the step selects; empty in an array.
-    name: Bytes,
+    pub name: Bytes,
     /// The position of the selected member, if there is one.
     position: Option<u64>,
 }
@@ -42,6 +47,8 @@ pub(super) struct Focus {
     old_parsed: usize,
     /// The number of that value's leading members that were not loaded, if only its end was needed.
     hidden: Option<u64>,
+    /// True if that value has only the elements within the bounds of the next step.
+    is_sliced: bool,
 }
 
 impl Focus {
@@ -53,17 +60,36 @@ impl Focus {
         steps: &[Step],
         need: Need,
     ) -> Result<(Self, Vec<u8>), StoreError> {
-        let (mut hops, mut old) = (Vec::new(), Some(tree.root.clone()));
-        for step in steps.iter().take_while(|step| step.is_static()) {
-            let Some(Stored::Split(container)) = old else { break };
-            let hop = Hop::of(kv, &tree, container, &step.select)?;
-            old = hop
-                .position
-                .map(|at| tree.member(kv, &container, at))
-                .transpose()?
-                .map(|member| member.value);
-            hops.push(hop);
+        let (mut hops, mut old) = walk(kv, &tree, steps)?;
+        let (next, mut slice) = (steps.get(hops.len()), None);
+        if let Some(Stored::Split(array @ Container { is_object: false, len: len @ 1.., .. })) = old {
+            match (need, next) {
+                (Need::Element(index), None) => {
+                    let hop = Hop {
+                        container: array,
+                        name: Bytes::new(),
+                        position: Some(nearest(index, len as usize) as u64),
+                    };
+                    old = hop.value(kv, &tree)?;
+                    hops.push(hop);
+                }
+                (
+                    Need::Matches,
+                    Some(Step { descend: false, select: Selector::Range { start, end, .. } }),
+                ) => {
+                    let bound = |index| from_start(index, len as usize) as u64;
+                    tree.put_members(
+                        kv,
+                        &array,
+                        start.map_or(0, bound)..end.map_or(len, bound),
+                        slice.insert(Vec::new()),
+                        0,
+                    )?;
+                }
+                _ => {}
+            }
         }
+        let is_sliced = slice.is_some();
         let (hidden, text) = match &old {
             None => (None, Vec::new()),
             Some(Stored::Split(container)) if need == Need::End && hops.len() == steps.len() => {
@@ -72,14 +98,14 @@ impl Focus {
                 let text = member.map(|member| tree.text(kv, &member.value)).transpose()?;
                 (Some(last.unwrap_or(container.len)), enclose(container, b"", &text.unwrap_or_default()))
             }
-            Some(value) => (None, tree.text(kv, value)?),
+            Some(value) => (None, slice.map_or_else(|| tree.text(kv, value), Ok)?),
         };
         let old_parsed = parsed_bytes(&text);
         let excerpt = match hops.last() {
             Some(hop) => enclose(&hop.container, &hop.name, &text),
             None => text,
         };
-        Ok((Self { tree, hops, old, old_parsed, hidden }, excerpt))
+        Ok((Self { tree, hops, old, old_parsed, hidden, is_sliced }, excerpt))
     }
 
     /// Returns the number of arrays and objects around the excerpt.
@@ -89,6 +115,11 @@ impl Focus {
 
     /// Changes the steps of the path by which the excerpt was loaded, so that they begin at the excerpt.
     pub fn rebase(&self, steps: &mut Vec<Step>) {
+        if let Some(Step { select: Selector::Range { start, end, .. }, .. }) = steps.get_mut(self.hops.len())
+            && self.is_sliced
+        {
+            (*start, *end) = (None, None);
+        }
         steps.drain(..self.depth());
         if let Some(Step { select: Selector::Indices(indices), .. }) = steps.first_mut()
             && !self.hops.is_empty()
@@ -113,7 +144,7 @@ impl Focus {
 
     /// Returns true if the excerpt is the root, and nothing was left out.
     pub fn is_root(&self) -> bool {
-        self.hops.is_empty() && self.hidden.is_none()
+        self.hops.is_empty() && self.hidden.is_none() && !self.is_sliced
     }
 
     /// Writes an edited excerpt back, and returns the changed tree.
@@ -129,7 +160,7 @@ impl Focus {
         let before = self.old.as_ref().map_or(0, |_| member + self.old_parsed);
         let after = text.as_ref().map_or(0, |text| member + parsed_bytes(text));
         self.tree.parsed = (self.tree.parsed + after as u64).saturating_sub(before as u64);
-        let mut value = match (self.old.take(), self.hidden, new) {
+        let value = match (self.old.take(), self.hidden, new) {
             (Some(Stored::Split(array)), Some(hidden), Some(Json::Array(items))) => {
                 Some(self.replace_end(kv, array, hidden, items)?)
             }
@@ -138,15 +169,7 @@ impl Focus {
                 text.map(|text| self.tree.store(kv, &text)).transpose()?
             }
         };
-        for hop in self.hops.into_iter().rev() {
-            value = Some(Stored::Split(hop.write(kv, &self.tree, value)?));
-        }
-        self.tree.root = value.ok_or_else(corrupt)?;
-        if self.tree.root.bytes() > DOCUMENT_BYTES_MAX as u64 {
-            return Err(JsonError::TooLarge.into());
-        }
-        super::MemoryBudget::default().count(self.tree.parsed as usize)?;
-        Ok(self.tree)
+        write_back(kv, self.tree, self.hops, value)
     }
 
     /// Replaces the elements of an array from the position `from` on.
@@ -169,9 +192,52 @@ impl Focus {
     }
 }
 
+/// Follows `steps` as far as each selects one member of a split value. Returns the way, and the value at its end.
+pub(super) fn walk(
+    kv: &mut dyn Kv,
+    tree: &Tree,
+    steps: &[Step],
+) -> Result<(Vec<Hop>, Option<Stored>), StoreError> {
+    let (mut hops, mut value) = (Vec::new(), Some(tree.root.clone()));
+    for step in steps.iter().take_while(|step| step.is_static()) {
+        let Some(Stored::Split(container)) = value else { break };
+        let hop = Hop::of(kv, tree, container, &step.select)?;
+        value = hop.value(kv, tree)?;
+        hops.push(hop);
+    }
+    Ok((hops, value))
+}
+
+/// Replaces or removes the value at the end of a way, and returns the changed tree.
+pub(super) fn write_back(
+    kv: &mut dyn KvMut,
+    mut tree: Tree,
+    hops: Vec<Hop>,
+    mut value: Option<Stored>,
+) -> Result<Tree, DocumentError> {
+    for hop in hops.into_iter().rev() {
+        value = Some(Stored::Split(hop.write(kv, &tree, value)?));
+    }
+    tree.root = value.ok_or_else(corrupt)?;
+    if tree.root.bytes() > DOCUMENT_BYTES_MAX as u64 {
+        return Err(JsonError::TooLarge.into());
+    }
+    super::MemoryBudget::default().count(tree.parsed as usize)?;
+    Ok(tree)
+}
+
 impl Hop {
+    pub fn value(&self, kv: &mut dyn Kv, tree: &Tree) -> Result<Option<Stored>, StoreError> {
+        self.position.map(|at| Ok(tree.member(kv, &self.container, at)?.value)).transpose()
+    }
+
     /// Looks up the member that a selector of one name or index selects.
-    fn of(kv: &mut dyn Kv, tree: &Tree, container: Container, select: &Selector) -> Result<Self, StoreError> {
+    pub fn of(
+        kv: &mut dyn Kv,
+        tree: &Tree,
+        container: Container,
+        select: &Selector,
+    ) -> Result<Self, StoreError> {
         let (name, position) = match select {
             Selector::Names(names) if container.is_object => {
                 let name = serde_json::to_vec(&names[0]).expect("a string serializes to JSON");
@@ -188,7 +254,12 @@ impl Hop {
     }
 
     /// Gives the selected member a value, or removes it. Returns the changed container.
-    fn write(self, kv: &mut dyn KvMut, tree: &Tree, value: Option<Stored>) -> Result<Container, StoreError> {
+    pub fn write(
+        self,
+        kv: &mut dyn KvMut,
+        tree: &Tree,
+        value: Option<Stored>,
+    ) -> Result<Container, StoreError> {
         let Self { mut container, name, position } = self;
         match (position, value.map(|value| Member { name, value })) {
             (None, None) => {}
@@ -201,10 +272,7 @@ impl Hop {
                     tree.set(kv, &mut container, at, moved)?;
                 }
             }
-            (Some(at), None) => {
-                let following = tree.split_off(kv, &mut container, at)?.split_off(1);
-                tree.append(kv, &mut container, following)?;
-            }
+            (Some(at), None) => drop(tree.remove(kv, &mut container, at..at + 1)?),
         }
         Ok(container)
     }

@@ -11,7 +11,7 @@
 //! location   the location of a value; update finds the locations that a write changes
 //! memory     limits the memory that a command uses
 //! edit       edits of a single value
-//! tree       the parts of a large document; focus loads and writes those that a path names
+//! tree       the parts of a large document; focus loads and writes those that a path names; in_place trims and merges
 //! document   a document or an excerpt in memory; stored loads and stores it
 //! ```
 //!
@@ -34,6 +34,7 @@ mod error;
 mod expression;
 mod filter;
 mod focus;
+mod in_place;
 mod location;
 mod memory;
 mod parse;

@@ -5,6 +5,7 @@
 //! value   := 00 length text                   a short value, as compact text
 //!          | 01 node length                   a longer value, in one text part
 //!          | 02 node width len                an array in runs; 03: an object
+//!          | 04 node width len first          an array that has lost its first elements; its first run keeps blanks for them
 //! run     … node:u64be 00 number:u64be  →  ( length name  value )*      32 members; names are quoted, or empty
 //! name    … node:u64be 01 name          →  position                     of each field of an object
 //! text    … node:u64be 02               →  text
@@ -13,7 +14,10 @@
 //! `bytes` is the length of the document's text and `parsed` its [memory](super::parsed_bytes). `next` is the
 //! highest node number so far. This module only handles text, which must be valid and compact.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
+use topology::Feature;
 
 use super::DEPTH_MAX;
 use crate::key::{self, KeyBuf, PART_PREFIX};
@@ -50,6 +54,24 @@ pub(super) struct Container {
     /// The sum of the members' [widths](Member::width).
     width: u64,
     pub len: u64,
+    /// The stored position of the first member.
+    first: u64,
+}
+
+impl Container {
+    /// Returns the number of the run for a position, and the index within that run.
+    fn place(&self, at: u64) -> (u64, usize) {
+        let stored = self.first.saturating_add(at);
+        (stored / RUN, (stored % RUN) as usize)
+    }
+
+    /// Returns the numbers of the runs that have these positions, each with their indices in it.
+    fn runs(self, positions: Range<u64>) -> impl Iterator<Item = (u64, Range<usize>)> {
+        let ((first, from), (last, to)) = (self.place(positions.start), self.place(positions.end));
+        let indices =
+            move |run| (if run == first { from } else { 0 })..if run == last { to } else { RUN as usize };
+        (first..=last).map(move |run| (run, indices(run))).filter(|(_, indices)| !indices.is_empty())
+    }
 }
 
 /// An element of an array, or a field of an object.
@@ -78,7 +100,10 @@ impl Stored {
                 out.extend_from_slice(text);
             }
             Self::Long { node, bytes } => put(&[1, node, bytes]),
-            Self::Split(Container { node, is_object, width, len }) => {
+            Self::Split(Container { node, width, len, first: first @ 1.., .. }) => {
+                put(&[4, node, width, len, first])
+            }
+            Self::Split(Container { node, is_object, width, len, .. }) => {
                 put(&[2 + u64::from(is_object), node, width, len]);
             }
         }
@@ -93,8 +118,9 @@ impl Stored {
         let (node, width) = (varint::take(rest)?, varint::take(rest)?);
         match kind {
             1 => Some(Self::Long { node, bytes: width }),
-            2 | 3 => {
-                Some(Self::Split(Container { node, is_object: kind == 3, width, len: varint::take(rest)? }))
+            2..=4 => {
+                let (len, first) = (varint::take(rest)?, if kind == 4 { varint::take(rest)? } else { 0 });
+                Some(Self::Split(Container { node, is_object: kind == 3, width, len, first }))
             }
             _ => None,
         }
@@ -171,21 +197,32 @@ impl Tree {
                 out.extend_from_slice(&kv.get(&self.key(*node, TEXT, b""))?.ok_or_else(corrupt)?)
             }
             Stored::Split(_) if depth >= DEPTH_MAX => return Err(corrupt()),
-            Stored::Split(container) => {
-                let [open, close] = if container.is_object { *b"{}" } else { *b"[]" };
-                out.push(open);
-                for run in 0..container.len.div_ceil(RUN) {
-                    for Member { name, value } in self.run(kv, container, run)? {
-                        out.extend_from_slice(&name);
-                        out.extend(container.is_object.then_some(b':'));
-                        self.put_text(kv, &value, out, depth + 1)?;
-                        out.push(b',');
-                    }
-                }
-                out.truncate(out.len() - usize::from(container.len > 0));
-                out.push(close);
+            Stored::Split(container) => self.put_members(kv, container, 0..container.len, out, depth)?,
+        }
+        Ok(())
+    }
+
+    /// Appends the text of an array or object with only the members at these positions.
+    pub fn put_members(
+        &self,
+        kv: &mut dyn Kv,
+        container: &Container,
+        positions: Range<u64>,
+        out: &mut Vec<u8>,
+        depth: usize,
+    ) -> Result<(), StoreError> {
+        let [open, close] = if container.is_object { *b"{}" } else { *b"[]" };
+        out.push(open);
+        for (run, indices) in container.runs(positions.clone()) {
+            for Member { name, value } in &self.run(kv, container, run)?[indices] {
+                out.extend_from_slice(name);
+                out.extend(container.is_object.then_some(b':'));
+                self.put_text(kv, value, out, depth + 1)?;
+                out.push(b',');
             }
         }
+        out.truncate(out.len() - usize::from(!positions.is_empty()));
+        out.push(close);
         Ok(())
     }
 
@@ -232,6 +269,7 @@ impl Tree {
                     is_object,
                     width: 0,
                     len: 0,
+                    first: 0,
                 });
                 let members =
                     pending.drain(..).map(|(name, text, child): (&[u8], &[u8], Option<Container>)| {
@@ -254,7 +292,7 @@ impl Tree {
                 Stored::Short(_) => {}
                 Stored::Long { node, .. } => kv.delete(Bytes::copy_from_slice(&self.key(node, TEXT, b""))),
                 Stored::Split(container) => {
-                    for run in 0..container.len.div_ceil(RUN) {
+                    for (run, _) in container.runs(0..container.len) {
                         let values = self.run(kv, &container, run)?.into_iter().map(|member| member.value);
                         left.extend(values.filter(|value| !matches!(value, Stored::Short(_))));
                     }
@@ -281,7 +319,8 @@ impl Tree {
 
     /// Returns the member at a position, which must exist.
     pub fn member(&self, kv: &mut dyn Kv, container: &Container, at: u64) -> Result<Member, StoreError> {
-        Ok(self.run(kv, container, at / RUN)?.swap_remove((at % RUN) as usize))
+        let (number, index) = container.place(at);
+        Ok(self.run(kv, container, number)?.swap_remove(index))
     }
 
     /// Replaces the member at a position. The parts of its old value stay.
@@ -292,8 +331,9 @@ impl Tree {
         at: u64,
         new: Member,
     ) -> Result<(), StoreError> {
-        let mut run = self.run(kv, container, at / RUN)?;
-        let old = &mut run[(at % RUN) as usize];
+        let (number, index) = container.place(at);
+        let mut run = self.run(kv, container, number)?;
+        let old = &mut run[index];
         if *old == new {
             return Ok(());
         }
@@ -303,7 +343,7 @@ impl Tree {
         }
         container.width = container.width.saturating_sub(old.width()).saturating_add(new.width());
         *old = new;
-        self.put_run(kv, container, at / RUN, &run);
+        self.put_run(kv, container, number, &run);
         Ok(())
     }
 
@@ -314,9 +354,8 @@ impl Tree {
         container: &mut Container,
         new: Vec<Member>,
     ) -> Result<(), StoreError> {
-        let first = container.len / RUN;
-        let mut members =
-            if container.len.is_multiple_of(RUN) { Vec::new() } else { self.run(kv, container, first)? };
+        let (first, index) = container.place(container.len);
+        let mut members = if index == 0 { Vec::new() } else { self.run(kv, container, first)? };
         for member in &new {
             self.put_name(kv, container, &member.name, Some(container.len));
             container.width = container.width.saturating_add(member.width());
@@ -337,16 +376,44 @@ impl Tree {
         at: u64,
     ) -> Result<Vec<Member>, StoreError> {
         let mut removed = Vec::new();
-        for number in at / RUN..container.len.div_ceil(RUN) {
+        for (number, indices) in container.runs(at..container.len) {
             let mut run = self.run(kv, container, number)?;
-            removed.extend(run.drain(at.saturating_sub(number * RUN) as usize..));
-            self.put_run(kv, container, number, &run);
+            removed.extend(run.drain(indices));
+            self.put_run(kv, container, number, if at == 0 { &[] } else { &run });
         }
         for member in &removed {
             self.put_name(kv, container, &member.name, None);
             container.width = container.width.saturating_sub(member.width());
         }
-        container.len = at;
+        (container.len, container.first) = (at, if at == 0 { 0 } else { container.first });
+        Ok(removed)
+    }
+
+    /// Removes and returns the elements of an array at these positions. The parts of their values stay. The later elements are
+    /// rewritten, unless the positions are the first ones.
+    pub fn remove(
+        &self,
+        kv: &mut dyn KvMut,
+        array: &mut Container,
+        positions: Range<u64>,
+    ) -> Result<Vec<Member>, StoreError> {
+        let mut removed = Vec::new();
+        if positions.is_empty() {
+            return Ok(removed);
+        }
+        if positions.start > 0 || positions.end == array.len || !kv.format().allows(Feature::ArrayOffsets) {
+            removed = self.split_off(kv, array, positions.start)?;
+            self.append(kv, array, removed.split_off((positions.end - positions.start) as usize))?;
+            return Ok(removed);
+        }
+        let blank = Member { name: Bytes::new(), value: Stored::Short(Bytes::new()) };
+        for (number, indices) in array.runs(positions.clone()) {
+            let (mut run, is_used_up) = (self.run(kv, array, number)?, indices.end == RUN as usize);
+            removed.extend(run[indices].iter_mut().map(|member| std::mem::replace(member, blank.clone())));
+            self.put_run(kv, array, number, if is_used_up { &[] } else { &run });
+        }
+        array.width = array.width.saturating_sub(removed.iter().map(Member::width).sum());
+        (array.first, array.len) = (array.first + positions.end, array.len - positions.end);
         Ok(removed)
     }
 
@@ -354,7 +421,7 @@ impl Tree {
     pub fn check(&self, kv: &mut dyn Kv, value: &Stored) -> u64 {
         assert_eq!(self.text(kv, value).expect("a readable value").len() as u64, value.bytes());
         let Stored::Split(container) = value else { return u64::from(matches!(value, Stored::Long { .. })) };
-        let mut parts = container.len.div_ceil(RUN);
+        let mut parts = container.runs(0..container.len).count() as u64;
         for at in 0..container.len {
             let member = self.member(kv, container, at).expect("a readable member");
             if container.is_object {
@@ -370,7 +437,9 @@ impl Tree {
         let rest = &mut &stored[..];
         let mut take =
             || Some(Member { name: take_bytes(&stored, rest)?, value: Stored::decode(&stored, rest)? });
-        (0..RUN.min(container.len - number * RUN)).map(|_| take().ok_or_else(corrupt)).collect()
+        (0..RUN.min(container.first.saturating_add(container.len) - number * RUN))
+            .map(|_| take().ok_or_else(corrupt))
+            .collect()
     }
 
     /// Stores a run, or deletes it if it has no members.
@@ -407,7 +476,7 @@ impl Tree {
 
 fn put_or_delete(kv: &mut dyn KvMut, key: &[u8], value: BytesMut) {
     let key = Bytes::copy_from_slice(key);
-    if value.is_empty() { kv.delete(key) } else { kv.put(key, value.freeze()) }
+    if value.is_empty() { kv.delete(key) } else { kv.amend(key, value.freeze()) }
 }
 
 /// Returns the offset after the string, number or literal that begins at `start`.

@@ -1,4 +1,5 @@
-//! Reads and writes the elements of a large collection, each of which is a separate key-value pair (a part).
+//! Reads and writes the elements of a large collection, each of which is a separate key-value pair (a part),
+//! unless the collection has [pages](super::tree).
 
 use std::ops::ControlFlow;
 
@@ -6,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Chunked;
 use super::field_expiry::FieldExpiry;
+use super::tree::{Key, Pages, Start, Tree};
 use crate::key::{self, KeyBuf, PART_PREFIX, Range};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{Record, Type, corrupt};
@@ -41,6 +43,7 @@ pub struct Large {
     pub(crate) expiring: Option<FieldExpiry>,
     /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,
+    is_sorted: bool,
     pub(super) range: Range<PART_PREFIX>,
     /// The time at which the collection is read. Fields that have expired by then are hidden.
     now_ms: u64,
@@ -52,7 +55,16 @@ impl Large {
     /// Creates a handle to a new, empty collection `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
         let range = key::parts(head, id);
-        Self { id, len: 0, expiring: None, rest: Bytes::new(), range, now_ms: 0, expired: 0 }
+        Self {
+            id,
+            len: 0,
+            expiring: None,
+            rest: Bytes::new(),
+            is_sorted: false,
+            range,
+            now_ms: 0,
+            expired: 0,
+        }
     }
 
     /// Decodes the handle from `record`, stored under `head`. Returns `None` unless the record is a large
@@ -65,7 +77,16 @@ impl Large {
         let expiring = FieldExpiry::read(&rest).filter(|_| record.kind == Type::Hash);
         let rest = if expiring.is_some() { Bytes::new() } else { rest };
         let range = key::parts(&record.place_of_parts(head), id);
-        Ok(Some(Self { id, len, expiring, rest, range, now_ms: 0, expired: 0 }))
+        Ok(Some(Self {
+            id,
+            len,
+            expiring,
+            rest,
+            is_sorted: record.kind == Type::SortedSet,
+            range,
+            now_ms: 0,
+            expired: 0,
+        }))
     }
 
     /// Returns a handle that hides the fields which have expired at `now_ms`.
@@ -98,6 +119,16 @@ impl Large {
         Self { rest, ..self }
     }
 
+    pub(crate) fn with_len(self, len: u64) -> Self {
+        Self { len, ..self }
+    }
+
+    /// Returns the pages of a sorted set that has them. Their state is shorter than that of any rank index.
+    pub(crate) fn pages(&self) -> Option<Pages> {
+        let state = self.rest[..].try_into().ok().filter(|_| self.is_sorted)?;
+        Some(Pages::open(&self.range, state))
+    }
+
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -126,6 +157,9 @@ impl Large {
 
     /// Returns the value and expiry time of the element `name`, unless the element is missing or expired.
     pub fn field(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
+        if let Some(pages) = self.pages() {
+            return Ok(pages.get(kv, Tree::Members, member_key(name))?.map(|value| (value, None)));
+        }
         let stored = kv.get(&self.part(name))?.map(decode).transpose()?;
         Ok(stored.filter(|(_, expiry_ms)| self.is_live(*expiry_ms)))
     }
@@ -206,6 +240,12 @@ impl Large {
         from: u32,
         visit: &mut dyn FnMut(Part<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
+        if let Some(pages) = self.pages() {
+            let start = Start::Key(Key { number: u64::from(from) << 32, name: b"" });
+            return pages.scan(kv, Tree::Members, start, &mut |Key { number, name }, value| {
+                visit(Part { position: position_of(number), name, value, expiry_ms: None })
+            });
+        }
         let mut failed = false;
         let mut start = KeyBuf::from_slice(&self.range.from);
         start.extend_from_slice(&from.to_be_bytes());
@@ -238,7 +278,9 @@ impl Large {
             from.extend_from_slice(last);
             from.push(0);
             for (stored, value) in chunk {
-                kv.put(Bytes::from([&copy.range.from[..], &stored[PART_PREFIX..]].concat()), value);
+                let stored = Bytes::from([&copy.range.from[..], &stored[PART_PREFIX..]].concat());
+                kv.note_length(&stored, None);
+                kv.put(stored, value);
             }
         }
     }
@@ -290,8 +332,16 @@ pub fn drop_parts(kv: &mut dyn KvMut, head: &[u8], record: &Record) {
 /// name. Positions are stored on disk and used as cursors, so this function must never change. `u32::MAX` is
 /// reserved for parts that are not elements.
 pub fn position(name: &[u8]) -> u32 {
-    let upper = (mixed(0xcbf2_9ce4_8422_2325, name) >> 32) as u32;
-    upper.min(u32::MAX - 1)
+    position_of(member_key(name).number)
+}
+
+fn position_of(hash: u64) -> u32 {
+    ((hash >> 32) as u32).min(u32::MAX - 1)
+}
+
+/// Returns the key of a member in [`Tree::Members`].
+pub(crate) fn member_key(name: &[u8]) -> Key<'_> {
+    Key { number: mixed(0xcbf2_9ce4_8422_2325, name), name }
 }
 
 /// Hashes `bytes` with FNV-1a, starting from `seed`, and mixes the result with the MurmurHash3 finalizer.

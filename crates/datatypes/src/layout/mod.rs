@@ -1,12 +1,12 @@
 //! Defines how collections of named elements are stored, the basis of hashes, sets and sorted sets.
 //!
 //! An element has a unique name (a field or member) and a value (empty for a set member). A collection is
-//! **small** until it exceeds a limit of Redis's listpack encoding, and then **large**. A large collection
-//! becomes small again only if it is recreated.
+//! **small** while it is within the limits of Redis's listpack encoding, or has longer elements but few bytes in all.
+//! Otherwise it is **large**, and becomes small again only if it is recreated.
 //!
 //! ```text
 //! small   payload of the head record := form:u8  element*
-//!         form 00: elements in order of insertion; 01: members that are integers, ascending
+//!         form 00: elements in order of insertion; 01: members that are integers, ascending; +80: long elements
 //!         element := length name  length value                            length := LEB128, u32
 //! large   payload of the head record := id:u64be  len:u64be
 //!         part    := … id:u64be  position:u32be  name  →  form:u8 (00)  value
@@ -26,7 +26,7 @@
 //! moves only the head record, and DEL deletes the head record and one key range. A type that can be both
 //! large and empty must keep at least one part, or its id could be drawn again.
 //!
-//! Other types add their own parts under `id` (sorted sets add a [rank index](crate::collection::rank_index))
+//! Other types add their own parts under `id` (sorted sets have only the pages of two [`tree`]s)
 //! and their own fields after the length in the head record. [`drop_parts`] and RENAME need not know about
 //! those additions, and COPY copies them.
 
@@ -34,6 +34,7 @@ mod chunked;
 mod field_expiry;
 mod large;
 mod small;
+pub(crate) mod tree;
 
 pub use chunked::{CHUNK_BYTES, Chunked, VisitChunk};
 pub(crate) use field_expiry::{WRITTEN_BYTES_MAX, check as check_field_expiry};
@@ -41,6 +42,6 @@ pub use field_expiry::{
     all_fields_expired, expire_fields, expired_names, has_expiring_field, next_field_expiry,
 };
 pub use large::{Large, Part, VisitPart, drop_parts, position};
-pub(crate) use large::{OTHER_PARTS, mixed};
-pub(crate) use small::{Cursor, Small, next_expiry as next_small_expiry};
+pub(crate) use large::{OTHER_PARTS, member_key, mixed};
+pub(crate) use small::{Cursor, Small, has_long, next_expiry as next_small_expiry};
 pub use small::{is_expiring, is_intset};

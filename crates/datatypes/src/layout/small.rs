@@ -1,11 +1,12 @@
 //! Reads and edits the payload of a small collection, which stores its elements back to back.
 
 use bytes::Bytes;
+use topology::{Feature, Format};
 
 use super::field_expiry::NEVER;
 use crate::kv::StoreError;
 use crate::number::parse_i64;
-use crate::record::corrupt;
+use crate::record::{Record, corrupt};
 use crate::varint;
 
 const FORM_PLAIN: u8 = 0;
@@ -13,6 +14,11 @@ const FORM_PLAIN: u8 = 0;
 const FORM_INTEGERS: u8 = 1;
 /// The payload format of a hash whose fields may have expiry times; see [`super::field_expiry`].
 const FORM_EXPIRING: u8 = 2;
+/// The flag in the format byte of a collection that has had an element too long for Redis's compact encodings.
+const LONG: u8 = 0x80;
+/// The most bytes and elements of a small collection with that flag.
+const LONG_BYTES_MAX: usize = 8 << 10;
+const LONG_ELEMENTS_MAX: u64 = 128;
 /// The header size of a small hash with field expiry: the format byte and the earliest expiry time.
 const EXPIRING_HEADER: usize = 1 + 8;
 
@@ -40,15 +46,16 @@ pub struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub fn new(payload: &'a [u8]) -> Result<Self, StoreError> {
-        match payload.first() {
-            Some(&(FORM_PLAIN | FORM_INTEGERS)) => Ok(Self { payload, rest: &payload[1..] }),
-            Some(&FORM_EXPIRING) if payload.len() >= EXPIRING_HEADER => {
+        match form(payload) {
+            Some(FORM_PLAIN | FORM_INTEGERS) => Ok(Self { payload, rest: &payload[1..] }),
+            Some(FORM_EXPIRING) if payload.len() >= EXPIRING_HEADER => {
                 Ok(Self { payload, rest: &payload[EXPIRING_HEADER..] })
             }
             _ => Err(corrupt()),
         }
     }
 
+    #[inline(always)]
     pub fn next(&mut self) -> Result<Option<Located<'a>>, StoreError> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -81,6 +88,7 @@ impl<'a> Cursor<'a> {
         self.payload.len() - self.rest.len()
     }
 
+    #[inline(always)]
     fn bytes(&mut self) -> Result<&'a [u8], StoreError> {
         let len = self.length()?;
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or_else(corrupt)?;
@@ -88,10 +96,12 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
+    #[inline(always)]
     fn length(&mut self) -> Result<usize, StoreError> {
         u32::try_from(self.number()?).map(|length| length as usize).map_err(|_| corrupt())
     }
 
+    #[inline(always)]
     fn number(&mut self) -> Result<u64, StoreError> {
         varint::take(&mut self.rest).ok_or_else(corrupt)
     }
@@ -130,7 +140,26 @@ impl Small {
     }
 
     pub fn convert_to_listpack(&mut self) {
-        self.payload[0] = FORM_PLAIN;
+        self.payload[0] = FORM_PLAIN | self.payload[0] & LONG;
+    }
+
+    /// Prepares for an element of `bytes` that is too long for Redis's compact encodings. Returns false if the collection must
+    /// become large instead.
+    pub fn admit_long(&mut self, bytes: usize, format: Format) -> bool {
+        if self.is_intset() {
+            self.convert_to_listpack();
+        }
+        self.payload[0] |= LONG;
+        bytes <= LONG_BYTES_MAX && format.allows(Feature::LongElements)
+    }
+
+    pub fn has_long(&self) -> bool {
+        has_long(&self.payload)
+    }
+
+    /// Returns true if the collection has long elements, and too much for its head record.
+    pub fn is_overfull(&self) -> bool {
+        self.has_long() && (self.payload.len() > LONG_BYTES_MAX || self.len > LONG_ELEMENTS_MAX)
     }
 
     pub fn decode(payload: &[u8]) -> Result<Self, StoreError> {
@@ -165,7 +194,7 @@ impl Small {
             Some(range) => {
                 let mut element = Vec::with_capacity(name.len() + value.len() + SPARE_BYTES);
                 put_element(&mut element, name, value, expiry_ms);
-                self.payload.splice(range, element);
+                self.payload = [&self.payload[..range.start], &element, &self.payload[range.end..]].concat();
                 Ok(false)
             }
             None => {
@@ -202,7 +231,7 @@ impl Small {
         if is_expiring(&self.payload) {
             return Ok(());
         }
-        let mut payload = vec![FORM_EXPIRING];
+        let mut payload = vec![FORM_EXPIRING | self.payload[0] & LONG];
         payload.extend(NEVER.to_be_bytes());
         let mut cursor = self.cursor();
         while let Some(found) = cursor.next()? {
@@ -261,6 +290,23 @@ impl Small {
     }
 }
 
+#[inline]
+fn form(payload: &[u8]) -> Option<u8> {
+    payload.first().map(|first| first & !LONG)
+}
+
+/// Returns true if a small collection has had an element that is too long for Redis's compact encodings.
+pub fn has_long(payload: &[u8]) -> bool {
+    payload.first().is_some_and(|first| first & LONG != 0)
+}
+
+impl Record {
+    /// Returns true if Redis would keep this hash, set or sorted set as a listpack or an intset.
+    pub(crate) fn is_compact(&self) -> bool {
+        !self.large && !has_long(&self.payload)
+    }
+}
+
 /// Returns true if the payload of a small set uses the integer encoding.
 pub fn is_intset(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM_INTEGERS)
@@ -268,7 +314,7 @@ pub fn is_intset(payload: &[u8]) -> bool {
 
 /// Returns true if the payload of a small hash uses the format with field expiry times.
 pub fn is_expiring(payload: &[u8]) -> bool {
-    payload.first() == Some(&FORM_EXPIRING)
+    form(payload) == Some(FORM_EXPIRING)
 }
 
 /// Returns the earliest time at which a field in the payload of a small hash may expire.

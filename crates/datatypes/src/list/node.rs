@@ -1,6 +1,6 @@
 //! The inner nodes of a large list's tree, and their encoding.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::End;
 use super::pack::Pack;
@@ -8,8 +8,8 @@ use crate::kv::StoreError;
 use crate::record::corrupt;
 use crate::varint;
 
-/// The maximum number of children of a tree node. Small in this crate's tests, so that trees get tall.
-const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 128 };
+/// The number of children above which a changed node is split. Small in this crate's tests, so that trees get tall.
+const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 48 };
 
 /// The first byte of a stored leaf.
 pub const FORM_LEAF: u8 = 0;
@@ -70,19 +70,19 @@ pub fn overflow(node: &mut Node, grows: Option<End>) -> Option<Node> {
 
 /// Encodes a tree node as `form:u8 (01)  (number  elements  bytes)*`, with the numbers in LEB128.
 pub fn encode(node: &Node) -> Bytes {
-    let mut out = BytesMut::with_capacity(1 + 8 * node.len());
-    out.put_u8(FORM_NODE);
+    let mut out = Vec::with_capacity(1 + 8 * node.len());
+    out.push(FORM_NODE);
     for child in node {
         for number in [child.number, child.weight.elements, child.weight.bytes] {
             varint::put(&mut out, number);
         }
     }
-    out.freeze()
+    out.into()
 }
 
 /// Decodes a tree node from the bytes that follow its format byte.
 pub fn decode(mut stored: &[u8]) -> Result<Node, StoreError> {
-    let mut node = Node::new();
+    let mut node = Node::with_capacity(stored.len() / 3 + 1);
     while !stored.is_empty() {
         let mut next = || varint::take(&mut stored).ok_or_else(corrupt);
         let number = next()?;

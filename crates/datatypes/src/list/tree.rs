@@ -172,7 +172,7 @@ impl Tree {
     pub fn save(&mut self, kv: &mut dyn KvMut) {
         for number in std::mem::take(&mut self.changed) {
             if let Some(node) = self.nodes.get(&number) {
-                kv.put(self.key(number), encode(node));
+                kv.amend(self.key(number), encode(node));
             }
         }
     }
@@ -210,6 +210,7 @@ impl Tree {
 
     fn new_leaf(&mut self, kv: &mut dyn KvMut, pack: &Pack) -> Child {
         let number = self.next_number();
+        kv.note_length(&self.key(number), None);
         self.put_leaf(kv, number, pack)
     }
 

@@ -43,7 +43,7 @@ const EXPIRY_MS_MAX: u64 = (1 << 48) - 2;
 pub fn dump_hash(record: &Record, fields: &[Field]) -> Bytes {
     let mut out = BytesMut::new();
     let first_ms = fields.iter().filter_map(|field| field.expiry_ms).min();
-    let version = match (record.large, first_ms) {
+    let version = match (!record.is_compact(), first_ms) {
         (true, Some(first_ms)) => {
             put_expiring(&mut out, fields, first_ms);
             VERSION_FIELD_EXPIRY

@@ -35,7 +35,7 @@ pub struct Members {
 pub fn dump_set(record: &Record, members: &[Element]) -> Bytes {
     let mut out = BytesMut::new();
     let names = members.iter().map(|member| &member.name[..]);
-    if record.large {
+    if !record.is_compact() {
         out.put_u8(SET);
         put_length(&mut out, members.len() as u64);
         names.for_each(|name| put_string(&mut out, name));

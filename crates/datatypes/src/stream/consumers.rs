@@ -165,6 +165,7 @@ impl GroupEdit {
             return Ok(());
         };
         let index = owned(&self.stream.parts.pending_of(self.group.number, name, id));
+        kv.note_length(&index, (!owns).then_some(0));
         if owns {
             kv.put(index, Bytes::new())
         } else {

@@ -49,6 +49,7 @@ impl Stream {
     /// Appends an entry to the stream. `id` must be greater than the last id; `fields` alternates names and
     /// values.
     pub fn append(&mut self, kv: &mut dyn KvMut, id: StreamId, fields: &[&[u8]], limits: StreamLimits) {
+        kv.note_length(&self.parts.entry(id), None);
         self.put_entry(kv, id, fields);
         self.add_to_leaf(kv, id, fields, limits);
         self.state.len += 1;

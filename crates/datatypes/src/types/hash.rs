@@ -15,7 +15,7 @@ pub(super) struct Hashes;
 
 impl DataType for Hashes {
     fn encoding(&self, record: &Record) -> &'static str {
-        if record.large {
+        if !record.is_compact() {
             "hashtable"
         } else if is_expiring(&record.payload) {
             "listpackex"

@@ -15,7 +15,7 @@ pub(super) struct Sets;
 
 impl DataType for Sets {
     fn encoding(&self, record: &Record) -> &'static str {
-        if record.large {
+        if !record.is_compact() {
             "hashtable"
         } else if is_intset(&record.payload) {
             "intset"

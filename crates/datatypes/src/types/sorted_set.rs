@@ -14,16 +14,17 @@ pub(super) struct SortedSets;
 
 impl DataType for SortedSets {
     fn encoding(&self, record: &Record) -> &'static str {
-        if record.large { "skiplist" } else { "listpack" }
+        if record.is_compact() { "listpack" } else { "skiplist" }
     }
 
     fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
-        check_elements(head, record) + if record.large { check_index(kv, head, record) } else { 0 }
+        let elements = check_elements(head, record);
+        if record.large { check_index(kv, head, record) } else { elements }
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, print_score: PrintScore) -> Result<Bytes, StoreError> {
         let elements = SortedSet::of(&key.record, key.db, key.name)?.slice(kv, 0..u64::MAX)?;
-        Ok(sorted::dump_sorted_set(&elements, key.record.large, print_score))
+        Ok(sorted::dump_sorted_set(&elements, !key.record.is_compact(), print_score))
     }
 
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
@@ -59,7 +60,7 @@ pub(super) fn store(elements: &[Scored], target: Target<'_, '_>) -> Result<(), R
     Ok(())
 }
 
-/// Checks that a large sorted set's index matches its elements, and returns the number of parts in the index.
+/// Checks that a large sorted set's index matches its elements, and returns the number of its parts.
 fn check_index(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     let head = key::parse_head(head).expect("a head record");
     let set = SortedSet::of(record, head.db, head.key).expect("a readable head record");

@@ -1,130 +1,110 @@
 //! The functions of the `redis` library that call the host: `call`, `pcall`, `acl_check_cmd` and `log`.
 
-use mlua::{Lua, Value};
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use mlua::{Lua, Table};
 use resp::Reply;
+use smallvec::SmallVec;
 
-use super::params::number_of;
-use super::{Failure, Outcome, fail, nothing, one};
-use crate::api::run_state::RunState;
+use super::Failure;
+use super::direct::{self, Done};
+use super::run_state::RunState;
 use crate::format::argument;
-use crate::host::{Call, Host, LogLevel};
+use crate::host::{Call, CallSettings, LogLevel};
+use crate::stack::{Context, Item, Stack};
 use crate::to_lua;
-
-type Read<T> = std::result::Result<T, Failure>;
 
 /// The length in bytes at which a line from `redis.log` is truncated.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// The restrictions that apply to all commands of one script run.
-#[derive(Debug, Clone, Copy)]
-pub struct Settings {
-    pub read_only: bool,
-    pub cross_slot: bool,
-    /// True if `maxmemory` refuses the script's first write.
-    pub is_out_of_memory: bool,
-}
-
-/// Executes a host function for the Lua prelude. The first argument selects `call`, `pcall`, `acl_check_cmd`
-/// or `log`.
-pub fn dispatch(
-    lua: &Lua,
-    state: &RunState,
-    host: &mut dyn Host,
-    settings: Settings,
-    args: &[Value],
-) -> Outcome {
-    match args {
-        [Value::Integer(1), args @ ..] => call(lua, state, host, settings, args),
-        [Value::Integer(2), args @ ..] => match call(lua, state, host, settings, args) {
-            Err(Failure::Error(text)) => one(Value::Table(to_lua::error(lua, &text)?)),
-            Err(Failure::Reply(text)) => one(Value::Table(to_lua::reply_error(lua, &text)?)),
-            outcome => outcome,
-        },
-        [Value::Integer(3), args @ ..] => may_call(host, args),
-        [Value::Integer(4), args @ ..] => log(host, args),
-        _ => fail("no such function of the host"),
+/// Adds `call` and `pcall` to a library.
+pub fn add_calls(lua: &Lua, library: &Table, state: &Rc<RunState>) -> mlua::Result<()> {
+    for (name, raises) in [("call", true), ("pcall", false)] {
+        let state = Rc::clone(state);
+        direct::add(lua, library, name, move |stack, context| {
+            if !call(stack, context, &state) && raises {
+                stack.raise();
+            }
+            Ok(())
+        })?;
     }
+    Ok(())
 }
 
-fn refused<T>(reason: &str) -> Read<T> {
-    Err(Failure::Error(format!("ERR {reason}").into_bytes()))
+/// Adds the functions whose errors contain the name of their library.
+pub fn add_named(lua: &Lua, library: &Table, name: &'static str) -> mlua::Result<()> {
+    direct::add(lua, library, "acl_check_cmd", move |stack, context| may_call(stack, context, name))?;
+    direct::add(lua, library, "log", move |stack, context| log(stack, context, name))
 }
 
-fn call(lua: &Lua, state: &RunState, host: &mut dyn Host, settings: Settings, args: &[Value]) -> Outcome {
-    let protocol = state.protocol.get();
-    let Settings { read_only, cross_slot, is_out_of_memory } = settings;
+fn refusal(reason: &str) -> Failure {
+    Failure::Error(format!("ERR {reason}").into_bytes())
+}
+
+/// Executes a command and pushes its reply. Returns false if that is an error.
+fn call(stack: &mut Stack<'_>, context: &Context<'_>, state: &RunState) -> bool {
+    let (protocol, mut host) = (state.protocol.get(), context.host.borrow_mut());
+    let CallSettings { read_only, cross_slot, is_out_of_memory } = context.settings;
     let reply =
-        with_argv(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot, is_out_of_memory }))?;
+        with_argv(stack, |argv| host.call(argv, Call { protocol, read_only, cross_slot, is_out_of_memory }));
+    state.interrupter.charge_call();
     if let Some(text) = host.take_refusal() {
         state.interrupter.note_refusal(text);
     }
     match reply {
-        Reply::Error(text) => Err(Failure::Reply(text.to_vec())),
-        Reply::Raw(bytes) if bytes.starts_with(b"-") => {
-            Err(Failure::Reply(bytes[1..].trim_ascii_end().to_vec()))
+        Err(reason) => to_lua::error(stack, format!("ERR {reason}").as_bytes()),
+        Ok(Reply::Error(text)) => to_lua::reply_error(stack, &text),
+        Ok(Reply::Raw(bytes)) if bytes.starts_with(b"-") => {
+            to_lua::reply_error(stack, bytes[1..].trim_ascii_end())
         }
-        reply => one(to_lua::value(lua, &reply, protocol)?),
-    }
-}
-
-fn may_call(host: &mut dyn Host, args: &[Value]) -> Outcome {
-    if with_argv(args, |argv| commands::named(argv).is_some_and(|spec| !spec.accepts(argv.len())))? {
-        return refused("Wrong number of args for redis.acl_check_cmd()");
-    }
-    match with_argv(args, |argv| host.may_call(argv))? {
-        Some(yes) => one(Value::Boolean(yes)),
-        None => refused("Invalid command passed to redis.acl_check_cmd()"),
-    }
-}
-
-/// Converts a Lua call's arguments to byte strings and passes them to `use_argv`. All must be strings or
-/// numbers.
-fn with_argv<T>(args: &[Value], use_argv: impl FnOnce(&[&[u8]]) -> T) -> Read<T> {
-    if args.is_empty() {
-        return refused("Please specify at least one argument for this redis lib call");
-    }
-    let words = args.iter().map(|arg| match arg {
-        Value::String(text) => Some(Argument::Text(text.as_bytes())),
-        Value::Integer(number) => Some(Argument::Number(argument(*number as f64))),
-        Value::Number(number) => Some(Argument::Number(argument(*number))),
-        _ => None,
-    });
-    let Some(words) = words.collect::<Option<Vec<_>>>() else {
-        return refused("Lua redis lib command arguments must be strings or integers");
-    };
-    let argv: Vec<&[u8]> = words.iter().map(Argument::bytes).collect();
-    Ok(use_argv(&argv))
-}
-
-enum Argument<'a> {
-    Text(mlua::BorrowedBytes<'a>),
-    Number(Vec<u8>),
-}
-
-impl Argument<'_> {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Text(text) => text,
-            Self::Number(number) => number,
+        Ok(reply) => {
+            to_lua::push(stack, &reply, protocol);
+            return true;
         }
     }
+    false
 }
 
-fn log(host: &mut dyn Host, args: &[Value]) -> Outcome {
-    let [level, parts @ ..] = args else {
-        return refused("redis.log() requires two arguments or more.");
+fn may_call(stack: &mut Stack<'_>, context: &Context<'_>, library: &str) -> Done {
+    let check = |argv: &[&[u8]]| {
+        if commands::named(argv).is_some_and(|spec| !spec.accepts(argv.len())) {
+            return Err("Wrong number of args for");
+        }
+        context.host.borrow_mut().may_call(argv).ok_or("Invalid command passed to")
     };
-    if parts.is_empty() {
-        return refused("redis.log() requires two arguments or more.");
+    let is_allowed = with_argv(stack, check).map_err(refusal)?;
+    stack.push_boolean(is_allowed.map_err(|reason| refusal(&format!("{reason} {library}.acl_check_cmd()")))?);
+    Ok(())
+}
+
+/// Passes the arguments to `use_argv` as byte strings. All must be strings or numbers.
+fn with_argv<T>(stack: &Stack<'_>, use_argv: impl FnOnce(&[&[u8]]) -> T) -> Result<T, &'static str> {
+    let mut words = SmallVec::<[Cow<'_, [u8]>; 16]>::new();
+    for slot in 1..=stack.args() {
+        words.push(match stack.arg(slot) {
+            Item::Text(text) => text.into(),
+            Item::Number(number) => argument(number).into(),
+            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+        });
     }
-    let Some(level) = number_of(level) else {
-        return refused("First argument must be a number (log level).");
-    };
-    let Some(level) = LogLevel::of(level) else { return refused("Invalid log level.") };
+    if words.is_empty() {
+        return Err("Please specify at least one argument for this redis lib call");
+    }
+    Ok(use_argv(&words.iter().map(|word| &word[..]).collect::<SmallVec<[_; 16]>>()))
+}
+
+fn log(stack: &Stack<'_>, context: &Context<'_>, library: &str) -> Done {
+    if stack.args() < 2 {
+        return Err(refusal(&format!("{library}.log() requires two arguments or more.")));
+    }
+    let level = direct::number_of(stack.arg(1))
+        .ok_or_else(|| refusal("First argument must be a number (log level)."))?;
+    let level = LogLevel::of(level).ok_or_else(|| refusal("Invalid log level."))?;
     let mut line = Vec::new();
-    for (at, part) in parts.iter().enumerate() {
-        if let Some(text) = crate::to_reply::text(part) {
-            if at > 0 {
+    for slot in 2..=stack.args() {
+        if let Some(text) = direct::text_of(stack.arg(slot)) {
+            if slot > 2 {
                 line.push(b' ');
             }
             line.extend_from_slice(&text);
@@ -134,6 +114,6 @@ fn log(host: &mut dyn Host, args: &[Value]) -> Outcome {
             break;
         }
     }
-    host.log(level, &line);
-    nothing()
+    context.host.borrow_mut().log(level, &line);
+    Ok(())
 }

@@ -5,17 +5,18 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Result, Table, Value};
+use mlua::{Lua, Result, Table};
 
-use super::{Failure, Outcome, Params, RESULTS_MAX, check_growth, fail, native, one};
+use super::direct::{self, Done, integer};
+use super::{Failure, RESULTS_MAX, check_growth, fail};
 use crate::api::run_state::RunState;
 use crate::format::to_integer;
 use crate::interrupt::Interrupter;
-use crate::to_reply::number;
+use crate::stack::{Item, Slot, Stack};
 
 type Read<T> = std::result::Result<T, Failure>;
 /// A function that reads the limit and the start offset from the arguments of an `unpack` variant.
-type Range = fn(&Params<'_>) -> Read<(i64, i64)>;
+type Range = fn(&Stack<'_>, &str) -> Read<(i64, i64)>;
 
 /// The maximum nesting depth of packed tables. Deeper tables are encoded as nil.
 const WRITE_DEPTH_MAX: usize = 16;
@@ -27,18 +28,19 @@ const TOO_MANY: &str = "too many return values at once; use unpack_one or unpack
 pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
     let shared = Rc::clone(state);
-    let pack = move |lua: &Lua, params: &Params<'_>| pack(lua, params, &shared);
-    library.raw_set("pack", native(lua, "pack", pack)?)?;
+    direct::add(lua, &library, "pack", move |stack, _| pack(stack, &shared))?;
     let reads: [(&str, Range); 3] = [
-        ("unpack", |_| Ok((0, 0))),
-        ("unpack_one", |params| Ok((1, params.integer_or(1, 0)?))),
-        ("unpack_limit", |params| Ok((params.integer(1)?, params.integer_or(2, 0)?))),
+        ("unpack", |_, _| Ok((0, 0))),
+        ("unpack_one", |stack, name| Ok((1, integer(stack, name, 2, Some(0))?))),
+        ("unpack_limit", |stack, name| {
+            Ok((integer(stack, name, 2, None)?, integer(stack, name, 3, Some(0))?))
+        }),
     ];
     for (name, range) in reads {
-        let shared = Rc::clone(state);
-        let read =
-            move |lua: &Lua, params: &Params<'_>| unpack(lua, params, range(params)?, &shared.interrupter);
-        library.raw_set(name, native(lua, name, read)?)?;
+        direct::add(lua, &library, name, move |stack, context| {
+            let (range, data) = (range(stack, name)?, direct::string(stack, name, 1)?);
+            unpack(stack, &data, range, context.interrupter)
+        })?;
     }
     for (name, text) in [
         ("_NAME", "cmsgpack"),
@@ -51,15 +53,17 @@ pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     Ok(library)
 }
 
-fn pack(lua: &Lua, params: &Params<'_>, state: &RunState) -> Outcome {
-    if params.len() == 0 {
+fn pack(stack: &mut Stack<'_>, state: &RunState) -> Done {
+    if stack.args() == 0 {
         return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
     }
     let mut packer = Packer { out: Vec::new(), state };
-    for value in params.all() {
-        packer.value(value, 0)?;
+    for slot in 1..=stack.args() {
+        packer.value(stack, slot, 0)?;
     }
-    one(Value::String(lua.create_string(packer.out)?))
+    state.interrupter.charge_bytes(packer.out.len());
+    stack.push_text(&packer.out);
+    Ok(())
 }
 
 struct Packer<'a> {
@@ -68,34 +72,35 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Read<()> {
+    fn value(&mut self, stack: &mut Stack<'_>, slot: Slot, depth: usize) -> Done {
         check_growth(self.state, self.out.len())?;
-        match value {
-            Value::String(text) => put_text(&mut self.out, &text.as_bytes()),
-            Value::Boolean(yes) => self.out.push(if *yes { 0xC3 } else { 0xC2 }),
-            Value::Table(table) if depth < WRITE_DEPTH_MAX => self.table(table, depth)?,
-            other => match number(other) {
-                Some(number) => put_number(&mut self.out, number),
-                None => self.out.push(0xC0),
-            },
+        match stack.get(slot) {
+            Item::Text(text) => put_text(&mut self.out, text),
+            Item::Boolean(yes) => self.out.push(if yes { 0xC3 } else { 0xC2 }),
+            Item::Table if depth < WRITE_DEPTH_MAX => self.table(stack, slot, depth)?,
+            Item::Number(number) => put_number(&mut self.out, number),
+            _ => self.out.push(0xC0),
         }
         Ok(())
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> Read<()> {
-        let (pairs, is_array) = shape(table, &self.state.interrupter)?;
+    fn table(&mut self, stack: &mut Stack<'_>, table: Slot, depth: usize) -> Done {
+        let (pairs, is_array) = shape(stack, table, &self.state.interrupter)?;
         if is_array {
             put_count(&mut self.out, pairs, 0x90, 0xDC);
             for index in 1..=pairs {
-                self.value(&table.raw_get(index)?, depth + 1)?;
+                stack.push_element(table, index);
+                self.value(stack, stack.top(), depth + 1)?;
+                stack.pop(1);
             }
             return Ok(());
         }
         put_count(&mut self.out, pairs, 0x80, 0xDE);
-        for pair in table.pairs::<Value, Value>() {
-            let (key, value) = pair?;
-            self.value(&key, depth + 1)?;
-            self.value(&value, depth + 1)?;
+        let mut cursor = 0;
+        while stack.push_next(table, &mut cursor) {
+            self.value(stack, stack.top() - 1, depth + 1)?;
+            self.value(stack, stack.top(), depth + 1)?;
+            stack.pop(2);
         }
         Ok(())
     }
@@ -158,23 +163,25 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
 }
 
 /// Returns the number of pairs in a table, and whether it is an array (its keys are 1 to n without gaps).
-fn shape(table: &Table, interrupter: &Interrupter) -> Read<(usize, bool)> {
+fn shape(stack: &mut Stack<'_>, table: Slot, interrupter: &Interrupter) -> Read<(usize, bool)> {
     let (mut pairs, mut greatest, mut indices) = (0usize, 0f64, true);
-    for pair in table.pairs::<Value, Value>() {
+    let mut cursor = 0;
+    while stack.push_next(table, &mut cursor) {
         interrupter.step()?;
         pairs += 1;
-        match number(&pair?.0) {
-            Some(key) if key > 0.0 && key.trunc() == key => greatest = greatest.max(key),
+        match stack.get(stack.top() - 1) {
+            Item::Number(key) if key > 0.0 && key.trunc() == key => greatest = greatest.max(key),
             _ => indices = false,
         }
+        stack.pop(2);
     }
     Ok((pairs, indices && greatest == pairs as f64))
 }
 
 /// Decodes up to `limit` values from offset `start`, and returns the next offset before them. If both are 0,
 /// decodes everything and returns no offset.
-fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), interrupter: &Interrupter) -> Outcome {
-    let data = params.string(0)?;
+fn unpack(stack: &mut Stack<'_>, data: &[u8], (limit, start): (i64, i64), interrupter: &Interrupter) -> Done {
+    interrupter.charge_bytes(data.len());
     if start < 0 || limit < 0 {
         let len = data.len() as i32;
         return fail(format!(
@@ -187,18 +194,20 @@ fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), interrupte
     };
     let all = limit == 0 && start == 0;
     let mut input = Input { rest, depth: 0, interrupter };
-    let mut results = Vec::new();
-    while !input.rest.is_empty() && (all || (results.len() as i64) < limit) {
-        if results.len() == RESULTS_MAX {
+    let mut results = 0;
+    while !input.rest.is_empty() && (all || (results as i64) < limit) {
+        if results == RESULTS_MAX {
             return fail(TOO_MANY);
         }
-        results.push(input.value(lua)?);
+        input.value(stack)?;
+        results += 1;
     }
     if !all {
         let offset = if input.rest.is_empty() { -1.0 } else { (data.len() - input.rest.len()) as f64 };
-        results.insert(0, Value::Number(offset));
+        stack.push_number(offset);
+        stack.make_first_result();
     }
-    Ok(MultiValue::from_vec(results))
+    Ok(())
 }
 
 struct Input<'a> {
@@ -208,39 +217,40 @@ struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    fn value(&mut self, lua: &Lua) -> Read<Value> {
+    fn value(&mut self, stack: &mut Stack<'_>) -> Done {
         self.interrupter.step()?;
         let [head] = self.array()?;
-        Ok(match head {
-            0xC0 => Value::Nil,
-            0xC2 => Value::Boolean(false),
-            0xC3 => Value::Boolean(true),
-            0xCA => Value::Number(f32::from_be_bytes(self.array()?).into()),
-            0xCB => Value::Number(f64::from_be_bytes(self.array()?)),
-            0xCC => Value::Number(u8::from_be_bytes(self.array()?).into()),
-            0xCD => Value::Number(u16::from_be_bytes(self.array()?).into()),
-            0xCE => Value::Number(u32::from_be_bytes(self.array()?).into()),
-            0xCF => Value::Number(u64::from_be_bytes(self.array()?) as i64 as f64),
-            0xD0 => Value::Number(i8::from_be_bytes(self.array()?).into()),
-            0xD1 => Value::Number(i16::from_be_bytes(self.array()?).into()),
-            0xD2 => Value::Number(i32::from_be_bytes(self.array()?).into()),
-            0xD3 => Value::Number(i64::from_be_bytes(self.array()?) as f64),
-            0x00..=0x7F => Value::Number(head.into()),
-            0xE0..=0xFF => Value::Number((head as i8).into()),
+        match head {
+            0xC0 => stack.push_nil(),
+            0xC2 => stack.push_boolean(false),
+            0xC3 => stack.push_boolean(true),
+            0xCA => stack.push_number(f32::from_be_bytes(self.array()?).into()),
+            0xCB => stack.push_number(f64::from_be_bytes(self.array()?)),
+            0xCC => stack.push_number(u8::from_be_bytes(self.array()?).into()),
+            0xCD => stack.push_number(u16::from_be_bytes(self.array()?).into()),
+            0xCE => stack.push_number(u32::from_be_bytes(self.array()?).into()),
+            0xCF => stack.push_number(u64::from_be_bytes(self.array()?) as i64 as f64),
+            0xD0 => stack.push_number(i8::from_be_bytes(self.array()?).into()),
+            0xD1 => stack.push_number(i16::from_be_bytes(self.array()?).into()),
+            0xD2 => stack.push_number(i32::from_be_bytes(self.array()?).into()),
+            0xD3 => stack.push_number(i64::from_be_bytes(self.array()?) as f64),
+            0x00..=0x7F => stack.push_number(head.into()),
+            0xE0..=0xFF => stack.push_number((head as i8).into()),
             0xA0..=0xBF | 0xD9..=0xDB => {
                 let len = self.text_length(head)?;
-                Value::String(lua.create_string(self.take(len)?)?)
+                stack.push_text(self.take(len)?);
             }
             0x90..=0x9F | 0xDC | 0xDD => {
                 let len = self.length(head)?;
-                self.nested(|input| input.list(lua, len))?
+                self.nested(|input| input.list(stack, len))?;
             }
             0x80..=0x8F | 0xDE | 0xDF => {
                 let len = self.length(head)?;
-                self.nested(|input| input.map(lua, len))?
+                self.nested(|input| input.map(stack, len))?;
             }
             _ => return fail("Bad data format in input."),
-        })
+        }
+        Ok(())
     }
 
     fn text_length(&mut self, head: u8) -> Read<usize> {
@@ -260,7 +270,7 @@ impl<'a> Input<'a> {
         })
     }
 
-    fn nested(&mut self, read: impl FnOnce(&mut Self) -> Read<Value>) -> Read<Value> {
+    fn nested(&mut self, read: impl FnOnce(&mut Self) -> Done) -> Done {
         if self.depth == READ_DEPTH_MAX {
             return fail(TOO_MANY);
         }
@@ -270,25 +280,27 @@ impl<'a> Input<'a> {
         value
     }
 
-    fn list(&mut self, lua: &Lua, len: usize) -> Read<Value> {
-        let table = lua.create_table()?;
+    fn list(&mut self, stack: &mut Stack<'_>, len: usize) -> Done {
+        stack.push_table(0, 0);
         for index in 1..=len {
-            table.raw_set(index, self.value(lua)?)?;
+            self.value(stack)?;
+            stack.set_element(index);
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 
-    fn map(&mut self, lua: &Lua, len: usize) -> Read<Value> {
-        let table = lua.create_table()?;
+    fn map(&mut self, stack: &mut Stack<'_>, len: usize) -> Done {
+        stack.push_table(0, 0);
         for _ in 0..len {
-            let (key, value) = (self.value(lua)?, self.value(lua)?);
-            match key {
-                Value::Nil => return fail("table index is nil"),
-                Value::Number(key) if key.is_nan() => return fail("table index is NaN"),
-                key => table.raw_set(key, value)?,
+            self.value(stack)?;
+            self.value(stack)?;
+            match stack.get(stack.top() - 1) {
+                Item::Nil => return fail("table index is nil"),
+                Item::Number(key) if key.is_nan() => return fail("table index is NaN"),
+                _ => stack.set_pair(),
             }
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 
     fn take(&mut self, len: usize) -> Read<&'a [u8]> {

@@ -10,19 +10,22 @@ use std::rc::Rc;
 
 use mlua::{Lua, Result, Table, Value};
 
-use super::{Outcome, Params, native};
-use crate::api::run_state::RunState;
+use super::direct::{self, Done};
+use super::params::bad_argument;
 use crate::interrupt::Interrupter;
+use crate::stack::Stack;
 
-type Convert = fn(&Lua, &Params<'_>, &Settings, &Interrupter) -> Outcome;
+type Convert = fn(&mut Stack<'_>, &Settings, &Interrupter) -> Done;
 
-pub fn library(lua: &Lua, state: &Rc<RunState>, settings: Rc<Settings>) -> Result<Table> {
+pub fn library(lua: &Lua, settings: Rc<Settings>) -> Result<Table> {
     let library = lua.create_table()?;
     let both: [(&str, Convert); 2] = [("encode", encode::encode), ("decode", decode::decode)];
     for (name, convert) in both {
-        let (settings, state) = (Rc::clone(&settings), Rc::clone(state));
-        let run = move |lua: &Lua, params: &Params<'_>| convert(lua, params, &settings, &state.interrupter);
-        library.raw_set(name, native(lua, name, run)?)?;
+        let settings = Rc::clone(&settings);
+        direct::add(lua, &library, name, move |stack, context| match stack.args() {
+            1 => convert(stack, &settings, context.interrupter),
+            _ => bad_argument(name, 1, "expected 1 argument"),
+        })?;
     }
     settings::add_functions(lua, &library, &settings)?;
     library.raw_set("null", Value::NULL)?;

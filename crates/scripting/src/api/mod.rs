@@ -1,11 +1,13 @@
 //! The libraries that scripts can call in addition to Lua's own.
 //!
 //! A [`native`] function returns `failure, results...` to the Lua prelude, which raises the failure. It never
-//! raises an error itself, because mlua's errors are not strings and a script could notice that.
+//! raises an error itself, because mlua's errors are not strings and a script could notice that. The
+//! functions that most scripts call are [`direct`] instead.
 
 mod bits;
 mod bridge;
 mod cmsgpack;
+mod direct;
 mod json;
 mod maths;
 mod params;
@@ -15,7 +17,6 @@ pub(crate) mod run_state;
 mod strings;
 mod structs;
 
-pub use bridge::{Settings as CallSettings, dispatch};
 pub use json::Settings as JsonSettings;
 pub use params::Params;
 pub use redis::{API_CONSTANTS, LOG_CONSTANTS, server_library};
@@ -38,9 +39,6 @@ pub enum Failure {
     Message(String),
     /// A Redis error, raised as a table `{err = text}`. The text begins with the error code.
     Error(Vec<u8>),
-    /// The error reply of a command, raised as a table `{err = text}` that is not counted again in the error
-    /// statistics.
-    Reply(Vec<u8>),
     /// An error of the Lua VM itself, such as running out of memory.
     Vm(mlua::Error),
 }
@@ -85,7 +83,7 @@ pub fn native(
 }
 
 /// Converts a native function's outcome to the `failure, results...` form that the prelude expects.
-pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
+fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
     let failure = match outcome {
         Ok(mut results) => {
             results.push_front(Value::Nil);
@@ -93,10 +91,13 @@ pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
         }
         Err(Failure::Vm(error)) => return Err(error),
         Err(Failure::Message(message)) => Value::String(lua.create_string(message)?),
-        Err(Failure::Error(text)) => Value::Table(crate::to_lua::error(lua, &text)?),
-        Err(Failure::Reply(text)) => Value::Table(crate::to_lua::reply_error(lua, &text)?),
+        Err(Failure::Error(text)) => Value::Table(error_table(lua, &text)?),
     };
     Ok(MultiValue::from_vec(vec![failure]))
+}
+
+fn error_table(lua: &Lua, text: &[u8]) -> Result<Table> {
+    lua.create_table_from([("err", lua.create_string(text)?)])
 }
 
 /// Checks that an output buffer of size `bytes` may keep growing. The VM's memory limit does not cover such
@@ -114,12 +115,15 @@ pub fn check_growth(state: &RunState, bytes: usize) -> std::result::Result<(), F
 pub fn libraries(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let libraries = lua.create_table()?;
     libraries.raw_set("bit", bits::library(lua)?)?;
-    libraries.raw_set("cjson", json::library(lua, state, Rc::clone(&state.json))?)?;
+    libraries.raw_set("cjson", json::library(lua, Rc::clone(&state.json))?)?;
     libraries.raw_set("cmsgpack", cmsgpack::library(lua, state)?)?;
     libraries.raw_set("struct", structs::library(lua, state)?)?;
     libraries.raw_set("math", maths::library(lua, state)?)?;
     libraries.raw_set("os", maths::clock(lua, state)?)?;
-    libraries.raw_set("redis", redis::library(lua, state)?)?;
+    for (name, library) in [("redis", redis::library(lua, state)?), ("server", lua.create_table()?)] {
+        bridge::add_named(lua, &library, name)?;
+        libraries.raw_set(name, library)?;
+    }
     libraries.raw_set("loading", register::library(lua, state)?)?;
     Ok(libraries)
 }
@@ -128,5 +132,5 @@ pub fn libraries(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
 pub fn new_json(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let settings = JsonSettings::default();
     settings.bytes_max.set(state.json.bytes_max.get());
-    json::library(lua, state, Rc::new(settings))
+    json::library(lua, Rc::new(settings))
 }

@@ -62,8 +62,13 @@ impl<'a> Params<'a> {
 
     /// Returns Lua's "bad argument" error for the argument at `index`, with `reason`.
     pub fn bad<T>(&self, index: usize, reason: &str) -> Read<T> {
-        fail(format!("bad argument #{} to '{}' ({reason})", index + 1, self.name))
+        bad_argument(self.name, index + 1, reason)
     }
+}
+
+/// Returns Lua's error for the argument of a function with this number, counted from 1.
+pub fn bad_argument<T>(name: &str, number: usize, reason: &str) -> Read<T> {
+    fail(format!("bad argument #{number} to '{name}' ({reason})"))
 }
 
 /// Converts a Lua number, or a numeric string, to a float.
@@ -75,7 +80,7 @@ pub fn number_of(value: &Value) -> Option<f64> {
 }
 
 /// Parses a number as Lua does, allowing surrounding whitespace and hexadecimal.
-fn read_number(text: &[u8]) -> Option<f64> {
+pub fn read_number(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']);
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1.0, digits),

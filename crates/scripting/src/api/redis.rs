@@ -40,6 +40,7 @@ pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     library.raw_set("debug", native(lua, "debug", |_, _| nothing())?)?;
     let always = |_: &Lua, _: &Params<'_>| one(Value::Boolean(true));
     library.raw_set("replicate_commands", native(lua, "replicate_commands", always)?)?;
+    super::bridge::add_calls(lua, &library, state)?;
     library.raw_set("REDIS_VERSION", commands::REDIS_VERSION)?;
     Ok(library)
 }
@@ -75,7 +76,7 @@ fn single_string(lua: &Lua, params: &Params<'_>) -> Result<std::result::Result<V
     if let [Value::String(text)] = params.all() {
         return Ok(Ok(text.as_bytes().to_vec()));
     }
-    let error = crate::to_lua::error(lua, b"ERR wrong number or type of arguments")?;
+    let error = super::error_table(lua, b"ERR wrong number or type of arguments")?;
     Ok(Err(MultiValue::from_vec(vec![Value::Table(error)])))
 }
 
@@ -94,7 +95,7 @@ fn error_reply(lua: &Lua, params: &Params<'_>) -> Outcome {
         Ok(text) => text,
         Err(refused) => return Ok(refused),
     };
-    one(Value::Table(crate::to_lua::error(lua, &with_code(&text))?))
+    one(Value::Table(super::error_table(lua, &with_code(&text))?))
 }
 
 /// Formats the text of `redis.error_reply` as `CODE message`. A text of one word gets the code ERR; the text

@@ -329,6 +329,7 @@ impl<S: Recipient> Queue<S> {
             announced,
             withdraws_through: if withdraws_rest { self.session.last_seq } else { 0 },
             in_doubt_ms: if is_in_doubt { age_ms } else { 0 },
+            is_only_attempt: !is_in_doubt,
             ..Batch::default()
         });
     }
@@ -336,6 +337,11 @@ impl<S: Recipient> Queue<S> {
     /// Returns the highest sequence number up to which all batches have been answered.
     fn acked_seq(&self) -> Seq {
         self.unanswered.iter().find(|b| b.seq > 0).map_or(self.session.last_seq, |b| b.seq - 1)
+    }
+
+    /// Returns true if a write batch before the position `at` is unanswered.
+    pub fn follows_write(&self, at: usize) -> bool {
+        self.unanswered.iter().take(at).any(|batch| batch.seq > 0)
     }
 
     /// Returns the position of the batch that is in flight under `id`, or `None` if that attempt was

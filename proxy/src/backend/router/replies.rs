@@ -12,11 +12,15 @@ use crate::{backend_api::Delay, routing::RouteError};
 
 impl<S: Recipient> BatchRouter<S> {
     /// Handles a storage node's reply to one batch.
-    pub fn reply(&mut self, now_ms: u64, reply: BatchReply) {
+    pub fn reply(&mut self, now_ms: u64, mut reply: BatchReply) {
         let at = queue_of(reply.id);
         let Some(queue) = self.queues.get_mut(at) else { return };
         // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = queue.position(reply.id) else { return };
+        if reply.is_unlogged && queue.follows_write(position) {
+            // The next leader could execute the earlier batch anew, and so after this one.
+            reply.set_refusal(Refusal::UnknownOutcome);
+        }
         if reply.refusal != i32::from(Refusal::None) {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;

@@ -4,6 +4,7 @@
 
 mod exec;
 mod messages;
+mod piped;
 mod queue;
 mod run;
 

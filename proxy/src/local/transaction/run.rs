@@ -6,7 +6,7 @@ use commands::{CommandError, Id, wire};
 use resp::Reply;
 use topology::GroupId;
 
-use super::messages;
+use super::{messages, piped};
 use crate::{
     backend_api::Target,
     connection::{ClientContext, Queued, Transaction},
@@ -41,9 +41,18 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
             target.iter().for_each(|&target| ctx.session.written.record(target));
         }
     }
-    let answer = target.map(|target| {
-        let (writes, announced) = (transaction.writes, transaction.announced);
-        let request = Request { writes, announced, ..Request::new(caller, target, spec, args) };
+    let (writes, announced) = (transaction.writes, transaction.announced);
+    let request =
+        target.map(|target| Request { writes, announced, ..Request::new(caller, target, spec, args) });
+    let spec_of = |queued: &Queued| if let Queued::Keyed(spec) = queued { Some(*spec) } else { None };
+    if needed.is_none()
+        && transaction.whole_db.is_none()
+        && ctx.session.tracking.is_none()
+        && let Some((request, specs)) = request.as_ref().zip(transaction.queued.iter().map(spec_of).collect())
+    {
+        return piped::send(ctx, request, specs, commands, call);
+    }
+    let answer = request.map(|request| {
         // If no script has to be copied to the group first, send the transaction at once.
         let flags = caller.flags & wire::FLAG_TRACKED;
         let sent = needed.is_none().then(|| send_request(&*ctx.worker.backend, &request, flags));
@@ -171,16 +180,13 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
             }
         };
         let reply = reply.unwrap_or(Reply::Null);
-        worker.recorder.executed(spec, duration_us, error_of(&reply));
-        if let Some(sample) = worker.shared.stats.hot_keys.sample(spec, &args) {
-            worker.recorder.record_keys(&sample, duration_us, reply.weight());
-        }
-        if is_slow {
-            let call = Call { spec, ..exec };
-            worker
-                .recorder
-                .log_slow(&ctx.conn.info, call, duration_us, || Some(worker.recorder.save(spec, &args)));
-        }
+        piped::record(
+            &ctx.conn,
+            Call { spec, ..exec },
+            &args,
+            duration_us,
+            (reply.weight(), error_of(&reply)),
+        );
         all.push(reply);
     }
     Reply::Array(all)

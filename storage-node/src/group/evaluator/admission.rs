@@ -64,7 +64,9 @@ impl Evaluator {
         self.make_room_for(&incoming.batch);
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
-        let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed);
+        // An earlier leader may have answered the acknowledged batches without logging them.
+        let acked = committed.map_or(0, |_| incoming.batch.acked_seq);
+        let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed).max(acked);
         if last == 0 && self.may_have_dropped_session(&incoming.batch) {
             incoming.refuse(self.as_leader(Refusal::SessionExpired), 0, 0);
         } else if seq == last + 1 && self.leaves_to_successor(&incoming.batch) {
@@ -89,8 +91,11 @@ impl Evaluator {
                 }
                 None => incoming.refuse(self.as_leader(Refusal::SessionExpired), 0, 0),
             }
-        } else if !self.proposals.attach_retry(&incoming) {
-            incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
+        } else {
+            self.log_unlogged(session, 0);
+            if !self.proposals.attach_retry(&incoming) {
+                incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use planted::Bug;
 use proto::v1::{Aside, Batch, Refusal};
 use tokio::time::Instant;
 
-use super::{Evaluator, proposals::HeldReply};
+use super::{Evaluator, proposals::HeldReply, unlogged::REPLY_BYTES_MAX};
 use crate::group::{
     execution::{Executed, Execution},
     machine::leader_hint,
@@ -88,9 +88,14 @@ impl Evaluator {
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
         incoming.stopwatch.lap(Lap::Queue);
         let start = self.pending.mark_batch();
+        let may_skip_log = incoming.batch.seq > 0 && self.may_skip_log(state, &incoming.batch);
         match self.execution(state, &incoming).run() {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
-            executed => self.finish_batch(state, incoming, executed),
+            executed => {
+                let may_skip_log =
+                    may_skip_log && self.pending.is_unchanged_since(&start) && self.holds_lease();
+                self.finish_batch(state, incoming, executed, may_skip_log);
+            }
         }
     }
 
@@ -106,7 +111,13 @@ impl Evaluator {
     }
 
     /// Sends the reply to an executed batch, or holds it back until the entry that it depends on is settled.
-    pub(super) fn finish_batch(&mut self, state: &GroupState, mut incoming: Incoming, executed: Executed) {
+    pub(super) fn finish_batch(
+        &mut self,
+        state: &GroupState,
+        mut incoming: Incoming,
+        executed: Executed,
+        may_skip_log: bool,
+    ) {
         // The batch may have met the damage. Its effects are never proposed, and the next leader executes it.
         if self.shared.must_stop() {
             return incoming.refuse(Refusal::NotLeader, 0, 0);
@@ -128,7 +139,10 @@ impl Evaluator {
         let Incoming { batch, sink, due, stopwatch, .. } = incoming;
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
-        if batch.seq > 0 {
+        let is_unlogged = may_skip_log
+            && replies.len() <= REPLY_BYTES_MAX
+            && side_effects.as_ref().is_none_or(|it| it.published.is_empty());
+        if batch.seq > 0 && !is_unlogged {
             assert!(
                 self.session_seqs.get(batch.session) == Some(batch.seq)
                     || self.shared.settings.planted.has(Bug::LostSession),
@@ -138,6 +152,7 @@ impl Evaluator {
             );
             self.proposals.count_commands(commands);
             self.shared.node.commit_delay.arrived(commands, Instant::now());
+            self.log_unlogged(batch.session, batch.acked_seq);
             let effects = self.pending.effects();
             effects.session(batch.session, batch.seq, batch.acked_seq, &replies);
             batch.finished_sessions.iter().for_each(|&id| effects.drop_session(id));
@@ -152,8 +167,11 @@ impl Evaluator {
             // The batch's writes were rolled back, so its reply need not wait for the pending entry.
             due = due.min(self.pending.latest_entry());
         }
+        if is_unlogged {
+            due = self.keep_unlogged(&batch, &replies, due);
+        }
         self.hold_served();
-        let Batch { id, session, seq, .. } = batch;
+        let (id, session, seq) = (batch.id, batch.session, if is_unlogged { 0 } else { batch.seq });
         let uses_disk = self.parked.is_disk_used();
         let reply = HeldReply {
             sink: Some(sink.clone()),
@@ -165,6 +183,7 @@ impl Evaluator {
             side_effects,
             more,
             uses_disk,
+            is_unlogged,
             memory_use,
             stopwatch: Some(stopwatch),
         };

@@ -137,7 +137,7 @@ impl Evaluator {
 
     fn answer_directly(&mut self, incoming: Incoming, executed: Executed) {
         let shared = self.shared.clone();
-        self.finish_batch(&shared.state.lock(), incoming, executed);
+        self.finish_batch(&shared.state.lock(), incoming, executed, false);
         self.send_read_notifications();
     }
 }

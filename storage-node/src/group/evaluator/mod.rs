@@ -29,6 +29,7 @@ mod suspended;
 mod tests;
 mod ticks;
 mod time;
+mod unlogged;
 mod wait;
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
@@ -50,6 +51,7 @@ use self::{
     proposals::{Outcome, Proposals},
     suspended::{Suspended, yield_between_slices},
     time::GroupTime,
+    unlogged::Unlogged,
     wait::{Event, Room, Sources},
 };
 use super::{
@@ -91,6 +93,7 @@ pub struct Evaluator {
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
     session_seqs: SessionSeqs,
+    unlogged: hashbrown::HashMap<u64, Unlogged>,
     executor: Executor,
     pending: Pending,
     proposals: Proposals,
@@ -118,6 +121,7 @@ impl Evaluator {
             suspended: None,
             long_command: None,
             session_seqs: SessionSeqs::default(),
+            unlogged: Default::default(),
             executor: Executor::new(shared.clone(), raft.clone()),
             pending: Pending::default(),
             proposals: Proposals::default(),

@@ -29,7 +29,7 @@ const IN_USE_FOR: Duration = Duration::from_secs(1);
 /// The most parked batches. Further ones stay in the backlog.
 const PARKED_MAX: usize = 128;
 /// The most fetches for one batch. What it misses after these, it reads itself.
-const FETCHES_MAX: u8 = 4;
+const FETCHES_MAX: u8 = 10;
 /// The number of arguments from which on a command always has a dry run, and the least bytes of a batch that has one.
 const MANY_ARGS: usize = 512;
 const MANY_ARGS_BYTES: usize = 2 * MANY_ARGS;

@@ -42,6 +42,8 @@ pub struct HeldReply {
     pub more: bool,
     /// True if commands have recently waited for the disk.
     pub uses_disk: bool,
+    /// True if the batch may write, and is answered like a read.
+    pub is_unlogged: bool,
     pub memory_use: Option<MemoryUse>,
     /// The times of the batch; `None` if it was blocked.
     pub stopwatch: Option<Stopwatch>,
@@ -49,7 +51,7 @@ pub struct HeldReply {
 
 impl HeldReply {
     pub fn send(self) {
-        let Self { id, replies, reads, more, uses_disk, memory_use, .. } = self;
+        let Self { id, replies, reads, more, uses_disk, is_unlogged, memory_use, .. } = self;
         if let Some(sink) = self.sink {
             let aside = self.side_effects.map(|side_effects| *side_effects);
             let times = self.stopwatch.map(Stopwatch::stop);
@@ -60,6 +62,7 @@ impl HeldReply {
                 aside,
                 more,
                 uses_disk,
+                is_unlogged,
                 times,
                 memory_use,
                 ..BatchReply::default()

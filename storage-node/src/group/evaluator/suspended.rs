@@ -137,7 +137,7 @@ impl Evaluator {
         if incoming.batch.seq == 0 && !self.leads_now().await {
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
-        self.finish_batch(&shared.state.lock(), incoming, executed);
+        self.finish_batch(&shared.state.lock(), incoming, executed, false);
         self.send_read_notifications();
     }
 

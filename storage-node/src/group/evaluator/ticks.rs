@@ -42,6 +42,14 @@ impl Evaluator {
         let state = self.shared.state.lock();
         self.pending.usage().reserve(state.applied.key_counts.sum());
         for session in self.idle_sessions.due(&state.sessions, self.time.now_ms()) {
+            if self
+                .unlogged
+                .get(&session)
+                .is_some_and(|it| !it.is_active_within(self.shared.settings.session_idle))
+            {
+                self.unlogged.remove(&session);
+                self.session_seqs.remove(session);
+            }
             if self.session_seqs.get(session).is_none() {
                 self.pending.effects().drop_session(session);
             }

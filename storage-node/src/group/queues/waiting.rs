@@ -111,6 +111,10 @@ impl Waiting {
         self.waiting.insert(position, command);
     }
 
+    pub fn has_session(&self, session: u64) -> bool {
+        self.by_session.contains_key(&session)
+    }
+
     pub fn is_blocked_on(&self, head: &[u8]) -> bool {
         self.by_head.contains_key(head)
     }

@@ -31,6 +31,7 @@ use super::{
     shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
     store::{
         memory::Budget,
+        record_cache::RecordCache,
         state::{GroupState, stored_applied},
     },
 };
@@ -59,6 +60,7 @@ pub struct ReplicaConfig {
     pub delta: Arc<Budget>,
     /// The node's memory budget for the leaders' caches of scanned ranges.
     pub scan_cache: Arc<Budget>,
+    pub records: Arc<RecordCache>,
     pub fetcher: Fetcher,
     pub log: LogStore,
     pub peers: Peers,
@@ -87,6 +89,7 @@ impl ReplicaConfig {
             log_room: self.log.room(),
             delta_share: self.delta.share(),
             scan_share: self.scan_cache.share(),
+            records: self.records.clone(),
             fetcher: (self.blocking == Blocking::Threads).then(|| self.fetcher.clone()),
             events: self.events.clone(),
             commit_delay: self.commit_delay.clone(),

@@ -29,6 +29,7 @@ use super::{
     queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Request},
     store::{
         memory::Share,
+        record_cache::RecordCache,
         state::{Applied, GroupState},
     },
     view::together::NewMarks,
@@ -65,6 +66,7 @@ pub struct NodeServices {
     pub delta_share: Share,
     /// This group's share of the memory for scanned ranges.
     pub scan_share: Share,
+    pub records: Arc<RecordCache>,
     /// The threads that read from the disk ahead of commands; `None` in the simulation.
     pub fetcher: Option<Fetcher>,
     /// The node's Pub/Sub hub, which delivers published messages to subscribers.
@@ -122,6 +124,7 @@ impl Shared {
     ) -> Self {
         let control = Arc::<Control>::default();
         let status = Status::default();
+        state.records = Some(node.records.open());
         status.attach(&mut state);
         Self {
             group,

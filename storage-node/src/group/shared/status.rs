@@ -80,8 +80,8 @@ impl Status {
 
     fn update(&self, state: &GroupState, is_new: bool) {
         let earlier = self.summary();
-        // A record that is not in memory has not changed, and is not worth a read for each entry.
-        let may_differ = |key| is_new || state.is_recent(key);
+        // A record that is not in a layer has not changed, and is not worth a read for each entry.
+        let may_differ = |key| is_new || state.get_unflushed(key).is_some();
         let libraries_version =
             may_differ(&libraries::VERSION_KEY).then(|| libraries::applied_version(state));
         let slot_states = may_differ(MARKER_KEY).then(|| SlotStates::applied(state).unwrap_or_default());

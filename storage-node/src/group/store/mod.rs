@@ -10,6 +10,7 @@ mod fuzz;
 pub mod garbage;
 pub mod memory;
 pub mod patch;
+pub mod record_cache;
 mod scan;
 pub mod sessions;
 pub mod sizes;

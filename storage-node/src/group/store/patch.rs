@@ -1,6 +1,6 @@
 //! Patches of long values, so that a small edit does not replicate and log the whole value.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 /// The number of bytes that are compared at a time when searching for the first difference.
 const CHUNK: usize = 64;
@@ -33,14 +33,21 @@ impl<'a> Patch<'a> {
 
     /// Applies the patch to a value of length `before`, in place if the buffer is not shared.
     pub fn apply(&self, value: Bytes) -> Bytes {
-        let mut value = value.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+        let mut value = Vec::from(value);
         let (old_tail, new_tail) = (self.before - self.tail, self.head + self.middle.len());
         let after = new_tail + self.tail;
+        // Spare capacity stays small, because no budget counts it.
+        if after > value.capacity() {
+            value.reserve_exact(after - self.before + after / 16);
+        }
         value.resize(self.before.max(after), 0);
         value.copy_within(old_tail..self.before, new_tail);
         value[self.head..new_tail].copy_from_slice(self.middle);
         value.truncate(after);
-        value.freeze()
+        if value.capacity() > after + after / 4 {
+            value.shrink_to_fit();
+        }
+        value.into()
     }
 }
 

@@ -5,19 +5,17 @@
 //! - RocksDB always holds the state of exactly one applied index, because data, applied record and sessions
 //!   are written in one batch. After a crash the log replays the later entries.
 //! - durable ≤ stored (in RocksDB) ≤ applied ≤ committed. The log is purged only up to durable.
-//! - A read checks the delta, then the frozen layer, then RocksDB, and uses the first that has the key. The
-//!   frozen layer is kept after RocksDB has it too, so that recent writes are read from memory.
+//! - A read checks the delta, the layer that is being flushed, the record cache and RocksDB, and uses the first that has
+//!   the key.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use bytes::Bytes;
 use datatypes::{System, key, kv::Visit, size::pair_bytes};
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 use raft_rocks::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
@@ -27,11 +25,12 @@ use super::{
     counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
     effects::{Effects, Malformed, Op},
     memory::{Found, Layer, Value},
+    record_cache::CachedRecords,
     scan::{Layers, Span},
     sessions::Sessions,
     sizes::SlotSizes,
 };
-use crate::engine::{EngineError, GroupDb, Reader, WriteBatch};
+use crate::engine::{EngineError, GroupDb, Miss, Reader, WriteBatch};
 
 const APPLIED_KEY: &[u8] = &System::Applied.prefix();
 pub const CHECK_KEY: &[u8] = &System::Check.prefix();
@@ -88,41 +87,15 @@ pub enum StateError {
     Rocks(#[from] EngineError),
 }
 
-/// The previous delta, which was frozen for a flush.
-#[derive(Default)]
-enum Frozen {
-    /// No flush has started since the state was opened.
-    #[default]
-    None,
-    /// The job has not written the layer to RocksDB yet; it is running, or has failed and will be retried.
-    Flushing(Arc<Layer<()>>, Arc<FlushJob>),
-    /// RocksDB has the layer too. It is kept to answer reads of recent writes.
-    Flushed(Arc<Layer<()>>),
-}
-
-impl Frozen {
-    fn layer(&self) -> Option<&Layer<()>> {
-        match self {
-            Self::None => None,
-            Self::Flushing(layer, _) | Self::Flushed(layer) => Some(layer),
-        }
-    }
-
-    /// Returns the layer if RocksDB does not have it yet.
-    fn unflushed(&self) -> Option<&Layer<()>> {
-        match self {
-            Self::Flushing(layer, _) => Some(layer),
-            Self::None | Self::Flushed(_) => None,
-        }
-    }
-}
-
 /// The replicated state of one group: RocksDB, the unflushed changes in memory, the sessions, the key
 /// counts and the sizes of slots.
 pub struct GroupState {
     db: GroupDb,
     delta: Layer<()>,
-    frozen: Frozen,
+    /// The job that writes the previous delta to RocksDB. It is running, or has failed and will be retried.
+    frozen: Option<Arc<FlushJob>>,
+    /// The cache of RocksDB's records; `None` outside a running node.
+    pub records: Option<Arc<CachedRecords>>,
     /// The index of the last entry whose effects RocksDB holds.
     stored_index: u64,
     /// The flag that is set when a RocksDB read or write fails.
@@ -153,6 +126,7 @@ impl GroupState {
             db,
             delta,
             frozen,
+            records: None,
             stored_index: applied.index(),
             has_disk_failed,
             damage: Default::default(),
@@ -173,26 +147,58 @@ impl GroupState {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.get_unflushed(key)
-            .map_or_else(|| self.db.get(key).inspect_err(|error| self.damage.note(error)), Ok)
+        if let Some(found) = self.get_above(key) {
+            return Ok(found);
+        }
+        Ok(self.cache(key, self.db.get(key).inspect_err(|error| self.damage.note(error))?))
     }
 
     /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk, or if the value is longer than
     /// `bytes_max`.
     pub fn get_from_memory(&self, key: &[u8], bytes_max: usize) -> Option<Option<Bytes>> {
-        let found = self.get_unflushed(key).or_else(|| self.db.get_cached(key, bytes_max));
+        let found =
+            self.get_above(key).or_else(|| Some(self.cache(key, self.db.get_cached(key, bytes_max)?)));
         found.filter(|value| value.as_ref().is_none_or(|value| value.len() <= bytes_max))
     }
 
+    /// Looks up a key in memory ahead of its real use. It caches nothing, or that use would count as the second.
+    pub fn try_from_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.get_above(key).or_else(|| self.db.get_cached(key, usize::MAX))
+    }
+
+    /// Looks up a key in the layers and the record cache. Returns `None` if only RocksDB knows it.
+    fn get_above(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.get_unflushed(key).or_else(|| self.records.as_ref()?.get(key).map(Some))
+    }
+
     /// Looks up a key in the changes that are not in RocksDB yet. Returns `None` if they do not affect it.
-    fn get_unflushed(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub fn get_unflushed(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Found::Here(value, ()) = self.delta.get(key) {
             return Some(value);
         }
-        match self.frozen.layer()?.get(key) {
+        match self.frozen.as_ref()?.layer.get(key) {
             Found::Here(value, ()) => Some(value),
             Found::Below => None,
         }
+    }
+
+    /// Adds a value that was read from RocksDB to the record cache, and returns it.
+    fn cache(&self, key: &[u8], value: Option<Bytes>) -> Option<Bytes> {
+        if let (Some(records), Some(value)) = (&self.records, &value) {
+            records.set(&key.into(), &value.clone().into());
+        }
+        value
+    }
+
+    /// Returns the values that an entry patches and that are not in memory.
+    pub fn misses(&self, entry: &Bytes) -> Vec<Miss> {
+        let Ok(effects) = Effects::decode(entry) else { return Vec::new() };
+        let is_cold = |key| self.delta.peek(key).is_none() && self.try_from_memory(key).is_none();
+        let miss = |op| match op {
+            Op::Patch(key, _) if is_cold(key) => Some(Miss::Key(key.into())),
+            _ => None,
+        };
+        effects.ops().flatten().filter_map(miss).collect()
     }
 
     /// Visits the keys of `span`, with the changes of `upper` on top. Returns the number of deleted or overwritten
@@ -222,9 +228,8 @@ impl GroupState {
         if span.is_empty() {
             return Ok(0);
         }
-        // Skip the frozen layer once it is flushed, because the RocksDB iterator then has the same keys.
         let empty = Layer::default();
-        let frozen = self.frozen.unflushed().unwrap_or(&empty);
+        let frozen = self.frozen.as_ref().map_or(&empty, |job| &job.layer);
         Layers { upper, delta: &self.delta, frozen }
             .scan(db, span, visit)
             .inspect_err(|error| self.damage.note(error))
@@ -336,18 +341,21 @@ impl GroupState {
     /// Deletes a key. One that has only been in the delta leaves no tombstone, so short-lived keys never reach
     /// RocksDB or a scan.
     fn delete(&mut self, key: &[u8]) {
-        let Some((old, ())) = self.delta.set(key, Value::DELETED, ()).filter(|(old, ())| old.get().is_some())
-        else {
+        let old = self.delta.set(key, Value::DELETED, ()).map(|(old, ())| old);
+        // A part that one entry both creates and deletes, such as a stream's pending entry, arrives only as a deletion.
+        let is_unknown_part =
+            || key::parse_part(key).is_some() && self.records.as_ref().is_none_or(|it| it.get(key).is_none());
+        if !old.as_ref().map_or_else(is_unknown_part, |old| old.get().is_some()) {
             return;
-        };
+        }
         let is_absent_below = self.delta.clearing(key).is_some()
-            || match self.frozen.layer().map_or(Found::Below, |frozen| frozen.get(key)) {
+            || match self.frozen.as_ref().map_or(Found::Below, |job| job.layer.get(key)) {
                 Found::Here(value, ()) => value.is_none(),
                 Found::Below => self.db.get_cached(key, 0) == Some(None),
             };
         if is_absent_below {
             self.delta.remove(key);
-            key::slot_of_stored(key).into_iter().for_each(|slot| {
+            key::slot_of_stored(key).zip(old).into_iter().for_each(|(slot, old)| {
                 self.sizes.garbage.add(slot.number().into(), -pair_bytes(key, old.len()));
             });
         }
@@ -383,8 +391,8 @@ impl GroupState {
     /// Copies a key's value into the delta, where it can be patched. Returns the value's length, or `None` if
     /// the key does not exist.
     fn load_into_delta(&mut self, key: &[u8]) -> Result<Option<usize>, StateError> {
-        if let Found::Here(value, ()) = self.delta.get(key) {
-            return Ok(value.map(|value| value.len()));
+        if let Some((value, ())) = self.delta.peek(key) {
+            return Ok(value.get().map(<[u8]>::len));
         }
         let value = self.get(key)?;
         let len = value.as_ref().map(Bytes::len);
@@ -394,12 +402,6 @@ impl GroupState {
         Ok(len)
     }
 
-    /// Returns true if the key is in the in-memory layers here, and so most likely on the other replicas too.
-    pub fn is_recent(&self, key: &[u8]) -> bool {
-        let mut layers = [Some(&self.delta), self.frozen.layer()].into_iter().flatten();
-        layers.any(|layer| layer.get(key) != Found::Below)
-    }
-
     /// Records that a RocksDB read or write has failed.
     pub fn note_disk_failure(&self) {
         self.has_disk_failed.store(true, Ordering::Relaxed);
@@ -407,7 +409,7 @@ impl GroupState {
 
     /// Returns the estimated bytes of state that are still in memory and will be written to the disk.
     pub fn bytes_to_flush(&self) -> u64 {
-        let frozen = self.frozen.unflushed().map_or(0, Layer::bytes);
+        let frozen = self.frozen.as_ref().map_or(0, |job| job.layer.bytes());
         (self.delta.bytes() + frozen) as u64 + self.db.memtable_bytes()
     }
 
@@ -425,13 +427,13 @@ impl GroupState {
 
     /// Returns true if a flush has started and has not succeeded yet.
     pub fn is_flushing(&self) -> bool {
-        matches!(self.frozen, Frozen::Flushing(..))
+        self.frozen.is_some()
     }
 
     /// Freezes the delta, together with the applied record, sessions, counts and sizes, and returns the job that
     /// writes it to RocksDB. If an earlier job has not succeeded, returns that job instead.
     pub fn start_flush(&mut self) -> Arc<FlushJob> {
-        if let Frozen::Flushing(_, job) = &self.frozen {
+        if let Some(job) = &self.frozen {
             return job.clone();
         }
         let applied = serde_json::to_vec(&self.applied).expect("the applied record serializes to JSON");
@@ -445,28 +447,18 @@ impl GroupState {
         for (key, page) in self.sizes.take_changes(self.applied.index()) {
             self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
         }
-        let layer = Arc::new(std::mem::take(&mut self.delta));
-
-        let (db, applied) = (self.db.clone(), self.applied.clone());
-        let job = Arc::new(FlushJob { db, layer: layer.clone(), applied, is_done: Mutex::default() });
-        self.frozen = Frozen::Flushing(layer, job.clone());
-        job
-    }
-
-    /// Returns the layer that RocksDB already has, and that the next flush discards.
-    pub(in crate::group) fn flushed_layer(&self) -> Option<Arc<Layer<()>>> {
-        match &self.frozen {
-            Frozen::Flushed(layer) => Some(layer.clone()),
-            Frozen::None | Frozen::Flushing(..) => None,
-        }
+        let layer = std::mem::take(&mut self.delta);
+        let (db, records, applied) = (self.db.clone(), self.records.clone(), self.applied.clone());
+        self.frozen
+            .insert(Arc::new(FlushJob { db, records, layer, applied, is_done: Mutex::default() }))
+            .clone()
     }
 
     /// Records that the frozen layer has been written to RocksDB.
     pub fn finish_flush(&mut self) {
-        if let Frozen::Flushing(layer, job) = &self.frozen {
+        if let Some(job) = self.frozen.take() {
             assert!(self.stored_index <= job.applied.index(), "a flush must not move RocksDB back");
             self.stored_index = job.applied.index();
-            self.frozen = Frozen::Flushed(layer.clone());
         }
         assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
     }
@@ -480,7 +472,8 @@ impl GroupState {
 /// The job of writing a frozen layer to RocksDB.
 pub struct FlushJob {
     db: GroupDb,
-    layer: Arc<Layer<()>>,
+    records: Option<Arc<CachedRecords>>,
+    layer: Layer<()>,
     /// The applied record at the moment when the layer was frozen.
     pub applied: Applied,
     is_done: Mutex<bool>,
@@ -505,6 +498,7 @@ impl FlushJob {
             }
         }
         self.db.write(batch)?;
+        self.records.iter().for_each(|records| records.apply(&self.layer));
         *is_done = true;
         Ok(())
     }

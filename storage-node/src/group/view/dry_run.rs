@@ -82,7 +82,7 @@ impl<'a> DryRun<'a> {
 fn lookup<T>(above: Found<T>, state: &GroupState, key: &[u8], misses: &mut Vec<Miss>) -> Option<Bytes> {
     match above {
         Found::Here(value, _) => value,
-        Found::Below => state.get_from_memory(key, usize::MAX).unwrap_or_else(|| {
+        Found::Below => state.try_from_memory(key).unwrap_or_else(|| {
             misses.push(Miss::Key(key.into()));
             None
         }),

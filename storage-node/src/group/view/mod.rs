@@ -5,6 +5,7 @@ mod cursor_cache;
 mod dry_run;
 mod memory_quota;
 mod overlay;
+mod patches;
 mod pending;
 mod scan_cache;
 mod scans;
@@ -44,7 +45,6 @@ use super::{
         counts::{self, index_of},
         effects::{EffectsBuilder, Mark},
         memory::{Found, Hidden, Key, Value},
-        patch::Patch,
         state::GroupState,
     },
 };
@@ -53,11 +53,6 @@ use crate::{
     events::{Announcement, KeyspaceEvent},
 };
 
-/// The smallest value, in bytes, that is logged as a patch. Shorter values are logged whole.
-const PATCHED_MIN: usize = 512;
-/// The smallest value, in bytes, that is logged as a patch when other replicas may have to read the old value
-/// from disk.
-const PATCHED_OLD_MIN: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 /// The most bytes that a command may read while disk reads are forbidden.
 const MEMORY_BYTES_MAX: usize = 16 << 10;
 /// The bytes that a write counts as in addition to its effects, for its place in the overlay.
@@ -86,7 +81,6 @@ pub struct View<'a> {
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
     turn: Turn,
-    last_read: Option<LastRead>,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
     /// The bytes that may still be read while disk reads are forbidden.
@@ -132,15 +126,6 @@ impl Paused {
         self.start.keys -= by.keys;
         self.start.events -= by.events;
     }
-}
-
-/// The last long value that a command has read. A following write of the same key can be logged as a patch of
-/// it.
-struct LastRead {
-    key: Key,
-    value: Bytes,
-    /// The position of the operation that wrote the value, if the value came from the overlay.
-    position: Option<u64>,
 }
 
 /// A point that a command can roll back to: the lengths of all its append-only buffers.
@@ -214,7 +199,6 @@ impl<'a> View<'a> {
             marks: Vec::new(),
             quota,
             turn: Turn::begin(quota),
-            last_read: None,
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
@@ -329,7 +313,6 @@ impl<'a> View<'a> {
 
     /// Rolls back everything done since `point`, except the changes of key counts.
     fn roll_back_to(&mut self, point: RollbackPoint) {
-        self.last_read = None;
         if self.undo.len() > point.undo {
             self.overlay.lengths.clear();
         }
@@ -392,29 +375,42 @@ impl<'a> View<'a> {
     }
 
     fn tag(&self) -> Tag {
-        Tag { entry_seq: self.entry_seq, position: self.effects.position() }
+        Tag { entry_seq: self.entry_seq, position: self.effects.position(), patch_cost: 0 }
     }
 
     fn depend_on(&self, entry_seq: EntrySeq) {
         self.seen.set(self.seen.get().max(entry_seq));
     }
 
-    /// Returns a patch from the value that the command has read to `value`, if logging the patch is allowed
-    /// and much shorter.
-    fn patch<'v>(&self, read: &LastRead, value: &'v [u8]) -> Option<Patch<'v>> {
-        let follows = |position| self.effects.takes_patch(position);
-        let is_recent = || read.position.is_some() || self.state.is_recent(&read.key);
-        let may_patch = value.len() >= PATCHED_MIN
-            && read.position.is_none_or(follows)
-            && (value.len() >= PATCHED_OLD_MIN || is_recent());
-        let patch = may_patch.then(|| Patch::between(&read.value, value));
-        patch.filter(|patch| patch.middle.len() <= value.len() / 2)
+    /// Stores a value, which `is_edited` if it was made from the key's old one.
+    fn store(&mut self, key: Bytes, value: Bytes, is_edited: bool) {
+        let patch = self.patch(&key, &value, is_edited);
+        let bytes = key.len() + patch.map_or(value.len(), |(patch, _)| patch.middle.len());
+        if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
+            self.overfull = true;
+            return;
+        }
+        self.resize(&key, Some(value.len()));
+        if let Some(search) = &mut self.overlay.settings.search {
+            search.note(&key, &value);
+        }
+        let tag = Tag { patch_cost: patch.map_or(0, |(_, cost)| cost), ..self.tag() };
+        match &patch {
+            Some((patch, _)) => self.effects.patch(&key, patch),
+            None => self.effects.put_shared(&key, &value),
+        }
+        let (supersedes, mirror) = (patch.is_none(), self.mirror(&key).map(|mirror| (mirror, value.clone())));
+        self.set(&key, value.into(), tag, supersedes);
+        mirror.into_iter().for_each(|(mirror, value)| self.put(mirror, value));
     }
 
     /// Writes a key into the overlay after its operation was added to the effects. `supersedes` is true if
     /// the operation does not depend on the old value, and so supersedes the previous operation on the key.
     fn set(&mut self, key: &[u8], value: Value, tag: Tag, supersedes: bool) {
         self.overlay.latest = self.entry_seq;
+        if let Some(part) = datatypes::key::parse_part(key) {
+            self.overlay.collections.insert(part.id, self.entry_seq);
+        }
         self.overlay.scan_cache.write(key, value.get());
         let key = Key::from(key);
         let previous = self.overlay.layer.set_shared(&key, value, tag);
@@ -432,26 +428,23 @@ impl Kv for View<'_> {
             return self.fail_overfull();
         }
         self.overlay.together.read(key);
-        let (value, position) = match self.overlay.layer.get(key) {
+        let value = match self.overlay.layer.get(key) {
             Found::Here(value, tag) => {
                 // The command's own writes count as read too, which is harmless: they are in the entry that
                 // it waits for anyway.
                 self.depend_on(tag.entry_seq);
-                (value, Some(tag.position))
+                value
             }
             Found::Below if self.overlay.settings.disk != DiskReads::Allowed => {
                 let Some(value) = self.state.get_from_memory(key, self.memory_bytes_left) else {
                     return self.fail_not_cached();
                 };
                 self.memory_bytes_left -= value.as_ref().map_or(0, Bytes::len);
-                (value, None)
+                value
             }
-            Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
+            Found::Below => self.state.get(key).map_err(|error| self.unreadable(error))?,
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
-        if let Some(value) = value.as_ref().filter(|value| value.len() >= PATCHED_MIN) {
-            self.last_read = Some(LastRead { key: key.into(), value: value.clone(), position });
-        }
         Ok(value)
     }
 
@@ -489,26 +482,11 @@ impl Kv for View<'_> {
 
 impl KvMut for View<'_> {
     fn put(&mut self, key: Bytes, value: Bytes) {
-        let read = self.last_read.take().filter(|read| read.key[..] == key[..]);
-        let patch = read.as_ref().and_then(|read| self.patch(read, &value));
-        let bytes = patch.map_or(value.len(), |patch| patch.middle.len());
-        let bytes = key.len() + bytes;
-        if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
-            self.overfull = true;
-            return;
-        }
-        self.resize(&key, Some(value.len()));
-        if let Some(search) = &mut self.overlay.settings.search {
-            search.note(&key, &value);
-        }
-        let tag = self.tag();
-        match &patch {
-            Some(patch) => self.effects.patch(&key, patch),
-            None => self.effects.put_shared(&key, &value),
-        }
-        let (supersedes, mirror) = (patch.is_none(), self.mirror(&key).map(|mirror| (mirror, value.clone())));
-        self.set(&key, value.into(), tag, supersedes);
-        mirror.into_iter().for_each(|(mirror, value)| self.put(mirror, value));
+        self.store(key, value, false);
+    }
+
+    fn amend(&mut self, key: Bytes, value: Bytes) {
+        self.store(key, value, true);
     }
 
     fn delete(&mut self, key: Bytes) {
@@ -517,7 +495,6 @@ impl KvMut for View<'_> {
         self.resize(&key, None);
         let tag = self.tag();
         self.effects.delete(&key);
-        self.last_read = None;
         self.set(&key, Value::DELETED, tag, true);
         self.mirror(&key).into_iter().for_each(|mirror| self.delete(mirror));
     }
@@ -535,9 +512,16 @@ impl KvMut for View<'_> {
             self.overlay.settings.staged = Some(staged);
             return;
         }
+        let collection = datatypes::key::collection_of_range(&from, &to);
+        if collection.is_some() && self.delete_if_few(&from, &to) {
+            return;
+        }
+        match collection {
+            Some(id) => _ = self.overlay.collections.insert(id, self.entry_seq),
+            None => self.overlay.latest_wide = self.entry_seq,
+        }
         self.resize_range(&from, &to);
         let tag = self.tag();
-        self.last_read = None;
         self.effects.delete_range(&from, &to);
         self.written.flushed |= datatypes::key::spans_heads(&from);
         self.overlay.latest = self.entry_seq;

@@ -18,12 +18,17 @@ use crate::group::{
     },
 };
 
+/// The capacity of the table of written collections that is kept for later entries.
+const COLLECTIONS_KEPT: usize = 1024;
+
 /// The origin of a write in the overlay: its entry, and its position among the effects.
 #[derive(Debug, Clone, Copy)]
 pub struct Tag {
     pub entry_seq: EntrySeq,
     /// The position of the operation, as returned by `EffectsBuilder::position`.
     pub position: u64,
+    /// The cost in bytes of the patches of the key within that entry.
+    pub patch_cost: usize,
 }
 
 /// The settings that apply to the views of the following commands.
@@ -82,6 +87,10 @@ pub struct Overlay {
     pub counts: PendingCounts,
     /// The latest entry that wrote to the overlay.
     pub latest: EntrySeq,
+    /// The latest unsettled entry that wrote parts of each collection, by its id.
+    pub collections: hashbrown::HashMap<u64, EntrySeq>,
+    /// The latest entry that deleted a range wider than a collection.
+    pub latest_wide: EntrySeq,
     pub settings: ViewSettings,
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
@@ -104,6 +113,16 @@ impl Overlay {
         }
         self.layer.forget_cleared(|tag| tag.entry_seq <= entry_seq);
         self.counts.settle(entry_seq);
+        if !self.collections.is_empty() {
+            self.collections.retain(|_, latest| *latest > entry_seq);
+            self.collections.shrink_to(COLLECTIONS_KEPT);
+        }
+    }
+
+    /// Returns the latest entry that may have written a key `from <= key < to`.
+    pub fn latest_in(&self, from: &[u8], to: &[u8]) -> EntrySeq {
+        let Some(id) = datatypes::key::collection_of_range(from, to) else { return self.latest };
+        self.collections.get(&id).map_or(self.latest_wide, |&latest| latest.max(self.latest_wide))
     }
 
     /// Returns the stored bytes of the group after the entries in flight.

@@ -225,6 +225,12 @@ impl Pending {
         start
     }
 
+    /// Returns true if the batch that began at `start` has added neither effects nor events.
+    pub fn is_unchanged_since(&self, start: &BatchStart) -> bool {
+        self.effects.mark() == start.extent.effects
+            && self.written.notifications.events.len() == start.extent.events
+    }
+
     /// Encodes the pending entry and starts the next one.
     pub fn seal(&mut self, header: &EntryHeader) -> SealedEntry {
         let entry_seq = self.entry_seq;

@@ -3,9 +3,10 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use datatypes::{
     key,
-    kv::{StoreError, Visit},
+    kv::{KvMut, StoreError, Visit},
 };
 
 use super::{
@@ -26,6 +27,9 @@ const CACHED_BYTES_MAX: usize = 256 << 10;
 /// The number of deleted keys that a scan must pass to be cached, unless it is of a collection.
 const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
 
+/// The most keys of a deleted range that are deleted one by one.
+const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
+
 /// Returns the smallest key that is greater than `key`.
 pub(super) fn successor(key: &[u8]) -> Key {
     Key::from(&[key, &[0]].concat()[..])
@@ -40,8 +44,7 @@ impl View<'_> {
             return self.fail_not_cached();
         }
         if !self.overlay.layer.is_empty() {
-            // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
-            self.depend_on(self.overlay.latest);
+            self.depend_on(self.overlay.latest_in(span.from, span.to));
         }
         let (quota, mut over_quota) = (self.quota, false);
         let mut visit = |key: &[u8], value: &[u8]| {
@@ -56,6 +59,26 @@ impl View<'_> {
             read = Some(bound);
         }
         if over_quota { self.fail_overfull() } else { Ok(()) }
+    }
+
+    /// Deletes the keys of a range one by one, and returns true, if they are few. A deleted range would make every replica
+    /// sort its delta, and slow down RocksDB's reads until it is compacted.
+    pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
+        let mut found = Vec::new();
+        let scanned = self.state.scan(&self.overlay.layer, Span::forward(from, to), &mut |stored, value| {
+            found.push((Bytes::copy_from_slice(stored), value.len()));
+            if found.len() > FEW_KEYS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        if scanned.is_err() || found.len() > FEW_KEYS {
+            return false;
+        }
+        self.depend_on(self.overlay.latest_in(from, to));
+        self.overlay.scan_cache.delete_range(from, to);
+        for (stored, length) in found {
+            self.note_length(&stored, Some(length));
+            self.delete(stored);
+        }
+        true
     }
 
     /// Visits the cached beginning of `span`. Returns `None` if the scan is over.
@@ -95,8 +118,7 @@ impl View<'_> {
         gap: &Gap,
         visit: &mut Visit<'_>,
     ) -> Result<Option<Key>, StoreError> {
-        let parts = key::parse_part(span.from).map(|part| key::parts(span.from, part.id));
-        let parts = parts.filter(|parts| span.to <= &parts.to[..]);
+        let parts = key::collection_of_range(span.from, span.to).map(|id| key::parts(span.from, id));
         let (lowest, highest) = parts.as_ref().map_or((span.from, span.to), |parts| (&parts.from, &parts.to));
         let next_page = gap.next_page.as_deref();
         let (read, far) = match span.direction {
@@ -124,7 +146,9 @@ impl View<'_> {
             if is_over && !has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         let passed = scanned.map_err(|error| self.unreadable(error))?;
-        if parts.is_some() || passed >= PASSED_MIN.max(pairs.len() as u64) {
+        // The check that a new collection's id is unused says nothing about later scans.
+        let is_unused = pairs.is_empty() && (read.from, read.to) == (lowest, highest);
+        if parts.is_some() && !is_unused || passed >= PASSED_MIN.max(pairs.len() as u64) {
             let last = (!has_all).then(|| pairs.get(pairs.len() - 1).0);
             let (from, to) = match span.direction {
                 Direction::Forward => (gap.resume.clone(), last.map_or_else(|| far.into(), successor)),

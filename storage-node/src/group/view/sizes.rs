@@ -40,6 +40,12 @@ impl KnownLengths {
         (known == hash).then(|| before.map(|length| length as usize))
     }
 
+    /// Returns true if the key is known to have no value.
+    pub fn is_absent(&self, key: &[u8]) -> bool {
+        let hash = self.hasher.hash_one(key);
+        self.cells[hash as usize % CELLS] == (hash, None)
+    }
+
     pub fn clear(&mut self) {
         self.cells.fill((0, None));
     }

@@ -1,10 +1,10 @@
 //! The handlers of the JSON.ARR… commands on JSON arrays.
 
 use datatypes::json::{Document, Json, JsonError, Need, Path, first_index, insert, parsed_bytes, pop, trim};
-use datatypes::{ReadView, WriteView};
+use datatypes::{Event, ReadView, WriteView};
 use resp::{Protocol, Reply};
 
-use super::super::{Outcome, count};
+use super::super::{Outcome, count, keyspace};
 use super::get::Format;
 use super::{Change, Order, document, integer, no_path_or, operand, or_null, path, wrong_type};
 use crate::args::is;
@@ -57,6 +57,13 @@ pub fn arrinsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn arrtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let (start, stop) = (integer(args.at(2)?)?, integer(args.at(3)?)?);
+    let mut keyspace = keyspace(kv, cx);
+    let entry = keyspace.entry(key)?;
+    if let Some(array) = keyspace.split_value(&entry, &path)?.filter(|value| !value.is_object()) {
+        let len = count(keyspace.trim_split(entry, array, start, stop)?);
+        keyspace.notify(key, Event::module("json.arrtrim"));
+        return Ok(if path.is_legacy() { len } else { Reply::Array(vec![len]) });
+    }
     let order = Order::DeepestFirst;
     let change =
         Change { name: "json.arrtrim", key, path: &path, wanted: Json::is_array, order, added_bytes: 0 };
@@ -81,11 +88,11 @@ pub fn arrpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     // With a legacy path, RedisJSON counts popping from an empty array as a change.
     let wanted = if path.is_legacy() { Json::is_array } else { has_items };
     let change = Change { name: "json.arrpop", key, path: &path, wanted, order, added_bytes: 0 };
-    let need = if index == -1 { Need::End } else { Need::Whole };
-    let popped = change.apply_to(need, kv, cx, |value| match pop(items_mut(value)?, index) {
-        Some(element) => format.reply(&element),
-        None => Ok(Reply::Null),
-    })?;
+    let popped =
+        change.apply_to(Need::Element(index), kv, cx, |value| match pop(items_mut(value)?, index) {
+            Some(element) => format.reply(&element),
+            None => Ok(Reply::Null),
+        })?;
     popped.reply(&path, || no_path_or(path.text(), NOT_AN_ARRAY), |element| element)
 }
 

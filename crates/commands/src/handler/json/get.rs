@@ -25,7 +25,7 @@ pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Ok(Reply::Bulk(text_of(kv, &record, cx.db, key)?));
     }
     let mut open =
-        |path: Option<&Path<'_>>| Document::open(kv, &record, cx.db, key, path.zip(Some(Need::Whole)));
+        |path: Option<&Path<'_>>| Document::open(kv, &record, cx.db, key, path.zip(Some(Need::Matches)));
     let documents = match record.large && options.paths.len() <= EXCERPTS_MAX {
         true => options.paths.iter().map(Some).map(open).collect::<Result<_, _>>()?,
         false => vec![open(None)?],
@@ -66,7 +66,7 @@ fn text_at(
     path: &Path<'_>,
     cx: &Cx,
 ) -> Result<Option<Vec<u8>>, CommandError> {
-    let Some(document) = document(kv, key, path, Need::Whole, cx)? else { return Ok(None) };
+    let Some(document) = document(kv, key, path, Need::Matches, cx)? else { return Ok(None) };
     let mut writer = Writer::default();
     put_single(&mut writer, &document, path)?;
     Ok(Some(writer.finish()))

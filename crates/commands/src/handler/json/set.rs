@@ -53,6 +53,14 @@ pub fn merge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     options(args, "json.merge", false)?;
     let mut keyspace = keyspace(kv, cx);
+    let entry = keyspace.entry(args.at(0)?)?;
+    if let Some(object) = keyspace.split_value(&entry, &path)?.filter(|value| value.is_object())
+        && let Json::Object(patch) = Json::parse(args.at(2)?)?
+    {
+        keyspace.merge_split(entry, object, *patch)?;
+        keyspace.notify(args.at(0)?, MERGED);
+        return Ok(Reply::OK);
+    }
     let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?, &path)?;
     let patch = Json::parse(args.at(2)?)?;
     let Some(mut document) = document else {

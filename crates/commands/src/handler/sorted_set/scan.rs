@@ -2,7 +2,7 @@
 
 use datatypes::collection::sorted::decode_score;
 use datatypes::number::print_f64_long;
-use datatypes::{Elements, ReadView, Type};
+use datatypes::{ReadView, Type};
 use resp::Reply;
 
 use super::super::{Outcome, elements, print_score};
@@ -17,7 +17,7 @@ pub fn zscan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut large = false;
     let open = |kv: &mut dyn ReadView| {
         let set = sorted_set(kv, args.at(0)?, cx)?.elements().clone();
-        large = matches!(set, Elements::Large(_));
+        large = !set.is_compact();
         Ok(set)
     };
     let page = elements::page(kv, args, Type::SortedSet, open)?;

@@ -168,20 +168,6 @@ impl RankIndex {
         kv.get(&self.stored(ENTRIES, key))
     }
 
-    /// Inserts an index entry, or overwrites the entry if `key` exists.
-    pub fn put(&mut self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let Some(old) = self.get(kv, key)? else { return self.put_new(kv, key, value) };
-        let (old, new) = (self.weight_of(&old)?, self.weight_of(value)?);
-        if old != new {
-            for (level, last) in (1..).zip(&self.last_before(kv, &successor(key))?) {
-                self.set(kv, level, last, last.weight.saturating_sub(old).saturating_add(new));
-            }
-            self.total = self.total.saturating_sub(old).saturating_add(new);
-        }
-        kv.put(Bytes::copy_from_slice(&self.stored(ENTRIES, key)), Bytes::copy_from_slice(value));
-        Ok(())
-    }
-
     /// Inserts an index entry whose key the caller knows to be new.
     pub fn put_new(&mut self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let weight = self.weight_of(value)?;
@@ -245,34 +231,6 @@ impl RankIndex {
         kv.delete(Bytes::copy_from_slice(&self.stored(ENTRIES, key)));
         self.shrink(weight);
         Ok(true)
-    }
-
-    /// Moves the existing entry `old`, which has `old_value`, to the unused key `new`, with a new value of the same
-    /// weight. Writes only the weights that change.
-    pub fn rekey(
-        &mut self,
-        kv: &mut dyn KvMut,
-        (old, old_value): (&[u8], &[u8]),
-        (new, value): (&[u8], &[u8]),
-    ) -> Result<(), StoreError> {
-        if self.levels_of(old) + self.levels_of(new) > 0 {
-            self.remove(kv, old)?;
-            return self.put_new(kv, new, value);
-        }
-        let weight = self.weight_of(value)?;
-        let from = self.last_before(kv, &successor(old))?;
-        let to = self.last_before(kv, &successor(new))?;
-        for (level, (from, to)) in (1..).zip(from.iter().zip(&to)) {
-            if from.key != to.key {
-                self.set(kv, level, from, from.weight.saturating_sub(weight));
-                self.set(kv, level, to, to.weight.saturating_add(weight));
-            }
-        }
-        let stored = self.stored(ENTRIES, old);
-        kv.note_length(&stored, Some(old_value.len()));
-        kv.delete(Bytes::copy_from_slice(&stored));
-        self.add_entry(kv, new, value);
-        Ok(())
     }
 
     /// Deletes the entries with `from <= key < to`, using a few writes regardless of their number.

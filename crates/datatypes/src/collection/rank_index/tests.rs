@@ -27,7 +27,6 @@ fn low(seed: u64) -> RankIndex {
 enum Step {
     Put(u8, u8),
     Remove(u8),
-    Rekey(u8, u8),
     RemoveRange(u8, u8),
 }
 
@@ -36,7 +35,6 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (key.clone(), 1..5u8).prop_map(|(key, weight)| Step::Put(key, weight)),
         4 => key.clone().prop_map(Step::Remove),
-        3 => (key.clone(), key.clone()).prop_map(|(old, new)| Step::Rekey(old, new)),
         1 => (key.clone(), key).prop_map(|(from, to)| Step::RemoveRange(from, to)),
     ]
 }
@@ -49,20 +47,12 @@ fn key(number: u8) -> Vec<u8> {
 fn take(index: &mut RankIndex, kv: &mut MemKv, model: &mut BTreeMap<Vec<u8>, u8>, step: &Step) {
     match *step {
         Step::Put(at, weight) => {
-            index.put(kv, &key(at), &[weight]).unwrap();
+            index.remove(kv, &key(at)).unwrap();
+            index.put_new(kv, &key(at), &[weight]).unwrap();
             model.insert(key(at), weight);
         }
         Step::Remove(at) => {
             assert_eq!(index.remove(kv, &key(at)).unwrap(), model.remove(&key(at)).is_some());
-        }
-        Step::Rekey(old, new) => {
-            if model.contains_key(&key(new)) {
-                return;
-            }
-            if let Some(weight) = model.remove(&key(old)) {
-                index.rekey(kv, (&key(old), &[weight]), (&key(new), &[weight])).unwrap();
-                model.insert(key(new), weight);
-            }
         }
         Step::RemoveRange(from, to) => {
             index.remove_range(kv, &key(from), &key(to)).unwrap();
@@ -124,7 +114,8 @@ proptest! {
         }
         for at in 0..40 {
             let _ = (index.rank(&mut kv, &key(at)), index.select(&mut kv, u64::from(at)));
-            let _ = (index.put(&mut kv, &key(at), &[3]), index.remove(&mut kv, &key(at / 2)));
+            kv.delete(Bytes::copy_from_slice(&index.stored(super::ENTRIES, &key(at))));
+            let _ = (index.put_new(&mut kv, &key(at), &[3]), index.remove(&mut kv, &key(at / 2)));
         }
         let _ = index.remove_range(&mut kv, b"", &key(20));
     }

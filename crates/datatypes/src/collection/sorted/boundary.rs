@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use super::score::{BYTES, order};
+use crate::layout::tree::Key;
 
 /// A boundary in the order of a sorted set. Elements with a smaller index key are before the boundary.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +50,12 @@ impl Boundary {
 
     pub(super) fn key(&self) -> &[u8] {
         &self.0
+    }
+
+    pub(super) fn tree_key(&self) -> Key<'_> {
+        self.0
+            .split_first_chunk()
+            .map_or_else(Key::default, |(number, name)| Key { number: u64::from_be_bytes(*number), name })
     }
 
     /// Returns true if this boundary comes after the given element.

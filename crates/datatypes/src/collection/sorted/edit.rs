@@ -1,5 +1,9 @@
 //! Edits a sorted set in either the small or the large encoding.
 
+use bytes::Bytes;
+use topology::Feature;
+
+use super::paged::{self, Conversion};
 use super::read::index_of;
 use super::{Boundary, Scored, index_value, score, weigh};
 use crate::collection::edit::{Contents, save};
@@ -7,7 +11,8 @@ use crate::collection::limits::ListpackLimits;
 use crate::collection::rank_index::RankIndex;
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
-use crate::layout::{Large, Small};
+use crate::layout::tree::{Pages, Tree};
+use crate::layout::{Large, Small, member_key};
 use crate::record::Type;
 
 /// The minimum number of consecutive elements that are deleted from the index with a range delete.
@@ -21,15 +26,15 @@ pub struct SortedEdit<'a, 'kv> {
     expiry_ms: Option<u64>,
     limits: ListpackLimits,
     body: Body,
-    /// True if this edit replaces the stored value (or a missing key) instead of updating a stored large set.
-    replaces: bool,
     /// True if a member was added, deleted or given a score.
     changed: bool,
 }
 
 enum Body {
     Small(Small),
-    Large(Large, RankIndex),
+    /// A large set, its pages and its length.
+    Paged(Large, Pages, u64),
+    Indexed(Large, RankIndex, Option<Conversion>),
 }
 
 impl<'a> Keyspace<'a> {
@@ -62,16 +67,18 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         let body = match entry.live() {
             None => Body::Small(Small::new()),
             Some(record) => match Large::of(record, entry.head())? {
-                Some(large) => {
-                    let index = index_of(&large)?;
-                    Body::Large(large, index)
-                }
+                Some(large) => match (large.pages(), large.len()) {
+                    (Some(pages), len) => Body::Paged(large, pages, len),
+                    (None, _) => {
+                        let index = index_of(&large)?;
+                        Body::Indexed(large, index, None)
+                    }
+                },
                 None => Body::Small(Small::decode(&record.payload)?),
             },
         };
         let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
-        let replaces = entry.live().is_none();
-        Ok(Self { keyspace, entry, expiry_ms, limits, body, replaces, changed: false })
+        Ok(Self { keyspace, entry, expiry_ms, limits, body, changed: false })
     }
 
     fn create(
@@ -81,13 +88,14 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         expiry_ms: Option<u64>,
     ) -> Self {
         let body = Body::Small(Small::new());
-        Self { keyspace, entry, expiry_ms, limits, body, replaces: true, changed: false }
+        Self { keyspace, entry, expiry_ms, limits, body, changed: false }
     }
 
     pub fn len(&self) -> u64 {
         match &self.body {
             Body::Small(small) => small.len(),
-            Body::Large(large, _) => large.len(),
+            Body::Paged(.., len) => *len,
+            Body::Indexed(large, ..) => large.len(),
         }
     }
 
@@ -98,13 +106,12 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, StoreError> {
         let value = match &self.body {
             Body::Small(small) => {
-                small.cursor().find(member)?.map(|found| score::decode(found.value)).transpose()
+                return small.cursor().find(member)?.map(|found| score::decode(found.value)).transpose();
             }
-            Body::Large(large, _) => {
-                large.get(self.keyspace.kv, member)?.map(|value| score::decode(&value)).transpose()
-            }
-        }?;
-        Ok(value)
+            Body::Paged(_, pages, _) => pages.get(self.keyspace.kv, Tree::Members, member_key(member))?,
+            Body::Indexed(large, ..) => large.get(self.keyspace.kv, member)?,
+        };
+        value.map(|value| score::decode(&value)).transpose()
     }
 
     /// Adds a member or updates its score. Returns true if the member is new.
@@ -117,143 +124,166 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     /// Sets a member's score when the caller already knows the `old` score. `None` means that the member is
     /// new.
     pub fn replace(&mut self, member: &[u8], old: Option<f64>, score: f64) -> Result<(), StoreError> {
-        if old.is_none() && (self.limits.is_long(member.len()) || self.len() >= self.limits.entries) {
+        if old.is_none() {
+            self.admit(member.len())?;
+            if self.len() >= self.limits.entries {
+                self.convert_to_large()?;
+            }
+        }
+        self.set(member, old, Some(score))?;
+        if matches!(&self.body, Body::Small(small) if small.is_overfull()) {
             self.convert_to_large()?;
         }
+        Ok(())
+    }
+
+    /// Chooses an encoding that can hold a member of this length.
+    pub fn admit(&mut self, bytes: usize) -> Result<(), StoreError> {
+        if let Body::Small(small) = &mut self.body
+            && self.limits.is_long(bytes)
+            && !small.admit_long(bytes, self.keyspace.format())
+        {
+            self.convert_to_large()?;
+        }
+        Ok(())
+    }
+
+    /// Marks the set as changed. The first change of an indexed set converts a slice of it.
+    fn begin_change(&mut self) -> Result<(), StoreError> {
+        if !std::mem::replace(&mut self.changed, true)
+            && let Body::Indexed(large, _, conversion) = &mut self.body
+        {
+            *conversion = Conversion::advance(self.keyspace.kv, large)?;
+        }
+        Ok(())
+    }
+
+    /// Changes the score of a member from `old` to `new`, where `None` means that it is not in the set.
+    fn set(&mut self, member: &[u8], old: Option<f64>, new: Option<f64>) -> Result<(), StoreError> {
+        self.begin_change()?;
+        let kv = &mut *self.keyspace.kv;
         match &mut self.body {
             Body::Small(small) => {
                 if old.is_some() {
                     small.remove(member)?;
                 }
-                insert(small, member, score)?;
-                self.changed = true;
+                new.map_or(Ok(()), |score| insert(small, member, score))
             }
-            Body::Large(large, index) => {
-                self.changed = true;
-                let kv = &mut *self.keyspace.kv;
-                let new = Boundary::before(score, member);
-                match old {
-                    None => {
-                        large.put_new(kv, member, &score::encode(score));
-                        index.put_new(kv, new.key(), index_value(score))?;
-                    }
-                    Some(old) => {
-                        large.replace(kv, member, &score::encode(score));
-                        let (old, old_value) = (Boundary::before(old, member), index_value(old));
-                        if old == new {
-                            index.put(kv, new.key(), index_value(score))?;
-                        } else {
-                            index.rekey(kv, (old.key(), old_value), (new.key(), index_value(score)))?;
-                        }
-                    }
+            Body::Paged(_, pages, len) => {
+                *len = len.saturating_add(new.is_some().into()).saturating_sub(old.is_some().into());
+                paged::set(pages, kv, member, old, new)
+            }
+            Body::Indexed(large, index, conversion) => {
+                if let Some(score) = old {
+                    large.remove_existing(kv, member);
+                    index.remove(kv, Boundary::before(score, member).key())?;
                 }
+                if let Some(score) = new {
+                    large.put_new(kv, member, &score::encode(score));
+                    index.put_new(kv, Boundary::before(score, member).key(), index_value(score))?;
+                }
+                conversion.as_mut().map_or(Ok(()), |conversion| conversion.repeat(kv, member, old, new))
             }
         }
-        Ok(())
     }
 
     /// Deletes a member from the sorted set. Returns true if the member existed.
     pub fn remove(&mut self, member: &[u8]) -> Result<bool, StoreError> {
-        let removed = match &mut self.body {
-            Body::Small(small) => small.remove(member)?,
-            Body::Large(..) => match self.score(member)? {
-                None => false,
-                Some(score) => {
-                    self.remove_parts(member, score)?;
-                    true
-                }
-            },
-        };
-        self.changed |= removed;
-        Ok(removed)
+        let old = self.score(member)?;
+        if old.is_some() {
+            self.set(member, old, None)?;
+        }
+        Ok(old.is_some())
     }
 
     /// Deletes a run of existing elements that are consecutive in the set's order.
     pub fn remove_run(&mut self, run: &[Scored]) -> Result<(), StoreError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+        self.begin_change()?;
         if run.len() as u64 >= self.len() {
             self.clear();
             return Ok(());
         }
+        let kv = &mut *self.keyspace.kv;
         match &mut self.body {
-            Body::Large(large, index) if run.len() >= RUN_MIN => {
-                let kv = &mut *self.keyspace.kv;
-                run.iter().for_each(|element| large.remove_existing(kv, &element.member));
+            Body::Paged(_, pages, len) => {
+                *len -= run.len() as u64;
+                paged::remove_run(pages, kv, run)
+            }
+            Body::Indexed(large, index, conversion) if run.len() >= RUN_MIN => {
+                for Scored { member, score } in run {
+                    large.remove_existing(kv, member);
+                    conversion.iter_mut().try_for_each(|it| it.repeat(kv, member, Some(*score), None))?;
+                }
                 let from = Boundary::before(first.score, &first.member);
                 let to = Boundary::after(last.score, &last.member);
                 index.remove_range(kv, from.key(), to.key())
             }
-            _ => {
-                for element in run {
-                    self.remove(&element.member)?;
-                }
-                Ok(())
-            }
+            _ => run.iter().try_for_each(|element| self.set(&element.member, Some(element.score), None)),
         }
     }
 
-    /// Converts a small sorted set to a large one by writing its elements and index as parts under a new id.
+    /// Converts a small sorted set to a large one under a new id.
     pub fn convert_to_large(&mut self) -> Result<(), StoreError> {
-        let Body::Small(small) = &self.body else { return Ok(()) };
+        let Body::Small(small) = &mut self.body else { return Ok(()) };
+        let small = std::mem::replace(small, Small::new());
         let id = self.keyspace.fresh_id(&self.entry)?;
-        let seed = self.keyspace.random();
-        let mut large = Large::new(self.entry.head(), id);
-        let mut index = RankIndex::new(self.entry.head(), id, seed, weigh);
+        let large = Large::new(self.entry.head(), id);
+        self.body = if self.keyspace.format().allows(Feature::SortedPages) {
+            let pages = Pages::new(large.parts());
+            Body::Paged(large, pages, 0)
+        } else {
+            Body::Indexed(large, RankIndex::new(self.entry.head(), id, self.keyspace.random(), weigh), None)
+        };
         let mut cursor = small.cursor();
         while let Some(found) = cursor.next()? {
-            large.put_new(self.keyspace.kv, found.name, found.value);
-            let score = score::decode(found.value)?;
-            index.put_new(self.keyspace.kv, Boundary::before(score, found.name).key(), index_value(score))?;
+            self.set(found.name, None, Some(score::decode(found.value)?))?;
         }
-        self.body = Body::Large(large, index);
-        self.replaces = true;
         Ok(())
     }
 
-    /// Writes the head record if it changed. Deletes the key if the sorted set is empty.
-    pub fn save(self) {
+    /// Writes what has changed. Deletes the key if the sorted set is empty.
+    pub fn save(mut self) {
+        if !self.changed {
+            return;
+        }
+        if self.is_empty() {
+            self.clear();
+        }
+        let kv = &mut *self.keyspace.kv;
         let contents = match self.body {
-            Body::Small(_) if !self.changed => return,
             Body::Small(small) if small.len() == 0 => Contents::Empty,
             Body::Small(small) => Contents::Small(small.into_payload()),
-            Body::Large(large, _) if large.is_empty() => Contents::EmptiedLarge(large.id()),
-            Body::Large(large, index) => {
-                let payload = large.with_rest(index.state()).payload();
-                let stored = self.entry.live().filter(|_| !self.replaces);
-                if stored.is_some_and(|record| record.payload == payload) {
-                    if self.changed {
-                        self.keyspace.kv.signal_modified(self.entry.head());
-                    }
-                    return;
-                }
-                Contents::Large(payload)
+            Body::Paged(large, pages, len) => Contents::Large(
+                large.with_len(len).with_rest(Bytes::copy_from_slice(&pages.save(kv))).payload(),
+            ),
+            Body::Indexed(large, index, conversion) => {
+                let converted = conversion.and_then(|conversion| conversion.save(kv, &large));
+                let state = converted.map_or_else(|| index.state(), |state| Bytes::copy_from_slice(&state));
+                Contents::Large(large.with_rest(state).payload())
             }
         };
+        if matches!((&contents, self.entry.live()), (Contents::Large(payload), Some(live)) if live.large && live.payload == payload)
+        {
+            return kv.signal_modified(self.entry.head());
+        }
         save(self.keyspace, self.entry, Type::SortedSet, self.expiry_ms, contents);
     }
 
-    fn remove_parts(&mut self, member: &[u8], score: f64) -> Result<(), StoreError> {
-        if let Body::Large(large, index) = &mut self.body {
-            large.remove_existing(self.keyspace.kv, member);
-            index.remove(self.keyspace.kv, Boundary::before(score, member).key())?;
-        }
-        Ok(())
-    }
-
+    /// Removes all elements. The parts of the stored set are deleted when the edit is saved.
     fn clear(&mut self) {
-        if let Body::Large(large, _) = &self.body
+        if let Body::Indexed(large, ..) = &self.body
             && !self.entry.is_of(large.id())
         {
             Large::drop_id(self.keyspace.kv, self.entry.head(), large.id());
         }
         self.body = Body::Small(Small::new());
-        self.changed = true;
     }
 }
 
-/// Inserts a new element into a small sorted set in order. As in Redis, a small set stores -0 as 0.
+/// Inserts a new element into a small sorted set in order. As in Redis, a listpack stores -0 as 0.
 fn insert(small: &mut Small, member: &[u8], score: f64) -> Result<(), StoreError> {
-    let score = if score == 0.0 { 0.0 } else { score };
+    let score = if score == 0.0 && !small.has_long() { 0.0 } else { score };
     let boundary = Boundary::before(score, member);
     small.insert(member, &score::encode(score), |other| {
         Ok(boundary.is_after(score::decode(other.value)?, other.name))

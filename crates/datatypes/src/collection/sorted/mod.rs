@@ -2,23 +2,26 @@
 //!
 //! ```text
 //! small   payload of the head record: elements in order, each with its score as value
-//! large   payload of the head record := id:u64be  len:u64be  state of the index
+//! large   payload of the head record := id:u64be  len:u64be  next page:u48be
+//! indexed payload of the head record := id:u64be  len:u64be  state of the index
 //!         element        … position member            →  score         as in any collection
 //!         index entry    … order(score):u64be member  →  nothing, or 80 if the score is -0
+//!         conversion     … FFFFFFFF 03                →  next page:u48be  next position:u32be
 //! score  := f64be
 //! order  := the bits of the score, all inverted if it is negative, else only the sign bit
 //! ```
 //!
-//! Lookups by member (ZSCORE, ZSCAN, ZRANDMEMBER) read only the elements. Queries by order (ZRANGE, ZRANK,
-//! ZCOUNT) read only the index, a [`super::rank_index`] in which each entry has weight 1. Adding a member to
-//! a large set writes two pairs, one weight on each index level, and the head record. Invariant: the elements
-//! and the index entries describe the same members and scores.
+//! A large set has two [trees](crate::layout::tree) with the same members and scores. Lookups by member (ZSCORE, ZSCAN,
+//! ZRANDMEMBER) read one, and queries by order (ZRANGE, ZRANK, ZCOUNT) the other.
+//!
+//! Formats before 10 have the indexed form instead, with a [`super::rank_index`]. Each write to such a set converts a slice.
 //!
 //! A range is a pair of [`Boundary`]s. The ranks of its ends are looked up in the index only if the command
 //! needs them or reads the range in reverse.
 
 mod boundary;
 mod edit;
+mod paged;
 mod read;
 mod score;
 #[cfg(test)]

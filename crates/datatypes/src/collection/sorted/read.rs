@@ -4,11 +4,13 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
+use super::paged::Conversion;
 use super::score::{self, BYTES};
 use super::{Boundary, Scored, weigh};
 use crate::collection::Elements;
 use crate::collection::rank_index::RankIndex;
 use crate::kv::{Kv, StoreError};
+use crate::layout::tree::{Pages, Start, Tree};
 use crate::layout::{Cursor, Large};
 use crate::record::{Record, corrupt};
 
@@ -22,19 +24,31 @@ pub type VisitAll<'a> = dyn FnMut(&[u8], f64) + 'a;
 #[derive(Debug, Clone, Default)]
 pub struct SortedSet {
     elements: Elements,
-    /// The rank index, which only a large sorted set has.
-    index: Option<RankIndex>,
+    order: Order,
+}
+
+/// The structure that keeps the order of a sorted set.
+#[derive(Debug, Clone, Default)]
+enum Order {
+    /// The set is small or missing.
+    #[default]
+    Inline,
+    Paged(Pages),
+    Indexed(RankIndex),
 }
 
 impl SortedSet {
     /// Opens the sorted set in `record`, which is stored at `key` in database `db`.
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Self, StoreError> {
         let elements = Elements::of(record, db, key)?;
-        let index = match &elements {
-            Elements::Large(large) => Some(index_of(large)?),
-            _ => None,
+        let order = match &elements {
+            Elements::Large(large) => match large.pages() {
+                Some(pages) => Order::Paged(pages),
+                None => Order::Indexed(index_of(large)?),
+            },
+            _ => Order::Inline,
         };
-        Ok(Self { elements, index })
+        Ok(Self { elements, order })
     }
 
     /// Returns the members as a collection keyed by name, whose values are [encoded
@@ -62,8 +76,10 @@ impl SortedSet {
 
     /// Returns the number of elements before `boundary`.
     pub fn rank(&self, kv: &mut dyn Kv, boundary: &Boundary) -> Result<u64, StoreError> {
-        if let Some(index) = &self.index {
-            return index.rank(kv, boundary.key());
+        match &self.order {
+            Order::Paged(pages) => return pages.rank(kv, boundary.tree_key()),
+            Order::Indexed(index) => return index.rank(kv, boundary.key()),
+            Order::Inline => {}
         }
         let mut rank = 0;
         self.scan(kv, &Boundary::start(), &mut |member, score| {
@@ -83,10 +99,11 @@ impl SortedSet {
         from: &Boundary,
         visit: &mut VisitScored<'_>,
     ) -> Result<(), StoreError> {
-        match (&self.index, &self.elements) {
-            (Some(index), _) => scan_index(index, kv, from, visit),
-            (None, Elements::Small(payload)) => scan_small(payload, from, visit),
-            (None, _) => Ok(()),
+        match (&self.order, &self.elements) {
+            (Order::Paged(pages), _) => scan_pages(pages, kv, Start::Key(from.tree_key()), visit),
+            (Order::Indexed(index), _) => scan_index(index, kv, from, visit),
+            (Order::Inline, Elements::Small(payload)) => scan_small(payload, from, visit),
+            (Order::Inline, _) => Ok(()),
         }
     }
 
@@ -135,8 +152,16 @@ impl SortedSet {
         visit: &mut VisitAll<'_>,
     ) -> Result<(), StoreError> {
         let take = ranks.end.saturating_sub(ranks.start);
-        let (from, skip) = match &self.index {
-            Some(index) if ranks.start > 0 && take > 0 => match index.select(kv, ranks.start)? {
+        let (from, skip) = match &self.order {
+            Order::Paged(pages) if take > 0 => {
+                let mut left = take;
+                return scan_pages(pages, kv, Start::Rank(ranks.start), &mut |member, score| {
+                    visit(member, score);
+                    left -= 1;
+                    if left > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                });
+            }
+            Order::Indexed(index) if ranks.start > 0 && take > 0 => match index.select(kv, ranks.start)? {
                 Some(selected) => (Boundary::of_key(&selected.key), 0),
                 None => return Ok(()),
             },
@@ -145,9 +170,16 @@ impl SortedSet {
         self.visit_between(kv, &(from..Boundary::end()), skip, take, visit)
     }
 
-    /// Panics if the rank index is inconsistent. Returns the number of parts in the index.
+    /// Panics if the order is inconsistent. Returns the number of the set's parts.
     pub(crate) fn check_index(&self, kv: &mut dyn Kv) -> u64 {
-        self.index.as_ref().map_or(0, |index| index.check(kv))
+        match (&self.order, &self.elements) {
+            (Order::Paged(pages), _) => pages.check(kv),
+            (Order::Indexed(index), Elements::Large(large)) => {
+                let conversion = Conversion::stored(kv, large).expect("a readable conversion");
+                large.len() + index.check(kv) + conversion.map_or(0, |it| 1 + it.pages.check(kv))
+            }
+            _ => 0,
+        }
     }
 }
 
@@ -171,6 +203,28 @@ fn scan_small(payload: &[u8], from: &Boundary, visit: &mut VisitScored<'_>) -> R
         }
     }
     Ok(())
+}
+
+fn scan_pages(
+    pages: &Pages,
+    kv: &mut dyn Kv,
+    start: Start<'_>,
+    visit: &mut VisitScored<'_>,
+) -> Result<(), StoreError> {
+    let mut failed = false;
+    pages.scan(
+        kv,
+        Tree::Order,
+        start,
+        &mut |key, mark| match score::from_order(key.number.to_be_bytes()) {
+            Ok(score) => visit(key.name, if mark == [0] { score } else { -score }),
+            Err(_) => {
+                failed = true;
+                ControlFlow::Break(())
+            }
+        },
+    )?;
+    if failed { Err(corrupt()) } else { Ok(()) }
 }
 
 fn scan_index(

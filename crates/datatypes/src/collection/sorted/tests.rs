@@ -8,7 +8,6 @@ use proptest::prelude::*;
 use super::{Boundary, Scored, SortedSet};
 use crate::check::check_invariants;
 use crate::collection::ListpackLimits;
-use crate::counting::Counting;
 use crate::keyspace::{Keyspace, Reader};
 use crate::mem::MemKv;
 use crate::record::{Record, Type};
@@ -37,7 +36,9 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn member(number: u16) -> Vec<u8> {
-    format!("{number:b}").into_bytes()
+    // Some members fill a page by themselves, and have a long common beginning.
+    let width = if number % 16 == 15 { 500 } else { 0 };
+    format!("{number:width$b}").into_bytes()
 }
 
 #[derive(Default)]
@@ -143,9 +144,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(300), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..20)) {
+    fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..20), upgrade_at in 0..8usize) {
         let mut world = World::default();
-        for step in &steps {
+        for (at, step) in steps.iter().enumerate() {
+            world.kv.format = (at < upgrade_at).then_some(topology::Format(7));
             world.take(step);
             world.check();
         }
@@ -172,29 +174,17 @@ proptest! {
 }
 
 #[test]
-fn a_member_of_a_large_set_costs_few_pairs() {
-    let mut kv = Counting::default();
-    let change = |kv: &mut Counting, members: &mut dyn Iterator<Item = u64>, score: f64| {
-        kv.writes = 0;
-        let mut keyspace = Keyspace::new(kv, 0, 1, 1);
-        let entry = keyspace.entry(b"k").unwrap();
-        let mut edit = keyspace.edit_sorted(entry, LIMITS).unwrap();
-        members.for_each(|number| {
-            edit.put(number.to_string().as_bytes(), number as f64 + score).unwrap();
-        });
-        edit.save();
-        kv.writes
-    };
-    change(&mut kv, &mut (0..20_000), 0.0);
-    let rounds = 200;
-    let mut mean = |score: f64, from: u64| -> usize {
-        let cost = |round: u64| change(&mut kv, &mut std::iter::once(from + round * 97), score);
-        (0..rounds).map(cost).sum::<usize>() / rounds as usize
-    };
-    // A new member writes the element, its index entry, the head record, and a weight on each of two levels.
-    assert_eq!(mean(0.5, 20_000), 5);
-    // A score change writes the element and two index entries, but not the head record.
-    assert!(mean(0.25, 0) <= 4, "a neighbouring place");
-    assert!(mean(9000.0, 1) <= 7, "another place");
-    check_invariants(&kv.kv);
+fn writes_convert_an_indexed_set_in_slices() {
+    let mut world = World::default();
+    world.kv.format = Some(topology::Format(7));
+    world.take(&Step::Put((0..200).map(|number| (number, usize::from(number) % SCORES.len())).collect()));
+    world.kv.format = None;
+    let is_paged =
+        |set: SortedSet| matches!(set.elements(), crate::Elements::Large(large) if large.pages().is_some());
+    for number in 0..25 {
+        assert!(!is_paged(world.set(KEYS[0])));
+        world.take(&Step::Put(vec![(number, 2)]));
+        world.check();
+    }
+    assert!(is_paged(world.set(KEYS[0])));
 }

@@ -3,37 +3,37 @@
 //! Like lua-cjson, it treats a zero byte as the end of the input, and by default accepts `inf`, `nan` and hex
 //! numbers.
 
-use mlua::{Lua, Table, Value};
+use std::borrow::Cow;
 
-use super::super::{Failure, Outcome, Params, fail, one};
+use super::super::direct::{self, Done};
+use super::super::{Failure, fail};
 use super::settings::{DEPTH_MAX, Settings};
 use crate::interrupt::Interrupter;
+use crate::stack::Stack;
 
 type Read<T> = std::result::Result<T, Failure>;
 
-pub fn decode(lua: &Lua, params: &Params<'_>, settings: &Settings, interrupter: &Interrupter) -> Outcome {
-    if params.len() != 1 {
-        return params.bad(0, "expected 1 argument");
-    }
-    let text = params.string(0)?;
+pub fn decode(stack: &mut Stack<'_>, settings: &Settings, interrupter: &Interrupter) -> Done {
+    let text = direct::string(stack, "decode", 1)?;
+    interrupter.charge_bytes(text.len());
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut parser = Parser { text: &text, at: 0, settings, interrupter, lua, open: Vec::new() };
-    let value = parser.document()?;
+    let mut parser = Parser { text: &text, at: 0, settings, interrupter, stack, open: Vec::new() };
+    parser.document()?;
     let token = parser.next()?;
     match token.kind {
-        Kind::End => one(value),
+        Kind::End => Ok(()),
         _ => expected("the end", &token),
     }
 }
 
-enum Kind {
+enum Kind<'a> {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    Text(Vec<u8>),
+    Text(Cow<'a, [u8]>),
     Number(f64),
     Boolean(bool),
     Null,
@@ -43,38 +43,28 @@ enum Kind {
     Error(&'static str),
 }
 
-struct Token {
-    kind: Kind,
+struct Token<'a> {
+    kind: Kind<'a>,
     at: usize,
 }
 
-struct Parser<'a> {
+struct Parser<'a, 's> {
     text: &'a [u8],
     at: usize,
     settings: &'a Settings,
     interrupter: &'a Interrupter,
-    lua: &'a Lua,
+    stack: &'a mut Stack<'s>,
     /// The stack of arrays and objects that enclose the next value, innermost last.
     open: Vec<Open>,
 }
 
-/// An array or object whose closing bracket has not been read yet.
+/// An array or object whose closing bracket has not been read yet. Its table, and an object's next key, are on the stack.
 enum Open {
-    Array { table: Table, next: usize },
-    Object { table: Table, key: mlua::String },
+    Array { next: usize },
+    Object,
 }
 
-/// The parser's state after a value was added to its enclosing array or object.
-enum Attached {
-    /// The enclosing array or object was closed, and is now a complete value itself.
-    Complete(Value),
-    /// The enclosing array or object continues; this is the first token of its next value.
-    Next(Token),
-    /// The value has no enclosing array or object, so it is the whole document.
-    Whole(Value),
-}
-
-fn expected<T>(what: &str, token: &Token) -> Read<T> {
+fn expected<T>(what: &str, token: &Token<'_>) -> Read<T> {
     let found = match &token.kind {
         Kind::ObjectBegin => "T_OBJ_BEGIN",
         Kind::ObjectEnd => "T_OBJ_END",
@@ -92,114 +82,98 @@ fn expected<T>(what: &str, token: &Token) -> Read<T> {
     fail(format!("Expected {what} but found {found} at character {}", token.at + 1))
 }
 
-impl Parser<'_> {
-    /// Parses one complete JSON value. It is iterative, so deep nesting cannot overflow the stack.
-    fn document(&mut self) -> Read<Value> {
-        let mut token = self.next()?;
+impl<'a> Parser<'a, '_> {
+    /// Parses and pushes one complete JSON value. It is iterative, so deep nesting cannot overflow the stack.
+    fn document(&mut self) -> Done {
+        let mut next = Some(self.next()?);
         loop {
-            let mut value = match self.value(token)? {
-                Ok(value) => value,
-                Err(first) => {
-                    token = first;
-                    continue;
-                }
-            };
-            token = loop {
-                match self.attach(value)? {
-                    Attached::Complete(outer) => value = outer,
-                    Attached::Next(token) => break token,
-                    Attached::Whole(value) => return Ok(value),
-                }
+            next = match next {
+                Some(token) => self.value(token)?,
+                None if self.open.is_empty() => return Ok(()),
+                None => self.attach()?,
             };
         }
     }
 
-    /// Parses the value that begins with `token`. For a non-empty array or object, opens it and returns the
-    /// first token of its first element as `Err`.
-    fn value(&mut self, token: Token) -> Read<Result<Value, Token>> {
+    /// Pushes the value that begins with `token`. For a non-empty array or object, opens it and returns the first token of its
+    /// first element.
+    fn value(&mut self, token: Token<'a>) -> Read<Option<Token<'a>>> {
         self.interrupter.step()?;
-        Ok(Ok(match token.kind {
-            Kind::Text(text) => Value::String(self.lua.create_string(text)?),
-            Kind::Number(number) => Value::Number(number),
-            Kind::Boolean(yes) => Value::Boolean(yes),
-            Kind::Null => Value::NULL,
+        match token.kind {
+            Kind::Text(text) => self.stack.push_text(&text),
+            Kind::Number(number) => self.stack.push_number(number),
+            Kind::Boolean(yes) => self.stack.push_boolean(yes),
+            Kind::Null => self.stack.push_null(),
             Kind::ObjectBegin => return self.object(),
             Kind::ArrayBegin => return self.array(),
             _ => return expected("value", &token),
-        }))
+        }
+        Ok(None)
     }
 
-    fn new_table(&self) -> Read<Table> {
+    fn new_table(&mut self) -> Done {
         let depth = self.open.len() + 1;
         if depth > (self.settings.decode_depth.get() as usize).min(DEPTH_MAX) {
             return fail(format!("Found too many nested data structures ({depth}) at character {}", self.at));
         }
-        Ok(self.lua.create_table()?)
+        self.stack.push_table(0, 0);
+        Ok(())
     }
 
-    fn object(&mut self) -> Read<Result<Value, Token>> {
-        let table = self.new_table()?;
+    fn object(&mut self) -> Read<Option<Token<'a>>> {
+        self.new_table()?;
         let token = self.next()?;
         if matches!(token.kind, Kind::ObjectEnd) {
-            return Ok(Ok(Value::Table(table)));
+            return Ok(None);
         }
-        let key = self.key(token)?;
-        self.open.push(Open::Object { table, key });
-        self.next().map(Err)
+        self.key(token)
     }
 
-    fn array(&mut self) -> Read<Result<Value, Token>> {
-        let table = self.new_table()?;
+    fn array(&mut self) -> Read<Option<Token<'a>>> {
+        self.new_table()?;
         if self.settings.marks_arrays.get() != 0 {
-            let metatable = self.lua.create_table_from([(super::settings::ARRAY_MARK, true)])?;
-            metatable.set_readonly(true);
-            table.set_metatable(Some(metatable))?;
+            self.stack.push_table(0, 1);
+            self.stack.push_boolean(true);
+            self.stack.set_field(super::settings::ARRAY_MARK);
+            self.stack.set_metatable();
         }
         let token = self.next()?;
         if matches!(token.kind, Kind::ArrayEnd) {
-            return Ok(Ok(Value::Table(table)));
+            return Ok(None);
         }
-        self.open.push(Open::Array { table, next: 1 });
-        Ok(Err(token))
+        self.open.push(Open::Array { next: 1 });
+        Ok(Some(token))
     }
 
-    fn key(&mut self, token: Token) -> Read<mlua::String> {
+    /// Pushes an object's key, and returns the first token of its value.
+    fn key(&mut self, token: Token<'a>) -> Read<Option<Token<'a>>> {
         let Kind::Text(key) = token.kind else { return expected("object key string", &token) };
         let colon = self.next()?;
         if !matches!(colon.kind, Kind::Colon) {
             return expected("colon", &colon);
         }
-        Ok(self.lua.create_string(key)?)
+        self.stack.push_text(&key);
+        self.open.push(Open::Object);
+        self.next().map(Some)
     }
 
-    /// Adds a parsed value to the innermost open array or object, and reads the separator after it.
-    fn attach(&mut self, value: Value) -> Read<Attached> {
-        match self.open.pop() {
-            None => Ok(Attached::Whole(value)),
-            Some(Open::Array { table, next }) => {
-                table.raw_set(next, value)?;
-                let token = self.next()?;
-                match token.kind {
-                    Kind::ArrayEnd => return Ok(Attached::Complete(Value::Table(table))),
-                    Kind::Comma => self.open.push(Open::Array { table, next: next + 1 }),
-                    _ => return expected("comma or array end", &token),
-                }
-                self.next().map(Attached::Next)
+    /// Pops a value into the innermost open array or object. Returns the first token of its next value, unless it has ended.
+    fn attach(&mut self) -> Read<Option<Token<'a>>> {
+        let token = self.next()?;
+        if let Some(Open::Array { next }) = self.open.pop() {
+            self.stack.set_element(next);
+            match token.kind {
+                Kind::ArrayEnd => return Ok(None),
+                Kind::Comma => self.open.push(Open::Array { next: next + 1 }),
+                _ => return expected("comma or array end", &token),
             }
-            Some(Open::Object { table, key }) => {
-                table.raw_set(key, value)?;
-                let token = self.next()?;
-                match token.kind {
-                    Kind::ObjectEnd => return Ok(Attached::Complete(Value::Table(table))),
-                    Kind::Comma => {
-                        let token = self.next()?;
-                        let key = self.key(token)?;
-                        self.open.push(Open::Object { table, key });
-                    }
-                    _ => return expected("comma or object end", &token),
-                }
-                self.next().map(Attached::Next)
-            }
+            return self.next().map(Some);
+        }
+        self.stack.set_pair();
+        match token.kind {
+            Kind::ObjectEnd => Ok(None),
+            Kind::Comma => self.next().and_then(|token| self.key(token)),
+            _ => expected("comma or object end", &token),
         }
     }
 
@@ -208,7 +182,7 @@ impl Parser<'_> {
         self.text.get(self.at + distance).copied().unwrap_or(0)
     }
 
-    fn next(&mut self) -> Read<Token> {
+    fn next(&mut self) -> Read<Token<'a>> {
         while matches!(self.peek(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
@@ -229,7 +203,7 @@ impl Parser<'_> {
         Ok(Token { kind, at })
     }
 
-    fn word(&mut self, at: usize) -> Token {
+    fn word(&mut self, at: usize) -> Token<'a> {
         let rest = &self.text[at..];
         let (kind, len) = if rest.starts_with(b"true") {
             (Kind::Boolean(true), 4)
@@ -246,7 +220,7 @@ impl Parser<'_> {
         Token { kind, at }
     }
 
-    fn number(&mut self, at: usize) -> Token {
+    fn number(&mut self, at: usize) -> Token<'a> {
         let rest = &self.text[at..];
         let refused = self.settings.decode_invalid_numbers.get() == 0 && is_invalid_number(rest);
         match read_number(rest).filter(|_| !refused) {
@@ -258,20 +232,23 @@ impl Parser<'_> {
         }
     }
 
-    fn string(&mut self, at: usize) -> Token {
+    fn string(&mut self, at: usize) -> Token<'a> {
         self.at += 1;
-        let mut text = Vec::new();
+        let rest = &self.text[self.at..];
+        let plain = memchr::memchr3(0, b'"', b'\\', rest).unwrap_or(rest.len());
+        let mut text = Cow::from(&rest[..plain]);
+        self.at += plain;
         loop {
             match self.peek(0) {
                 0 => return self.broken("unexpected end of string"),
                 b'"' => break,
                 b'\\' => {
-                    if let Err(reason) = self.escape(&mut text) {
+                    if let Err(reason) = self.escape(text.to_mut()) {
                         return self.broken(reason);
                     }
                 }
                 byte => {
-                    text.push(byte);
+                    text.to_mut().push(byte);
                     self.at += 1;
                 }
             }
@@ -280,7 +257,7 @@ impl Parser<'_> {
         Token { kind: Kind::Text(text), at }
     }
 
-    fn broken(&self, reason: &'static str) -> Token {
+    fn broken(&self, reason: &'static str) -> Token<'a> {
         Token { kind: Kind::Error(reason), at: self.at }
     }
 

@@ -1,126 +1,118 @@
 //! Implements `cjson.encode`, which serialises Lua values as JSON.
 
-use mlua::{Function, Lua, Table, Value};
-
-use super::super::params::type_name;
-use super::super::{Failure, Outcome, Params, fail, one};
-use super::settings::{DEPTH_MAX, Settings};
+use super::super::direct::{Done, type_name};
+use super::super::{Failure, fail};
+use super::settings::{ARRAY_MARK, DEPTH_MAX, Settings};
 use crate::format::general;
 use crate::interrupt::Interrupter;
-use crate::to_reply::number;
+use crate::stack::{Item, Stack};
 
-type Done = std::result::Result<(), Failure>;
-
-pub fn encode(lua: &Lua, params: &Params<'_>, settings: &Settings, interrupter: &Interrupter) -> Outcome {
-    if params.len() != 1 {
-        return params.bad(0, "expected 1 argument");
-    }
-    let next = lua.globals().raw_get("next")?;
-    let mut encoder = Encoder { out: Vec::new(), settings, interrupter, next, open: Vec::new() };
-    encoder.document(params.value(0))?;
-    one(Value::String(lua.create_string(encoder.out)?))
+pub fn encode(stack: &mut Stack<'_>, settings: &Settings, interrupter: &Interrupter) -> Done {
+    let mut encoder = Encoder { out: Vec::with_capacity(256), settings, interrupter, open: Vec::new() };
+    stack.push_copy(1);
+    encoder.document(stack)?;
+    interrupter.charge_bytes(encoder.out.len());
+    stack.push_text(&encoder.out);
+    Ok(())
 }
 
 struct Encoder<'a> {
     out: Vec<u8>,
     settings: &'a Settings,
     interrupter: &'a Interrupter,
-    /// Lua's `next` function, used to iterate over a table's keys.
-    next: Function,
-    /// The stack of arrays and objects that are still being written, innermost last.
+    /// The arrays and objects that are still being written, innermost last. Their tables are on the stack, each object's with
+    /// its last key.
     open: Vec<Open>,
 }
 
 enum Open {
-    Array {
-        table: Table,
-        at: usize,
-        len: usize,
-    },
-    /// A table being written as a JSON object; `last` is the key that was written last.
-    Object {
-        table: Table,
-        last: Value,
-    },
+    Array { at: usize, len: usize },
+    Object { cursor: i32 },
 }
 
-fn refused<T>(value: &Value, reason: &str) -> Result<T, Failure> {
-    fail(format!("Cannot serialise {}: {reason}", type_name(value)))
+fn refused<T>(item: Item<'_>, reason: &str) -> Result<T, Failure> {
+    fail(format!("Cannot serialise {}: {reason}", type_name(item)))
 }
 
 impl Encoder<'_> {
-    /// Encodes one complete value. It is iterative, so deep nesting cannot overflow the stack.
-    fn document(&mut self, value: &Value) -> Done {
-        self.begin(value)?;
+    /// Pops and encodes one complete value. It is iterative, so deep nesting cannot overflow the stack.
+    fn document(&mut self, stack: &mut Stack<'_>) -> Done {
+        self.begin(stack)?;
         while let Some(open) = self.open.pop() {
             match open {
-                Open::Array { at, len, .. } if at == len => self.out.push(b']'),
-                Open::Array { table, at, len } => {
+                Open::Array { at, len } if at == len => {
+                    self.out.push(b']');
+                    stack.pop(1);
+                }
+                Open::Array { at, len } => {
                     if at > 0 {
                         self.out.push(b',');
                     }
-                    let item: Value = table.raw_get(at + 1)?;
-                    self.open.push(Open::Array { table, at: at + 1, len });
-                    self.begin(&item)?;
+                    stack.push_element(stack.top(), at + 1);
+                    self.open.push(Open::Array { at: at + 1, len });
+                    self.begin(stack)?;
                 }
-                Open::Object { table, last } => self.pair(table, last)?,
+                Open::Object { cursor } => self.pair(stack, cursor)?,
             }
         }
         Ok(())
     }
 
-    fn pair(&mut self, table: Table, last: Value) -> Done {
-        let is_first = last.is_nil();
-        let (key, value): (Value, Value) = self.next.call((&table, last))?;
-        if key.is_nil() {
+    fn pair(&mut self, stack: &mut Stack<'_>, mut cursor: i32) -> Done {
+        let is_first = cursor == 0;
+        stack.pop(i32::from(!is_first));
+        if !stack.push_next(stack.top(), &mut cursor) {
             self.out.push(b'}');
+            stack.pop(1);
             return Ok(());
         }
         if !is_first {
             self.out.push(b',');
         }
-        self.key(&key)?;
+        self.key(stack.get(stack.top() - 1))?;
         self.out.push(b':');
-        self.open.push(Open::Object { table, last: key });
-        self.begin(&value)
+        self.open.push(Open::Object { cursor });
+        self.begin(stack)
     }
 
-    /// Writes a scalar value, or the opening bracket of a table.
-    fn begin(&mut self, value: &Value) -> Done {
+    /// Pops and writes a scalar value, or writes the opening bracket of a table.
+    fn begin(&mut self, stack: &mut Stack<'_>) -> Done {
         self.interrupter.step()?;
+        let item = stack.get(stack.top());
         if self.out.len() > self.settings.bytes_max.get() {
             self.interrupter.note_refusal("ERR the result of cjson.encode is too large");
-            return refused(value, "the result is too large");
+            return refused(item, "the result is too large");
         }
-        match value {
-            Value::String(text) => self.text(&text.as_bytes()),
-            Value::Boolean(true) => self.out.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Value::Nil => self.out.extend_from_slice(b"null"),
-            Value::LightUserData(pointer) if pointer.0.is_null() => self.out.extend_from_slice(b"null"),
-            Value::Integer(_) | Value::Number(_) => self.number(value)?,
-            Value::Table(table) => self.open_table(table)?,
-            _ => return refused(value, "type not supported"),
+        match item {
+            Item::Text(text) => self.text(text),
+            Item::Boolean(true) => self.out.extend_from_slice(b"true"),
+            Item::Boolean(false) => self.out.extend_from_slice(b"false"),
+            Item::Nil | Item::Null => self.out.extend_from_slice(b"null"),
+            Item::Number(number) => self.number(number)?,
+            Item::Table => return self.open_table(stack),
+            Item::Other(_) => return refused(item, "type not supported"),
         }
+        stack.pop(1);
         Ok(())
     }
 
-    fn open_table(&mut self, table: &Table) -> Done {
+    fn open_table(&mut self, stack: &mut Stack<'_>) -> Done {
         let depth = self.open.len() + 1;
         if depth > (self.settings.encode_depth.get() as usize).min(DEPTH_MAX) {
             return fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
-        let table = table.clone();
-        let mark = table.metatable().map(|metatable| metatable.raw_get::<bool>(super::settings::ARRAY_MARK));
-        let is_marked = mark.transpose()? == Some(true);
-        match if is_marked { Some(table.raw_len()) } else { self.array_length(&table)? } {
+        let table = stack.top();
+        let is_marked = stack.push_metatable(table)
+            && !matches!(stack.push_field(table + 1, ARRAY_MARK), Item::Nil | Item::Boolean(false));
+        stack.pop(stack.top() - table);
+        match if is_marked { Some(stack.length(table)) } else { self.array_length(stack)? } {
             Some(len) if len > 0 || is_marked => {
                 self.out.push(b'[');
-                self.open.push(Open::Array { table, at: 0, len });
+                self.open.push(Open::Array { at: 0, len });
             }
             _ => {
                 self.out.push(b'{');
-                self.open.push(Open::Object { table, last: Value::Nil });
+                self.open.push(Open::Object { cursor: 0 });
             }
         }
         Ok(())
@@ -128,17 +120,16 @@ impl Encoder<'_> {
 
     /// Returns a table's highest index if it should be encoded as a JSON array: all keys are positive
     /// integers, and it is not too sparse.
-    fn array_length(&self, table: &Table) -> Result<Option<usize>, Failure> {
-        let (mut greatest, mut items) = (0f64, 0f64);
-        for pair in table.pairs::<Value, Value>() {
+    fn array_length(&self, stack: &mut Stack<'_>) -> Result<Option<usize>, Failure> {
+        let (mut greatest, mut items, mut cursor) = (0f64, 0f64, 0);
+        while stack.push_next(stack.top(), &mut cursor) {
             self.interrupter.step()?;
-            match number(&pair?.0) {
-                Some(index) if index >= 1.0 && index.trunc() == index => {
-                    greatest = greatest.max(index);
-                    items += 1.0;
-                }
-                _ => return Ok(None),
+            let index = if let Item::Number(index) = stack.get(stack.top() - 1) { index } else { 0.0 };
+            stack.pop(2);
+            if index < 1.0 || index.trunc() != index {
+                return Ok(None);
             }
+            (greatest, items) = (greatest.max(index), items + 1.0);
         }
         let ratio = f64::from(self.settings.sparse_ratio.get());
         let safe = f64::from(self.settings.sparse_safe.get());
@@ -151,12 +142,12 @@ impl Encoder<'_> {
         Ok(Some(greatest as usize))
     }
 
-    fn key(&mut self, key: &Value) -> Done {
+    fn key(&mut self, key: Item<'_>) -> Done {
         match key {
-            Value::String(text) => self.text(&text.as_bytes()),
-            Value::Integer(_) | Value::Number(_) => {
+            Item::Text(text) => self.text(text),
+            Item::Number(number) => {
                 self.out.push(b'"');
-                self.number(key)?;
+                self.number(number)?;
                 self.out.push(b'"');
             }
             _ => return refused(key, "table key must be a number or string"),
@@ -164,11 +155,10 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn number(&mut self, value: &Value) -> Done {
-        let number = number(value).unwrap_or_default();
+    fn number(&mut self, number: f64) -> Done {
         if !number.is_finite() {
             match self.settings.encode_invalid_numbers.get() {
-                0 => return refused(value, "must not be NaN or Inf"),
+                0 => return refused(Item::Number(number), "must not be NaN or Inf"),
                 1 if number.is_nan() => self.out.extend_from_slice(b"nan"),
                 1 => self.out.extend_from_slice(general(number, 14).as_bytes()),
                 _ => self.out.extend_from_slice(b"null"),

@@ -17,7 +17,7 @@ pub const DEPTH_MAX: usize = 1000;
 const BYTES_MAX: usize = 64 << 20;
 
 /// The field of a metatable that makes its table a JSON array, even if it is empty.
-pub const ARRAY_MARK: &str = "__is_cjson_array";
+pub const ARRAY_MARK: &std::ffi::CStr = c"__is_cjson_array";
 const SWITCH: &[&str] = &["off", "on"];
 const INVALID_NUMBERS: &[&str] = &["off", "on", "null"];
 

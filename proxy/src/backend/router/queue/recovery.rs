@@ -37,6 +37,8 @@ impl<S: Recipient> Queue<S> {
         }
         match refusal {
             Refusal::None | Refusal::Overloaded => {}
+            // The reply came from the leader, which logs the batch when it is resent.
+            Refusal::UnknownOutcome if reply.is_unlogged => self.leader.skip_first_delay(),
             Refusal::NotLeader | Refusal::UnknownGroup | Refusal::UnknownOutcome => {
                 if is_first_failure {
                     let hint = hinted_leader(reply.leader_hint);

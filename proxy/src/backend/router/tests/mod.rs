@@ -4,6 +4,7 @@
 mod chaos;
 mod contact;
 mod scripted;
+mod unlogged;
 
 use std::sync::Arc;
 

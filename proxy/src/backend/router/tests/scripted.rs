@@ -43,7 +43,7 @@ pub(super) fn sent(router: &mut BatchRouter<Tag>, now_ms: u64, number: u64) -> B
     batches.remove(0)
 }
 
-fn numbers(answers: &[Answer]) -> Vec<(u64, bool)> {
+pub(super) fn numbers(answers: &[Answer]) -> Vec<(u64, bool)> {
     answers.iter().map(|(tag, result)| (tag.number, result.is_ok())).collect()
 }
 

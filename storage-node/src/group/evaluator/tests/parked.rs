@@ -35,13 +35,12 @@ fn batches_conflict_by_a_written_key_a_session_or_keys_that_they_do_not_name() {
 }
 
 impl Leader {
-    /// Moves all data from the layers in memory to RocksDB's files.
+    /// Moves all data from memory to RocksDB's files.
     fn write_out(&self) {
         let mut state = self.replica.shared().state.lock();
-        for _ in 0..2 {
-            state.start_flush().run().unwrap();
-            state.finish_flush();
-        }
+        state.records = None;
+        state.start_flush().run().unwrap();
+        state.finish_flush();
         state.db().flush().unwrap();
     }
 }

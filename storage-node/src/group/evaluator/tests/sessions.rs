@@ -27,3 +27,48 @@ async fn a_pop_that_is_in_doubt_for_longer_than_its_session_is_kept_is_not_repea
     assert_eq!(reply(&again).await.refusal(), Refusal::SessionExpired);
     assert_eq!(leader.read(Id::Llen, &["jobs"]).await, ":1\r\n");
 }
+
+/// Returns a batch of session 5 whose earlier batches are all acknowledged.
+fn pop(seq: u64, is_only_attempt: bool) -> Batch {
+    let commands = encoded(&[(Id::Rpop, 0, &["jobs"])]).into();
+    Batch { session: 5, seq, acked_seq: seq - 1, commands, is_only_attempt, ..Batch::default() }
+}
+
+fn logged_seq(leader: &Leader) -> u64 {
+    leader.replica.shared().state.lock().sessions.get(5).unwrap().last_seq
+}
+
+#[tokio::test]
+async fn a_write_that_changes_nothing_is_only_logged_when_it_is_resent() {
+    let leader = Leader::start().await;
+    for seq in 1..=3 {
+        assert_eq!(reply(&leader.submit_batch(pop(seq, true))).await.is_unlogged, seq > 1);
+    }
+    leader.write(6, Id::Rpush, &["jobs", "first"]).await;
+    assert_eq!(logged_seq(&leader), 1);
+    assert_eq!(text(reply(&leader.submit_batch(pop(3, false))).await), "$-1\r\n");
+    assert_eq!(logged_seq(&leader), 3);
+    // Another leader has answered the batches in between.
+    assert!(text(reply(&leader.submit_batch(pop(9, true))).await).contains("first"));
+    assert_eq!(logged_seq(&leader), 9);
+}
+
+#[tokio::test]
+async fn a_late_first_attempt_takes_no_effect_at_the_next_leader() {
+    for (planted, left) in
+        [(Planted::default(), ":1\r\n"), (Planted::new(planted::Bug::UnloggedRetry), ":0\r\n")]
+    {
+        let mut leader = Leader::start_planted(topology::FORMAT, Options::default(), planted).await;
+        for attempt in [pop(1, true), pop(2, false)] {
+            assert_eq!(text(reply(&leader.submit_batch(attempt)).await), "$-1\r\n");
+        }
+        leader.write(6, Id::Rpush, &["jobs", "first"]).await;
+        leader.replica.stop(false).await.unwrap();
+        drop(leader.replica);
+        until(|| !leader.config.engine.is_open(GroupId(1))).await;
+        leader.replica = Replica::start(&leader.config, GroupId(1), ReplicaId(1)).await.unwrap();
+        until(|| leader.replica.is_serving()).await;
+        reply(&leader.submit_batch(pop(2, true))).await;
+        assert_eq!(leader.read(Id::Llen, &["jobs"]).await, left);
+    }
+}

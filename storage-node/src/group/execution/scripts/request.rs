@@ -153,11 +153,7 @@ impl ScriptRequest<'_> {
         if self.stores_script {
             digests.store(view, &digest, body)?;
         }
-        let begun = self.begin_run(|engine| match engine.is_cached(&digest) {
-            true => engine.begin_cached(digest.as_bytes(), &request),
-            false => engine.begin(body, &request),
-        });
-        match begun {
+        match self.begin_script(&digest, body, &request) {
             Ok(active) => Ok(ActiveScript { stored: Some(digest), ..active }),
             Err(failed) => {
                 digests.forget(&digest);
@@ -178,7 +174,19 @@ impl ScriptRequest<'_> {
             return self.begin_run(|engine| engine.begin_cached(digest.as_bytes(), &request));
         }
         let body = cache::script(view, digest.as_bytes())?.ok_or(ScriptError::NoScript)?;
-        self.begin_run(|engine| engine.begin(&body, &request))
+        self.begin_script(&digest, &body, &request)
+    }
+
+    fn begin_script(
+        &self,
+        digest: &str,
+        body: &[u8],
+        request: &Request<'_>,
+    ) -> Result<ActiveScript, Failure> {
+        self.begin_run(|engine| match engine.begin_cached(digest.as_bytes(), request) {
+            Err(ScriptError::NoScript) => engine.begin(body, request),
+            begun => begun,
+        })
     }
 
     fn call_function(&self, libraries: &Libraries) -> Result<ActiveScript, Failure> {

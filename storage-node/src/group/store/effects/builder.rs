@@ -21,7 +21,7 @@ const HEAD_BYTES: usize = 17;
 const LENGTH_BYTES_MAX: usize = 10;
 
 /// The smallest value, in bytes, that the builder holds by reference instead of copying it.
-pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;
+pub(super) const SHARED_BYTES_MIN: usize = 256;
 
 /// The most bytes that commands may add to an entry. The margin covers uncounted bytes such as lengths and
 /// session numbers.
@@ -146,10 +146,15 @@ impl EffectsBuilder {
         self.start + mark.ops as u64
     }
 
+    /// Returns true if the operation at `position` belongs to this entry.
+    pub fn has(&self, position: u64) -> bool {
+        position >= self.start
+    }
+
     /// Marks the single-key operation at `position` as replaced by a later one, so that it is left out of the
     /// entry.
     pub fn supersede(&mut self, position: u64) {
-        if position >= self.start {
+        if self.has(position) {
             self.superseded.push(position);
         }
     }

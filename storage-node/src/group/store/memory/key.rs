@@ -44,6 +44,7 @@ fn sort_from<V>(at: usize, items: &mut [(u128, &Key, V)]) {
 }
 
 impl From<&[u8]> for Key {
+    #[inline]
     fn from(key: &[u8]) -> Self {
         if key.len() > SHORT_MAX {
             return Self::Long(key.into());
@@ -57,6 +58,7 @@ impl From<&[u8]> for Key {
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Short { len, bytes } => &bytes[..usize::from(*len)],
@@ -66,6 +68,7 @@ impl Deref for Key {
 }
 
 impl Borrow<[u8]> for Key {
+    #[inline]
     fn borrow(&self) -> &[u8] {
         self
     }

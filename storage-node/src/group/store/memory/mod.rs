@@ -326,6 +326,16 @@ impl<T: Copy> Layer<T> {
         order.range(from, to).filter_map(live)
     }
 
+    /// Returns all points in any order.
+    pub fn points(&self) -> impl Iterator<Item = (&Key, &Value)> {
+        self.points.iter().map(|(key, (value, _))| (key, value))
+    }
+
+    /// Returns the value of a point without copying it.
+    pub fn peek(&self, key: &[u8]) -> Option<&(Value, T)> {
+        self.points.get(key)
+    }
+
     /// Returns all points in key order.
     pub fn sorted(&self) -> impl Iterator<Item = Point<'_>> {
         key::sorted(self.points.iter().map(|(key, (value, _))| (key, value.get())))

@@ -18,6 +18,21 @@ use self::page::{PAIRS_MAX, Page, bound_between};
 pub use self::page::{Pair, Pairs};
 use crate::group::store::{Direction, Span, memory::Key};
 
+const CLASSES: usize = 4096;
+/// The class of the pages that may have any key, and the class of those with only system keys.
+const ANY: usize = 0;
+const SYSTEM: usize = 1;
+
+/// Returns the class of the keys from `from` to `to`. Collections share the remaining classes by their ids.
+#[inline]
+fn class_of(from: &[u8], to: &[u8]) -> usize {
+    match datatypes::key::collection_of_range(from, to) {
+        Some(id) => (id as usize % CLASSES).max(SYSTEM + 1),
+        None if from.first() == Some(&datatypes::System::MARK) => SYSTEM,
+        None => ANY,
+    }
+}
+
 /// Disjoint pages, by their first possible key.
 pub struct ScanCache {
     pages: BTreeMap<Key, Page>,
@@ -26,11 +41,19 @@ pub struct ScanCache {
     pub bytes_max: usize,
     /// The position of the search for a page to evict.
     hand: Key,
+    /// The number of pages in each [class](class_of), which spares most writes the search for their page.
+    classes: Box<[u32]>,
 }
 
 impl Default for ScanCache {
     fn default() -> Self {
-        Self { pages: BTreeMap::new(), bytes: 0, bytes_max: 1 << 20, hand: Key::from(&[][..]) }
+        Self {
+            pages: BTreeMap::new(),
+            bytes: 0,
+            bytes_max: 1 << 20,
+            hand: Key::from(&[][..]),
+            classes: vec![0; CLASSES].into(),
+        }
     }
 }
 
@@ -128,6 +151,9 @@ impl ScanCache {
     /// Records that a key now has `value`, or none.
     #[inline]
     pub fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
+        if self.classes[ANY] == 0 && self.classes[class_of(key, &[])] == 0 {
+            return;
+        }
         let Some((start, page)) = self.containing(key) else { return };
         let before = page.pairs.bytes();
         if value.is_some() {
@@ -227,10 +253,14 @@ impl ScanCache {
 
     fn add(&mut self, start: Key, page: Page) {
         self.bytes += page.bytes(&start);
+        self.classes[class_of(&start, &page.end)] += 1;
         self.pages.insert(start, page);
     }
 
     fn take(&mut self, start: &Key) -> Option<Page> {
-        self.pages.remove(start).inspect(|page| self.bytes -= page.bytes(start))
+        let page = self.pages.remove(start)?;
+        self.bytes -= page.bytes(start);
+        self.classes[class_of(start, &page.end)] -= 1;
+        Some(page)
     }
 }

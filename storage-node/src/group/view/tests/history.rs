@@ -55,6 +55,7 @@ fn stored(numbers: Range<u32>) -> (World, tempfile::TempDir) {
 fn keys_that_never_reached_the_disk_leave_no_tombstones() {
     let (mut world, _dir) = stored(0..10);
     world.change(10..PARTS, Some(b"value"));
+    world.change(PARTS..2 * PARTS, None);
     world.change(5..PARTS, None);
     let (live, passed) = world.walk(Span::forward);
     assert!(live == 5 && passed < 30, "{live} and {passed}");
@@ -106,5 +107,20 @@ fn a_range_without_live_parts_is_cached_too() {
         view.scan_back(&parts().from, &part(20), &mut |_, _| panic!("none is live")).unwrap();
         view.discard();
         assert_eq!(passed_deletions() > before, round == 0);
+    }
+}
+
+#[test]
+fn a_scan_waits_only_for_writes_to_its_own_collection() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path());
+    let [written, other] = [1, 2].map(|id| key::parts(&key::head(0, b"k"), id));
+    let mut view = world.view();
+    view.put([&written.from[..], b"field"].concat().into(), Bytes::new());
+    view.finish(Ok(resp::Reply::OK)).0.unwrap();
+    for (parts, awaited) in [(written, world.entry_seq), (other, 0)] {
+        let mut view = world.view();
+        view.scan(&parts.from, &parts.to, &mut |_, _| ControlFlow::Continue(())).unwrap();
+        assert_eq!(view.finish(Ok(resp::Reply::OK)).1, awaited);
     }
 }

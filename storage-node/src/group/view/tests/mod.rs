@@ -114,7 +114,8 @@ struct World {
 impl World {
     fn new(dir: &std::path::Path) -> Self {
         let engine = Engine::new(dir.to_owned(), 1 << 20, 1 << 20, "none").unwrap();
-        let state = GroupState::open(engine.open(GroupId(1)).unwrap()).unwrap();
+        let mut state = GroupState::open(engine.open(GroupId(1)).unwrap()).unwrap();
+        state.records = Some(crate::group::RecordCache::new(64 << 10).open());
         Self {
             engine,
             state,
@@ -367,7 +368,7 @@ fn a_command_that_does_not_fit_into_an_entry_is_refused() {
         assert!(matches!(finish(&mut world, writes, reply), Err(CommandError::TooMuchAtOnce)));
         assert!(world.effects.is_empty() && world.overlay.layer.is_empty());
     }
-    assert!(finish(&mut world, &[400], 100).is_ok());
+    assert!(finish(&mut world, &[190, 190], 100).is_ok());
     assert!(finish(&mut world, &[200], 100).is_ok());
     assert!(finish(&mut world, &[10], 100).is_err(), "replies of the batch count");
     world.effects.begin_batch();

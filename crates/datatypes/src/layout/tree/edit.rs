@@ -1,0 +1,164 @@
+//! Applies sorted changes to a tree, visiting each affected page once.
+
+use super::page::{
+    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, child_for, entries, entry_at, level,
+};
+use super::{Pages, Tree};
+use crate::kv::{Kv, StoreError};
+
+/// The size in bytes below which a shrinking page joins its left neighbour.
+const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
+
+/// A key with its new value, or with `None` if it is deleted.
+pub type Change<'a> = (Key<'a>, Option<&'a [u8]>);
+
+/// A changed page, which may be empty or overfull, and the number of leaf entries that it has gained.
+type Edited = (Vec<u8>, i64);
+
+impl Pages {
+    /// Applies changes whose keys are distinct and ascending.
+    pub fn apply(&mut self, kv: &mut dyn Kv, tree: Tree, changes: &[Change<'_>]) -> Result<(), StoreError> {
+        crate::memory::check(BYTES_MAX)?;
+        let root = self.read(kv, tree as u64)?;
+        let Some((mut root, _)) = self.edit(kv, tree, &root, changes)? else { return Ok(()) };
+        while page::middle(&root).is_some() {
+            let (mut above, id) =
+                (page::inner_header(level(&root).saturating_add(1)).to_vec(), self.new_id());
+            self.attach(tree, &mut above, Key::default(), id, root);
+            root = above;
+        }
+        while level(&root) > 0 && entries(&root).nth(1).is_none() {
+            root = match entry_at(&root, HEADER_BYTES) {
+                Some(only) => {
+                    let child = self.below(kv, &root, only.child())?;
+                    self.changed.insert(only.child(), None);
+                    child.into()
+                }
+                None => tree.empty_leaf().to_vec(),
+            };
+        }
+        self.write(tree as u64, root);
+        Ok(())
+    }
+
+    /// Applies changes below a page. Returns `None` if the page itself stays the same.
+    fn edit(
+        &mut self,
+        kv: &mut dyn Kv,
+        tree: Tree,
+        old: &[u8],
+        mut changes: &[Change<'_>],
+    ) -> Result<Option<Edited>, StoreError> {
+        if level(old) == 0 {
+            return Ok(Some(edit_leaf(old, changes)));
+        }
+        let (mut new, mut copied, mut searched, mut growth) = (Vec::new(), 0, HEADER_BYTES, 0);
+        while let Some(&(key, _)) = changes.first() {
+            let entry = child_for(old, searched, key)?;
+            let end = entry_at(old, entry.end)
+                .map_or(changes.len(), |next| changes.partition_point(|(key, _)| *key < next.key));
+            let own;
+            ((own, changes), searched) = (changes.split_at(end), entry.end);
+            let before = self.below(kv, old, entry.child())?;
+            let Some((child, gained)) = self.edit(kv, tree, &before, own)? else { continue };
+            let gained = if tree == Tree::Order { gained } else { 0 };
+            let is_underfull = child.len() < BYTES_MIN.min(before.len());
+            let stays = !is_underfull && page::middle(&child).is_none();
+            if stays && gained == 0 {
+                self.write(entry.child(), child);
+                continue;
+            }
+            new.reserve_exact(old.len() - copied);
+            new.extend_from_slice(&old[copied..entry.start]);
+            (copied, growth) = (entry.end, growth + gained);
+            if stays {
+                page::push_child(
+                    &mut new,
+                    entry.key,
+                    entry.child(),
+                    entry.count().saturating_add_signed(gained),
+                );
+                self.write(entry.child(), child);
+            } else if is_underfull {
+                self.attach_underfull(kv, tree, &mut new, entry, child)?;
+            } else {
+                self.attach(tree, &mut new, entry.key, entry.child(), child);
+            }
+        }
+        if copied == 0 {
+            return Ok(None);
+        }
+        new.extend_from_slice(&old[copied..]);
+        Ok(Some((new, growth)))
+    }
+
+    /// Stores a page, in pieces if it is overfull, and appends their entries to `parent`.
+    fn attach(&mut self, tree: Tree, parent: &mut Vec<u8>, key: Key<'_>, id: u64, child: Vec<u8>) {
+        if let Some((at, separator)) = page::middle(&child) {
+            self.attach(tree, parent, key, id, child[..at].to_vec());
+            let id = self.new_id();
+            self.attach(tree, parent, separator, id, [&child[..HEADER_BYTES], &child[at..]].concat());
+        } else {
+            page::push_child(parent, key, id, if tree == Tree::Order { page::count(&child) } else { 0 });
+            self.write(id, child);
+        }
+    }
+
+    /// Drops the page of `entry` if it is empty, and otherwise joins it with the last child that `parent` has so far.
+    fn attach_underfull(
+        &mut self,
+        kv: &mut dyn Kv,
+        tree: Tree,
+        parent: &mut Vec<u8>,
+        entry: Entry<'_>,
+        child: Vec<u8>,
+    ) -> Result<(), StoreError> {
+        self.changed.insert(entry.child(), None);
+        if child.len() == HEADER_BYTES {
+            return Ok(());
+        }
+        let earlier = parent.clone();
+        if let Some(last) = entries(&earlier).last()
+            && let left = self.below(kv, &earlier, last.child())?
+            && left.len() <= LONG_BYTES_MAX
+        {
+            parent.truncate(last.start);
+            self.attach(tree, parent, last.key, last.child(), page::join(&left, entry.key, &child));
+        } else {
+            self.attach(tree, parent, entry.key, entry.child(), child);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, id: u64, mut page: Vec<u8>) {
+        // No budget counts spare capacity.
+        if page.capacity() > page.len() + page.len() / 4 {
+            page.shrink_to_fit();
+        }
+        self.changed.insert(id, Some(page.into()));
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+}
+
+fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
+    const LENGTHS_BYTES: usize = 12;
+    let added: usize = changes
+        .iter()
+        .filter_map(|(key, value)| Some(LENGTHS_BYTES + key.name.len() + (*value)?.len()))
+        .sum();
+    let (mut new, mut copied, mut growth) = (Vec::with_capacity(old.len() + added), 0, 0);
+    for &(key, value) in changes {
+        let next = page::seek(old, copied.max(HEADER_BYTES), key);
+        let (at, same) = (next.map_or(old.len(), |next| next.start), next.filter(|next| next.key == key));
+        new.extend_from_slice(&old[copied..at]);
+        value.into_iter().for_each(|value| page::push(&mut new, key, value));
+        copied = same.map_or(at, |same| same.end);
+        growth += i64::from(value.is_some()) - i64::from(same.is_some());
+    }
+    new.extend_from_slice(&old[copied..]);
+    (new, growth)
+}

@@ -1,0 +1,73 @@
+//! Tests which commands cost a log entry on a real cluster, and how many bytes.
+
+use local_cluster::Listener;
+use miraft_tests::{
+    cluster::{TestCluster, metrics},
+    resp::{encode, run, send_all},
+};
+
+/// Returns the entries that the leader has applied, and the bytes of its log.
+async fn logged(cluster: &TestCluster) -> (u64, u64) {
+    let leader = cluster.leader_of("k").await;
+    let node = cluster.members().iter().find(|member| member.id == leader).unwrap();
+    let text = metrics::http_get(&node.address(Listener::Http).unwrap(), "/metrics").await.unwrap();
+    let value = |name: &str| {
+        let line = text.lines().find(|line| line.starts_with(&format!("miraft_storage_group_{name}{{")));
+        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    (value("applied_index"), value("log_bytes"))
+}
+
+#[tokio::test]
+async fn writes_that_change_nothing_and_idle_workers_cost_no_entries() {
+    let cluster = TestCluster::start().await;
+    let mut client = cluster.connect().await;
+    assert_eq!(run(&mut client, "SET lock 1").await, "OK");
+    let (before, _) = logged(&cluster).await;
+    let worker = async |_| {
+        let mut worker = cluster.connect().await;
+        for _ in 0..10 {
+            assert!(worker.run("BRPOP queue 0.1").await.unwrap().error().is_none());
+        }
+    };
+    futures::future::join_all((0..200).map(worker)).await;
+    for _ in 0..100 {
+        for command in ["SETNX lock 2", "DEL queue", "EVAL return(redis.call('llen',KEYS[1])) 1 queue"] {
+            assert_eq!(run(&mut client, command).await, "0");
+        }
+    }
+    // A new group still writes a few entries of its own.
+    let entries = logged(&cluster).await.0 - before;
+    assert!(entries < 10, "{entries} entries");
+}
+
+#[tokio::test]
+async fn expire_does_not_log_the_value() {
+    let mut cluster = TestCluster::start().await;
+    let mut client = cluster.connect().await;
+    let value = "x".repeat(20_000);
+    send_all(&mut client, (0..20).map(|n| format!("SET s{n} {value}"))).await;
+    let (_, before) = logged(&cluster).await;
+    send_all(&mut client, (0..20).map(|n| format!("EXPIREAT s{n} 9999999999"))).await;
+    let bytes = logged(&cluster).await.1.saturating_sub(before);
+    assert!(bytes < 20_000, "{bytes} bytes");
+    cluster.crash_and_restart();
+    cluster.wait_replicated(std::time::Duration::from_secs(30)).await;
+    let mut client = cluster.connect().await;
+    assert_eq!(run(&mut client, "EXPIRETIME s7").await, "9999999999");
+    assert_eq!(run(&mut client, "GET s7").await, value);
+}
+
+#[tokio::test]
+async fn piped_transactions_share_entries() {
+    let cluster = TestCluster::start().await;
+    let mut client = cluster.connect().await;
+    let (before, _) = logged(&cluster).await;
+    let round = ["MULTI", "INCR n", "GET n", "EXEC", "GET n"].map(|line| encode(line.split(' ')));
+    let commands: Vec<_> = round.iter().cycle().take(200 * round.len()).cloned().collect();
+    for (n, replies) in (1..).zip(client.pipeline(&commands).await.unwrap().chunks(round.len())) {
+        assert_eq!(format!("{} {}", replies[3], replies[4]), format!("[{n} {n}] {n}"));
+    }
+    let entries = logged(&cluster).await.0 - before;
+    assert!(entries < 50, "{entries} entries");
+}
