@@ -2,6 +2,7 @@
 
 use std::{io, path::Path, time::Duration};
 
+use daemon::periodic::next_tick;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use topology::{
@@ -45,7 +46,7 @@ impl Damaged {
 pub(crate) async fn watch(core: &Core, options: &Options) -> Damaged {
     let (consensus, mut due) = (&core.consensus, Instant::now() + PAUSE);
     loop {
-        sleep(POLL).await;
+        next_tick(POLL).await;
         begin_check(core, Duration::from_secs(options.verify_interval_s)).await;
         let check = consensus.check.lock().filter(|check| !check.is_done);
         if check.is_none() && Instant::now() < due {

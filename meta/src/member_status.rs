@@ -18,7 +18,7 @@
 use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::ensure;
-use daemon::{http::Readiness, reminder::Reminder};
+use daemon::{http::Readiness, periodic::next_tick, reminder::Reminder};
 use proto::v1::MembersResponse;
 use raft_rocks::Registry;
 use tokio::time::{Instant, sleep};
@@ -112,7 +112,7 @@ impl StatusMonitor {
             }
             match status {
                 MemberStatus::Member | MemberStatus::Removed | MemberStatus::Outdated => {
-                    sleep(CHECK_INTERVAL).await
+                    next_tick(CHECK_INTERVAL).await
                 }
                 MemberStatus::Waiting | MemberStatus::CatchingUp => sleep(CHECK_INTERVAL_SHORT).await,
             }

@@ -3,8 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use daemon::periodic::next_tick;
 use raft_rocks::NodeHealth;
-use tokio::time::sleep;
 
 use crate::{
     core::Core,
@@ -24,7 +24,7 @@ pub(crate) async fn watch(core: Arc<Core>, health: NodeHealth) {
     let (raft, fresh) = (&core.consensus.raft, core.consensus.silence_max);
     let mut failures = 0;
     for check in 0u64.. {
-        sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
         let leader = raft_rocks::leader_member(raft);
         match leader.filter(|leader| health.has_heard(leader.store, fresh)) {
             _ if core.consensus.leading_term().is_some() => {

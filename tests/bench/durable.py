@@ -36,6 +36,7 @@ from servers import (
     Address,
     Bench,
     Client,
+    Server,
     argument_parser,
     encode,
     open_bench,
@@ -83,8 +84,8 @@ class Connection:
         self.socket.sendall(pipeline)
 
 
-def start_miraft(bench: Bench) -> str:
-    """Starts three servers on the default ports of their own loopback addresses. Returns a meta node's address."""
+def start_miraft(bench: Bench) -> list[Server]:
+    """Starts three servers on the default ports of their own loopback addresses."""
     network = f"127.{random.randint(1, 250)}.{random.randint(0, 249)}"
     hosts = [f"{network}.{number}" for number in (1, 2, 3)]
     ports = {"META_LISTEN": 7300, "STORAGE_LISTEN": 7400, "PROXY_LISTEN": 6379, "PROXY_PLAIN_LISTEN": 6380}
@@ -95,10 +96,11 @@ def start_miraft(bench: Bench) -> str:
         servers.append(bench.start((host, 6379), command, variables))
     for server in servers:
         server.wait_for("SET ready 1", "OK")
-    return f"{hosts[0]}:7300"
+    return servers
 
 
-def miraft_leader(bench: Bench, meta: str) -> Side:
+def miraft_leader(bench: Bench, servers: list[Server]) -> Side:
+    meta = f"{servers[0].address[0]}:7300"
     shown = subprocess.check_output([bench.miraft, "cluster", "groups", "--json", "--meta", meta])
     return Side((json.loads(shown)["groups"][0]["leader"].split(":")[0], 6379))
 
@@ -206,14 +208,14 @@ def main() -> None:
         parser.error(f"--only takes {', '.join(known)}")
 
     with open_bench(args) as bench:
-        meta, redis = start_miraft(bench), start_redis(bench)
+        servers, redis = start_miraft(bench), start_redis(bench)
         print(f"Durable writes: 3 Miraft servers, and {redis_name(args)} with 2 replicas and WAITAOF\n")
         each = ["p50 ms", "p99 ms", "client CPU"]
         print_header("test", "clients, pipeline", "miraft op/s", *each, "redis op/s", *each, "ratio", "in the rounds")
         ratios = {}
         for test in tests:
             if test in FRAMEWORKS:
-                leader = miraft_leader(bench, meta)
+                leader = miraft_leader(bench, servers)
                 rates = [(jobs_per_s(leader, test), jobs_per_s(redis, test)) for _ in range(args.rounds)]
                 our_rate, their_rate = (f"{statistics.median(side):,.0f}" for side in zip(*rates, strict=True))
                 ratios[test] = print_ratio([test, "", our_rate, "", "", "", their_rate, "", "", ""], rates)
@@ -222,13 +224,13 @@ def main() -> None:
             encoded = commands(test)
             our_writes, their_writes = cycle(encoded), cycle(encoded)
             # New keys and freshly allocated memory cost more.
-            for side, writes in ((miraft_leader(bench, meta), our_writes), (redis, their_writes)):
+            for side, writes in ((miraft_leader(bench, servers), our_writes), (redis, their_writes)):
                 fill(side, test, writes)
                 measure(side, test, writes, 50, 16, args.seconds)
             for clients, depth in columns:
                 ours, theirs = [], []
                 for _ in range(args.rounds):
-                    ours.append(measure(miraft_leader(bench, meta), test, our_writes, clients, depth, args.seconds))
+                    ours.append(measure(miraft_leader(bench, servers), test, our_writes, clients, depth, args.seconds))
                     theirs.append(measure(redis, test, their_writes, clients, depth, args.seconds))
                 cells = [test, f"({clients},{depth})", *median(ours).cells(), *median(theirs).cells()]
                 rates = [(our.writes_per_s, their.writes_per_s) for our, their in zip(ours, theirs, strict=True)]

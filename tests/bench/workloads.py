@@ -1,4 +1,4 @@
-"""The operations that durable.py measures. """
+"""The operations that durable.py measures."""
 
 import hashlib
 import random
@@ -16,7 +16,7 @@ SCRIPTS = {
     "job": """
         local new = KEYS[1] .. redis.call('INCR', KEYS[1])
         redis.call('HSET', new, 'name', 'mail', 'data', ARGV[1], 'opts', '{}', 'delay', 0, 'priority', 0)
-        if redis.call('LPUSH', KEYS[2], new) <= 1000 then return {} end
+        if redis.call('LPUSH', KEYS[2], new) <= tonumber(ARGV[2]) then return {} end
         local oldest = redis.call('RPOP', KEYS[2])
         local fields = redis.call('HGETALL', oldest)
         redis.call('DEL', oldest)
@@ -54,6 +54,10 @@ def call(script: str, *words: Word) -> bytes:
     return encode("EVALSHA", DIGESTS[script], *words)
 
 
+def job(backlog: int) -> bytes:
+    return call("job", 2, "{jobs}:id", "{jobs}:waiting", text(400), backlog)
+
+
 WORKLOADS = {
     "SET": Workload(lambda item: encode("SET", name(item), text(100)), OK),
     "HSET": Workload(lambda item: encode("HSET", f"hash:{item % 1000}", name(item), text(100)), b":0\r\n"),
@@ -72,6 +76,6 @@ WORKLOADS = {
         TEXT + b":1\r\n",
         encode("XGROUP", "CREATE", "events", "workers", "$", "MKSTREAM"),
     ),
-    "JOB": Workload(lambda _: call("job", 2, "{jobs}:id", "{jobs}:waiting", text(400)), b"\\*10\r\n" + 10 * TEXT),
+    "JOB": Workload(lambda _: job(backlog=1000), b"\\*10\r\n" + 10 * TEXT),
     "LIMITER": Workload(lambda item: call("limit", 1, f"limit:{item % 1000}", text(16)), NUMBER),
 }

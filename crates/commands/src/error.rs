@@ -353,7 +353,9 @@ impl CommandError {
             Self::TooMuchAtOnce | Self::Payload(RdbError::TooLarge) => {
                 "ERR too much would be written, answered or held in memory at once"
             }
-            Self::TooMuchToSwap => "ERR the databases hold too much to be swapped",
+            Self::TooMuchToSwap => {
+                "ERR the databases hold too much to be swapped during a move of slots or an upgrade; try again after it"
+            }
             Self::DiskFull => {
                 "MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
             }

@@ -21,6 +21,7 @@ pub type KeyFlagsFn = fn(&[&[u8]]) -> u16;
 pub struct Cx {
     /// The group's current time in Unix milliseconds, which decides expiry.
     pub now_ms: u64,
+    /// The command's database. Handlers need its [stored number](Self::for_store).
     pub db: u8,
     /// The number of databases that the cluster has.
     pub databases: u8,
@@ -32,6 +33,14 @@ pub struct Cx {
     pub reach: Reach,
     /// The size limits up to which written collections keep their compact encoding.
     pub limits: EncodingLimits,
+}
+
+impl Cx {
+    /// Replaces the database that the client has selected by the number under which `kv` stores it.
+    #[inline]
+    pub fn for_store(self, kv: &(impl datatypes::Kv + ?Sized)) -> Self {
+        Self { db: kv.databases().stored(self.db), ..self }
+    }
 }
 
 /// The keys that a command may access besides those in its arguments, as SORT does with BY and GET patterns.

@@ -22,6 +22,7 @@ pub mod logging;
 pub mod memory;
 pub mod meta_client;
 mod movable;
+pub mod periodic;
 pub mod process;
 pub mod reminder;
 pub mod security;

@@ -54,6 +54,10 @@ pub enum System {
     Together = 11,
     /// `FF 0C`: the last check in which the replicas were compared.
     Check = 12,
+    /// `FF 0D`: the [numbers](crate::DatabaseMap) under which the databases are stored.
+    Databases = 13,
+    /// `FF 0E`: the store key at which the [conversion](crate::conversion) of older values continues.
+    Conversion = 14,
 }
 
 impl System {

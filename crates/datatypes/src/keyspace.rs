@@ -103,6 +103,11 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Returns the entry of a record that has not expired, without counting that as an access.
+    pub(crate) fn of_live(head: Bytes, record: Record) -> Self {
+        Self { db: key::place(&head)[2], head, stored: Some(record), live: true }
+    }
+
     /// Returns the key's record, or `None` if the key is missing or has expired.
     pub fn live(&self) -> Option<&Record> {
         self.stored.as_ref().filter(|_| self.live)

@@ -13,6 +13,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use topology::{Format, Slot, SlotSet};
 
+use crate::DatabaseMap;
+
 /// The reason why a read from the store failed. The command fails and changes nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -52,6 +54,16 @@ pub trait Kv {
     /// store has not counted its slots yet.
     fn key_counts(&self, db: u8) -> Option<Vec<u32>>;
 
+    /// Returns the numbers under which the databases are stored. All other methods take those numbers.
+    fn databases(&self) -> DatabaseMap<'_> {
+        DatabaseMap::default()
+    }
+
+    /// Returns these numbers for one slot. They differ only in a store that joins several groups.
+    fn databases_in(&self, _slot: Slot) -> DatabaseMap<'_> {
+        self.databases()
+    }
+
     /// Returns the slots whose records are stored and counted but not served, because they are
     /// [moving](crate::moving). Nothing but the move may show or change them.
     fn hidden_slots(&self) -> Option<&SlotSet> {
@@ -86,6 +98,11 @@ pub trait KvMut: Kv {
     /// Sets the key count of `db` to zero in the inclusive range `slots`, where the counts totalled
     /// `removed`.
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64);
+
+    /// Exchanges the stored numbers of two of the clients' databases. Returns false if the store cannot do that now.
+    fn swap_numbers(&mut self, _a: u8, _b: u8) -> bool {
+        false
+    }
 
     /// Returns the newest format in which values may be written.
     fn format(&self) -> Format {

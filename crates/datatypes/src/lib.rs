@@ -25,9 +25,11 @@ pub mod bits;
 pub mod bloom;
 pub mod check;
 pub mod collection;
+pub mod conversion;
 #[cfg(test)]
 mod counting;
 pub mod database;
+mod database_map;
 pub mod displaced;
 pub mod event;
 pub mod eviction;
@@ -64,6 +66,7 @@ pub mod view;
 
 pub use collection::sorted::{Boundary, Scored, SortedEdit, SortedSet};
 pub use collection::{Edit, Element, Elements, Field};
+pub use database_map::DatabaseMap;
 pub use event::Event;
 pub use expiry::{active_expire, next_expiry};
 pub use key::System;

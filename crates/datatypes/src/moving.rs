@@ -10,13 +10,65 @@ use bytes::Bytes;
 use topology::{SLOT_COUNT, SlotSet};
 
 use crate::{
-    Record, database, displaced, key,
+    DatabaseMap, Record, conversion, database, displaced, key,
     kv::{KvMut, StoreError},
     slots,
 };
 
 /// The most entries of the expiry index that one call of [`forget_expiries`] examines.
 const INDEX_ENTRIES_MAX: usize = 4096;
+
+/// Gives the records of one group the database numbers of another.
+#[derive(Clone, Copy)]
+pub struct Renumbering<'a> {
+    pub from: DatabaseMap<'a>,
+    pub to: DatabaseMap<'a>,
+}
+
+impl Renumbering<'_> {
+    fn database(self, db: u8) -> u8 {
+        self.to.stored(self.from.selected(db))
+    }
+
+    /// Returns the new store key of a head record or part.
+    pub fn key(self, stored: Bytes) -> Bytes {
+        match stored.get(2) {
+            Some(&db) if self.database(db) != db => key::in_database(&stored, self.database(db)),
+            _ => stored,
+        }
+    }
+
+    /// Returns the new value of a pair. Only the head record of a displaced value names a database.
+    pub fn value(self, stored: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+        if self.from == self.to || key::parse_head(stored).is_none() {
+            return Ok(value);
+        }
+        let record = Record::decode(value.clone())?;
+        let Some([high, low, db]) = record.place else { return Ok(value) };
+        Ok(Record { place: Some([high, low, self.database(db)]), ..record }.encode())
+    }
+
+    /// Returns the ranges that have the new keys of `from <= key < to`.
+    pub fn ranges(self, (from, to): (Bytes, Bytes)) -> Vec<(Bytes, Bytes)> {
+        let Some(first) = key::slot_of_stored(&from).filter(|_| self.from != self.to) else {
+            return vec![(from, to)];
+        };
+        let (last, owned) = (key::slot_of_stored(&to), Bytes::copy_from_slice);
+        let is_first_cut = from.len() > size_of::<u16>();
+        let whole = key::slots(
+            first.number() + u16::from(is_first_cut),
+            last.map_or(SLOT_COUNT, |slot| slot.number()),
+        );
+        let mut ranges =
+            Vec::from_iter((whole.from < whole.to).then(|| (owned(&whole.from), owned(&whole.to))));
+        let cut = last.into_iter().chain((is_first_cut && last != Some(first)).then_some(first));
+        for range in cut.flat_map(|slot| (0..=u8::MAX).map(move |db| key::database_in_slot(slot, db))) {
+            let (start, end) = ((&from[..]).max(&range.from[..]), (&to[..]).min(&range.to[..]));
+            ranges.extend((start < end).then(|| (self.key(owned(start)), self.key(owned(end)))));
+        }
+        ranges
+    }
+}
 
 /// Stores or deletes a head record or a part. `is_new` promises that the store does not have the key.
 pub fn write(
@@ -50,6 +102,9 @@ pub fn derive(kv: &mut dyn KvMut, head: &Bytes, record: &Record) {
         kv.put(key::expiry(when_ms, head), Bytes::new());
     }
     displaced::add(kv, record, head);
+    if conversion::is_due(record, head) {
+        kv.delete(Bytes::from_static(conversion::CURSOR_KEY));
+    }
 }
 
 /// Undoes [`derive`].
@@ -141,4 +196,30 @@ pub fn forget_expiries(
     })?;
     entries.into_iter().for_each(|entry| kv.delete(entry));
     Ok(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renumbered_range_has_the_renumbered_keys() {
+        let renumbering = Renumbering { from: DatabaseMap(&[1, 2, 0]), to: DatabaseMap(&[2, 1, 0]) };
+        let places = (0..3).flat_map(|slot| [0, 1, 2, 0x7F, 0x80].map(|db| [0, slot, db]));
+        let keys: Vec<Bytes> =
+            places.flat_map(|place| [1, 2].map(|id| key::parts(&place, id).from.to_vec().into())).collect();
+        let slots = [0, 1, 2, SLOT_COUNT].map(|slot| Bytes::from(slot.to_be_bytes().to_vec()));
+        for from in keys.iter().chain(&slots) {
+            for to in keys.iter().chain(&slots).filter(|to| from < *to) {
+                let ranges = renumbering.ranges((from.clone(), to.clone()));
+                for old in &keys {
+                    let new = renumbering.key(old.clone());
+                    assert_eq!(
+                        ranges.iter().any(|(from, to)| (from..to).contains(&&new)),
+                        (from..to).contains(&old)
+                    );
+                }
+            }
+        }
+    }
 }

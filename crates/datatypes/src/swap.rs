@@ -1,6 +1,5 @@
-//! Implements SWAPDB. The database number is part of every store key, so a swap rewrites all data of both
-//! databases, except for [displaced] parts, which stay where they are. A size limit keeps the resulting
-//! Raft log entry from becoming too large.
+//! Swaps two databases by rewriting their records, where a store cannot [swap their numbers](KvMut::swap_numbers).
+//! [Displaced](displaced) parts stay where they are. A size limit keeps the log entry from becoming too large.
 
 use std::ops::ControlFlow;
 

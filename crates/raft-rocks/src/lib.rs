@@ -10,6 +10,7 @@ pub mod log;
 pub mod network;
 mod only_voter;
 mod purge;
+mod quorum_room;
 mod status;
 mod transfer;
 pub mod types;
@@ -29,8 +30,9 @@ pub use openraft::{
     ChangeMembers, Precondition, RaftSnapshotBuilder, ReadPolicy, errors, storage::RaftStateMachine,
 };
 pub use purge::purge_log;
+pub use quorum_room::{QuorumRoom, quorum_room};
 pub use status::{answering, follows, holds_lease, lag, leader_member, leads_as, metrics};
-pub use transfer::{has_majority_without_leader, successor, transfer_leadership};
+pub use transfer::{has_majority_without_leader, resign, successor, transfer_leadership};
 pub use types::*;
 
 /// The receiver of a Raft's state and leader.

@@ -41,6 +41,20 @@ pub async fn transfer_leadership<SM: RaftStateMachine<TypeConfig>>(
     }
 }
 
+/// Gives up the leadership of `term`, so that a successor drops the entries that no majority has. Does not stand for
+/// election until a successor has committed an entry, or for `timeout`. The caller must have given up its lease.
+pub async fn resign<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>, term: u64, timeout: Duration) {
+    raft.runtime_config().elect(false);
+    let has_successor =
+        |now: &RaftMetrics| now.last_applied.is_some_and(|id| id.committed_leader_id().term > term);
+    if step_down(raft, term).await.is_ok()
+        && let Err(error) = raft.wait(Some(timeout)).metrics(has_successor, "a successor commits").await
+    {
+        tracing::debug!(%error, "no successor was elected");
+    }
+    raft.runtime_config().elect(true);
+}
+
 /// Makes the leader of `term` a follower, and changes nothing if the replica has seen a later term.
 ///
 /// openraft never ends a failed transfer. Its leader would neither lead nor stand again, although it may be the

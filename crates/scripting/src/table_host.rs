@@ -362,9 +362,10 @@ impl<'a> TableHost<'a> {
             args => args,
         });
         self.kv.savepoint();
+        let cx = self.cx.for_store(self.kv);
         let result = match handler {
-            Handler::Read(read) => read(self.kv, &args, &self.cx),
-            Handler::Write(write) => write(self.kv, &args, &self.cx),
+            Handler::Read(read) => read(self.kv, &args, &cx),
+            Handler::Write(write) => write(self.kv, &args, &cx),
         };
         match result {
             _ if self.kv.is_overfull() => {

@@ -70,6 +70,8 @@ pub enum Feature {
     ArrayOffsets,
     /// A write batch that changes nothing may be answered without a log entry.
     UnloggedBatches,
+    /// A group may store a database under another number.
+    DatabaseMaps,
 }
 
 impl Feature {
@@ -89,7 +91,11 @@ impl Feature {
             | Self::DiskFull
             | Self::Configurations => 8,
             Self::Parameters | Self::LeaderPlaces => 9,
-            Self::LongElements | Self::SortedPages | Self::ArrayOffsets | Self::UnloggedBatches => 10,
+            Self::LongElements
+            | Self::SortedPages
+            | Self::ArrayOffsets
+            | Self::UnloggedBatches
+            | Self::DatabaseMaps => 10,
         })
     }
 }

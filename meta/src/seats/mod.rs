@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-use daemon::reminder::Reminder;
+use daemon::{periodic::next_tick, reminder::Reminder};
 use parking_lot::Mutex;
 use proto::v1::OfferRequest;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use topology::{ClusterState, StorePhase};
 
 use crate::{
@@ -34,6 +34,8 @@ const OFFER_LIFETIME: Duration = Duration::from_secs(5);
 /// The time for which a server is passed over after the leader could not reach it.
 const UNREACHABLE_PAUSE: Duration = Duration::from_secs(5);
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while there is no spare server and every member votes.
+const PLAN_INTERVAL_SETTLED: Duration = Duration::from_millis(500);
 
 /// The servers' offers, and the task that turns them into changes of meta's members. Clones share the offers.
 #[derive(Clone)]
@@ -100,7 +102,10 @@ impl Seats {
                         }
                     }
                 }
-                sleep(PLAN_INTERVAL).await;
+                let is_settled = situation.spares().next().is_none()
+                    && situation.view.members.len() == situation.view.voters.len()
+                    && situation.unchanged_for > OFFER_LIFETIME;
+                next_tick(if is_settled { PLAN_INTERVAL_SETTLED } else { PLAN_INTERVAL }).await;
             }
         }
     }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use daemon::{grpc, security::Caller, tls::Role};
+use daemon::{grpc, periodic::next_tick, security::Caller, tls::Role};
 use futures::future::join_all;
 use proto::v1::{
     ActivityReport, ClusterActivity, GetActivityRequest, GetStateResponse, ReportReceipt,
     activity_client::ActivityClient, activity_report::Node, activity_server::Activity,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use super::{Service, not_leader};
@@ -70,7 +70,7 @@ impl Service {
         loop {
             let (published, leader) = (core.states.borrow().clone(), core.consensus.leader_addr());
             core.activity.lock().tick(&published.state, leader, core.env.clock.now_ms());
-            sleep(TICK).await;
+            next_tick(TICK).await;
         }
     }
 

@@ -19,6 +19,7 @@ use daemon::{
     env::Env,
     http::{Readiness, Site},
     meta_client::MetaClient,
+    periodic::next_tick,
     process,
     service::{Service, Serving, Started},
 };
@@ -322,7 +323,7 @@ async fn close_idle(shared: Arc<Shared>) {
     /// The time for which a client whose commands are held back may neither read nor send.
     const STALLED_MS_MAX: u64 = 60_000;
     loop {
-        sleep(IDLE_CHECK_INTERVAL).await;
+        next_tick(IDLE_CHECK_INTERVAL).await;
         let (timeout_ms, now_ms) =
             (shared.settings.number(Number::TimeoutS).saturating_mul(1000), shared.now_ms());
         if timeout_ms <= 0 && !shared.clients.hold_memory() {

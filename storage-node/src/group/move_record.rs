@@ -48,6 +48,13 @@ struct Position {
     read_index: u64,
     read_term: u64,
     copied_bytes: u64,
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    #[serde(serialize_with = "<[u8]>::serialize", deserialize_with = "read_bytes")]
+    databases: Bytes,
+}
+
+fn read_bytes<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+    Vec::<u8>::deserialize(from).map(Bytes::from)
 }
 
 impl MoveRecord {

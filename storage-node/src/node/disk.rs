@@ -3,6 +3,7 @@
 
 use std::{ffi::CString, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::Duration};
 
+use daemon::periodic::next_tick;
 use tokio::time::Instant;
 
 use super::{Replicas, hand_over::Fitness};
@@ -51,7 +52,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
         }
         super::damage::stop_damaged(&config, &replicas);
         hand_over_unreadable(&replicas);
-        tokio::time::sleep(if room < LITTLE_ROOM_BYTES { WATCH_CLOSELY } else { WATCH }).await;
+        next_tick(if room < LITTLE_ROOM_BYTES { WATCH_CLOSELY } else { WATCH }).await;
     }
 }
 

@@ -52,6 +52,9 @@ impl Fitness {
         if self.health.clock_correction_ms() == 0 {
             self.right_time_at = self.checked_at;
         }
+        for replica in replicas.all().into_iter().filter(|replica| replica.is_refused_by_majority()) {
+            tokio::spawn(async move { replica.resign_if_refused().await });
+        }
         for replica in replicas.all().into_iter().filter(|replica| replica.keeps_leading()) {
             let Some(reason) = self.unfit(&replica, is_full) else { continue };
             let health = self.health.clone();

@@ -10,6 +10,7 @@ use std::{
 use daemon::{
     http::Readiness,
     meta_client::{HeartbeatSender, SILENCE_MAX},
+    periodic::next_tick,
 };
 use futures::{StreamExt, future::join_all};
 use raft_rocks::LogStore;
@@ -226,6 +227,6 @@ pub(super) async fn start_known_replicas(config: &ReplicaConfig, replicas: &Repl
 /// Waits until the Raft log has failed.
 async fn failure_of(log: &LogStore) {
     while !log.is_failed() {
-        sleep(HOUSEKEEPING_INTERVAL).await;
+        next_tick(HOUSEKEEPING_INTERVAL).await;
     }
 }

@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
+use daemon::periodic::next_tick;
 use parking_lot::Mutex;
 use proto::v1::KeySurvey;
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use topology::GroupId;
 
@@ -83,7 +84,7 @@ impl Surveys {
                 sleep_until(Instant::now() + paid_until.duration_since(Instant::now() + SAVED_MAX)).await;
             }
             if is_idle {
-                sleep(IDLE_PAUSE).await;
+                next_tick(IDLE_PAUSE).await;
             }
         }
     }

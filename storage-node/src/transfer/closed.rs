@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use commands::wire;
 use datatypes::{
-    Kv, Slot, StoreError,
+    DatabaseMap, Kv, Slot, StoreError,
     kv::Visit,
     rdb::export::{Exporter, Needs, Survey},
 };
@@ -51,10 +51,13 @@ impl<'a> Closed<'a> {
 
     fn owner(self, key: &[u8]) -> Result<Reader<'a>, StoreError> {
         self.check_wanted()?;
-        let slot = key.first_chunk().and_then(|number| Slot::new(u16::from_be_bytes(*number)));
+        Ok(self.group_of(datatypes::key::slot_of_stored(key)).db)
+    }
+
+    fn group_of(self, slot: Option<Slot>) -> &'a ClosedGroup<'a> {
         let owner =
             self.groups.iter().find(|group| slot.is_some_and(|slot| group.applied.slots.contains(slot)));
-        Ok(owner.unwrap_or(&self.groups[0]).db)
+        owner.unwrap_or(&self.groups[0])
     }
 
     fn check_wanted(self) -> Result<(), StoreError> {
@@ -88,6 +91,14 @@ impl Kv for Closed<'_> {
 
     fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
         self.visit(self.owner(from)?.range_back(from, to), StoredPairs::prev, visit)
+    }
+
+    fn databases(&self) -> DatabaseMap<'_> {
+        self.groups[0].applied.databases()
+    }
+
+    fn databases_in(&self, slot: Slot) -> DatabaseMap<'_> {
+        self.group_of(Some(slot)).applied.databases()
     }
 
     fn key_count(&self, db: u8) -> u64 {

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use commands::wire::take_bytes;
-use datatypes::{Kv, KvMut, Slot, StoreError, database, moving, slots};
+use datatypes::{Kv, KvMut, Slot, StoreError, database, key, moving, slots};
 use proto::v1::{
     RestoreBegin, RestoreMarker, RestorePhase, RestoreRequest, RestoreState, restore_request::Step,
 };
@@ -145,10 +145,10 @@ fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Resul
         if !own.contains(pair.slot) {
             return Err(Refused::OtherSlot(pair.slot));
         }
-        if kv.get(stored)?.is_some() {
+        let stored = key::in_database(stored, kv.databases().stored(pair.db));
+        if kv.get(&stored)?.is_some() {
             continue;
         }
-        let stored = pairs.slice_ref(stored);
         if let Kind::Head(record) = &pair.kind {
             moving::derive(kv, &stored, record);
         }

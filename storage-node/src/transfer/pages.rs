@@ -1,7 +1,7 @@
 //! The stored pairs of a set of slots, in pages.
 //!
 //! ```text
-//! page := ( len:varint key  len:varint value )*          head records and parts, in key order
+//! page := ( len:varint key  len:varint value )*          head records and parts, with the databases that clients select
 //! ```
 
 use bytes::Bytes;
@@ -14,7 +14,8 @@ use datatypes::{
 };
 use topology::SlotSet;
 
-use crate::engine::{EngineError, Reader};
+use super::closed::ClosedGroup;
+use crate::engine::EngineError;
 
 /// The bytes and the number of pairs at which a page ends. A leader evaluates a page without a pause.
 const PAGE_BYTES: usize = 1 << 20;
@@ -32,7 +33,11 @@ pub struct Page {
 
 impl Page {
     /// Reads the pairs of `slots`, beginning at the key `from`, which is empty for the first page.
-    pub(crate) fn read(db: Reader<'_>, slots: &SlotSet, from: &[u8]) -> Result<Self, EngineError> {
+    pub(crate) fn read(
+        ClosedGroup { db, applied }: ClosedGroup<'_>,
+        slots: &SlotSet,
+        from: &[u8],
+    ) -> Result<Self, EngineError> {
         let (mut page, mut taken) = (Self::default(), 0);
         for range in key::slot_set(slots) {
             if from >= &range.to[..] {
@@ -45,7 +50,8 @@ impl Page {
                 {
                     return Ok(Self { next: Some(stored.to_vec()), ..page });
                 }
-                put_bytes(&mut page.pairs, stored);
+                let selected = stored.get(2).map_or(0, |&db| applied.databases().selected(db));
+                put_bytes(&mut page.pairs, &key::in_database(stored, selected));
                 put_bytes(&mut page.pairs, value);
                 page.keys += u64::from(key::parse_head(stored).is_some());
                 taken += 1;

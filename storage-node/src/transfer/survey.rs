@@ -93,9 +93,9 @@ impl Survey {
         Self { applied: state.applied.clone(), time_ms, slots, done: 0, next, tallies, large }
     }
 
-    /// Returns true if a move has changed the group's slots since the survey began.
+    /// Returns true if the group's slots or the numbers of its databases have changed since the survey began.
     pub fn is_outdated(&self, state: &GroupState) -> bool {
-        self.applied.slots != state.applied.slots
+        self.applied.slots != state.applied.slots || self.applied.databases != state.applied.databases
     }
 
     pub fn is_done(&self) -> bool {
@@ -150,13 +150,14 @@ impl Survey {
         // The shards of a namespace count as one prefix, and are no keys.
         let namespace = topology::namespace::name_of(head.key).filter(|_| database::is_shards(head.db));
         let prefix = namespace.map_or(prefix_of(head.key), |name| &name[..name.len().min(PREFIX_BYTES_MAX)]);
-        let mut name = key::KeyBuf::from_slice(&[head.db % database::DATABASES_MAX]);
+        let selected = self.applied.databases().selected(head.db);
+        let mut name = key::KeyBuf::from_slice(&[selected % database::DATABASES_MAX]);
         name.extend_from_slice(prefix);
         self.tallies[usize::from(self.done >= LARGEST_SLOTS)].add(&name, [namespace.is_none().into(), bytes]);
 
         let at = self.large.partition_point(|larger| larger.bytes >= bytes);
         if at < LARGE_KEYS && namespace.is_none() {
-            let (key, kind) = (Some(KeyName::of(head.db, head.key)), record.kind.name().to_owned());
+            let (key, kind) = (Some(KeyName::of(selected, head.key)), record.kind.name().to_owned());
             self.large.insert(at, LargeKey { key, kind, bytes });
             self.large.truncate(LARGE_KEYS);
         }

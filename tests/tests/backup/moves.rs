@@ -36,8 +36,16 @@ async fn every_phase_of_a_move_can_be_restored() {
     let dir = tempdir().unwrap();
     let setup = Setup::directory(dir.path()).groups(1).option(Role::Storage, "move_rate", 20_000);
     let (source, target) = (setup.start().await, Setup::without_archive().groups(3).start().await);
-    send_all(&mut source.connect().await, filler("first", 2000, 256)).await;
+    send_all(
+        &mut source.connect().await,
+        ["SELECT 5".to_owned()].into_iter().chain(filler("first", 2000, 256)),
+    )
+    .await;
     moments::begin(&source).await;
+    // The groups then store the databases under different numbers.
+    for (cluster, swap) in [(&source, "SWAPDB 0 5"), (&target, "SWAPDB 5 2")] {
+        send_all(&mut cluster.connect().await, [swap.to_owned()]).await;
+    }
     let mut expected = vec![change(&source, "before").await];
 
     let group = *source.state().await.unwrap().groups.keys().next().unwrap();

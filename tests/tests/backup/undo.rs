@@ -31,6 +31,7 @@ async fn every_key_of_a_flush_comes_back() {
     let cluster = Setup::directory(&archive).groups(2).start().await;
     begin_slowly(&cluster).await;
     let mut client = cluster.connect().await;
+    send_all(&mut client, lines("SWAPDB 0 3, SWAPDB 3 9")).await;
     send_all(&mut client, (0..300).map(|at| format!("SET user:{at} {at}"))).await;
     send_all(&mut client, (0..2000).map(|at| format!("HSET cart {at} item"))).await;
     let others = "RPUSH jobs a b, ZADD ranks 1 a, XADD log 1-1 f v, XGROUP CREATE log g 0, ARSET array 7 x, \
@@ -81,7 +82,11 @@ async fn a_flush_does_not_wait_for_the_archive() {
     moments::begin(&cluster).await;
     std::fs::rename(&archive, &away).unwrap();
     let mut client = cluster.connect().await;
-    send_all(&mut client, lines("SELECT 2, SET last written, MULTI, FLUSHDB, SET later written, EXEC")).await;
+    send_all(
+        &mut client,
+        lines("SWAPDB 2 4, SELECT 2, SET last written, MULTI, FLUSHDB, SET later written, EXEC"),
+    )
+    .await;
     let node = cluster.addresses(Role::Storage, Listener::Http).remove(0);
     wait::until_true("several moments have failed", TIMEOUT, async || {
         let metrics = http_get(&node, "/metrics").await.unwrap();

@@ -3,7 +3,7 @@
 use local_cluster::Listener;
 use miraft_tests::{
     cluster::{TestCluster, metrics},
-    resp::{encode, run, send_all},
+    resp::{encode, play, run, send_all},
 };
 
 /// Returns the entries that the leader has applied, and the bytes of its log.
@@ -70,4 +70,36 @@ async fn piped_transactions_share_entries() {
     }
     let entries = logged(&cluster).await.0 - before;
     assert!(entries < 50, "{entries} entries");
+}
+
+#[tokio::test]
+async fn swapdb_logs_no_keys_and_clients_follow_it() {
+    let mut cluster = TestCluster::start().await;
+    let (mut client, mut watcher, mut worker, mut listener) =
+        tokio::join!(cluster.connect(), cluster.connect(), cluster.connect(), cluster.connect());
+    let members = |first: u32| (first..first + 1000).map(|n| format!(" {n}")).collect::<String>();
+    play(
+        &mut client,
+        "SELECT 3 => OK\nRPUSH jobs a => 1\nSET k 3 => OK\nCONFIG SET notify-keyspace-events Eg => OK",
+    )
+    .await;
+    send_all(&mut client, (0..110).map(|n| format!("SADD large{}", members(n * 1000)))).await;
+    play(&mut watcher, "WATCH k => OK\nMULTI => OK\nSET k lost => QUEUED").await;
+    worker.write(&encode(["BLPOP", "jobs", "0"])).await.unwrap();
+    let (_, before) = logged(&cluster).await;
+    play(&mut client, "SWAPDB 0 3 => OK\nDBSIZE => 0\nSELECT 0 => OK\nSCARD large => 110000").await;
+    assert!(logged(&cluster).await.1.saturating_sub(before) < 10_000);
+    assert_eq!(worker.read().await.unwrap().to_string(), "[jobs a]");
+    run(&mut watcher, "EXEC").await;
+    assert!(run(&mut client, "INFO keyspace").await.contains("db0:keys=2"));
+
+    run(&mut listener, "PSUBSCRIBE __keyevent@*__:copy_to").await;
+    play(&mut client, "COPY k k DB 3 => 1\nINCR k => 4").await;
+    assert!(listener.read().await.unwrap().to_string().contains("@3__"));
+    let script =
+        "redis.call('swapdb', 0, 3) local k = redis.call('get', 'k') redis.call('swapdb', 3, 7) return k";
+    assert_eq!(client.call(["EVAL", script, "0"]).await.unwrap().to_string(), "3");
+    cluster.crash_and_restart();
+    cluster.wait_replicated(std::time::Duration::from_secs(30)).await;
+    play(&mut cluster.connect().await, "GET k => 3\nSELECT 7 => OK\nGET k => 4\nSCARD large => 110000").await;
 }

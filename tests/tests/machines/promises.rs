@@ -118,6 +118,7 @@ async fn reads_go_on_when_all_disks_fill_while_the_logs_grow() {
         for _ in 0..10 * seconds + 10 {
             pace.tick().await;
             assert_eq!(run(&mut reader, "GET key").await, "value", "{}", machines.hosts.logs());
+            assert_eq!(run(&mut reader, "STRLEN large").await, "1500000", "{}", machines.hosts.logs());
         }
         writing.abort();
         ALL.iter().for_each(|&host| machines.disk(host).resize(DISK_BYTES));
@@ -125,6 +126,44 @@ async fn reads_go_on_when_all_disks_fill_while_the_logs_grow() {
     }
     let logs = machines.hosts.logs();
     assert!(!logs.contains("no room for the next segment") && !logs.contains("replica failed"), "{logs}");
+}
+
+#[tokio::test]
+async fn reads_do_not_wait_for_a_write_that_no_majority_has_room_for() {
+    let Some(machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else { return };
+    let leader = machines.leader().await;
+    let (mut reader, mut writer) = (connect(leader).await.unwrap(), connect(leader).await.unwrap());
+    assert_eq!(run(&mut writer, "MSET key value spare 1").await, "OK");
+
+    // The followers hear heartbeats, but get the entry only once their disks are full.
+    machines.network.drop_packets(leader, &[], &["tcp dport 7400 meta length > 1000"]);
+    writer.write(&encode(["SET", "key", &"x".repeat(5 << 20)])).await.unwrap();
+    wait::until_true("the leader logs it", TIMEOUT, async || {
+        let metrics = http_get(&address(leader, STORAGE_HTTP_PORT), "/metrics").await.unwrap();
+        let line = metrics.lines().find(|line| line.starts_with("miraft_storage_group_log_bytes{")).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 5 << 20
+    })
+    .await;
+    others(leader).iter().for_each(|&host| machines.disk(host).leave(0));
+    machines.network.repair(leader);
+    assert_eq!(run(&mut reader, "STRLEN key").await, "5", "{}", machines.hosts.logs());
+    assert!(writer.read().await.unwrap().to_string().starts_with('-'));
+
+    // Whichever node leads now, writes are refused at once and deletions work.
+    assert!(run(&mut writer, "SET key other").await.starts_with("-MISCONF"));
+    wait::until_true("a deletion works", TIMEOUT, async || run(&mut writer, "DEL spare").await == "1").await;
+    assert_eq!(run(&mut reader, "GET key").await, "value");
+    ALL.iter().for_each(|&host| machines.disk(host).resize(DISK_BYTES));
+    wait::until_true("writes work again", TIMEOUT, async || run(&mut writer, "SET key other").await == "OK")
+        .await;
+
+    // The reply of this short command makes an entry that no log has room for.
+    assert_eq!(run(&mut writer, "WAIT 2 0").await, "2");
+    ALL.iter().for_each(|&host| machines.disk(host).leave(0));
+    let script = "redis.call('DEL', 'key') return string.rep('x', 30e6)";
+    assert!(writer.call(["EVAL", script, "0"]).await.unwrap().to_string().starts_with('-'));
+    assert_eq!(run(&mut reader, "GET key").await, "other", "{}", machines.hosts.logs());
+    assert!(!machines.hosts.logs().contains("no room for the next segment"));
 }
 
 #[tokio::test]

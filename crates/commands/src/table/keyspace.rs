@@ -259,7 +259,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(FAST)
         .acl(category::DANGEROUS)
         .group(Group::Server)
-        .doc("4.0.0", "O(N) where N is the size of both databases", "Exchanges the keys of two databases.")
+        .doc(
+            "4.0.0",
+            "O(N) where N is the number of watched and awaited keys",
+            "Exchanges the keys of two databases.",
+        )
         .args(&[integer("index1"), integer("index2")]),
     read(Id::Touch, "touch", at_least(2), &[keys(1, -1, 1, RO)], keyspace::touch)
         .spread(Spread::AllShards(Join::Max))

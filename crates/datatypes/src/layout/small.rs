@@ -16,9 +16,8 @@ const FORM_INTEGERS: u8 = 1;
 const FORM_EXPIRING: u8 = 2;
 /// The flag in the format byte of a collection that has had an element too long for Redis's compact encodings.
 const LONG: u8 = 0x80;
-/// The most bytes and elements of a small collection with that flag.
+/// The most bytes of a small collection with that flag.
 const LONG_BYTES_MAX: usize = 8 << 10;
-const LONG_ELEMENTS_MAX: u64 = 128;
 /// The header size of a small hash with field expiry: the format byte and the earliest expiry time.
 const EXPIRING_HEADER: usize = 1 + 8;
 
@@ -115,6 +114,9 @@ pub struct Small {
 }
 
 impl Small {
+    /// The most elements of a small collection that has had a long one.
+    pub const LONG_ELEMENTS_MAX: u64 = 128;
+
     pub fn new() -> Self {
         Self::of_form(FORM_PLAIN)
     }
@@ -159,7 +161,7 @@ impl Small {
 
     /// Returns true if the collection has long elements, and too much for its head record.
     pub fn is_overfull(&self) -> bool {
-        self.has_long() && (self.payload.len() > LONG_BYTES_MAX || self.len > LONG_ELEMENTS_MAX)
+        self.has_long() && (self.payload.len() > LONG_BYTES_MAX || self.len > Self::LONG_ELEMENTS_MAX)
     }
 
     pub fn decode(payload: &[u8]) -> Result<Self, StoreError> {

@@ -2,21 +2,21 @@
 
 use super::pack::{ENTRY_BYTES_MAX, Pack};
 use super::read::{BlockRef, LargeBody};
-use super::tree::{LEAF_BYTES, Tree};
+use super::tree::{LEAF_BYTES, Tree, leaf_bytes};
 use super::{End, List};
 use crate::kv::{Kv, KvMut, StoreError};
 
-/// The maximum size, in bytes of entries, of the front or back block of a large list.
-const END_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
+/// The bytes by which the front or back block of a large list may exceed a leaf.
+const END_SLACK_BYTES: usize = LEAF_BYTES / 2;
 
 impl List {
     pub(super) fn push(&mut self, kv: &mut dyn KvMut, end: End, element: &[u8]) -> Result<(), StoreError> {
         if self.large.is_some() {
             let room = element.len() + ENTRY_BYTES_MAX;
-            self.make_room(kv, end, room)?;
-            if room > END_BYTES_MAX
-                && let Some(large) = &mut self.large
-            {
+            let is_long = room > LEAF_BYTES + END_SLACK_BYTES;
+            // A long element is a leaf of its own, behind all that the end block has.
+            self.make_room(kv, end, if is_long { usize::MAX } else { room })?;
+            if is_long && let Some(large) = &mut self.large {
                 return large.tree.push(kv, end, &Pack::of(std::iter::once(element)));
             }
         }
@@ -119,15 +119,18 @@ impl List {
     /// Moves elements from an end block into the tree until `bytes` more fit in the block or the block is
     /// empty.
     fn make_room(&mut self, kv: &mut dyn KvMut, end: End, bytes: usize) -> Result<(), StoreError> {
-        while self.end(end).entries_bytes() + bytes > END_BYTES_MAX && !self.end(end).is_empty() {
+        while self.end(end).entries_bytes().saturating_add(bytes)
+            > leaf_bytes(self.end(end)) + END_SLACK_BYTES
+            && !self.end(end).is_empty()
+        {
             let block = self.end(end);
             let (leaf, kept) = match end {
                 End::Front => {
-                    let count = block.count_within_back(LEAF_BYTES)?;
+                    let count = block.count_within_back(leaf_bytes(block))?;
                     let (kept, leaf) = block.cut(block.len().saturating_sub(count))?;
                     (leaf, kept)
                 }
-                End::Back => block.cut(block.count_within(LEAF_BYTES)?)?,
+                End::Back => block.cut(block.count_within(leaf_bytes(block))?)?,
             };
             *block = kept;
             let Some(large) = &mut self.large else { return Ok(()) };

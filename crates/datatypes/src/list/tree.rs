@@ -22,8 +22,9 @@ const ROOT: u64 = 0;
 const HEIGHT_MAX: u8 = 64;
 /// The target size of a new leaf, in bytes of entries.
 pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 1024 };
-/// The size, in bytes of entries, above which a leaf is split.
-const LEAF_BYTES_MAX: usize = 2 * LEAF_BYTES;
+/// The number of elements for which a leaf may be larger than that, and the most bytes that it then has.
+const LEAF_ELEMENTS: usize = if cfg!(test) { 2 } else { 16 };
+const LONG_LEAF_BYTES: usize = 3 * LEAF_BYTES;
 /// The size, in bytes of entries, at or below which a shrinking leaf is merged with a neighbour.
 const LEAF_BYTES_MERGED_MAX: usize = LEAF_BYTES / 4;
 
@@ -186,8 +187,8 @@ impl Tree {
             self.weight = self.weight.minus(other.child.weight);
             kv.delete(self.key(other.child.number));
         }
-        let fits = pack.entries_bytes() <= LEAF_BYTES_MAX || pack.len() == 1;
-        let mut pieces = if fits { vec![pack.clone()] } else { pack.split(LEAF_BYTES)? }.into_iter();
+        let fits = pack.entries_bytes() <= 2 * leaf_bytes(pack) || pack.len() == 1;
+        let mut pieces = if fits { vec![pack.clone()] } else { pack.split(leaf_bytes(pack))? }.into_iter();
         let mut children: SmallVec<[Child; 4]> = SmallVec::new();
         children.extend(pieces.next().map(|piece| self.put_leaf(kv, first.child.number, &piece)));
         children.extend(pieces.map(|piece| self.new_leaf(kv, &piece)));
@@ -336,6 +337,11 @@ impl Tree {
         }
         self.nodes.get_mut(&number).ok_or_else(corrupt)
     }
+}
+
+/// Returns the target size of leaves for elements like those of `pack`, so that few pushes and pops have to edit the tree.
+pub(super) fn leaf_bytes(pack: &Pack) -> usize {
+    (LEAF_ELEMENTS * pack.entries_bytes() / pack.len().max(1) as usize).clamp(LEAF_BYTES, LONG_LEAF_BYTES)
 }
 
 fn joined(first: &Pack, second: &Pack) -> Pack {

@@ -112,7 +112,7 @@ impl Disk for RealDisk {
 /// A real log file that writes zeros ahead of its data.
 ///
 /// The first write to a reserved block changes file system metadata, which the next sync must journal.
-/// Writing zeros in large steps pays that cost once for many syncs.
+/// Writing zeros in large steps pays that cost once for many syncs, unless the writes themselves are large.
 struct RealFile {
     file: File,
     /// The offset up to which the file has been written with data or zeros.
@@ -146,7 +146,8 @@ impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)?;
         let end = offset + bytes.len() as u64;
-        if end > self.filled.load(Ordering::Relaxed) { self.fill_from(end) } else { Ok(()) }
+        let is_short = (bytes.len() as u64) < FILL_BYTES / 4;
+        if end > self.filled.load(Ordering::Relaxed) && is_short { self.fill_from(end) } else { Ok(()) }
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {

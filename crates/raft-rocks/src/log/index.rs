@@ -78,6 +78,13 @@ impl GroupState {
         }
     }
 
+    /// Returns true if the log has this entry, or is purged beyond it.
+    pub fn has(&self, id: LogId) -> bool {
+        let slot = id.index.checked_sub(self.first).and_then(|at| self.slots.get(at as usize));
+        slot.is_some_and(|slot| slot.leader == id.leader_id)
+            || self.purged.is_some_and(|purged| id.index <= purged.index)
+    }
+
     /// Returns true if the log has ever held more than the initial membership entry. Only a leader appends
     /// further entries, and nothing is committed before that.
     pub fn has_formed(&self) -> bool {
@@ -259,6 +266,14 @@ mod tests {
             state.append(&entry(index, 100)).expect("contiguous");
         }
         state
+    }
+
+    #[test]
+    fn an_entry_of_another_leader_is_new() {
+        let state = filled(3);
+        let last = state.last().unwrap();
+        assert!(state.has(last) && !state.has(id(last.index + 1)));
+        assert!(!state.has(LogId::new(crate::committed_leader_id(99, 1), last.index)));
     }
 
     #[test]

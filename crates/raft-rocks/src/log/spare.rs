@@ -10,11 +10,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use topology::GroupId;
 
 use super::{
     disk::{Disk, DiskFile},
     store::Shared,
 };
+use crate::LogId;
 
 pub(super) const FILE_NAME: &str = "SPARE";
 /// The segment size from which on there is always a spare file, and the divisor that gives that file's least size.
@@ -106,6 +108,12 @@ pub struct Reservation(Weak<Shared>, u64);
 impl LogRoom {
     /// The bytes that are kept for votes and the first entries of new leaders.
     const ELECTION_BYTES: u64 = 32 << 10;
+
+    /// Returns true if the log has an entry, which then needs no room.
+    pub fn has(&self, group: GroupId, id: LogId) -> bool {
+        let group = self.0.upgrade().and_then(|log| log.groups.lock().get(&group).cloned());
+        group.is_some_and(|group| group.state.lock().has(id))
+    }
 
     /// Reserves room for entries. Returns `None` if the disk is full.
     pub fn reserve(&self, bytes: u64) -> Option<Reservation> {

@@ -50,7 +50,7 @@ pub trait RaftHandle: Send + Sync + 'static {
     fn store_of(&self, member: NodeId) -> Option<u64>;
     /// Returns the id of the last entry that the state machine has applied.
     fn applied(&self) -> Option<LogId>;
-    fn last_index(&self) -> Option<u64>;
+
     /// Waits until the state machine has applied `entry`. Never returns if the replica stops before that.
     fn apply_up_to(&self, entry: Option<LogId>) -> BoxFuture<'_, ()>;
     /// Turns openraft's own tick timer for this replica on or off.
@@ -107,10 +107,6 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         let metrics = self.0.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&member).map(|node| node.store)
-    }
-
-    fn last_index(&self) -> Option<u64> {
-        self.0.metrics().borrow_watched().last_log_index
     }
 
     fn applied(&self) -> Option<LogId> {

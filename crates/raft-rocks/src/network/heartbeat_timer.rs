@@ -163,10 +163,6 @@ mod tests {
             None
         }
 
-        fn last_index(&self) -> Option<u64> {
-            None
-        }
-
         fn applied(&self) -> Option<LogId> {
             None
         }

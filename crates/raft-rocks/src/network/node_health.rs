@@ -1,10 +1,10 @@
-//! The health data that nodes attach to every Raft frame: their view of time (see `clocks`), whether their disk
-//! is full, and which leaders their callers cannot reach. Leaders use it to choose a successor.
+//! The health data that nodes attach to every Raft frame: their view of time (see `clocks`), the room on their
+//! disk, and which leaders their callers cannot reach. Leaders use it to choose a successor.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use proto::v1::{RaftFrame, RaftItem};
+use proto::v1::{EntryRoom, RaftFrame, RaftItem};
 use tokio::time::Instant;
 
 use super::clocks::{ClockReport, Clocks};
@@ -18,6 +18,8 @@ const FRAME_KEPT_MS: i64 = 60_000;
 const REPORT_FRESH_MS: i64 = 600;
 /// The time in milliseconds after such a report for which the node is not asked to lead.
 const SHUNNED_MS: i64 = 60_000;
+/// The time in milliseconds for which a lack of room is reported. It exceeds the pause between a leader's attempts.
+const LACK_REPORTED_MS: i64 = 1_200;
 /// The maximum number of unreachable nodes that are remembered.
 const UNREACHABLE_MAX: usize = 64;
 
@@ -37,6 +39,11 @@ struct Inner {
 struct Known {
     clocks: Clocks,
     disk_full: bool,
+    room: Option<EntryRoom>,
+    /// The time at which this node has refused entries, unless it has accepted some since.
+    refused_at: Option<i64>,
+    /// The last time at which a leader on this node needed the last room of its followers.
+    needed_last_room_at: Option<i64>,
     last_frames: BTreeMap<u64, LastFrame>,
     /// The time of the last report, made to this node, that a leader is unreachable.
     reported_here: BTreeMap<u64, i64>,
@@ -47,6 +54,7 @@ struct Known {
 struct LastFrame {
     at: i64,
     disk_full: bool,
+    room: Option<EntryRoom>,
 }
 
 impl Default for NodeHealth {
@@ -67,6 +75,31 @@ impl NodeHealth {
     /// Sets whether this node reports its disk as full to its peers.
     pub fn set_disk_full(&self, full: bool) {
         self.0.known.lock().disk_full = full;
+    }
+
+    pub(super) fn set_room(&self, room: Option<EntryRoom>) {
+        self.0.known.lock().room = room;
+    }
+
+    /// Records whether this node has refused entries. It then reports no room, because no later entry can pass them.
+    pub(super) fn set_refusing(&self, is_refusing: bool) {
+        self.0.known.lock().refused_at = is_refusing.then(|| self.monotonic_ms());
+    }
+
+    /// Asks the peers to take this node's entries into their last room.
+    pub(crate) fn ask_for_last_room(&self) {
+        self.0.known.lock().needed_last_room_at = Some(self.monotonic_ms());
+    }
+
+    /// Returns the room of the stores that have little.
+    pub(crate) fn little_rooms(&self) -> BTreeMap<u64, EntryRoom> {
+        self.0
+            .known
+            .lock()
+            .last_frames
+            .iter()
+            .filter_map(|(store, last)| Some((*store, last.room?)))
+            .collect()
     }
 
     /// Returns true unless `store` has recently reported that its disk is full.
@@ -143,12 +176,14 @@ impl NodeHealth {
         let mut known = self.0.known.lock();
         let report = offset(clock_ms, now).map(|own| known.clocks.report(own, now));
         let fresh = known.reported_here.iter().filter(|(_, at)| now - **at <= REPORT_FRESH_MS);
+        let is_recent = |at: Option<i64>| at.is_some_and(|at| now - at <= LACK_REPORTED_MS);
         RaftFrame {
             items,
             clock_ms,
             agreed_ms: report.and_then(|report| report.agreed).map_or(0, |agreed| (now + agreed) as u64),
             clocks_heard: report.map_or(0, |report| report.clocks_heard),
-            disk_full: known.disk_full,
+            disk_full: known.disk_full || is_recent(known.needed_last_room_at),
+            room: if is_recent(known.refused_at) { Some(EntryRoom::default()) } else { known.room },
             unreachable: fresh.map(|(store, _)| *store).collect(),
         }
     }
@@ -156,7 +191,11 @@ impl NodeHealth {
     /// Records the health data in a frame of `store`.
     pub(super) fn record(&self, store: u64, frame: &RaftFrame) {
         let (now, mut known) = (self.monotonic_ms(), self.0.known.lock());
-        if known.last_frames.insert(store, LastFrame { at: now, disk_full: frame.disk_full }).is_none() {
+        if known
+            .last_frames
+            .insert(store, LastFrame { at: now, disk_full: frame.disk_full, room: frame.room })
+            .is_none()
+        {
             known.last_frames.retain(|_, last| now - last.at <= FRAME_KEPT_MS);
         }
         if let Some(clock) = offset(frame.clock_ms, now) {

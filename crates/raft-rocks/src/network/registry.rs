@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
-use proto::OwnCluster;
+use proto::{OwnCluster, v1::EntryRoom};
 use tokio::{sync::watch, time::Instant};
 use topology::GroupId;
 
@@ -108,6 +108,13 @@ impl Registry {
     /// replicas.
     pub fn set_room(&self, bytes: u64) {
         self.inner.room.store(bytes, Ordering::Relaxed);
+        let room = EntryRoom { bytes: self.entry_room(), last_bytes: self.log_room().last_bytes() };
+        self.health.set_room((room.bytes < super::MESSAGE_BYTES_MAX as u64).then_some(room));
+    }
+
+    /// Returns the bytes of entries that fit. They are written twice: to the log, and later by the state machine.
+    pub(super) fn entry_room(&self) -> u64 {
+        self.room() / 2
     }
 
     /// Sets the log in which followers reserve room before they accept entries.

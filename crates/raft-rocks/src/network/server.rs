@@ -123,8 +123,14 @@ impl Connection {
     }
 
     fn frame(&mut self, mut frame: RaftFrame) -> Result<(), Malformed> {
-        frame.items.drain(..).try_for_each(|item| self.item(item))?;
+        let items = std::mem::take(&mut frame.items);
+        // The sender's health decides whether its entries may use the log's last room.
         if let Some(store) = self.peer {
+            self.registry.health().record(store, &frame);
+        }
+        let was_known = self.peer.is_some();
+        items.into_iter().try_for_each(|item| self.item(item))?;
+        if let Some(store) = self.peer.filter(|_| !was_known) {
             self.registry.health().record(store, &frame);
         }
         Ok(())
@@ -185,11 +191,11 @@ impl Connection {
     /// Returns the bytes by which a request extends the log, or `None` if it adds no data. A full disk accepts such a request,
     /// because a new leader first sends entries that the follower has, and must then commit an empty one.
     fn bytes_to_log(&self, item: &RaftItem, request: &Append) -> Option<u64> {
-        let last = self.registry.get(GroupId(item.group), item.to_replica)?.raft.last_index();
+        let (log, group) = (self.registry.log_room(), GroupId(item.group));
         let (mut known_bytes, mut adds_data) = (0, false);
         for entry in &request.entries {
             match &entry.payload {
-                EntryPayload::Normal(data) if Some(entry.log_id.index) <= last => known_bytes += data.0.len(),
+                EntryPayload::Normal(data) if log.has(group, entry.log_id) => known_bytes += data.0.len(),
                 EntryPayload::Normal(_) => adds_data = true,
                 _ => {}
             }
@@ -201,10 +207,11 @@ impl Connection {
     /// without it.
     fn reserve(&self, bytes: u64) -> Option<Reservation> {
         let log = self.registry.log_room();
-        // Entries need twice their size on disk: once in the log and later in the state machine.
-        let room = (2 * bytes < self.registry.room()).then(|| log.reserve(bytes)).flatten();
+        let room = (bytes < self.registry.entry_room()).then(|| log.reserve(bytes)).flatten();
         let is_leader_full = || self.peer.is_some_and(|leader| !self.registry.health().has_room(leader));
-        room.or_else(|| is_leader_full().then(|| log.reserve_last(bytes)).flatten())
+        let room = room.or_else(|| is_leader_full().then(|| log.reserve_last(bytes)).flatten());
+        self.registry.health().set_refusing(room.is_none());
+        room
     }
 
     /// Opens an append stream to its local replica. Returns false if the replica is not here or there are too

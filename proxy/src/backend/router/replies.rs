@@ -12,16 +12,16 @@ use crate::{backend_api::Delay, routing::RouteError};
 
 impl<S: Recipient> BatchRouter<S> {
     /// Handles a storage node's reply to one batch.
-    pub fn reply(&mut self, now_ms: u64, mut reply: BatchReply) {
+    pub fn reply(&mut self, now_ms: u64, reply: BatchReply) {
         let at = queue_of(reply.id);
         let Some(queue) = self.queues.get_mut(at) else { return };
         // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = queue.position(reply.id) else { return };
         if reply.is_unlogged && queue.follows_write(position) {
             // The next leader could execute the earlier batch anew, and so after this one.
-            reply.set_refusal(Refusal::UnknownOutcome);
-        }
-        if reply.refusal != i32::from(Refusal::None) {
+            queue.resend_to_be_logged(now_ms, position, &mut self.rng);
+            self.effects.reset_timer = true;
+        } else if reply.refusal != i32::from(Refusal::None) {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;
             if reply.refusal() == Refusal::DiskFull && !queue.unanswered[position].is_in_doubt() {

@@ -2,17 +2,12 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use commands::{flags::flag, wire};
 use planted::Bug;
 use proto::v1::{Batch, BatchReply, Refusal};
-use raft_rocks::Member;
-use topology::Feature;
 
 use super::{Evaluator, proposals::HeldReply};
-use crate::group::{execution::disk_bytes, queues::Incoming, store::state::GroupState};
+use crate::group::{queues::Incoming, store::state::GroupState};
 
-/// The longest time that writes wait for a leader with a full disk to hand over, before they fail.
-const HAND_OVER_WAIT: Duration = Duration::from_secs(4);
 /// The most batches that are withdrawn at once, which is far more than a proxy has in flight.
 const WITHDRAWN_MAX: u64 = 4096;
 
@@ -99,30 +94,6 @@ impl Evaluator {
         }
     }
 
-    /// Lets the log allocate room for a write batch. If it cannot, the disk has filled since the node last looked.
-    fn make_room_for(&self, batch: &Batch) {
-        let node = &self.shared.node;
-        let bytes = self.pending.len() + batch.commands.len();
-        if disk_bytes(bytes) < node.disk_space.bytes() && node.log_room.reserve(bytes as u64).is_none() {
-            tracing::warn!("the disk has no room for the log: writes are refused");
-            node.disk_space.set(0);
-            node.disk_space.set_last_room(Some(node.log_room.last_bytes()));
-        }
-    }
-
-    /// Returns true if the log cannot grow, and its last room is not to be spent on this batch: it does not fit, or all its
-    /// writes would only be refused.
-    fn spares_log(&self, batch: &Batch) -> bool {
-        let Some(room) = self.shared.node.disk_space.last_room() else { return false };
-        let mut specs = wire::commands(&batch.commands)
-            .map_while(Result::ok)
-            .filter_map(|command| commands::by_id(command.id));
-        let is_useful =
-            batch.commands.is_empty() || specs.any(|spec| spec.is_write() && !spec.flags.has(flag::DENYOOM));
-        self.format().allows(Feature::DiskFull)
-            && (!is_useful || room <= disk_bytes(self.pending.len() + batch.commands.len()))
-    }
-
     /// Returns true if the unknown session of a batch has existed, or may have been idle for long enough to be dropped.
     fn may_have_dropped_session(&self, batch: &Batch) -> bool {
         batch.acked_seq > 0 || Duration::from_millis(batch.in_doubt_ms) > self.shared.settings.session_idle
@@ -133,18 +104,5 @@ impl Evaluator {
         self.session_seqs.set(session, seq);
         self.pending.effects().session(session, seq, 0, b"");
         self.proposals.hold(HeldReply { session, seq, ..HeldReply::default() });
-    }
-
-    /// Returns true if a write batch may not fit on this node's disk, and a replica with room is about to take
-    /// over. The proxy then resends the batch, so its clients see a slow reply instead of an error.
-    fn leaves_to_successor(&self, batch: &Batch) -> bool {
-        let node = &self.shared.node;
-        let needed = disk_bytes(self.pending.len() + batch.commands.len());
-        if node.disk_space.bytes() > needed || node.disk_space.note_shortage(needed) >= HAND_OVER_WAIT {
-            return false;
-        }
-        let may_lead = |member: &Member| node.health.can_take_over(member.store);
-        raft_rocks::successor(&raft_rocks::metrics(&self.raft), self.shared.settings.lease, may_lead)
-            .is_some()
     }
 }

@@ -128,7 +128,7 @@ impl Evaluator {
                 }
                 view.commit();
                 if is_observed {
-                    let changes = self.pending.changes_since(before);
+                    let changes = self.pending.changes_since(state, before);
                     self.observers.expired(&changes, broadcasts, self.pending.notifications());
                     self.retry_blocked(state, changes.heads);
                 }

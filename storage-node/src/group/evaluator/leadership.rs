@@ -71,7 +71,7 @@ impl Evaluator {
             let Ok(record) = MoveRecord::applied(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
-            self.role = Role::Serving(*leader);
+            (self.role, self.serving_since) = (Role::Serving(*leader), Instant::now());
             self.follow_move(record);
             self.log_format = state.applied.format;
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());

@@ -46,6 +46,10 @@ impl Evaluator {
             self.invalidate_everything();
         }
         let is_news = is_news || self.move_stage != moved;
+        if is_news {
+            // Older values may have arrived.
+            self.conversion = Default::default();
+        }
         self.held_answers.push_back(HeldAnswer { due: self.pending.latest_entry(), answer, to, is_news });
         // A load takes as long as a time slice, so let the node send its heartbeats.
         tokio::task::yield_now().await;
@@ -61,16 +65,21 @@ impl Evaluator {
         }
     }
 
+    /// Prepares for writes that belong to no batch, to which the limits of the previous batch do not apply.
+    pub(super) fn begin_own_writes(&mut self) {
+        self.pending.effects().begin_batch();
+        let (format, settings) = (self.format(), self.pending.settings());
+        (settings.command_bytes, settings.batch_bytes, settings.format) = (0, 0, format);
+    }
+
     /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
     pub(super) fn run_step(&mut self, step: impl FnOnce(&mut LoadTarget<'_>) -> LoadAnswer) -> LoadAnswer {
         let (shared, format) = (self.shared.clone(), self.format());
         // An entry is written twice: to the log, and later to RocksDB.
-        let room_bytes = (shared.node.disk_space.bytes() / 2).saturating_sub(self.pending.len() as u64);
-        // The limits of the previous batch do not apply.
-        self.pending.effects().begin_batch();
-        self.pending.settings().command_bytes = 0;
-        self.pending.settings().batch_bytes = 0;
-        self.pending.settings().format = format;
+        let room_bytes = (shared.node.disk_space.bytes() / 2)
+            .min(self.measure_room().bytes)
+            .saturating_sub(self.pending.len() as u64);
+        self.begin_own_writes();
         // A step looks after the staged parts itself.
         let staged = self.pending.settings().staged.take();
         let search = self.pending.settings().search.take();
@@ -107,7 +116,7 @@ impl Evaluator {
             view.discard()
         };
         // The records of a load are not served yet, so no client is notified of them.
-        self.pending.changes_since(self.pending.writes());
+        self.pending.changes_since(&state, self.pending.writes());
         self.pending.settings().staged = staged;
         let (marker, record) = records?;
         self.executor.slot_states = SlotStates::marked(&marker);

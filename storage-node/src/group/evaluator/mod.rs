@@ -15,6 +15,7 @@
 mod admission;
 mod adoption;
 mod batches;
+mod conversion;
 mod direct;
 mod expiry;
 mod hold;
@@ -24,6 +25,7 @@ mod loads;
 mod notifications;
 mod parked;
 mod proposals;
+mod room;
 mod suspended;
 #[cfg(test)]
 mod tests;
@@ -42,6 +44,7 @@ use topology::{Format, moves::MoveStage};
 
 use self::{
     admission::SessionSeqs,
+    conversion::Conversion,
     direct::Lender,
     expiry::ExpirySchedule,
     hold::Hold,
@@ -81,6 +84,7 @@ pub struct Evaluator {
     shared: Arc<Shared>,
     raft: Raft<StateMachine>,
     role: Role,
+    serving_since: Instant,
     /// The newest format that the cluster was known to write when the last entry was proposed.
     log_format: Format,
     time: GroupTime,
@@ -106,6 +110,7 @@ pub struct Evaluator {
     observers: Observers,
     assignment: Assignment,
     expiry: ExpirySchedule,
+    conversion: Conversion,
     idle_sessions: IdleSessions,
 }
 
@@ -113,6 +118,7 @@ impl Evaluator {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         Self {
             role: Role::Follower,
+            serving_since: Instant::now(),
             log_format: Format::default(),
             time: GroupTime::new(0, Instant::now()),
             backlog: VecDeque::new(),
@@ -131,6 +137,7 @@ impl Evaluator {
             observers: Observers::new(shared.node.entropy.next_u64()),
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
+            conversion: Conversion::default(),
             idle_sessions: IdleSessions::new(shared.settings.session_idle),
             shared,
             raft,
@@ -243,7 +250,7 @@ impl Evaluator {
         let Role::Serving(leader) = self.role else { return };
         if self.has_entry() {
             let header = self.next_header(leader);
-            self.proposals.push(self.pending.seal(&header), &self.raft, leader);
+            self.proposals.push(self.pending.seal(&header), &self.shared, &self.raft, leader);
         }
     }
 

@@ -9,17 +9,20 @@ use proto::v1::{Aside, BatchReply, MemoryUse, Refusal};
 use raft_rocks::{CommittedLeaderId, Payload, Raft};
 use tokio::time::Instant;
 
+use super::room;
 use crate::group::{
     EntrySeq,
     execution::Served,
     machine::StateMachine,
     observers::Notifications,
     queues::{Incoming, ReplyQueue, Stopwatch, refused},
+    shared::Shared,
     view::{SealedEntry, Written},
 };
 
-/// The pause before a proposal is retried that Raft refused because the lease had expired.
-const LEASE_PAUSE: Duration = Duration::from_millis(20);
+/// The pause before a proposal is retried that lacked the lease or room.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const LARGE_BYTES: usize = 1 << 20;
 
 /// The result of a proposal: the time at which the now applied entry was proposed, or `None` if this replica
 /// cannot know whether the entry will be committed.
@@ -90,6 +93,7 @@ pub struct InFlight {
     pub entry_seq: EntrySeq,
     /// The future that proposes the entry. It is polled only once all earlier entries are settled.
     proposal: BoxFuture<'static, Outcome>,
+    bytes: u64,
     /// The number of commands in the entry's write batches.
     pub commands: u64,
     pub written: Written,
@@ -117,6 +121,11 @@ impl Proposals {
     /// Returns true if an entry is queued behind the one that Raft is working on.
     pub fn has_queued(&self) -> bool {
         self.in_flight.len() > 1
+    }
+
+    /// Returns the bytes of the entries in flight.
+    pub fn bytes(&self) -> u64 {
+        self.in_flight.iter().map(|entry| entry.bytes).sum()
     }
 
     /// Returns true if the entry `entry_seq` is settled.
@@ -147,10 +156,23 @@ impl Proposals {
     }
 
     /// Queues an entry for proposal, together with the replies that waited for the pending entry.
-    pub fn push(&mut self, entry: SealedEntry, raft: &Raft<StateMachine>, leader: CommittedLeaderId) {
+    pub fn push(
+        &mut self,
+        entry: SealedEntry,
+        shared: &Arc<Shared>,
+        raft: &Raft<StateMachine>,
+        leader: CommittedLeaderId,
+    ) {
         self.in_flight.push_back(InFlight {
             entry_seq: entry.entry_seq,
-            proposal: Box::pin(propose(raft.clone(), Payload(entry.encoded), leader)),
+            bytes: entry.encoded.len() as u64,
+            proposal: Box::pin(propose(
+                shared.clone(),
+                raft.clone(),
+                Payload(entry.encoded),
+                leader,
+                self.commands > 0,
+            )),
             commands: std::mem::take(&mut self.commands),
             written: entry.written,
             held: std::mem::take(&mut self.held),
@@ -218,13 +240,33 @@ impl Proposals {
 /// Proposes an entry and waits until it is applied. Raft refuses proposals while the lease is expired, which
 /// a long command can cause. Such a refusal has no effect, so the proposal is retried until another replica
 /// leads.
-async fn propose(raft: Raft<StateMachine>, payload: Payload, leader: CommittedLeaderId) -> Outcome {
+///
+/// An entry without room is given up if it `has_commands`, which are refused when their proxies resend them. Other entries
+/// would only be made again, and so wait.
+async fn propose(
+    shared: Arc<Shared>,
+    raft: Raft<StateMachine>,
+    payload: Payload,
+    leader: CommittedLeaderId,
+    has_commands: bool,
+) -> Outcome {
     let proposed_at = Instant::now();
     loop {
+        let Some(room) = room::reserve(&shared.node, &raft, payload.0.len()) else {
+            if has_commands {
+                return None;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        };
         let (responder, outcome) = raft_rocks::write_responder();
         let accepted = raft.write(payload.clone()).with_leader(leader).responder(responder).await;
+        // The log counts an entry itself once Raft has taken it, and would allocate a large one twice.
+        if payload.0.len() > LARGE_BYTES && raft.with_raft_state(|_| ()).await.is_ok() {
+            drop(room);
+        }
         match accepted.ok().and(outcome.await.ok()) {
-            Some(Err(error)) if raft_rocks::lacks_lease(&error) => tokio::time::sleep(LEASE_PAUSE).await,
+            Some(Err(error)) if raft_rocks::lacks_lease(&error) => tokio::time::sleep(RETRY_PAUSE).await,
             outcome => return matches!(outcome, Some(Ok(_))).then_some(proposed_at),
         }
     }

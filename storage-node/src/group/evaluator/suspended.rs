@@ -104,7 +104,7 @@ impl Evaluator {
             && start.follows_effects
         {
             let header = self.next_header(leader);
-            self.proposals.push(self.pending.seal_before(start, &header), &self.raft, leader);
+            self.proposals.push(self.pending.seal_before(start, &header), &self.shared, &self.raft, leader);
             batch.shift(&start.extent);
         }
         let (sinks, notify_at) = (Vec::new(), Instant::now() + NOTIFY_AFTER);

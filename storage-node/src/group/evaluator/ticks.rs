@@ -33,12 +33,13 @@ impl Evaluator {
         self.advance_time();
         self.adopt();
         self.observers.waiting.remove_closed();
-        if self.shared.node.disk_space.last_room().is_some() {
+        if self.measure_room().is_last {
             return;
         }
         self.expire_keys();
         self.claim_idle_entries();
         self.store_together();
+        self.convert();
         let state = self.shared.state.lock();
         self.pending.usage().reserve(state.applied.key_counts.sum());
         for session in self.idle_sessions.due(&state.sessions, self.time.now_ms()) {
@@ -60,7 +61,7 @@ impl Evaluator {
     pub(super) fn tick_interval(&self) -> Duration {
         match self.role {
             Role::Follower => IDLE_TICK,
-            Role::Serving(_) if self.is_at_rest() && self.observers.is_empty() => {
+            Role::Serving(_) if self.is_at_rest() && self.observers.is_empty() && !self.is_converting() => {
                 let quiet_ms = self.expiry.quiet_for_ms(&self.pending, self.time.now_ms());
                 quiet_ms.map_or(TICK, |ms| Duration::from_millis(ms).min(IDLE_TICK))
             }

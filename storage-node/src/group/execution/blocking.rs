@@ -70,9 +70,14 @@ impl Execution<'_> {
     /// Invalidates watches and client caches for the keys written after the first `before` keys. Returns,
     /// without duplicates, the changed keys that commands are blocked on.
     fn record_changes(&mut self, before: usize) -> VecDeque<Bytes> {
-        let changes = self.pending.changes_since(before);
+        let changes = self.pending.changes_since(self.state, before);
         self.invalidate_caches(&changes);
         if changes.flushed {
+            for (head, existed) in self.observers.watches.of_databases(&changes.swapped) {
+                if existed || self.exists(key::place(&head)[2], &key::user_key(&head)).0.unwrap_or(true) {
+                    self.observers.watches.changed(&head);
+                }
+            }
             // The flush may have covered only one database, so check which watched keys are really gone.
             for head in self.observers.watches.existing() {
                 if !self.is_stored(&head) {
@@ -149,6 +154,7 @@ impl Execution<'_> {
         }
         let cx = self.context(command);
         let mut view = self.pending.view(self.state);
+        let cx = cx.for_store(&view);
         let pinned = stream::resolve_last_ids(&mut view, &Args::new(&command.args), &cx);
         view.discard();
         pinned.ok().flatten().into_iter().flatten().map(Bytes::from).collect()
@@ -168,6 +174,7 @@ impl Execution<'_> {
         }
         let cx = self.context(command);
         let mut view = self.pending.view(self.state);
+        let cx = cx.for_store(&view);
         let next_ms = stream::next_claim_ms(&mut view, &Args::new(&command.args), &cx);
         view.discard();
         next_ms.ok().flatten()
@@ -199,7 +206,8 @@ impl Execution<'_> {
 
     fn stored(&mut self, head: &[u8]) -> Option<Bytes> {
         let mut view = self.pending.view(self.state);
-        let stored = view.get(head).ok().flatten();
+        let stored =
+            view.get(&key::in_database(head, view.databases().stored(key::place(head)[2]))).ok().flatten();
         let _: EntrySeq = view.discard();
         stored
     }

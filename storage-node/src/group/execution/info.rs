@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use commands::{CommandError, wire::WireCommand};
 use datatypes::{
-    StoreError,
+    Kv as _, StoreError,
     database::{self, DATABASES_DEFAULT},
     lifetime::{hashes_with_expiring_fields, mean_ttl_ms},
     slots,
@@ -36,6 +36,7 @@ impl Execution<'_> {
         let scripts = scripts::stored_count(&mut view);
         let mut of_fields = vec![fields];
         let of_database = |db| {
+            let db = view.databases().stored(db);
             let keys = slots::key_count(&mut view, &slots, db)?;
             let expiring = slots::key_count(&mut view, &slots, database::expiring_of(db))?;
             of_fields.push(hashes_with_expiring_fields(&mut view, &slots, db)?);

@@ -28,14 +28,14 @@ use datatypes::{
     database::{self, DATABASES_MAX},
 };
 use proto::v1::{Allowance, Aside, Publication};
-use raft_rocks::Raft;
+use raft_rocks::{QuorumRoom, Raft};
 use resp::{Protocol, Reply};
 use topology::Settings;
 
 pub use self::{
     batch::{Executed, SuspendedBatch},
     blocking::Served,
-    disk_limit::disk_bytes,
+    disk_limit::{HEADER_BYTES, disk_bytes},
     footprint::Footprint,
 };
 use self::{
@@ -111,6 +111,8 @@ pub struct Executor {
     served: Vec<Served>,
     /// The states of the slots at the end of the log.
     pub slot_states: SlotStates,
+    /// The room for the pending entry, as it was last measured.
+    pub room: QuorumRoom,
 }
 
 impl Executor {
@@ -127,6 +129,7 @@ impl Executor {
             random,
             served: Vec::new(),
             slot_states: SlotStates::default(),
+            room: QuorumRoom::AMPLE,
         }
     }
 
@@ -151,6 +154,7 @@ impl Executor {
         let hidden_bytes = settings.hidden.as_ref().map_or(0, |hidden| state.sizes.of_slots(hidden))
             + settings.staged.as_ref().map_or(0, |staged| staged.bytes);
         let is_moving = desired.has_moves || settings.hidden.is_some();
+        settings.is_moving = desired.started_move.is_some() || settings.hidden.is_some();
         settings.is_bounded = self.allowance.is_some();
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&desired.settings);
@@ -170,7 +174,7 @@ impl Executor {
             slot_states: &self.slot_states,
             routing: Routing::new(assignment, &desired, &incoming.batch, is_moving, shared.settings.planted),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
-            disk: DiskLimit(shared.node.disk_space.bytes()),
+            disk: DiskLimit::new(shared.node.disk_space.bytes(), self.room),
             settings: desired.settings,
             allowance: self.allowance,
             hidden_bytes,
@@ -311,6 +315,7 @@ impl Execution<'_> {
         }
         let (cx, scope) = (self.context(command), self.routing.named_scope(command));
         let (mut view, args) = (self.pending.view(self.state).with_scope(scope), Args::new(&command.args));
+        let cx = cx.for_store(&view);
         let result = match spec.handler() {
             Some(Handler::Read(run)) => run(&mut view, &args, &cx),
             Some(Handler::Write(run)) => run(&mut view, &args, &cx),
@@ -338,6 +343,7 @@ impl Execution<'_> {
         self.track_namespace(&task);
         let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };
         let mut view = self.pending.view(self.state);
+        let cx = cx.for_store(&view);
         let result = task.run(&mut view, &cx);
         Step::Done(view.finish(result))
     }
@@ -362,7 +368,7 @@ fn reply_of(result: Result<Reply, CommandError>) -> Reply {
     }
 }
 
-/// Returns the stored database of a command's keys.
+/// Returns the database of a command's keys.
 fn database_of(command: &WireCommand<'_>) -> u8 {
     if command.flags & wire::FLAG_SHARD == 0 { command.db } else { database::shards_of(command.db) }
 }

@@ -6,7 +6,7 @@ use commands::{
 };
 use datatypes::{Kv, Record, database::DATABASES_MAX, key};
 
-use super::{Execution, database_of};
+use super::Execution;
 use crate::engine::Miss;
 
 impl Execution<'_> {
@@ -34,10 +34,11 @@ impl Execution<'_> {
         let Some(spec) = commands::by_id(command.id).filter(|_| command.db < DATABASES_MAX) else { return };
         let cx = self.context(command);
         let mut view = self.pending.dry_run(self.state);
+        let cx = cx.for_store(&view);
         view.begin(command.args.len());
         let (mut has_keys, mut has_parts) = (false, false);
         for at in spec.key_positions(&command.args) {
-            let head = view.get(&key::head_buf(database_of(command), command.args[at]));
+            let head = view.get(&key::head_buf(cx.db, command.args[at]));
             has_parts |=
                 head.ok().flatten().is_some_and(|head| Record::decode(head).is_ok_and(|head| head.large));
             has_keys = true;

@@ -5,7 +5,7 @@ use commands::{
     error::NamespaceError,
     wire::{self, WireCommand},
 };
-use datatypes::{Reader, key};
+use datatypes::{Kv as _, Reader, key};
 use proto::v1::Publication;
 use resp::Reply;
 use tokio::time::Instant;
@@ -167,8 +167,9 @@ impl Execution<'_> {
     }
 
     /// Returns whether a key exists, and the latest unsettled entry that the answer depends on.
-    fn exists(&mut self, db: u8, key: &[u8]) -> (Result<bool, CommandError>, EntrySeq) {
+    pub(super) fn exists(&mut self, db: u8, key: &[u8]) -> (Result<bool, CommandError>, EntrySeq) {
         let mut view = self.pending.view(self.state);
+        let db = view.databases().stored(db);
         let found = Reader::new(&mut view, db, self.time_ms).peek(key);
         (found.map(|record| record.is_some()).map_err(CommandError::Store), view.discard())
     }

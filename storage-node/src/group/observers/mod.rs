@@ -1,6 +1,7 @@
 //! The clients that must learn when a key changes: those that watch it, are blocked on it, or cache it.
 //!
-//! None of this is replicated. It lives in the leader's memory and ends with the leadership.
+//! None of this is replicated. It lives in the leader's memory and ends with the leadership. Keys are known by
+//! the store keys of their head records, but with the database that clients select.
 
 mod tracking;
 mod watches;
@@ -26,8 +27,10 @@ pub struct Changes {
     /// The number of leading `heads` whose record was written. The other keys already had elements, so they
     /// cannot unblock a command.
     pub written: usize,
-    /// True if a flush has also deleted an unknown set of keys.
+    /// True if a flush or a swap has also changed an unknown set of keys.
     pub flushed: bool,
+    /// The databases that were swapped.
+    pub swapped: Vec<u8>,
 }
 
 /// The notifications that are held with a log entry and sent once that entry is settled.

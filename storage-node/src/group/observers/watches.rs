@@ -81,6 +81,12 @@ impl Watches {
         existing.map(|(head, _)| head.clone()).collect()
     }
 
+    /// Returns the watched keys of these databases, and whether each existed when a client began to watch it.
+    pub fn of_databases(&self, databases: &[u8]) -> Vec<(Bytes, bool)> {
+        let keys = self.keys.iter().filter(|(head, _)| databases.contains(&datatypes::key::place(head)[2]));
+        keys.map(|(head, watched)| (head.clone(), watched.existed)).collect()
+    }
+
     /// Returns true if the key has not changed since the token `given` was issued. `exists` says whether the
     /// key exists now.
     pub fn is_current(&self, head: &[u8], given: &[u8], exists: bool) -> bool {

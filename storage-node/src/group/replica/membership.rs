@@ -137,6 +137,30 @@ impl Replica {
             .is_ok()
     }
 
+    /// Returns true if this replica leads, and most of its followers refuse its entries for lack of room.
+    pub fn is_refused_by_majority(&self) -> bool {
+        self.leads() && raft_rocks::quorum_room(&self.raft, self.registry.health(), false).bytes == 0
+    }
+
+    /// Lets the followers elect a leader without the entries that they refuse, for which reads would otherwise wait.
+    pub async fn resign_if_refused(&self) {
+        let (term, status) = (raft_rocks::metrics(&self.raft).current_term, &self.shared.status);
+        if self.commits_its_log().await
+            || !self.is_refused_by_majority()
+            || raft_rocks::metrics(&self.raft).current_term != term
+            || status.has_handed_over(term)
+            || !raft_rocks::has_majority_without_leader(&self.raft, self.answer_time())
+        {
+            return;
+        }
+        tracing::warn!(
+            group = self.shared.group.0,
+            "gave up leading, because no majority has room for an entry"
+        );
+        status.hand_over(term);
+        raft_rocks::resign(&self.raft, term, 16 * self.answer_time()).await;
+    }
+
     /// Returns the time within which even a distant follower has answered a heartbeat, if it runs.
     pub fn answer_time(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.raft.config().election_timeout_max)

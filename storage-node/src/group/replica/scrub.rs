@@ -9,13 +9,14 @@
 use std::{hash::Hasher as _, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use daemon::periodic::next_tick;
 use datatypes::{System, key, size::pair_bytes};
 use parking_lot::Mutex;
 use proto::v1::CheckProgress;
 use raft_rocks::LogStore;
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use topology::integrity::Check;
 use twox_hash::XxHash3_64;
@@ -87,7 +88,7 @@ impl Scrub {
     pub async fn run(self) {
         let mut due = Instant::now() + FIRST_PASS;
         loop {
-            sleep(POLL).await;
+            next_tick(POLL).await;
             self.log_check().await;
             let (begun, db) = (Instant::now(), self.shared.state.lock().db().clone());
             let (logged, frozen) = (self.logged_check(), self.machine.take_begun_check());

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use daemon::periodic::next_tick;
 use tokio::time::{Instant, sleep};
 use topology::{Feature, SLOT_COUNT};
 
@@ -39,7 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
     let mut garbage = 0;
     for round in 1u64.. {
         publish_sizes(&shared);
-        sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
         if let Err(error) = measure(&shared, &machine).await {
             tracing::warn!(group = shared.group.0, %error, "cannot measure the stored data; retrying");
         }

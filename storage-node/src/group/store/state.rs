@@ -14,7 +14,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use datatypes::{System, key, kv::Visit, size::pair_bytes};
+use datatypes::{DatabaseMap, System, key, kv::Visit, size::pair_bytes};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use raft_rocks::{LogId, StoredMembership};
@@ -68,9 +68,16 @@ pub struct Applied {
     /// True if the [key counts per slot](SlotCounts) are correct.
     #[serde(default)]
     pub slots_counted: bool,
+    /// A copy of the stored [`DatabaseMap`], which every command needs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<u8>,
 }
 
 impl Applied {
+    pub fn databases(&self) -> DatabaseMap<'_> {
+        DatabaseMap(&self.databases)
+    }
+
     pub fn index(&self) -> u64 {
         self.log_id.as_ref().map_or(0, |id| id.index)
     }
@@ -297,6 +304,10 @@ impl GroupState {
         }
         for op in effects.ops().flatten() {
             match op {
+                Op::Put(key @ DatabaseMap::KEY, value) => {
+                    self.applied.databases = value.to_vec();
+                    self.delta.set(key, Value::copy_of(value), ());
+                }
                 // Copy the value, so that the entry's buffer can be freed. Short values are stored inline.
                 Op::Put(key, value) => drop(self.delta.set(key, Value::copy_of(value), ())),
                 Op::Patch(key, patch) => self.delta.patch(key, &patch),

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use datatypes::{
-    Observer, ScanContext,
+    DatabaseMap, Observer, ScanContext,
     kv::{Kv, KvMut, StoreError, Visit},
 };
 use topology::Slot;
@@ -105,6 +105,10 @@ impl Kv for DryRun<'_> {
         self.scan_in(Span::backward(from, to), visit)
     }
 
+    fn databases(&self) -> DatabaseMap<'_> {
+        self.overlay.databases(self.state).0
+    }
+
     fn key_count(&self, db: u8) -> u64 {
         self.state.applied.key_counts.of(db)
     }
@@ -127,6 +131,10 @@ impl KvMut for DryRun<'_> {
     }
 
     fn delete_range(&mut self, _: Bytes, _: Bytes) {}
+
+    fn swap_numbers(&mut self, _: u8, _: u8) -> bool {
+        true
+    }
 
     fn add_key_count(&mut self, _: Slot, _: u8, _: i64) {}
 

@@ -21,10 +21,10 @@ use std::cell::Cell;
 use bytes::Bytes;
 use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{Event, Observer, ScanContext, Usage};
+use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage};
 use resp::Reply;
 use smallvec::SmallVec;
-use topology::{Format, Slot, SlotSet};
+use topology::{Feature, Format, Slot, SlotSet};
 
 pub use self::{
     dry_run::DryRun,
@@ -475,6 +475,13 @@ impl Kv for View<'_> {
         Some(counts)
     }
 
+    #[inline]
+    fn databases(&self) -> DatabaseMap<'_> {
+        let (map, entry_seq) = self.overlay.databases(self.state);
+        self.depend_on(entry_seq);
+        map
+    }
+
     fn hidden_slots(&self) -> Option<&SlotSet> {
         self.overlay.settings.hidden.as_ref()
     }
@@ -544,6 +551,19 @@ impl KvMut for View<'_> {
         }
     }
 
+    fn swap_numbers(&mut self, a: u8, b: u8) -> bool {
+        if self.overlay.settings.is_moving || !self.format().allows(Feature::DatabaseMaps) {
+            return false;
+        }
+        self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
+        self.overlay.has_swapped = true;
+        if self.overlay.settings.observed {
+            self.written.flushed = true;
+            self.written.swapped.extend([a, b]);
+        }
+        true
+    }
+
     fn format(&self) -> Format {
         self.overlay.settings.format
     }
@@ -590,7 +610,8 @@ impl Observer for View<'_> {
     fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
         let classes = self.overlay.settings.event_classes;
         if classes.announces() {
-            let event = KeyspaceEvent::new(classes, db, key, event).map(|event| event.with_fields(fields));
+            let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
+                .map(|event| event.with_fields(fields));
             self.written.notifications.events.extend(event.map(Announcement::Event));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use datatypes::DatabaseMap;
 use topology::{Classes, Format, SlotSet};
 
 use super::{
@@ -47,6 +48,8 @@ pub struct ViewSettings {
     pub entry_bytes: usize,
     /// True if `maxmemory` is set.
     pub is_bounded: bool,
+    /// True if the group takes part in a move, or stores slots that it does not serve.
+    pub is_moving: bool,
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
     pub disk: DiskReads,
@@ -91,6 +94,8 @@ pub struct Overlay {
     pub collections: hashbrown::HashMap<u64, EntrySeq>,
     /// The latest entry that deleted a range wider than a collection.
     pub latest_wide: EntrySeq,
+    /// True if this leader has written the [`DatabaseMap`].
+    pub has_swapped: bool,
     pub settings: ViewSettings,
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
@@ -116,6 +121,15 @@ impl Overlay {
         if !self.collections.is_empty() {
             self.collections.retain(|_, latest| *latest > entry_seq);
             self.collections.shrink_to(COLLECTIONS_KEPT);
+        }
+    }
+
+    /// Returns the numbers of the databases, and the unsettled entry that has set them, or 0.
+    #[inline]
+    pub fn databases<'a>(&'a self, state: &'a GroupState) -> (DatabaseMap<'a>, EntrySeq) {
+        match self.has_swapped.then(|| self.layer.peek(DatabaseMap::KEY)).flatten() {
+            Some((map, tag)) => (DatabaseMap(map.get().unwrap_or_default()), tag.entry_seq),
+            None => (state.applied.databases(), 0),
         }
     }
 

@@ -2,6 +2,7 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
+use datatypes::{DatabaseMap, moving::Renumbering};
 use topology::{Feature, Format, SlotSet};
 
 use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, together::Together};
@@ -24,6 +25,8 @@ pub struct Written {
     pub(super) modified: Vec<Bytes>,
     /// True if a range of user keys was deleted, as by FLUSHDB.
     pub(super) flushed: bool,
+    /// The databases that were swapped. Collected like `modified`.
+    pub(super) swapped: Vec<u8>,
     pub notifications: Notifications,
 }
 
@@ -202,13 +205,14 @@ impl Pending {
     }
 
     /// Returns the user keys that changed after the first `from` writes of the pending entry.
-    pub fn changes_since(&mut self, from: usize) -> Changes {
-        let Written { keys, modified, flushed, .. } = &mut self.written;
+    pub fn changes_since(&mut self, state: &GroupState, from: usize) -> Changes {
+        let Written { keys, modified, flushed, swapped, .. } = &mut self.written;
+        let selected = Renumbering { from: self.overlay.databases(state).0, to: DatabaseMap::default() };
         let heads = keys[from..].iter().filter(|stored| datatypes::key::parse_head(stored).is_some());
-        let mut heads: Vec<Bytes> = heads.map(|head| Bytes::copy_from_slice(head)).collect();
+        let mut heads: Vec<Bytes> = heads.map(|head| selected.key(Bytes::copy_from_slice(head))).collect();
         let written = heads.len();
-        heads.append(modified);
-        Changes { heads, written, flushed: std::mem::take(flushed) }
+        heads.extend(modified.drain(..).map(|head| selected.key(head)));
+        Changes { heads, written, flushed: std::mem::take(flushed), swapped: std::mem::take(swapped) }
     }
 
     /// Marks the start of a batch. The batch's writes get a new entry number, so that the effects before them

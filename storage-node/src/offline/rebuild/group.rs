@@ -169,7 +169,7 @@ impl Rebuilt {
 
     /// Returns the pairs of `slots`, beginning at the key `from`, which is empty for the first page.
     pub fn page(&self, slots: &SlotSet, from: &[u8]) -> Result<Page, Error> {
-        Page::read(self.state.db().reader(), slots, from).map_err(|error| self.unreadable(error))
+        Page::read(self.closed(), slots, from).map_err(|error| self.unreadable(error))
     }
 
     pub(super) fn closed(&self) -> ClosedGroup<'_> {

@@ -167,8 +167,9 @@ async fn freeze(call: &mut Call, replica: Arc<Replica>, purpose: ExportPurpose) 
     let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
     let slots = Some(SlotRanges { bounds: bounds.collect() });
     let place = Some(applied.log_id.map(place_of).unwrap_or_default());
-    let empty_databases =
-        (0..topology::DATABASES_MAX).map(|db| u64::from(applied.key_counts.of(db) == 0) << db).sum();
+    let empty_databases = (0..topology::DATABASES_MAX)
+        .map(|db| u64::from(applied.key_counts.of(applied.databases().stored(db)) == 0) << db)
+        .sum();
     call.send(Answer::Held(ExportHeld { slots, time_ms, place, keys: held.keys, empty_databases })).await?;
 
     let Step::Release(_) = in_time(call.next()).await?? else { return Err(out_of_order()) };

@@ -26,9 +26,12 @@ const END: &[u8] = &[0xFF];
 /// Returns the number of keys in `slots` for each database counter that has any.
 fn key_counts(kv: &mut dyn Kv, slots: &SlotSet) -> Result<HashMap<u32, u64>, StoreError> {
     let mut counts = HashMap::new();
-    for counter in database::all().flat_map(|db| [db, database::expiring_of(db)]) {
-        let keys = slots::key_count(kv, slots, counter)?;
-        counts.extend((keys > 0).then_some((u32::from(counter), keys)));
+    for db in database::all() {
+        let stored = kv.databases().stored(db);
+        for (counter, stored) in [(db, stored), (database::expiring_of(db), database::expiring_of(stored))] {
+            let keys = slots::key_count(kv, slots, stored)?;
+            counts.extend((keys > 0).then_some((u32::from(counter), keys)));
+        }
     }
     Ok(counts)
 }

@@ -53,7 +53,13 @@ pub(super) struct Pieces {
 /// Returns the position at which a copy of `state` begins.
 pub(super) fn start(state: &GroupState) -> MovePosition {
     let (read_index, read_term) = (state.applied.index(), term(state));
-    MovePosition { index: read_index + 1, read_index, read_term, ..MovePosition::default() }
+    MovePosition {
+        index: read_index + 1,
+        read_index,
+        read_term,
+        databases: state.applied.databases.clone().into(),
+        ..MovePosition::default()
+    }
 }
 
 fn term(state: &GroupState) -> u64 {
@@ -92,6 +98,10 @@ impl Pieces {
         copy_bytes: usize,
     ) -> anyhow::Result<Option<MovePiece>> {
         anyhow::ensure!(from.read_index <= state.applied.index(), "a later leader of the source has gone on");
+        // A leader that had not heard of the move may have swapped databases.
+        if from.databases != state.applied.databases {
+            return Ok(None);
+        }
         let mut to = from.clone();
         let Some((mut piece, written)) = self.read_changes(state, &mut to)? else { return Ok(None) };
         let now = Instant::now();

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use commands::wire::take_bytes;
-use datatypes::{key, moving};
+use datatypes::{
+    DatabaseMap, key,
+    moving::{self, Renumbering},
+};
 use planted::Bug;
 use proto::v1::{MoveBegin, MovePiece, MoveRequest, MoveState, MoveTake, move_request::Step};
 use tonic::Status;
@@ -83,7 +86,7 @@ fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) ->
         return abort(group, record, "the disk of the target's leader is nearly full");
     }
     for _ in 0..=u8::from(group.planted.has(Bug::RepeatedPiece)) {
-        apply(group, &record.slots, piece)?;
+        apply(group, &record, piece)?;
     }
     let record = MoveRecord { position: piece.to.clone().unwrap_or_default(), ..record };
     match &piece.take {
@@ -93,7 +96,9 @@ fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) ->
     }
 }
 
-fn apply(group: &mut LoadTarget<'_>, slots: &SlotSet, piece: &MovePiece) -> Result<(), Status> {
+fn apply(group: &mut LoadTarget<'_>, record: &MoveRecord, piece: &MovePiece) -> Result<(), Status> {
+    let (slots, own) = (&record.slots, group.kv.databases().0.to_vec());
+    let renumbering = Renumbering { from: DatabaseMap(&record.position.databases), to: DatabaseMap(&own) };
     let ranges = pairs(&piece.deleted_ranges)?;
     let is_inside = |(from, to): &(Bytes, Bytes)| {
         let mut all = key::slot_set(slots);
@@ -102,6 +107,7 @@ fn apply(group: &mut LoadTarget<'_>, slots: &SlotSet, piece: &MovePiece) -> Resu
     if !ranges.iter().all(is_inside) {
         return Err(malformed("a range outside the moving slots"));
     }
+    let ranges: Vec<_> = ranges.into_iter().flat_map(|range| renumbering.ranges(range)).collect();
     moving::delete_ranges(group.kv, &ranges).map_err(unusable)?;
     let deleted = strings(&piece.deleted)?.into_iter().map(|stored| (stored, None, false));
     let changed = pairs(&piece.changed)?.into_iter().map(|(stored, value)| (stored, Some(value), false));
@@ -110,7 +116,8 @@ fn apply(group: &mut LoadTarget<'_>, slots: &SlotSet, piece: &MovePiece) -> Resu
         if !key::slot_of_stored(&stored).is_some_and(|slot| slots.contains(slot)) {
             return Err(malformed("a key outside the moving slots"));
         }
-        moving::write(group.kv, stored, value, is_new).map_err(unusable)?;
+        let value = value.map(|value| renumbering.value(&stored, value)).transpose().map_err(unusable)?;
+        moving::write(group.kv, renumbering.key(stored), value, is_new).map_err(unusable)?;
     }
     store_scripts(group.kv, &piece.scripts).map_err(unusable)
 }

@@ -1,6 +1,9 @@
-//! Tests that groups and clients go to further threads under load, and come back without.
+//! Tests that groups and clients go to further threads under load, and come back without, and that idle threads sleep.
 
-use std::cell::Cell;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use futures::future::join_all;
 use miraft_tests::{
@@ -77,4 +80,33 @@ async fn groups_and_clients_use_further_threads_only_under_load() {
     }
     assert!(!hosts.logs().contains("ERROR"), "{}", hosts.logs());
     hosts.stop(1).await;
+}
+
+/// Returns how often the threads of a process have gone to sleep.
+fn sleeps(pid: u32) -> f64 {
+    let of_thread = |thread: std::fs::DirEntry| {
+        let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<f64>().ok())
+    };
+    std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten().filter_map(of_thread).sum()
+}
+
+#[tokio::test]
+async fn idle_servers_seldom_wake() {
+    let mut hosts = Hosts::new(3);
+    hosts.form().await;
+    let mean = || (1..=3).map(|host| sleeps(hosts.pid(host))).sum::<f64>() / 3.0;
+    wait::until("the servers have settled", TIMEOUT, async || {
+        let (before, began) = (mean(), Instant::now());
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let rate = (mean() - before) / began.elapsed().as_secs_f64();
+        if (1.0..150.0).contains(&rate) {
+            Ok(())
+        } else {
+            Err(format!("each wakes {rate:.0} times a second"))
+        }
+    })
+    .await;
 }

@@ -42,7 +42,7 @@ fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> 
 pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to) = (args.at(0)?, args.at(1)?);
     let (db, replace) = copy_options(args, cx.databases)?;
-    let db = db.unwrap_or(cx.db);
+    let db = db.map_or(cx.db, |db| kv.databases().stored(db));
     if db == cx.db && from == to {
         return Err(CommandError::SameObject);
     }
@@ -85,7 +85,7 @@ fn copy_options(args: &Args<'_>, databases: u8) -> Result<(Option<u8>, bool), Co
 /// Executes `MOVE key db`. The key keeps its expiry, and an existing key in the destination is never
 /// overwritten.
 pub fn move_to_database(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, db) = (args.at(0)?, database(args.at(1)?, cx.databases)?);
+    let (key, db) = (args.at(0)?, kv.databases().stored(database(args.at(1)?, cx.databases)?));
     if db == cx.db {
         return Err(CommandError::SameObject);
     }

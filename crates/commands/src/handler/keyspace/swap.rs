@@ -5,6 +5,7 @@ use datatypes::database;
 use datatypes::number::parse_i64;
 use datatypes::swap::swap_databases;
 use resp::Reply;
+use topology::SlotSet;
 
 use super::super::Outcome;
 use crate::{Args, CommandError, Cx};
@@ -20,8 +21,12 @@ pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (Some(first), Some(second)) = (database(first), database(second)) else {
         return Err(CommandError::DatabaseOutOfRange);
     };
-    let (shards, other_shards) = (database::shards_of(first), database::shards_of(second));
     let slots = kv.scope();
+    if first == second || slots == SlotSet::all() && kv.swap_numbers(first, second) {
+        return Ok(Reply::OK);
+    }
+    let [first, second] = [first, second].map(|db| kv.databases().stored(db));
+    let (shards, other_shards) = (database::shards_of(first), database::shards_of(second));
     if swap_databases(kv, &slots, first, second)? && swap_databases(kv, &slots, shards, other_shards)? {
         Ok(Reply::OK)
     } else {

@@ -149,7 +149,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     }
 
     /// Marks the set as changed. The first change of an indexed set converts a slice of it.
-    fn begin_change(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn begin_change(&mut self) -> Result<(), StoreError> {
         if !std::mem::replace(&mut self.changed, true)
             && let Body::Indexed(large, _, conversion) = &mut self.body
         {

@@ -42,7 +42,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
                     needs.field_expiry = Hash::open(&mut kv, key)?.has_expiry;
                 }
                 if !needs.recent_streams && key.record.kind == Type::Stream {
-                    let stream = Stream::of(&key.record, db, key.name)?.ok_or_else(corrupt)?;
+                    let stream = Stream::of(&key.record, key.db, key.name)?.ok_or_else(corrupt)?;
                     needs.recent_streams = stream.is_recent(&mut kv)?;
                 }
                 // Only the newest version stores arrays, and it stores everything.
@@ -55,7 +55,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     /// Emits all keys except namespaces, each database after the opcode that selects it.
     pub fn keys(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
         let (mut kv, mut out) = (self.kv.clone(), Chunks { bytes: BytesMut::new(), emit });
-        for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(db) > 0) {
+        for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(self.kv.databases().stored(db)) > 0) {
             out.bytes.put_u8(SELECT);
             put_length(&mut out.bytes, db.into());
             self.each_key(db, |key| key.write(&mut kv, version, &mut out).map(ControlFlow::Continue))?;
@@ -69,14 +69,17 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     pub fn namespaces(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
         let mut out = Chunks { bytes: BytesMut::new(), emit };
         let mut kv = self.kv.clone();
-        for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(shards_of(db)) > 0) {
+        for db in 0..DATABASES_MAX {
             // Each slot is listed under the name of its next namespace.
             let mut next = BTreeMap::<Bytes, Vec<Slot>>::new();
-            let mut slots: Vec<Slot> = shards().filter(|&slot| self.slots.contains(slot)).collect();
+            let mut slots: Vec<Slot> = shards()
+                .filter(|&slot| self.slots.contains(slot) && kv.key_count(self.shards_in(slot, db)) > 0)
+                .collect();
             let mut from = Vec::new();
             loop {
                 for slot in slots {
-                    let Some(key) = first_key_from(&mut kv, slot, shards_of(db), &shard_key(slot, &from))?
+                    let Some(key) =
+                        first_key_from(&mut kv, slot, self.shards_in(slot, db), &shard_key(slot, &from))?
                     else {
                         continue;
                     };
@@ -92,6 +95,11 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         Ok(())
     }
 
+    /// Returns the number under which a slot stores the shards of a database.
+    fn shards_in(&self, slot: Slot, db: u8) -> u8 {
+        self.kv.databases_in(slot).stored(shards_of(db))
+    }
+
     /// Emits the fields that the shards in `slots` have of one namespace, unless all of them have expired.
     fn namespace(
         &self,
@@ -103,7 +111,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     ) -> Result<(), StoreError> {
         let (mut kv, mut hashes) = (self.kv.clone(), Vec::new());
         for &slot in slots {
-            let (name, db) = (shard_key(slot, name), shards_of(db));
+            let (name, db) = (shard_key(slot, name), self.shards_in(slot, db));
             let record = Record::decode(kv.get(&key::head_buf(db, &name))?.ok_or_else(corrupt)?)?;
             hashes.push(Hash::open(&mut kv, &Key { db, name: &name, record, now_ms: self.now_ms })?);
         }
@@ -116,16 +124,16 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         Ok(())
     }
 
-    /// Visits the keys of `db` that have not expired.
+    /// Visits the keys of a client's database that have not expired.
     fn each_key(
         &self,
-        db: u8,
+        selected: u8,
         mut visit: impl FnMut(&Key<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<(), StoreError> {
-        let (mut kv, now_ms) = (self.kv.clone(), self.now_ms);
+        let (mut kv, now_ms, db) = (self.kv.clone(), self.now_ms, self.kv.databases().stored(selected));
         let mut visit_stored = |stored: &[u8], value: &[u8]| {
             let name = key::parse_head(stored).ok_or_else(corrupt)?.key;
-            if !(self.is_wanted)(db, name) {
+            if !(self.is_wanted)(selected, name) {
                 return Ok(ControlFlow::Continue(()));
             }
             let record = Record::decode(Bytes::copy_from_slice(value))?;

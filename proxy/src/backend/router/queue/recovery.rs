@@ -37,8 +37,6 @@ impl<S: Recipient> Queue<S> {
         }
         match refusal {
             Refusal::None | Refusal::Overloaded => {}
-            // The reply came from the leader, which logs the batch when it is resent.
-            Refusal::UnknownOutcome if reply.is_unlogged => self.leader.skip_first_delay(),
             Refusal::NotLeader | Refusal::UnknownGroup | Refusal::UnknownOutcome => {
                 if is_first_failure {
                     let hint = hinted_leader(reply.leader_hint);
@@ -65,6 +63,15 @@ impl<S: Recipient> Queue<S> {
                 }
             }
         }
+    }
+
+    /// Ignores the unlogged reply to the batch at position `at`. The same leader logs the batch when it is resent.
+    pub fn resend_to_be_logged(&mut self, now_ms: u64, at: usize, rng: &mut Random) {
+        self.unanswered.mark_lost(at);
+        if self.phase == Phase::Open {
+            self.start_recovery(now_ms, rng);
+        }
+        self.leader.skip_first_delay();
     }
 
     /// Handles a broken stream to the target. Returns true if commands are pending, which are then sent to

@@ -198,3 +198,23 @@ async fn a_half_copied_value_that_is_deleted_or_renamed_leaves_nothing_behind() 
         assert_eq!([MOVING, "staying"].map(|name| source.parts_beside(name)), [0, left], "{id:?}");
     }
 }
+
+#[tokio::test]
+async fn older_values_are_converted_once_the_format_allows_it() {
+    let leader = Leader::start_in(7, Options::default()).await;
+    let fill = "for n = 1, 2000 do redis.call('zadd', KEYS[1], n, n) end";
+    leader.write(1, Id::Eval, &[fill, "1", "board"]).await;
+    leader.write(2, Id::Hset, &["job", "data", &"x".repeat(400)]).await;
+    assert!(leader.parts_beside("board") > 4000 && leader.parts_beside("job") == 1);
+    let watched = reply(&leader.send(0, 0, &[(Id::Watch, 0, &["board", "job"])])).await.replies;
+    leader.replica.set_desired(Desired {
+        version: 2,
+        format: Format::NEWEST,
+        slots: SlotSet::all(),
+        ..Desired::default()
+    });
+    until(|| leader.parts_beside("board") < 400 && leader.parts_beside("job") == 0).await;
+    assert_eq!(leader.read(Id::Zrank, &["board", "1500"]).await, ":1499\r\n");
+    assert_eq!(leader.read(Id::Hstrlen, &["job", "data"]).await, ":400\r\n");
+    assert_eq!(reply(&leader.send(0, 0, &[(Id::Watch, 0, &["board", "job"])])).await.replies, watched);
+}

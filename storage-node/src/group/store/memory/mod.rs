@@ -25,8 +25,7 @@ pub use value::Value;
 
 use super::patch::Patch;
 
-/// The first byte of internal keys. They are few and always kept sorted, because the expiry index among them
-/// is scanned ten times a second.
+/// The first byte of internal keys. They are indexed apart, because the expiry index among them is scanned ten times a second.
 const SYSTEM_KEYS: u8 = System::MARK;
 /// The estimated memory, in bytes, that a point takes in addition to its key and value.
 const POINT_BYTES: usize = 64;
@@ -60,15 +59,16 @@ impl<T: Copy> Hidden<T> {
 #[derive(Default)]
 pub struct SortedIndex {
     sorted: BTreeSet<Key>,
-    /// The keys added since the last scan, unsorted.
+    /// The user keys and the internal keys that were added since their last scan, unsorted.
     recent: Vec<Key>,
+    recent_internal: Vec<Key>,
     indexes_user_keys: bool,
 }
 
 impl SortedIndex {
     fn add(&mut self, key: &Key) {
         match key.first() {
-            Some(&SYSTEM_KEYS) => drop(self.sorted.insert(key.clone())),
+            Some(&SYSTEM_KEYS) => self.recent_internal.push(key.clone()),
             _ if self.indexes_user_keys => self.recent.push(key.clone()),
             _ => {}
         }
@@ -81,6 +81,7 @@ impl SortedIndex {
 
     /// Prepares the index for a scan that starts at `from`. The first scan of user keys adds all of `points`.
     fn complete<V>(&mut self, from: &[u8], points: &HashMap<Key, V, RandomState>) {
+        self.sorted.extend(self.recent_internal.drain(..).filter(|key| points.contains_key(&key[..])));
         if from.first() == Some(&SYSTEM_KEYS) {
             return;
         }
@@ -95,10 +96,11 @@ impl SortedIndex {
     fn clear(&mut self) {
         self.sorted.clear();
         self.recent.clear();
+        self.recent_internal.clear();
     }
 
     fn len(&self) -> usize {
-        self.sorted.len() + self.recent.len()
+        self.sorted.len() + self.recent.len() + self.recent_internal.len()
     }
 
     fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = &'a Key> + use<'a> {
