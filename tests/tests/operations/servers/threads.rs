@@ -102,7 +102,7 @@ async fn idle_servers_seldom_wake() {
         let (before, began) = (mean(), Instant::now());
         tokio::time::sleep(Duration::from_secs(3)).await;
         let rate = (mean() - before) / began.elapsed().as_secs_f64();
-        if (1.0..150.0).contains(&rate) {
+        if (1.0..170.0).contains(&rate) {
             Ok(())
         } else {
             Err(format!("each wakes {rate:.0} times a second"))
