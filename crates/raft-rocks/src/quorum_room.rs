@@ -27,7 +27,8 @@ impl QuorumRoom {
 }
 
 /// Returns the room that the followers have reported to this leader, and asks them for their last room if it is needed.
-/// If it `skips_silent` followers and no majority is left, room is not what the group lacks.
+/// `skips_silent` leaves out the followers that do not answer. The room is unlimited when the rest is no majority, so
+/// that clients hear of the lost quorum and not of a full disk.
 pub fn quorum_room<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     health: &NodeHealth,

@@ -39,6 +39,16 @@ pub async fn led_groups(address: &str) -> io::Result<Vec<u64>> {
     Ok(led.filter(|(name, _, value)| *name == LEADER && *value == 1).map(|(_, group, _)| group).collect())
 }
 
+/// Returns the sum of a metric over the groups of a storage node.
+pub async fn of_groups(address: &str, metric: &str) -> io::Result<u64> {
+    let text = http_get(address, "/metrics").await?;
+    let values =
+        text.lines().filter_map(reading).filter(|(name, ..)| *name == metric).map(|(.., value)| value);
+    values
+        .reduce(|sum, value| sum + value)
+        .ok_or_else(|| io::Error::other(format!("there is no metric {metric}")))
+}
+
 fn parse(text: &str) -> BTreeMap<u64, Replica> {
     let mut replicas = BTreeMap::<u64, Replica>::new();
     for line in text.lines() {

@@ -10,12 +10,9 @@ use miraft_tests::{
 async fn logged(cluster: &TestCluster) -> (u64, u64) {
     let leader = cluster.leader_of("k").await;
     let node = cluster.members().iter().find(|member| member.id == leader).unwrap();
-    let text = metrics::http_get(&node.address(Listener::Http).unwrap(), "/metrics").await.unwrap();
-    let value = |name: &str| {
-        let line = text.lines().find(|line| line.starts_with(&format!("miraft_storage_group_{name}{{")));
-        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
-    };
-    (value("applied_index"), value("log_bytes"))
+    let address = node.address(Listener::Http).unwrap();
+    let value = async |metric| metrics::of_groups(&address, metric).await.unwrap();
+    (value("miraft_storage_group_applied_index").await, value("miraft_storage_group_log_bytes").await)
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use miraft_tests::{
-    cluster::metrics::http_get,
+    cluster::metrics::{self, http_get},
     network::PREFIX,
     resp::{encode, run, send_all},
     wait,
@@ -139,9 +139,10 @@ async fn reads_do_not_wait_for_a_write_that_no_majority_has_room_for() {
     machines.network.drop_packets(leader, &[], &["tcp dport 7400 meta length > 1000"]);
     writer.write(&encode(["SET", "key", &"x".repeat(5 << 20)])).await.unwrap();
     wait::until_true("the leader logs it", TIMEOUT, async || {
-        let metrics = http_get(&address(leader, STORAGE_HTTP_PORT), "/metrics").await.unwrap();
-        let line = metrics.lines().find(|line| line.starts_with("miraft_storage_group_log_bytes{")).unwrap();
-        line.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 5 << 20
+        metrics::of_groups(&address(leader, STORAGE_HTTP_PORT), "miraft_storage_group_log_bytes")
+            .await
+            .unwrap()
+            > 5 << 20
     })
     .await;
     others(leader).iter().for_each(|&host| machines.disk(host).leave(0));

@@ -100,6 +100,7 @@ async fn idle_servers_seldom_wake() {
     let mean = || (1..=3).map(|host| sleeps(hosts.pid(host))).sum::<f64>() / 3.0;
     wait::until("the servers have settled", TIMEOUT, async || {
         let (before, began) = (mean(), Instant::now());
+        // The time is the period over which the wakes are counted.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let rate = (mean() - before) / began.elapsed().as_secs_f64();
         if (1.0..170.0).contains(&rate) {
