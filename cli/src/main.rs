@@ -1,7 +1,5 @@
 //! The `miraft` binary, which runs servers and administers clusters.
 
-use std::process::ExitCode;
-
 use daemon::build::{self, Build, Kind};
 
 #[global_allocator]
@@ -25,8 +23,8 @@ const KIND: Kind = if cfg!(debug_assertions) {
     Kind::Product
 };
 
-fn main() -> ExitCode {
+fn main() {
     build::record(Build { commit: COMMIT, kind: KIND });
     daemon::console::install(&web_console::WebConsole);
-    miraft_cli::main()
+    daemon::process::exit(miraft_cli::main())
 }

@@ -85,5 +85,5 @@ fn start_anew() -> ! {
     let error =
         std::env::current_exe().map(|program| Command::new(program).arg0(name).args(arguments).exec());
     tracing::error!("cannot start anew ({}): start this server again", error.unwrap_or_else(|error| error));
-    std::process::exit(1)
+    process::exit(ExitCode::FAILURE)
 }

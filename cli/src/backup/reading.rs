@@ -90,8 +90,9 @@ pub(super) fn patient(store: Store) -> Store {
 
 /// Makes the first Ctrl-C or SIGTERM end the process again, once no scratch space is left to delete.
 pub(super) fn exit_on_signals() {
-    const STATUS_INTERRUPTED: i32 = 130;
-    thread::spawn(|| process::block_on(STOP.cancelled()).map(|()| std::process::exit(STATUS_INTERRUPTED)));
+    thread::spawn(|| {
+        process::block_on(STOP.cancelled()).map(|()| process::exit(process::STATUS_INTERRUPTED.into()))
+    });
 }
 
 /// Returns a token that Ctrl-C or SIGTERM cancels, so that the command can delete its scratch space. A second

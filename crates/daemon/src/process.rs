@@ -2,7 +2,11 @@
 //!
 //! A server is one `!Send` future on a current-thread runtime, and starts any further threads itself.
 
-use std::{future::Future, io, process::ExitCode};
+use std::{
+    future::Future,
+    io::{self, Write as _},
+    process::ExitCode,
+};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
@@ -20,6 +24,8 @@ use crate::{
 
 /// The exit status for an invalid configuration.
 pub const STATUS_BAD_CONFIG: u8 = 2;
+/// The exit status after a signal that leaves no time to finish.
+pub const STATUS_INTERRUPTED: u8 = 130;
 
 /// Implements a server's `main`: loads the options `T`, sets up logging, and serves until SIGTERM or SIGINT.
 pub fn main<T: Options + Service>() -> ExitCode {
@@ -105,7 +111,6 @@ pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
 /// Cancels `stop` at the first SIGTERM or SIGINT. A second signal exits the process at once, without a
 /// graceful shutdown.
 pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
-    const STATUS_INTERRUPTED: i32 = 130;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::spawn(async move {
         let mut either = async || {
@@ -118,9 +123,21 @@ pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
         tracing::info!(signal = name, "stopping");
         stop.cancel();
         either().await;
-        std::process::exit(STATUS_INTERRUPTED);
+        exit(STATUS_INTERRUPTED.into());
     });
     Ok(())
+}
+
+/// Ends the process without destroying the static objects of C++. RocksDB's destructors would wait for its compactions, and a
+/// thread that is still using a database would abort the process.
+pub fn exit(code: ExitCode) -> ! {
+    let status = (0..=u8::MAX).find(|&status| code == status.into()).unwrap_or(1);
+    let _ = io::stdout().flush();
+    // SAFETY: the call takes a number, and touches no memory.
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::_exit(status.into())
+    }
 }
 
 /// Installs a panic hook that also logs each panic, because tokio catches panics in tasks.

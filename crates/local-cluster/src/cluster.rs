@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const META_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running local cluster. Dropping it stops every thread and kills every child process.
+/// A running local cluster. Dropping it kills every child process, and waits for every thread to stop.
 pub struct LocalCluster {
     config: Config,
     /// The cluster's directory (`config.dir`) as an absolute path.
@@ -399,6 +399,24 @@ impl LocalCluster {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+}
+
+impl Drop for LocalCluster {
+    /// RocksDB aborts a process that exits while one of its threads is still closing a database.
+    fn drop(&mut self) {
+        let deadline = std::time::Instant::now() + STOP_TIMEOUT;
+        let mut threads = Vec::new();
+        for running in self.running.drain(..) {
+            if let Running::Thread(thread) = running {
+                thread.stop();
+                threads.push(thread);
+            }
+        }
+        while !threads.is_empty() && std::time::Instant::now() < deadline {
+            std::thread::park_timeout(POLL_INTERVAL);
+            threads.retain_mut(|thread| thread.ended().is_none());
+        }
     }
 }
 

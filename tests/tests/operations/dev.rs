@@ -226,6 +226,29 @@ async fn a_server_in_threads_stops_and_returns_with_all_its_roles() {
     cluster.restart(MemberId::storage(1)).unwrap();
     cluster.wait_ready(|_| ()).await.unwrap();
     assert_eq!(ask(&plain[0], "INCR kept").await, "3");
+
+    let has_storage_threads = || {
+        let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+        names.any(|name| name.trim() == "raft-watchdog")
+    };
+    assert!(has_storage_threads());
+    drop(cluster);
+    assert!(!has_storage_threads(), "no storage node may run while the process exits");
+}
+
+#[tokio::test]
+async fn a_second_signal_ends_the_process_while_its_databases_are_open() {
+    let dir = tempfile::tempdir().unwrap();
+    for count in 1..=2 {
+        let mut dev = Dev::start(dir.path(), &[]);
+        assert!(dev.line().starts_with("ready:"));
+        let address = addresses(&dev.manifest(), Listener::Plain).swap_remove(0);
+        assert_eq!(ask(&address, "INCR kept").await, count.to_string());
+        // A stopped process gets both signals before it can finish.
+        ["STOP", "TERM", "INT", "CONT"].into_iter().for_each(|name| dev.signal(name));
+        assert_eq!(dev.wait().0.code(), Some(130));
+    }
 }
 
 #[test]
