@@ -63,6 +63,12 @@ pub fn passed_deletions() -> u64 {
     COUNTERS.with(|counters| passed.into_iter().map(|metric| counters.metric(metric)).sum())
 }
 
+/// Returns the total number of key comparisons that RocksDB has made on this thread, as a measure of its work.
+#[cfg(test)]
+pub fn compared_keys() -> u64 {
+    COUNTERS.with(|counters| counters.metric(PerfMetric::UserKeyComparisonCount))
+}
+
 #[derive(serde::Serialize, serde::Deserialize)]
 struct StoredReplica {
     id: ReplicaId,

@@ -11,13 +11,13 @@ use proto::v1::{KeyName, KeySurvey, LargeKey, Prefix};
 
 use super::closed::{Closed, ClosedGroup};
 use crate::{
-    engine::Reader,
+    engine::{self, Reader},
     group::{Applied, GroupState},
 };
 
 /// The number of largest slots, which are read first and stand for no others.
 const LARGEST_SLOTS: usize = 32;
-/// The bytes that one step reads. Each key and each seek counts as some bytes.
+/// The bytes that one step reads. Each key, live or deleted, and each seek counts as some bytes.
 const STEP_BYTES: usize = 4 << 20;
 const KEY_BYTES: usize = 256;
 const SEEK_BYTES: usize = 4 << 10;
@@ -104,21 +104,16 @@ impl Survey {
 
     /// Reads the next keys. Blocks its thread for some milliseconds.
     pub fn step(&mut self, db: Reader<'_>) -> Result<(), StoreError> {
-        let (all, mut spent) = (key::all_slots(), 0);
-        let mut pairs = db.range(&all.from, &all.to);
+        let mut spent = 0;
         while let Some(&(slot, _)) = self.slots.get(self.done).filter(|_| spent < STEP_BYTES) {
             let range = key::slots(slot.number(), slot.number() + 1);
             let from = if self.next.is_empty() { &range.from[..] } else { &self.next[..] };
-            // The iterator is at the right place if it has just left the slot before.
-            if spent == 0
-                || pairs.key().is_none_or(|stored| stored < from || stored >= &range.to[..])
-                || self.done <= LARGEST_SLOTS
-            {
-                pairs.seek(from);
-                spent += SEEK_BYTES;
-            }
+            // The iterator ends with the slot, because a seek would otherwise pass all deletions up to the next live key.
+            let passed_before = engine::passed_deletions();
+            let mut pairs = db.range(from, &range.to);
+            spent += SEEK_BYTES;
             self.next.clear();
-            while let Some((stored, value)) = pairs.item().filter(|(stored, _)| *stored < &range.to[..]) {
+            while let Some((stored, value)) = pairs.item() {
                 if spent >= STEP_BYTES {
                     self.next = stored.to_vec();
                     return Ok(());
@@ -133,6 +128,7 @@ impl Survey {
                 }
             }
             pairs.status().map_err(|error| StoreError::Engine(error.into()))?;
+            spent += KEY_BYTES * (engine::passed_deletions() - passed_before) as usize;
             self.done += 1;
         }
         Ok(())

@@ -268,7 +268,10 @@ impl<'a> Measurement<'a> {
     ) -> Result<Vec<(Slot, i64)>, EngineError> {
         let (mut actual, mut scanned) = (vec![0; SLOT_COUNT.into()], 0usize);
         for &(first, last) in slots.ranges() {
-            self.pairs.seek(first.to_be_bytes());
+            // A seek passes all deletions up to the next live key, so the iterator must never go back.
+            if self.pairs.key().is_some_and(|stored| stored < &first.to_be_bytes()[..]) {
+                self.pairs.seek(first.to_be_bytes());
+            }
             while let Some((stored, value)) = self.pairs.item() {
                 let Some(slot) = key::slot_of_stored(stored).filter(|slot| slot.number() <= last) else {
                     break;

@@ -4,9 +4,14 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use datatypes::{Kv, KvMut, key};
+use topology::{Slot, SlotSet};
 
 use super::{Flush, World};
-use crate::{engine::passed_deletions, group::store::Span};
+use crate::{
+    engine::{WriteBatch, compared_keys, passed_deletions},
+    group::store::{Span, sizes::Measurement},
+    transfer::survey::Survey,
+};
 
 const PARTS: u32 = 5000;
 
@@ -122,5 +127,35 @@ fn a_scan_waits_only_for_writes_to_its_own_collection() {
         let mut view = world.view();
         view.scan(&parts.from, &parts.to, &mut |_, _| ControlFlow::Continue(())).unwrap();
         assert_eq!(view.finish(Ok(resp::Reply::OK)).1, awaited);
+    }
+}
+
+/// Returns the key comparisons of a survey and of a measurement, after a key was flushed from each of `count` slots.
+fn work_after_a_flush(count: u16) -> [u64; 2] {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path());
+    let slots = SlotSet::from_slots((0..count).filter_map(|number| Slot::new(2 * number)));
+    let (db, mut batch) = (world.state.db().clone(), WriteBatch::default());
+    for range in slots.iter().map(|slot| key::database_in_slot(slot, 0)) {
+        batch.put(range.from, b"value");
+        batch.delete_range(range.from, range.to);
+    }
+    db.write(batch).unwrap();
+    world.state.applied.slots = slots.clone();
+    world.state.sizes.forget();
+
+    let (mut survey, at_start) = (Survey::begin(&world.state, 0), compared_keys());
+    while !survey.is_done() {
+        survey.step(db.reader()).unwrap();
+    }
+    let after_survey = compared_keys();
+    assert_eq!(Measurement::begin(&db, 0).unwrap().run(&slots, || false).unwrap().len(), usize::from(count));
+    [after_survey - at_start, compared_keys() - after_survey]
+}
+
+#[test]
+fn background_scans_pass_each_deleted_range_only_once() {
+    for (few, many) in work_after_a_flush(200).into_iter().zip(work_after_a_flush(2000)) {
+        assert!(few > 0 && many < 20 * few, "{few} and {many} comparisons");
     }
 }
