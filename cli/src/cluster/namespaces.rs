@@ -164,10 +164,12 @@ async fn settled(named: &RuleArgs, change: &Change) -> anyhow::Result<Option<Pha
         }
         sleep(POLL_INTERVAL).await;
     };
-    let wanted = matches!(change, Change::AddNamespace { .. });
-    if phase.is_some() == wanted {
-        // Repeat the change, because meta replies to it only once every proxy has the final state.
-        admin.apply(change).await?;
+    // Asking for the outcome changes nothing, and meta replies only once no proxy blocks the rule's keys any more.
+    let rule = named.rule.clone();
+    let outcome =
+        if phase.is_some() { Change::AddNamespace { rule } } else { Change::RemoveNamespace { rule } };
+    admin.apply(&outcome).await?;
+    if outcome == *change {
         show(&named.target, &admin).await?;
     }
     Ok(phase)
