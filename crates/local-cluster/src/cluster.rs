@@ -41,6 +41,8 @@ pub struct LocalCluster {
     running: Vec<Running>,
     /// The reservations of the members' ports, held as long as the cluster runs.
     ports: Ports,
+    /// The time by which all members must have ended, once the cluster is stopping.
+    stop_deadline: Option<std::time::Instant>,
     _lock: File,
 }
 
@@ -66,7 +68,7 @@ impl LocalCluster {
         layout.save(&dir)?;
         let running = layout.members.iter().map(|_| Running::Stopped).collect();
         let env = Env::real().secured(&config.operator, tls::Role::Admin)?;
-        let mut cluster = Self { config, dir, layout, env, running, ports, _lock: lock };
+        let mut cluster = Self { config, dir, layout, env, running, ports, stop_deadline: None, _lock: lock };
         for id in cluster.processes() {
             cluster.start_at(cluster.position(id)?)?;
         }
@@ -308,6 +310,7 @@ impl LocalCluster {
     pub async fn stop(mut self) -> anyhow::Result<()> {
         Manifest::remove(&self.dir)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
+        self.stop_deadline = Some(deadline.into_std());
         for role in Role::ALL.into_iter().rev() {
             let of_role = |at: &usize| self.layout.members[*at].id.role == role;
             let positions: Vec<usize> = (0..self.running.len()).filter(of_role).collect();
@@ -405,7 +408,7 @@ impl LocalCluster {
 impl Drop for LocalCluster {
     /// RocksDB aborts a process that exits while one of its threads is still closing a database.
     fn drop(&mut self) {
-        let deadline = std::time::Instant::now() + STOP_TIMEOUT;
+        let deadline = self.stop_deadline.unwrap_or_else(|| std::time::Instant::now() + STOP_TIMEOUT);
         let mut threads = Vec::new();
         for running in self.running.drain(..) {
             if let Running::Thread(thread) = running {
