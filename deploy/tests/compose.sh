@@ -163,14 +163,16 @@ expect_keys() {
 read_all() { expect_keys key "$written" "$1"; }
 
 # Writes live:1, live:2, … until $scratch/enough exists, switching to the next proxy when one does not reply. Exits with
-# status 0 if every write was acknowledged.
+# status 0 if every write was acknowledged. Other replies go to $scratch/refusals.
 write_live() {
-    local proxy number
+    local proxy number reply
     number=$(cat "$scratch/live")
     while [ ! -e "$scratch/enough" ]; do
         for proxy in 1 2 3 none; do
             [ "$proxy" != none ] || return 1
-            [ "$(redis "$proxy" SET "live:$((number + 1))" "value:$((number + 1))" 2>&1)" != OK ] || break
+            reply=$(redis "$proxy" SET "live:$((number + 1))" "value:$((number + 1))" 2>&1) || true
+            [ "$reply" != OK ] || break
+            echo "proxy $proxy at $(date -u +%T): ${reply:-no reply}." >>"$scratch/refusals"
         done
         number=$((number + 1))
         echo "$number" >"$scratch/live"
@@ -187,7 +189,7 @@ while_writing() {
     writer=$!
     "$@"
     touch "$scratch/enough"
-    wait "$writer" || die "write $(cat "$scratch/live") + 1 was not answered OK by any proxy"
+    wait "$writer" || die "no proxy took a write during $*: $(tail -n 3 "$scratch/refusals" | tr '\n' ' ')"
     expect_keys live "$(cat "$scratch/live")" 1
 }
 
