@@ -9,6 +9,7 @@ mod json;
 mod lists;
 mod namespaces;
 mod parts;
+mod recording;
 mod sets;
 mod sorted_sets;
 mod streams;

@@ -6,6 +6,8 @@ use command_kit::shard::Shard;
 use command_kit::text::show;
 use resp::Reply;
 
+use super::recording::record;
+
 fn filled(count: usize) -> Shard {
     let mut shard = Shard::default();
     for number in 0..count {
@@ -90,5 +92,20 @@ fn large_sets_are_combined() {
         assert_eq!(shard.run(&[command, b"{s}d", b"{s}1", b"{s}2"]), Reply::Int(count));
         assert_eq!(shard.run(&[b"SCARD", b"{s}d"]), Reply::Int(count));
         shard.check_invariants();
+    }
+}
+
+#[test]
+fn a_repeated_key_is_searched_once_for_each_member() {
+    let mut shard = filled(1000);
+    (0..1000).for_each(|number| drop(shard.run(&[b"SADD", b"other", format!("other:{number}").as_bytes()])));
+    for (command, repeated) in [
+        ("SINTERSTORE d", " s"),
+        ("ZINTERSTORE d 101", " s"),
+        ("SDIFFSTORE d", " other"),
+        ("ZDIFFSTORE d 101", " other"),
+    ] {
+        let reads = record(&mut shard, &format!("{command} s{}", repeated.repeat(100))).reads;
+        assert!(reads < 5000, "{command} reads {reads} times");
     }
 }

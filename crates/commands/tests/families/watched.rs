@@ -1,85 +1,15 @@
 //! Checks that every change of a value is visible to WATCH and to blocked clients. A command must write the
-//! key's head record or call [`Observer::signal_modified`], even if it changes only part of a large value.
+//! key's head record or call [`datatypes::Observer::signal_modified`], even if it changes only part of a large value.
 
-use bytes::Bytes;
 use command_kit::shard::Shard;
-use commands::{Args, Handler, resolve};
 use datatypes::collection::ListpackLimits;
-use datatypes::kv::{StoreError, Visit};
-use datatypes::mem::MemKv;
-use datatypes::{Kv, KvMut, ListLimit, Observer, ScanContext, Slot, key};
+use datatypes::{ListLimit, key};
 
-/// A store wrapper that records which head records were written or marked as modified.
-struct RecordingKv<'a> {
-    kv: &'a mut MemKv,
-    signalled: Vec<Bytes>,
-}
-
-impl Kv for RecordingKv<'_> {
-    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.kv.get(key)
-    }
-
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        self.kv.scan(from, to, visit)
-    }
-
-    fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        self.kv.scan_back(from, to, visit)
-    }
-
-    fn key_count(&self, db: u8) -> u64 {
-        self.kv.key_count(db)
-    }
-
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.kv.key_counts(db)
-    }
-}
-
-impl KvMut for RecordingKv<'_> {
-    fn put(&mut self, key: Bytes, value: Bytes) {
-        self.signalled.push(key.clone());
-        self.kv.put(key, value);
-    }
-
-    fn delete(&mut self, key: Bytes) {
-        self.signalled.push(key.clone());
-        self.kv.delete(key);
-    }
-
-    fn delete_range(&mut self, from: Bytes, to: Bytes) {
-        self.kv.delete_range(from, to);
-    }
-
-    fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
-        self.kv.add_key_count(slot, db, delta);
-    }
-
-    fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
-        self.kv.clear_key_count(slots, db, removed);
-    }
-}
-
-impl Observer for RecordingKv<'_> {
-    fn signal_modified(&mut self, head: &[u8]) {
-        self.signalled.push(Bytes::copy_from_slice(head));
-    }
-}
-
-impl ScanContext for RecordingKv<'_> {}
+use super::recording::record;
 
 /// Executes a command and returns true if it signals a change of the key `k` to watchers.
 fn signals_change(shard: &mut Shard, line: &str) -> bool {
-    let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let spec = resolve(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
-    let Some(Handler::Write(write)) = spec.handler() else { panic!("{line} writes nothing") };
-    let args = Args::new(&argv[1..]);
-    let mut kv = RecordingKv { kv: &mut shard.kv, signalled: Vec::new() };
-    write(&mut kv, &args, &shard.cx).unwrap_or_else(|error| panic!("{line}: {error}"));
-    let signalled = kv.signalled.contains(&key::head(shard.cx.db, b"k"));
-    shard.check_invariants();
-    signalled
+    record(shard, line).signalled.contains(&key::head(shard.cx.db, b"k"))
 }
 
 /// Runs a script of commands. A line starting with `+` must signal a change, one with `-` must not, and other

@@ -66,8 +66,16 @@ fn store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, combine: Combine, sto
     Ok(count(members.len()))
 }
 
+/// Opens the sets. Those after the first are listed once each, because a repetition changes no result.
 pub(super) fn sets(kv: &mut dyn ReadView, keys: &[&[u8]], cx: &Cx) -> Result<Vec<Elements>, CommandError> {
-    keys.iter().map(|key| elements(kv, key, Type::Set, cx)).collect()
+    let (mut sets, mut seen) = (Vec::new(), BTreeSet::new());
+    for key in keys {
+        let set = elements(kv, key, Type::Set, cx)?;
+        if sets.is_empty() || seen.insert(key) {
+            sets.push(set);
+        }
+    }
+    Ok(sets)
 }
 
 fn intersection(kv: &mut dyn ReadView, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {

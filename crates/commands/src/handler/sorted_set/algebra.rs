@@ -121,13 +121,19 @@ fn intersection(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Sco
     by_size(&mut operands)?;
     let Some((smallest, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
     let (mut common, mut next) = (Vec::new(), Some(0));
+    // A member's score in each source. The sort is stable, so a repeated key comes after its source.
+    let mut scores = vec![0.0; operands.sets.len()];
     while let Some(from) = next {
         let (members, rest) = smallest.page(kv, from, PAGE_MEMBERS)?;
         'members: for (member, score) in members {
             let mut sum = zero_for_nan(operands.aggregate.weighted(score, smallest.weight));
+            scores[smallest.source] = score;
             for set in others {
-                let Some(score) = set.score(kv, &member)? else { continue 'members };
-                sum = operands.aggregate.of(sum, operands.aggregate.weighted(score, set.weight));
+                if !set.is_repeated {
+                    let Some(score) = set.score(kv, &member)? else { continue 'members };
+                    scores[set.source] = score;
+                }
+                sum = operands.aggregate.of(sum, operands.aggregate.weighted(scores[set.source], set.weight));
             }
             common.push(Scored { member, score: sum });
             if common.len() as u64 == operands.limit {
@@ -145,7 +151,7 @@ fn difference(kv: &mut dyn ReadView, operands: Operands) -> Result<Vec<Scored>, 
     let mut left = Vec::new();
     'members: for (member, score) in first.all(kv)? {
         for set in others {
-            if set.score(kv, &member)?.is_some() {
+            if set.source == first.source || !set.is_repeated && set.score(kv, &member)?.is_some() {
                 continue 'members;
             }
         }

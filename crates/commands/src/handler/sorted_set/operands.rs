@@ -1,5 +1,6 @@
 //! Parses the input sets, weights and options of ZUNION, ZINTER and ZDIFF.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -70,6 +71,9 @@ pub struct Operand {
     elements: Elements,
     kind: Type,
     pub weight: f64,
+    /// The position of the first input with this key, and true if that is another one.
+    pub source: usize,
+    pub is_repeated: bool,
 }
 
 impl Operands {
@@ -88,7 +92,11 @@ impl Operands {
         }
         let numkeys = usize::try_from(numkeys).map_err(|_| CommandError::Syntax)?;
         let (keys, options) = rest.split_at_checked(numkeys).ok_or(CommandError::Syntax)?;
-        let sets = keys.iter().map(|key| Operand::open(kv, key, cx)).collect::<Result<_, _>>()?;
+        let (mut sets, mut sources) = (Vec::new(), BTreeMap::new());
+        for (at, key) in keys.iter().enumerate() {
+            let source = *sources.entry(key).or_insert(at);
+            sets.push(Operand { source, is_repeated: source != at, ..Operand::open(kv, key, cx)? });
+        }
         let mut operands = Self { sets, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
         operands.read_options(options, accepted)?;
         Ok(operands)
@@ -138,7 +146,7 @@ impl Operand {
             }
             Some(_) => return Err(CommandError::WrongType),
         };
-        Ok(Self { elements, kind, weight: 1.0 })
+        Ok(Self { elements, kind, weight: 1.0, source: 0, is_repeated: false })
     }
 
     pub fn len(&self) -> Result<u64, StoreError> {
