@@ -295,9 +295,9 @@ impl Engine {
         table.set_partition_filters(true);
         table.set_format_version(5);
         // The node flushes explicitly when it needs durability. Dropping a database keeps no more data than a
-        // crash would.
-        let mut options =
-            rocksdb::Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        // crash would. The blocks of a file that a compaction has replaced leave the cache, or they would fill it.
+        let mut options = rocksdb::Options::default()
+            .get_options_from_string("avoid_flush_during_shutdown=true;uncache_aggressiveness=300")?;
         options.create_if_missing(true);
         options.set_block_based_table_factory(&table);
         options.set_write_buffer_size(self.memtable_bytes);

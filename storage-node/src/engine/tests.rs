@@ -1,4 +1,4 @@
-//! Tests the compression and filters of data installed from a snapshot, and lookups that avoid the disk.
+//! Tests the compression and filters of data installed from a snapshot, and the use of the block cache.
 
 use commands::wire::put_bytes;
 use topology::GroupId;
@@ -49,4 +49,21 @@ fn a_cached_lookup_tells_a_missing_key_from_one_on_the_disk() {
     assert_eq!(db.get_cached(b"k", VALUE.len()), None);
     db.get(b"k").unwrap();
     assert_eq!(db.get_cached(b"k", VALUE.len()), found, "its block is cached now");
+}
+
+#[test]
+fn replaced_files_leave_the_block_cache() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::new(dir.path().to_owned(), 64 << 20, 32 << 20, "lz4").unwrap();
+    let db = engine.open(GroupId(1)).unwrap();
+    let rewrite = |_| {
+        let mut batch = WriteBatch::default();
+        (0..KEYS).for_each(|key| batch.put(key.to_be_bytes(), &VALUE[..100]));
+        db.write(batch).unwrap();
+        db.flush().unwrap();
+        db.compact(&[0], &[1]);
+        engine.cache.get_usage()
+    };
+    let used: Vec<usize> = (0..20).map(rewrite).collect();
+    assert!(used[19] < 5 * used[0], "{used:?}");
 }
