@@ -112,6 +112,11 @@ impl Engine {
         })
     }
 
+    /// Changes the size of the block cache, and evicts the blocks that no longer fit.
+    pub fn resize_cache(&self, bytes: usize) {
+        self.cache.clone().set_capacity(bytes);
+    }
+
     /// Returns an engine whose checkpoints read every block from the files, because they share no cache.
     pub fn uncached(&self) -> Self {
         Self { cache: Cache::new_lru_cache(4 << 20), ..self.clone() }

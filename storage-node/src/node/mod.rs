@@ -12,6 +12,7 @@ mod activity;
 mod admission;
 mod allocator;
 mod balance;
+mod caches;
 mod damage;
 mod data_dir;
 mod disk;
@@ -180,6 +181,8 @@ fn spawn_background_tasks(
     let guarding = disk::guard(config.clone(), replicas.clone());
     tokio::spawn(end.clone().run_until_cancelled_owned(guarding));
     if config.blocking == Blocking::Threads {
+        let resizing = caches::follow_files(config.clone(), replicas.clone());
+        tokio::spawn(end.clone().run_until_cancelled_owned(resizing));
         tokio::spawn(
             end.clone().run_until_cancelled_owned(workers::balance(config.clone(), replicas.clone())),
         );

@@ -64,13 +64,13 @@ impl NodeState {
     ) -> anyhow::Result<ReplicaConfig> {
         let memory = memory::Budget::of_process();
         allocator::fit_to(memory);
-        let cache_bytes = options.block_cache_bytes.unwrap_or(memory.block_cache);
-        let record_bytes = cache_bytes / 5 * 3;
+        let caches = super::caches::Sizes::of(&options, 0);
+        let cache_bytes = caches.blocks + caches.records;
         let memtable_bytes = options.memtable_bytes.unwrap_or(memory.memtable);
         tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
         let engine = Engine::new(
             options.data_dir.join(GROUPS),
-            cache_bytes - record_bytes,
+            caches.blocks,
             memtable_bytes,
             &options.compression,
         )
@@ -83,7 +83,7 @@ impl NodeState {
         Ok(ReplicaConfig {
             delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
             scan_cache: Budget::new(memory.scan_cache),
-            records: RecordCache::new(record_bytes),
+            records: RecordCache::new(caches.records),
             fetcher: self.fetcher.clone(),
             scrubs: Arc::new(Scrubs::new(options.scrub_rate)),
             damaged: Arc::default(),

@@ -74,6 +74,11 @@ impl RecordCache {
         })
     }
 
+    /// Changes the size of the cache, and evicts the records that no longer fit.
+    pub fn resize(&self, bytes: usize) {
+        self.records.set_capacity(bytes as u64);
+    }
+
     /// Returns an empty part of the cache for a database that was just opened.
     pub fn open(self: &Arc<Self>) -> Arc<CachedRecords> {
         let counters = |count| (0..count).map(|_| AtomicU32::new(0)).collect();

@@ -71,8 +71,9 @@ pub struct Operand {
     elements: Elements,
     kind: Type,
     pub weight: f64,
-    /// The position of the first input with this key, and true if that is another one.
+    /// The position of the first input with this key.
     pub source: usize,
+    /// True if an earlier input has the same key.
     pub is_repeated: bool,
 }
 
