@@ -152,7 +152,8 @@ need_recent_redis() {
 need_job_frameworks() {
     has sidekiq || need_packages ruby-sidekiq
     make_venv venv/redis5 tests/python/requirements-redis5.txt || die "pip cannot install BullMQ; see its message above"
-    export MIRAFT_BULLMQ_PYTHON="$cache/venv/redis5/bin/python"
+    make_venv venv tests/python/requirements.txt deploy/tests/requirements.txt || die "pip cannot install Celery and rq; see its message above"
+    export MIRAFT_BULLMQ_PYTHON="$cache/venv/redis5/bin/python" MIRAFT_PYTHON="$cache/venv/bin/python"
 }
 
 # Installs what makes and tries a release: redis-cli, helm, and the tools for images if there is a Docker engine.

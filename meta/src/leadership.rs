@@ -12,9 +12,11 @@ use topology::{
 };
 
 use crate::{
+    Options,
     auto_split::AutoSplit,
     consensus::ProposeError,
     core::{Core, Leadership},
+    gathering::Gathering,
     machine::States,
     proposal::Proposal,
 };
@@ -55,6 +57,7 @@ pub(crate) struct LeaderLoop {
     states: States,
     policy: Policy,
     auto_split: Option<AutoSplit>,
+    gathering: Option<Gathering>,
     /// The number of voters that meta must have before it creates the first groups.
     voters_at_first: usize,
     /// The interval between two confirmations of leadership by a quorum.
@@ -65,19 +68,15 @@ pub(crate) struct LeaderLoop {
 }
 
 impl LeaderLoop {
-    pub fn new(
-        core: Arc<Core>,
-        policy: Policy,
-        auto_split: Option<AutoSplit>,
-        voters_at_first: usize,
-    ) -> Self {
+    pub fn new(core: Arc<Core>, options: &Options, voters_at_first: usize) -> Self {
         let confirm_interval = confirm_interval(core.tracker.lock().lease());
         let states = core.states.clone();
         Self {
             core,
             states,
-            policy,
-            auto_split,
+            policy: options.policy(),
+            auto_split: AutoSplit::of(options),
+            gathering: Gathering::of(options),
             voters_at_first,
             confirm_interval,
             periods: 0,
@@ -209,7 +208,8 @@ impl LeaderLoop {
             steps.retain(|step| !matches!(step, Command::Bootstrap { .. }));
         }
         let facts = || self.core.tracker.lock().move_facts(Instant::now());
-        steps.extend(self.auto_split.as_mut().and_then(|auto| auto.next_step(&published.state, facts)));
+        let split = self.auto_split.as_mut().and_then(|auto| auto.next_step(&published.state, facts));
+        steps.extend(split.or_else(|| self.gathering.as_mut()?.next_step(&published.state, facts)));
         steps
     }
 

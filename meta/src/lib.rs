@@ -26,6 +26,7 @@ mod formats;
 
 mod damage;
 mod discovery;
+mod gathering;
 mod history;
 mod identity;
 mod leadership;

@@ -71,7 +71,7 @@ daemon::server_options! {
         /// Number of groups to create for a new cluster; 0 means one per storage node.
         pub groups: u32 = 1,
         /// Split a group that exceeds `auto_split_bytes`, or that keeps a thread busy for minutes while a storage node is
-        /// idle. Applies only to a cluster that has several groups, and never parts keys that were used together.
+        /// idle. Applies only to a cluster that has several groups.
         pub auto_split: bool = false,
         /// Size of a group above which `auto_split` splits it, bytes.
         #[advanced]
@@ -79,6 +79,12 @@ daemon::server_options! {
         /// Time after a move or an election in meta during which `auto_split` does nothing, seconds.
         #[advanced]
         pub auto_split_pause_s: u64 = 600,
+        /// Move a slot to the group that keeps borrowing its keys.
+        #[advanced]
+        pub gather: bool = true,
+        /// Time after a move during which `gather` does nothing, seconds.
+        #[advanced]
+        pub gather_pause_s: u64 = 60,
         /// Time after a heartbeat during which a proxy may answer topology queries from its cache, ms.
         #[advanced]
         pub proxy_lease_ms: u64 = 3_000,

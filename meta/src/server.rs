@@ -27,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, service::interceptor::InterceptedService};
 
 use crate::{
-    auto_split::AutoSplit,
     consensus::{Consensus, META_GROUP},
     core::Core,
     damage::{self, Damaged},
@@ -189,8 +188,7 @@ async fn run_node(
 
     tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));
     let voters_at_first = if seat.is_some() { Seat::voters_at_first(&options) } else { 1 };
-    let leader_loop =
-        LeaderLoop::new(core.clone(), options.policy(), AutoSplit::of(&options), voters_at_first);
+    let leader_loop = LeaderLoop::new(core.clone(), &options, voters_at_first);
     let leader_loop = tokio::spawn(leader_loop.run(tasks.clone()));
     if let Some((seats, _)) = seats {
         tokio::spawn(tasks.clone().run_until_cancelled_owned(seats.fill(membership.clone(), rebuild_after)));

@@ -88,6 +88,10 @@ impl Figures {
             key_misses: combine(self.key_misses, other.key_misses),
             block_hits: combine(self.block_hits, other.block_hits),
             block_misses: combine(self.block_misses, other.block_misses),
+            across_groups: combine(self.across_groups, other.across_groups),
+            piped_across_groups: combine(self.piped_across_groups, other.piped_across_groups),
+            line_runs: combine(self.line_runs, other.line_runs),
+            line_us: combine(self.line_us, other.line_us),
             cpu_ms: combine(self.cpu_ms, other.cpu_ms),
             ..*self
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use proto::v1::{Aside, BatchTimes, Changed, DeniedCall, RunningScript};
 
 use tokio::time::Instant;
-use topology::{Format, GroupId, Namespaces, Slot, SlotSet};
+use topology::{AcrossGroups, Format, GroupId, Namespaces, Slot, SlotSet};
 
 use crate::routing::Announced;
 pub use crate::routing::RouteError;
@@ -118,6 +118,16 @@ pub trait Submit {
         Format::default()
     }
 
+    /// Returns the promise across groups, or `None` if there is only one or a command cannot take keys of several.
+    fn across_groups(&self) -> Option<AcrossGroups> {
+        None
+    }
+
+    /// Returns the slot whose group should execute a command with keys in these slots.
+    fn home_slot(&self, slots: &[Slot]) -> Option<Slot> {
+        slots.first().copied()
+    }
+
     /// Returns the rules that say which keys are namespaces, or `None` if there are no rules.
     fn namespaces(&self) -> Option<Arc<Namespaces>> {
         None
@@ -201,6 +211,17 @@ pub enum Delay {
     Answered { times: BatchTimes, led_for_us: u64 },
 }
 
+/// The numbers of commands that a worker has sent since they were last taken.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct RunCounts {
+    /// The commands that went to a line because their own keys are in several groups, or were not at hand.
+    pub across_groups: u64,
+    /// The other commands that were in a pipeline over several groups. A divided command counts as such a pipeline.
+    pub piped_across_groups: u64,
+    /// The attempts that a group has put off.
+    pub put_off: u64,
+}
+
 /// Receives the information that storage nodes send along with replies, mostly about scripts.
 pub trait ScriptEvents {
     /// Handles the side effects of scripts: the messages they published and the commands they called.
@@ -222,6 +243,9 @@ pub trait ScriptEvents {
 
     /// Reports why a command of `client` was slow, just before its reply is delivered.
     fn delayed(&self, _client: ClientId, _delay: Delay) {}
+
+    /// Reports the commands that have not gone to the ordinary batch of one group.
+    fn runs_sent(&self, _counts: RunCounts) {}
 
     /// Returns true if the client has disconnected or is being closed.
     fn is_closed(&self, _client: ClientId) -> bool {

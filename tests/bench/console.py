@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 
-from groups import Cluster, cluster
+from clusters import Cluster, cluster
 from servers import argument_parser, encode, print_header, print_row
 
 VIEWS = ("/", "/cluster", "/charts", "/keys", "/slow", "/backups")

@@ -1,104 +1,30 @@
 #!/usr/bin/env python3
 """Measures what several groups gain and cost, and how a move between them affects clients.
 
-    tests/bench/groups.py --bin DIR --redis FILE [--only servers,workers,moves,idle] [--rounds 3] [--keys 2000000]
+    tests/bench/groups.py --bin DIR --redis FILE [--only servers,workers,…] [--rounds 3] [--keys 2000000]
 
 servers  six servers that a control group each holds to the same share of a core, with one group and with six; needs root
 workers  one server with four groups, on one thread and on two
+across   commands with keys in three groups, beside the same commands with a hash tag
+jobs     Celery, rq and BullMQ without hash tags on three groups, beside one group
 moves    a split of three servers, beside a restore and beside a lone client
 idle     the cost of each idle replica
 """
 
 import argparse
-import contextlib
-import json
 import os
-import random
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
-from itertools import product, starmap
+from itertools import starmap
 from pathlib import Path
-from typing import Any
 
+from across import measure_across, measure_jobs
+from clusters import GET, SECONDS, SET, Cluster, cluster, lone_sets, medians, p99
 from servers import Bench, Server, argument_parser, open_bench, print_header, print_row
 
-SECONDS = 3
 PERIOD_US = 20_000
-# A key in the upper half of the slots, which a split moves.
-MOVING_KEY = "a"
-
-
-@dataclass(frozen=True)
-class Cluster:
-    bench: Bench
-    servers: list[Server]
-    benchmark: Path
-
-    def meta(self) -> str:
-        return f"{self.servers[0].address[0]}:7300"
-
-    def ask(self, words: str) -> dict[str, Any]:
-        """Runs a command of `miraft`, and returns its JSON."""
-        command = [self.bench.miraft, *words.split(), "--json", "--meta", self.meta()]
-        answer: dict[str, Any] = json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))
-        return answer
-
-    def load(self, server: Server, words: str) -> list[str]:
-        """Returns the command line of a redis-benchmark."""
-        return [str(self.benchmark), "-h", server.address[0], "-d", "100", "--csv", *words.split()]
-
-    def commands(self) -> int:
-        clients = [self.bench.connect(server) for server in self.servers]
-        return sum(int(client.info("stats", "total_commands_processed")) for client in clients)
-
-    @contextlib.contextmanager
-    def loaded(self, test: str, depth: int) -> Iterator[None]:
-        """Gives each server 50 clients with pipelines of `depth`, and lets them warm up."""
-        words = f"-t {test} -r 100000 -P {depth} -c 50 -n 2000000000"
-        with contextlib.ExitStack() as stack:
-            for server in self.servers:
-                process = stack.enter_context(subprocess.Popen(self.load(server, words), stdout=subprocess.DEVNULL))
-                stack.callback(process.kill)
-            time.sleep(SECONDS)
-            yield
-
-    def rate(self, test: str, depth: int) -> float:
-        with self.loaded(test, depth):
-            before, begun = self.commands(), time.monotonic()
-            time.sleep(SECONDS)
-            return (self.commands() - before) / (time.monotonic() - begun)
-
-    def thread_times(self) -> dict[Path, int]:
-        """Returns the nanoseconds for which each thread has run."""
-        times = {}
-        for server in self.servers:
-            for path in Path(f"/proc/{server.process.pid}/task").glob("*/schedstat"):
-                with contextlib.suppress(OSError):
-                    times[path] = int(path.read_text().split()[0])
-        return times
-
-
-@contextlib.contextmanager
-def cluster(args: argparse.Namespace, count: int, **options: object) -> Iterator[Cluster]:
-    """Runs `count` servers with `options` as variables."""
-    network = f"127.{random.randint(1, 250)}.{random.randint(0, 249)}"
-    hosts = [f"{network}.{number + 1}" for number in range(count)]
-    ports = {"META_LISTEN": 7300, "STORAGE_LISTEN": 7400, "PROXY_LISTEN": 6379, "PROXY_PLAIN_LISTEN": 6380}
-    ports["SERVER_HTTP_LISTEN"] = 8080
-    with open_bench(args) as bench:
-        servers = []
-        for host in hosts:
-            variables = {f"MIRAFT_{name}": f"{host}:{port}" for name, port in ports.items()}
-            variables |= {f"MIRAFT_{name.upper()}": str(value) for name, value in options.items()}
-            command = [bench.miraft, "server", "--join", ",".join(hosts[:3]), "--advertise", host]
-            servers.append(bench.start((host, 6379), command, variables))
-        for server in servers:
-            server.wait_for("DBSIZE", "0")
-        yield Cluster(bench, servers, args.redis.absolute().with_name("redis-benchmark"))
 
 
 def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
@@ -117,29 +43,35 @@ def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
     (group / "cgroup.procs").write_text(str(server.process.pid))
 
 
-def medians(rounds: int, measure: Callable[[], Sequence[float]]) -> list[float]:
-    return [statistics.median(column) for column in zip(*(measure() for _ in range(rounds)), strict=True)]
-
-
 def measure_servers(args: argparse.Namespace) -> None:
     cores = (os.cpu_count() or 1) / 8
-    print_header(f"six servers of {cores:g} cores each", "one group", "six groups", "ratio")
-    loads = list(product(("set", "get"), (16, 64)))
+    print_header(f"six servers of {cores:g} cores each", "one group", "six groups: fast", "ratio", "strict", "ratio")
+    loads = {
+        "SET/s, no pipelines": (SET, 1),
+        "SET/s, pipelines of 16 with one hash tag": (SET.replace("key:", "@"), 16),
+        "SET/s, pipelines of 16": (SET, 16),
+        "SET/s, pipelines of 64": (SET, 64),
+        "GET/s, pipelines of 16": (GET, 16),
+        "GET/s, pipelines of 64": (GET, 64),
+    }
     with cluster(args, 6) as six:
         for server in six.servers:
             limit_cpu(six.bench, server, cores)
-        one = medians(args.rounds, lambda: list(starmap(six.rate, loads)))
+        columns = [medians(args.rounds, lambda: list(starmap(six.rate, loads.values())))]
         six.ask("cluster grow --yes")
-        grown = medians(args.rounds, lambda: list(starmap(six.rate, loads)))
-    for (test, depth), before, after in zip(loads, one, grown, strict=True):
-        print_row(f"{test.upper()}/s, pipelines of {depth}", f"{before:,.0f}", f"{after:,.0f}", f"{after / before:.2f}")
+        for promise in ("fast", "strict"):
+            six.bench.connect(six.servers[0]).run("CONFIG", "SET", "across-groups", promise)
+            columns.append(medians(args.rounds, lambda: list(starmap(six.rate, loads.values()))))
+    for name, one, *grown in zip(loads, *columns, strict=True):
+        print_row(name, f"{one:,.0f}", *(cell for rate in grown for cell in (f"{rate:,.0f}", f"{rate / one:.2f}")))
 
 
 def cpu_per_set(args: argparse.Namespace, workers: int) -> tuple[float, float]:
     """Returns the microseconds per SET of the busiest thread, and of all."""
     # On few cores, the clients would keep the thread below the default load at which groups leave it.
     options = {"meta_groups": 4, "storage_workers": workers, "storage_worker_busy_percent": 10}
-    with cluster(args, 1, **options) as one, one.loaded("set", 16):
+    with cluster(args, 1, **options) as one, one.loaded(SET, 16):
+        one.bench.connect(one.servers[0]).run("CONFIG", "SET", "across-groups", "fast")
         time.sleep(SECONDS)
         commands, before = one.commands(), one.thread_times()
         time.sleep(SECONDS)
@@ -153,21 +85,6 @@ def measure_workers(args: argparse.Namespace) -> None:
     figures = medians(args.rounds, lambda: [*cpu_per_set(args, 1), *cpu_per_set(args, 2)])
     for name, one, two in zip(("busiest thread", "all threads"), figures[:2], figures[2:], strict=True):
         print_row(name, f"{one:.2f}", f"{two:.2f}", f"{two / one:.2f}")
-
-
-def lone_sets(three: Cluster, goes_on: Callable[[], bool]) -> list[float]:
-    """Returns the milliseconds that each SET of a lone client takes, with a pause after each."""
-    client, times = three.bench.connect(three.servers[0]), []
-    while goes_on():
-        begun = time.perf_counter()
-        client.run("SET", MOVING_KEY, "x" * 100)
-        times.append((time.perf_counter() - begun) * 1000)
-        time.sleep(0.001)
-    return times
-
-
-def p99(times: list[float]) -> float:
-    return statistics.quantiles(times, n=100)[-1]
 
 
 def fill(three: Cluster, keys: int) -> None:
@@ -228,7 +145,8 @@ def measure_idle(args: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {"servers": measure_servers, "workers": measure_workers, "moves": measure_moves, "idle": measure_idle}
+    parts = {"servers": measure_servers, "workers": measure_workers, "across": measure_across, "jobs": measure_jobs}
+    parts |= {"moves": measure_moves, "idle": measure_idle}
     parser = argument_parser(__doc__)
     parser.add_argument("--only", default=",".join(parts), help="the measurements to make")
     parser.add_argument("--rounds", type=int, default=3)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs Redis's own Tcl test suite against Miraft, and counts the tests that a real Redis passes too.
 
-    tests/suites/redis_suite.py --bin DIR --redis FILE SOURCE_DIR [UNIT ...] [--one-node]
+    tests/suites/redis_suite.py --bin DIR --redis FILE SOURCE_DIR [UNIT ...] [--one-node] [--groups N]
 
 SOURCE_DIR is the source tree of the version that --redis names. Only its tests/ is read, and nothing is built.
 Each unit runs against a fresh Redis, and then against the plain listener of a fresh `miraft dev --servers`.
@@ -205,6 +205,7 @@ def main() -> None:
     parser.add_argument("source", type=Path, metavar="SOURCE_DIR")
     parser.add_argument("units", nargs="*", default=[], metavar="UNIT", help="such as incr or pubsub; default: all")
     parser.add_argument("--one-node", action="store_true", help="test one node that does not wait for its disk")
+    parser.add_argument("--groups", type=int, default=1, help="number of groups")
     parser.add_argument("--timeout-s", type=float, default=45, help="time after which a test counts as hung")
     parser.add_argument("--max-failures", type=int, help="exit with status 1 if more tests fail")
     args = parser.parse_intermixed_args()
@@ -213,7 +214,8 @@ def main() -> None:
     for program in ("tclsh", miraft, redis):
         if not shutil.which(program):
             sys.exit(f"the program {program} is needed, but was not found")
-    start_ours = partial(start_miraft, miraft, ONE_NODE if args.one_node else THREE_SERVERS)
+    layout = ONE_NODE if args.one_node else THREE_SERVERS
+    start_ours = partial(start_miraft, miraft, [*layout, "--groups", str(args.groups)])
     # Valkey's suite looks for its server even if it tests an external one.
     os.environ["VALKEY_BIN_DIR"] = str(redis.parent)
     # Without a handler, SIGTERM would leave the servers running.

@@ -80,11 +80,18 @@ fn bugs_of_moves_are_caught() {
     }
 }
 
+#[test]
+fn bugs_of_loans_are_caught() {
+    for fault in ["lent-key-is-used", "follower-not-put-off", "return-only-in-memory"] {
+        is_caught(fault);
+    }
+}
+
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };
     let violation = report.violation.as_deref().unwrap_or_default();
-    ["is not linearizable", "increments were acknowledged", "differs from its model", "a wrong copy"]
+    ["is not linearizable", "increments were acknowledged", "differs from its", "a wrong copy"]
         .iter()
         .any(|words| violation.contains(words))
 }

@@ -119,6 +119,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let mut report = Report::of(&found, &running.serving);
     report.new_meta = new_meta.as_ref().map(|new| new.dir.clone());
     report.lost = new_meta::losses(&found, &chosen, new_meta.as_ref());
+    let groups = || report.parts.iter().filter(|part| part.group.is_some());
+    if groups().count() > 1 && groups().any(|part| !part.complete && !part.serves) {
+        report.lost.push(
+            "The latest commands with keys in several groups may have taken effect only in part.".to_owned(),
+        );
+    }
     let lacks_meta = new_meta.is_none() && !found.parts.contains_key(&Part::Meta);
     let lacks_meta = lacks_meta && !running.serving.contains(&Part::Meta);
     if args.write {

@@ -16,11 +16,12 @@ pub struct Plan {
     pub moves: Vec<MoveRow>,
     /// The storage nodes of each new group. The first is to lead it.
     pub new_groups: Vec<Vec<String>>,
-    /// The number of slots that stay where they are because their keys were used together.
+    /// Always 0, like `parted_slots`. Scripts that read the JSON expect both.
     pub kept_slots: u32,
-    /// The number of such slots that `--force` parts from others.
     pub parted_slots: u32,
     pub is_first_split: bool,
+    /// The cluster's setting `across-groups`; `None` if its groups cannot lend each other keys yet.
+    pub across_groups: Option<String>,
 }
 
 /// One planned, listed or ended move.
@@ -128,10 +129,11 @@ impl Admin {
                 }
             }
         };
-        let MovePlan { moves, new_groups, kept_slots, parted_slots, is_first_split } =
+        let MovePlan { moves, new_groups, kept_slots, parted_slots, is_first_split, across_groups } =
             self.ask("move slots", call).await?;
         let new_groups = new_groups.into_iter().map(|group| group.stores).collect();
-        Ok(Plan { moves: rows(moves), new_groups, kept_slots, parted_slots, is_first_split })
+        let across_groups = Some(across_groups).filter(|name| !name.is_empty());
+        Ok(Plan { moves: rows(moves), new_groups, kept_slots, parted_slots, is_first_split, across_groups })
     }
 
     /// Returns the recently ended moves, and then the listed ones.

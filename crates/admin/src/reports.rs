@@ -334,6 +334,8 @@ pub struct ReplicaReport {
     pub moved_slots: Option<SlotSet>,
     /// The recent load of the thread on which a leader runs, in percent of a core.
     pub thread_percent: u32,
+    /// The loan of a leader that has lasted longest, if that is seconds.
+    pub stuck_loan: Option<v1::StuckLoan>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -485,6 +487,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             blank: report.blank,
             loading: report.loading,
             thread_percent: report.thread_percent,
+            stuck_loan: report.slots.as_ref().and_then(|slots| slots.stuck_loan),
             moved_slots: report
                 .slots
                 .filter(|it| it.move_started > 0)

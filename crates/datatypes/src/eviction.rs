@@ -29,8 +29,7 @@ pub struct Candidate {
 impl Candidate {
     /// Returns true if the key is still served, and with `only_expiring` still has an expiry.
     pub fn is_there(&self, kv: &mut dyn Kv, only_expiring: bool) -> Result<bool, StoreError> {
-        let is_hidden =
-            kv.hidden_slots().is_some_and(|hidden| hidden.contains(key::slot_of_head(&self.head)));
+        let is_hidden = kv.is_withheld(&self.head);
         let found = kv.get(&self.head)?.as_deref().map(record::peek).transpose()?;
         Ok(!is_hidden && found.is_some_and(|(_, expiry_ms)| expiry_ms.is_some() || !only_expiring))
     }
@@ -93,7 +92,7 @@ impl Sweep {
         let (mut sample, mut passed) = (Vec::with_capacity(listed.len()), 0);
         for Candidate { head, expiry_ms: listed_ms } in listed {
             let Some((at, when_ms)) = key::parse_head(&head).zip(listed_ms) else { continue };
-            let is_hidden = kv.hidden_slots().is_some_and(|hidden| hidden.contains(at.slot));
+            let is_hidden = kv.is_withheld(&head);
             match kv
                 .get(&head)?
                 .map(Record::decode)
@@ -151,7 +150,7 @@ impl Sweep {
 }
 
 /// Deletes a sampled key and emits its `evicted` event. Returns false, and changes nothing, if the key is gone or
-/// hidden, or its expiry has changed since it was sampled.
+/// withheld, or its expiry has changed since it was sampled.
 pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) -> Result<bool, StoreError> {
     let record = kv.get(head)?.map(Record::decode).transpose()?;
     let (Some(record), Some(at)) =
@@ -159,7 +158,7 @@ pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) 
     else {
         return Ok(false);
     };
-    if kv.hidden_slots().is_some_and(|hidden| hidden.contains(at.slot)) {
+    if kv.is_withheld(head) {
         return Ok(false);
     }
     if let Some(when_ms) = record.next_expiry() {

@@ -15,7 +15,7 @@ use crate::view::WriteView;
 /// The number of bytes of long names and values whose reading costs as much as deleting one more key.
 const BYTES_PER_KEY: usize = 4 << 10;
 
-/// The time by which the index entry of a key in a hidden slot is put off, in milliseconds.
+/// The time by which the index entry of a hidden or lent key is put off, in milliseconds.
 const HIDDEN_DELAY_MS: u64 = 1000;
 
 /// The result of one round of active expiry.
@@ -97,7 +97,7 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
     else {
         return Ok(work);
     };
-    if kv.hidden_slots().is_some_and(|hidden| hidden.contains(key::slot_of_head(&entry.head))) {
+    if kv.is_withheld(&entry.head) {
         kv.put(key::expiry(now_ms + HIDDEN_DELAY_MS, &entry.head), Bytes::new());
         return Ok(work);
     }

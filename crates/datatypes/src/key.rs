@@ -50,14 +50,18 @@ pub enum System {
     Displaced = 9,
     /// `FF 0A`: the group's part in its latest move of slots.
     Move = 10,
-    /// `FF 0B`: the slots whose keys were used together.
-    Together = 11,
+    /// `FF 0B`: a record of formats before 11, which nothing reads.
+    Obsolete = 11,
     /// `FF 0C`: the last check in which the replicas were compared.
     Check = 12,
     /// `FF 0D`: the [numbers](crate::DatabaseMap) under which the databases are stored.
     Databases = 13,
     /// `FF 0E`: the store key at which the [conversion](crate::conversion) of older values continues.
     Conversion = 14,
+    /// `FF 0F name`: a key that the group has lent to another.
+    Loan = 15,
+    /// `FF 10 number:u64be`: the changes to borrowed keys that their lender has not confirmed.
+    Return = 16,
 }
 
 impl System {

@@ -276,12 +276,16 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Moves the value and expiry of the live key `source` to the key `target`, overwriting any value there. The
-    /// parts of a large value stay where they are, unless the store's format requires a copy.
+    /// parts of a large value stay where they are, unless the store's format or a borrowed key requires a copy.
     pub fn rename(&mut self, source: Entry, target: Entry) -> Result<(), StoreError> {
         let Some(mut record) = source.live().cloned() else { return Ok(()) };
         let place = record.place_of_parts(&source.head);
+        let was_displaced = record.place.is_some();
         record.place = (record.large && place != key::place(&target.head)).then_some(place);
-        if record.place.is_some() && !self.kv.format().allows(Feature::DisplacedParts) {
+        let is_borrowed = || self.kv.is_borrowed(&source.head) || self.kv.is_borrowed(&target.head);
+        if record.place.is_some() && !self.kv.format().allows(Feature::DisplacedParts)
+            || (was_displaced || record.place.is_some()) && is_borrowed()
+        {
             self.copy(&source, target)?;
             self.remove(source);
             return Ok(());

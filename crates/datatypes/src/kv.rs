@@ -24,7 +24,7 @@ pub enum StoreError {
     /// The command exceeded its memory or write limit, so the store refuses further reads.
     #[error("the command takes or writes too much")]
     LimitExceeded,
-    /// The data is not in memory, and the caller must not wait for the disk.
+    /// The data is on the disk or in another group, and the caller must not wait for it.
     #[error("the data is not in memory")]
     NotCached,
     /// The storage engine failed, for example with an I/O error.
@@ -69,6 +69,24 @@ pub trait Kv {
     fn hidden_slots(&self) -> Option<&SlotSet> {
         None
     }
+
+    /// Returns true if the key with this head record must neither expire nor be evicted now: it is hidden or lent.
+    fn is_withheld(&self, head: &[u8]) -> bool {
+        self.hidden_slots().is_some_and(|hidden| hidden.contains(crate::key::slot_of_head(head)))
+    }
+
+    /// Returns true if the key with this head record is borrowed from another group.
+    fn is_borrowed(&self, _head: &[u8]) -> bool {
+        false
+    }
+}
+
+/// A change of whole databases, by the numbers that clients select.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WideChange {
+    FlushAll,
+    Flush(u8),
+    Swap(u8, u8),
 }
 
 /// Read and write access to an ordered key-value store. Later reads see the writes.
@@ -102,6 +120,12 @@ pub trait KvMut: Kv {
     /// Exchanges the stored numbers of two of the clients' databases. Returns false if the store cannot do that now.
     fn swap_numbers(&mut self, _a: u8, _b: u8) -> bool {
         false
+    }
+
+    /// Makes a change to the keys of all other groups, if the command covers them. The rest of the command sees only the
+    /// store's own keys, and makes the change to those.
+    fn change_borrowed(&mut self, _change: WideChange) -> Result<(), StoreError> {
+        Ok(())
     }
 
     /// Returns the newest format in which values may be written.

@@ -71,7 +71,7 @@ pub use event::Event;
 pub use expiry::{active_expire, next_expiry};
 pub use key::System;
 pub use keyspace::{Entry, Keyspace, Reader};
-pub use kv::{Kv, KvMut, Savepoints, StoreError};
+pub use kv::{Kv, KvMut, Savepoints, StoreError, WideChange};
 pub use limits::EncodingLimits;
 pub use list::{List, ListEdit, ListLimit};
 pub use random::Random;

@@ -11,6 +11,7 @@ use crate::key;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
 use crate::slots::used_slots;
+use crate::view::WriteView;
 use topology::{Slot, SlotSet};
 
 /// The maximum number of key-value pairs that SWAPDB moves out of one database; the next constant limits
@@ -114,6 +115,18 @@ fn next_expiry(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> 
         Some(_) => Ok(Record::decode(value.clone())?.next_expiry()),
         None => Ok(None),
     }
+}
+
+/// Swaps two of the clients' databases in the slots of the view's scope: by their numbers, or else by rewriting them.
+/// Returns false if they are too large for that. The caller then discards the writes.
+pub fn swap(kv: &mut dyn WriteView, a: u8, b: u8) -> Result<bool, StoreError> {
+    let slots = kv.scope();
+    if a == b || slots == SlotSet::all() && kv.swap_numbers(a, b) {
+        return Ok(true);
+    }
+    let [a, b] = [a, b].map(|db| kv.databases().stored(db));
+    Ok(swap_databases(kv, &slots, a, b)?
+        && swap_databases(kv, &slots, database::shards_of(a), database::shards_of(b))?)
 }
 
 /// Swaps the keys of two databases in `slots`. Returns false and changes nothing if either database is too large.

@@ -37,6 +37,8 @@ pub(crate) struct Collected {
     pub open: Vec<String>,
     /// The report of the backup coordinator; `None` without an archive, or if it does not reply.
     pub coordinator: Option<Coordinator>,
+    /// The figures of the last minutes, if the cluster has several groups.
+    pub samples: Option<Vec<admin::activity::Sample>>,
     /// The build and the certificates of this command.
     pub own: ProcessInfo,
     /// The time on this machine, in Unix milliseconds.
@@ -80,7 +82,11 @@ impl Collected {
         let addresses = announced(snapshot.as_ref(), access);
         let nodes = node_addresses(&metas, snapshot.as_ref());
         let with_archive = snapshot.as_ref().filter(|snapshot| !snapshot.state.backups.archive.is_empty());
-        let (coordinator, open, probes, stores) = tokio::join!(
+        let (samples, coordinator, open, probes, stores) = tokio::join!(
+            async {
+                snapshot.as_ref()?.state.across_groups()?;
+                admin.recent_samples().await
+            },
             async {
                 match archive_check {
                     ArchiveCheck::Now => admin.check_archive(with_archive?).await,
@@ -114,6 +120,7 @@ impl Collected {
             stores,
             open,
             coordinator,
+            samples,
             now_ms: admin.env.clock.now_ms(),
         }
     }

@@ -10,6 +10,7 @@ use daemon::{env::Env, tls::Connector};
 use datatypes::{
     Field,
     rdb::{self, Value, file::Key},
+    slot_of,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -32,8 +33,9 @@ pub struct Destination {
     /// True if existing keys and libraries are overwritten.
     pub(crate) replace: bool,
     db: u64,
-    /// The key of each command in the batch that has not been sent yet.
+    /// The keys that have not been sent yet, and their bytes.
     batch_keys: Vec<Key>,
+    batch_bytes: usize,
     restored: u64,
     /// The keys that existed and were left alone; `None` if such a key is an error.
     pub(crate) kept: Option<Names>,
@@ -74,6 +76,7 @@ impl Destination {
             replace,
             db: 0,
             batch_keys: Vec::new(),
+            batch_bytes: 0,
             restored: 0,
             kept: None,
         })
@@ -114,12 +117,9 @@ impl Destination {
     /// Adds a key to the batch, and sends the batch if it is full.
     pub(crate) fn restore(&mut self, key: Key) -> anyhow::Result<()> {
         self.select(key.db)?;
-        let expiry = key.expiry_ms.unwrap_or(0).to_string();
-        let mut words: Vec<&[u8]> = vec![b"RESTORE", &key.name, expiry.as_bytes(), &key.payload, b"ABSTTL"];
-        words.extend(self.replace.then_some(&b"REPLACE"[..]));
-        self.connection.queue(&words);
+        self.batch_bytes += key.name.len() + key.payload.len();
         self.batch_keys.push(key);
-        if self.batch_keys.len() >= BATCH_KEYS_MAX || self.connection.queued_bytes() >= BATCH_BYTES_MAX {
+        if self.batch_keys.len() >= BATCH_KEYS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
             self.flush()?;
         }
         Ok(())
@@ -127,6 +127,16 @@ impl Destination {
 
     /// Sends the batch and waits for its replies. Fails at the first key that the proxy refuses.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
+        // A pipeline that stays in one group for long borrows no keys.
+        self.batch_keys.sort_by_cached_key(|key| slot_of(&key.name));
+        for key in &self.batch_keys {
+            let expiry = key.expiry_ms.unwrap_or(0).to_string();
+            let mut words: Vec<&[u8]> =
+                vec![b"RESTORE", &key.name, expiry.as_bytes(), &key.payload, b"ABSTTL"];
+            words.extend(self.replace.then_some(&b"REPLACE"[..]));
+            self.connection.queue(&words);
+        }
+        self.batch_bytes = 0;
         self.send()?;
         let context = |key: &Key| format!("cannot restore \"{}\"", printable(&key.name));
         let mut namespaces = Vec::new();

@@ -38,6 +38,12 @@ pub enum Bug {
     HiddenExpiry,
     /// Executes commands such as FLUSHALL although the group does not serve all slots that they name.
     MissedSlots,
+    /// Lets commands use a key that the group has lent.
+    LentKeyIsUsed,
+    /// Executes the rest of a run after one of its commands was put off.
+    FollowerNotPutOff,
+    /// Makes a new leader forget the stored returns.
+    ReturnOnlyInMemory,
 }
 
 /// The bug that a node runs with. By default there is none.

@@ -52,6 +52,8 @@ pub struct TableHost<'a> {
     progress: Option<&'a dyn Fn() -> Progress>,
     /// The offset that TIME adds to the moment at which the script started.
     time_offset: Duration,
+    /// The moment that TIME takes for the script's start, instead of the real one.
+    kept_start: Option<Duration>,
     call_stats: CallStats,
     has_effects: bool,
     has_written: bool,
@@ -170,6 +172,7 @@ impl<'a> TableHost<'a> {
             show: None,
             progress: None,
             time_offset: Duration::ZERO,
+            kept_start: None,
             call_stats: CallStats::default(),
             has_effects,
             has_written,
@@ -222,6 +225,12 @@ impl<'a> TableHost<'a> {
     /// the start time.
     pub fn time_offset(mut self, time_offset: Duration) -> Self {
         self.time_offset = time_offset;
+        self
+    }
+
+    /// Makes TIME count from `start`, so that a script that is tried again derives the same keys from it.
+    pub fn keeping_start(mut self, start: Option<Duration>) -> Self {
+        self.kept_start = start;
         self
     }
 
@@ -397,7 +406,7 @@ impl<'a> TableHost<'a> {
             Id::Ping if args.len() > 1 => CommandError::WrongArity("ping").into(),
             Id::Ping | Id::Echo => text(0),
             Id::Time => {
-                let now = Duration::from_millis(self.cx.now_ms) + self.time_offset;
+                let now = self.kept_start.unwrap_or(Duration::from_millis(self.cx.now_ms)) + self.time_offset;
                 let parts = [now.as_secs(), now.subsec_micros().into()];
                 Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
             }

@@ -39,7 +39,7 @@ pub use libraries::{
 pub use namespace::Namespaces;
 pub use notifications::{Classes, UnknownClass};
 pub use proxies::{Configuration, ProxyDetails, UserChecksums, host_of};
-pub use settings::{DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, Setting, Settings};
+pub use settings::{AcrossGroups, DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, Setting, Settings};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
 pub use state::{ClusterState, Group, Proxy, Replica, Start, StorageNode, StorePhase};
 pub use stores::DISK_RESERVE_BYTES;

@@ -1,8 +1,9 @@
-//! The settings that hold for the whole cluster: the bound on stored data, eviction, and the number of databases.
+//! The settings that hold for the whole cluster: the bound on stored data, eviction, the number of databases, and the
+//! order across groups.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Classes, ClusterState, Refused};
+use crate::{Classes, ClusterState, Feature, Refused};
 
 /// The number of databases of a new cluster.
 pub const DATABASES_DEFAULT: u8 = 16;
@@ -84,7 +85,31 @@ impl EvictionPolicy {
     }
 }
 
-/// The cluster-wide settings, under Redis's names.
+/// The promise for pipelines and divisible commands whose keys are in several groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AcrossGroups {
+    /// Pipelines keep their order, and every command that writes or names its keys is atomic.
+    #[default]
+    Strict,
+    /// Pipelines keep their order within each group, and commands such as MSET are atomic within each group.
+    Fast,
+}
+
+impl AcrossGroups {
+    pub const NAMES: [&str; 2] = ["strict", "fast"];
+    pub const ALL: [Self; 2] = [Self::Strict, Self::Fast];
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    pub fn is_strict(&self) -> bool {
+        *self == Self::Strict
+    }
+}
+
+/// The cluster-wide settings, under Redis's names where it has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -98,6 +123,8 @@ pub struct Settings {
     pub lfu_decay_time: u32,
     /// The number of databases. It never shrinks, so that no key is out of reach.
     pub databases: u8,
+    #[serde(skip_serializing_if = "AcrossGroups::is_strict")]
+    pub across_groups: AcrossGroups,
 }
 
 impl Default for Settings {
@@ -109,6 +136,7 @@ impl Default for Settings {
             lfu_log_factor: 10,
             lfu_decay_time: 1,
             databases: DATABASES_DEFAULT,
+            across_groups: AcrossGroups::Strict,
         }
     }
 }
@@ -127,6 +155,7 @@ impl Settings {
             Setting::LfuLogFactor(self.lfu_log_factor),
             Setting::LfuDecayTime(self.lfu_decay_time),
             Setting::Databases(self.databases),
+            Setting::AcrossGroups(self.across_groups),
         ]
     }
 }
@@ -142,6 +171,7 @@ pub enum Setting {
     LfuDecayTime(u32),
     Databases(u8),
     NotifyKeyspaceEvents(Classes),
+    AcrossGroups(AcrossGroups),
 }
 
 impl Setting {
@@ -160,11 +190,18 @@ impl Setting {
             Self::LfuDecayTime(minutes) => ("lfu-decay-time", minutes.to_string()),
             Self::Databases(count) => ("databases", count.to_string()),
             Self::NotifyKeyspaceEvents(classes) => ("notify-keyspace-events", classes.to_string()),
+            Self::AcrossGroups(promise) => ("across-groups", promise.name().to_owned()),
         }
     }
 }
 
 impl ClusterState {
+    /// Returns the promise for commands over several groups, or `None` if there is only one or they cannot lend keys yet.
+    pub fn across_groups(&self) -> Option<AcrossGroups> {
+        let has_several = self.groups.len() > 1 || !self.moves.listed.is_empty();
+        (has_several && self.allows(Feature::Loans)).then_some(self.settings.across_groups)
+    }
+
     /// Returns true if the cluster has this value of the setting.
     pub fn has_setting(&self, setting: Setting) -> bool {
         setting == Setting::NotifyKeyspaceEvents(self.notifications)
@@ -184,6 +221,7 @@ impl ClusterState {
             }
             Setting::Databases(_) => return Err(Refused::DatabaseCount { min: settings.databases }),
             Setting::NotifyKeyspaceEvents(classes) => self.notifications = classes,
+            Setting::AcrossGroups(promise) => settings.across_groups = promise,
         }
         Ok(())
     }

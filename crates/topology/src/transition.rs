@@ -446,7 +446,12 @@ impl ClusterState {
         if self.is_first_format() && format > 0 {
             self.leave_first_format();
         }
+        let had_loans = self.allows(crate::Feature::Loans);
         self.format = self.format.max(format);
+        // The applications of such a cluster expect no order across groups, and so need not pay for it.
+        if !had_loans && self.across_groups().is_some() {
+            self.settings.across_groups = crate::AcrossGroups::Fast;
+        }
         Ok(())
     }
 

@@ -1,9 +1,10 @@
 //! Tests the plans of moves, and the moves in the cluster state.
 
 use topology::{
-    ClusterState, Command, FORMAT, GroupId, SlotSet, StoreId,
+    ClusterState, Command, FORMAT, GroupId, Slot, SlotSet, StoreId,
     moves::{
         MovePhase, MoveRefused,
+        gather::{HotSlot, gather},
         plan::{Facts, GroupFacts, Wish, automatic, plan},
     },
 };
@@ -127,8 +128,6 @@ fn large_and_long_busy_groups_are_split_automatically_but_never_the_only_one() {
         .entry(hot)
         .and_modify(|it| (it.load_percent, it.thread_percent, it.is_long_busy) = (40, 90, true));
     assert_eq!(source(&state, &busy, 10 * GIB), Some(hot));
-    busy.groups.entry(hot).and_modify(|it| it.together = SlotSet::all());
-    assert_eq!(source(&state, &busy, 10 * GIB), None, "its keys are used together");
 }
 
 #[test]
@@ -146,4 +145,34 @@ fn a_plan_counts_the_bytes_of_the_slots_that_it_moves() {
     facts.groups.values_mut().for_each(|group| group.runs.reverse());
     assert!(plan(&state, &facts, &Wish::Split(id), false).is_ok());
     assert_eq!(automatic(&state, &facts, GIB), None, "no split makes these groups smaller");
+}
+
+#[test]
+fn hot_slots_go_to_the_home_that_borrows_most_unless_it_is_busy_or_they_have_just_come() {
+    let state = cluster(3, 3);
+    let ([one, two, three], mut facts) = (ids(&state)[..].try_into().unwrap(), facts(&state));
+    let first = |id: GroupId| state.groups[&id].slots.iter().next().unwrap();
+    for (lender, home, loans_per_s) in [(one, two, 50), (two, one, 30), (three, one, 30)] {
+        facts.groups.get_mut(&lender).unwrap().hot_slots =
+            vec![HotSlot { slot: first(lender), home, loans_per_s }];
+    }
+    let chosen = |facts: &Facts, gathered: &[(Slot, GroupId)]| {
+        let (home, plan) = gather(&state, facts, &gathered.iter().copied().collect())?;
+        Some((home, Vec::from_iter(plan.request.moves.iter().map(|it| (it.source, it.slots.len())))))
+    };
+    assert_eq!(chosen(&facts, &[]), Some((one, vec![(two, 1), (three, 1)])));
+    assert_eq!(chosen(&facts, &[(first(two), two)]), Some((two, vec![(one, 1)])));
+    facts.groups.get_mut(&one).unwrap().thread_percent = 90;
+    assert_eq!(chosen(&facts, &[]), Some((two, vec![(one, 1)])));
+    let full = Vec::from_iter(state.groups[&two].slots.iter().take(256).map(|slot| (slot, two)));
+    assert_eq!(chosen(&facts, &full), None);
+}
+
+#[test]
+fn a_group_is_divided_during_an_upgrade_only_by_force() {
+    let state = ClusterState { format: 10, ..cluster(3, 2) };
+    let (facts, [one, two]) = (facts(&state), ids(&state)[..].try_into().unwrap());
+    assert_eq!(plan(&state, &facts, &Wish::Split(one), false), Err(MoveRefused::CannotLend));
+    assert!(plan(&state, &facts, &Wish::Split(one), true).is_ok());
+    assert!(plan(&state, &facts, &Wish::Merge(one, two), false).is_ok());
 }

@@ -71,7 +71,7 @@ pub struct Topic {
     lines: &'static [Line],
 }
 
-pub const TOPICS: [Topic; 9] = [
+pub const TOPICS: [Topic; 11] = [
     Topic {
         title: "Commands per second",
         unit: Unit::Count,
@@ -100,6 +100,19 @@ pub const TOPICS: [Topic; 9] = [
         title: "Cache hits",
         unit: Unit::Percent,
         lines: &[("keys found", |it| it.key_hit_percent), ("blocks in memory", |it| it.block_hit_percent)],
+    },
+    Topic {
+        title: "Commands over groups",
+        unit: Unit::Percent,
+        lines: &[
+            ("by their own keys", |it| it.across_groups_percent),
+            ("by their pipeline", |it| it.piped_across_groups_percent),
+        ],
+    },
+    Topic {
+        title: "Wait for borrowed keys",
+        unit: Unit::Micros,
+        lines: &[("mean", |it| it.line_wait_us.number())],
     },
     Topic {
         title: "Processor",

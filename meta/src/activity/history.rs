@@ -47,6 +47,12 @@ pub fn sample_of(nodes: impl IntoIterator<Item = Figures>, sizes: Sizes, time_ms
         sync_p99_us: percentile(&all.syncs, 99.0),
         key_hit_percent: share(all.key_hits, all.key_misses),
         block_hit_percent: share(all.block_hits, all.block_misses),
+        across_groups_percent: share(all.across_groups, all.commands.saturating_sub(all.across_groups)),
+        piped_across_groups_percent: share(
+            all.piped_across_groups,
+            all.commands.saturating_sub(all.piped_across_groups),
+        ),
+        line_wait_us: all.line_us.checked_div(all.line_runs),
         cpu_percent: processes.values().map(|(percent, _)| percent).sum(),
         memory_bytes: processes.values().map(|(_, bytes)| bytes).sum(),
         ..sample

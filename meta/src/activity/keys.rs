@@ -10,10 +10,10 @@ use proto::v1::{Figures, HotKey, KeyName, KeySurvey, Prefix};
 /// The most rows of each list. A viewer who may read only some keys gets those among them.
 const ROWS_MAX: usize = 100;
 
-/// Returns the most used keys, given the recent reports of each proxy.
-pub fn hottest<'a>(proxies: impl Iterator<Item = &'a VecDeque<(Figures, Vec<HotKey>)>>) -> Vec<HotKey> {
+/// Returns the most used keys, given the recent reports of each process.
+pub fn hottest<'a>(processes: impl Iterator<Item = &'a VecDeque<(Figures, Vec<HotKey>)>>) -> Vec<HotKey> {
     let mut rates = HashMap::<&KeyName, f64>::new();
-    for reports in proxies {
+    for reports in processes {
         for hot in reports.iter().flat_map(|(_, keys)| keys) {
             hot.key.iter().for_each(|key| *rates.entry(key).or_default() += hot.rate / reports.len() as f64);
         }

@@ -222,12 +222,18 @@ impl Activity {
             state.groups.iter().filter(|(_, group)| !group.slots.is_empty()).map(|(id, group)| {
                 self.surveys.get(id).filter(|survey| survey.slots as usize == group.slots.len())
             });
+        let hottest = |of_stores: bool| {
+            keys::hottest(
+                self.up().filter(|(_, it)| it.store.is_some() == of_stores).map(|(_, it)| &it.recent),
+            )
+        };
         ClusterActivity {
             now: Some(self.present(now_ms)),
             nodes: self.up().map(of_node).collect(),
             histories: if with_history { self.histories.all() } else { Vec::new() },
             events: self.events.all(),
-            hot_keys: keys::hottest(self.up().map(|(_, reports)| &reports.recent)),
+            hot_keys: hottest(false),
+            borrowed_keys: hottest(true),
             slow: self.slow.all(),
             clients: self.up().flat_map(|(_, reports)| reports.clients.clone()).collect(),
             survey: Some(keys::joined(of_groups)),

@@ -367,6 +367,7 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
         0..=7 if matches!(command, Command::BeginCheck(_)) => Some(Refused::EarlierFormat),
         0..=8 if needs_ninth(command) => Some(Refused::EarlierFormat),
+        0..=10 if needs_eleventh(command) => Some(Refused::EarlierFormat),
         0..=6 if needs_seventh(command) => Some(Refused::EarlierFormat),
         _ => None,
     }
@@ -380,6 +381,11 @@ fn needs_seventh(command: &Command) -> bool {
         Command::Cluster { changes, .. } => changes.contains(&Change::StopReplicating),
         _ => false,
     }
+}
+
+fn needs_eleventh(command: &Command) -> bool {
+    let is_recent = |setting: &Setting| matches!(setting, Setting::AcrossGroups(_));
+    matches!(command, Command::Configure { settings } if settings.iter().any(is_recent))
 }
 
 fn needs_ninth(command: &Command) -> bool {

@@ -151,7 +151,12 @@ pub(super) fn configure(request: ClusterSettings) -> Planned {
         Classes::parse(letters.as_bytes())
             .map_err(|_| anyhow!("notify_keyspace_events: give the letters that CONFIG SET takes"))
     };
+    let promise = |name: String| {
+        let found = topology::AcrossGroups::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(&name));
+        found.context("across_groups: give strict or fast")
+    };
     let settings = [
+        request.across_groups.map(promise).transpose()?.map(Setting::AcrossGroups),
         request.maxmemory.map(Setting::Maxmemory),
         request.maxmemory_policy.map(policy).transpose()?.map(Setting::MaxmemoryPolicy),
         request.maxmemory_samples.map(Setting::MaxmemorySamples),

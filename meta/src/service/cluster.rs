@@ -115,5 +115,6 @@ fn settings(state: &ClusterState) -> ClusterSettings {
         lfu_decay_time: Some(settings.lfu_decay_time),
         databases: Some(settings.databases.into()),
         notify_keyspace_events: Some(state.notifications.to_string()),
+        across_groups: Some(settings.across_groups.name().to_owned()),
     }
 }

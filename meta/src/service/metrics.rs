@@ -62,6 +62,11 @@ fn encode_sample(encoder: &mut DescriptorEncoder<'_>, now: Sample) -> fmt::Resul
         ("clients", "Clients of all proxies", Some(now.clients as f64)),
         ("key_hit_ratio", "Share of the lookups that found their key", ratio(now.key_hit_percent)),
         ("block_hit_ratio", "Share of the blocks that were in RocksDB's cache", ratio(now.block_hit_percent)),
+        (
+            "across_groups_ratio",
+            "Share of the commands that needed keys from several groups",
+            ratio(now.across_groups_percent),
+        ),
         ("cpu_cores", "Cores that the proxies and storage nodes keep busy", ratio(Some(now.cpu_percent))),
         ("memory_bytes", "Resident memory of the proxies and storage nodes", Some(now.memory_bytes as f64)),
         ("keys", "Keys, each counted once", Some(now.keys as f64)),
@@ -87,6 +92,8 @@ fn encode_sample(encoder: &mut DescriptorEncoder<'_>, now: Sample) -> fmt::Resul
 fn encode_keys(encoder: &mut DescriptorEncoder<'_>, activity: ClusterActivity) -> fmt::Result {
     let (hot, survey) = (activity.hot_keys.iter().map(|hot| hot.rate), activity.survey.unwrap_or_default());
     gauge(encoder, "hot_key_commands_per_second", "Commands on the most used keys", ranked(hot))?;
+    let borrowed = activity.borrowed_keys.iter().map(|key| key.rate);
+    gauge(encoder, "borrowed_key_loans_per_second", "Loans of the most borrowed keys", ranked(borrowed))?;
     gauge(
         encoder,
         "large_key_bytes",

@@ -4,7 +4,7 @@ use proto::v1::{MoveList, MovePlan, MoveStatus, NewGroup, PlanOptions, SlotRange
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use topology::{
-    ClusterState, Command, MoveId, SLOT_COUNT, SlotSet,
+    ClusterState, Command, Feature, MoveId, SLOT_COUNT, SlotSet,
     moves::{
         Destination, EndedMove, Move, MovePhase, MoveRefused, RequestedMove,
         plan::{Facts, Wish, plan},
@@ -96,9 +96,14 @@ impl Service {
         Ok(Response::new(MovePlan {
             moves,
             new_groups: plan.request.groups.iter().map(names).collect(),
-            kept_slots: plan.kept_slots as u32,
-            parted_slots: plan.parted_slots as u32,
+            across_groups: if state.allows(Feature::Loans) {
+                state.settings.across_groups.name()
+            } else {
+                ""
+            }
+            .to_owned(),
             is_first_split: !plan.request.moves.is_empty() && state.groups_of(&SlotSet::all()).len() == 1,
+            ..MovePlan::default()
         }))
     }
 

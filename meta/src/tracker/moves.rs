@@ -8,9 +8,10 @@ use std::{
 use proto::v1::{MoveProgress, ReplicaReport, SlotsReport};
 use tokio::time::Instant;
 use topology::{
-    ClusterState, GroupId, SlotSet, Version,
+    ClusterState, GroupId, Slot, Version,
     moves::{
         Move, MoveReport, MoveStage,
+        gather::HotSlot,
         plan::{Facts, GroupFacts},
     },
 };
@@ -39,6 +40,14 @@ pub(super) fn report_of(report: &SlotsReport) -> MoveReport {
     MoveReport { started, stage, reason: report.move_reason.clone() }
 }
 
+fn hot_slot(hot: &proto::v1::HotSlot) -> Option<HotSlot> {
+    Some(HotSlot {
+        slot: Slot::new(hot.slot.try_into().ok()?)?,
+        home: GroupId(hot.home),
+        loans_per_s: hot.loans_per_s,
+    })
+}
+
 impl Tracker {
     /// Sets the time after which a retired group is removed.
     pub fn removing_after(mut self, kept_for: Duration) -> Self {
@@ -62,15 +71,13 @@ impl Tracker {
         let groups = self.leaders.iter().filter_map(|(&group, (leader, _))| {
             let report = self.leader_report(group, now)?;
             let slots = report.slots.as_ref()?;
-            let together = SlotSet::from_bytes(&slots.together);
             Some((
                 group,
                 GroupFacts {
                     leader: leader.store,
                     bytes: slots.bytes,
                     runs: slots.runs.as_chunks().0.to_vec(),
-                    together,
-                    newly_together: slots.newly_together as usize,
+                    hot_slots: slots.hot_slots.iter().filter_map(hot_slot).collect(),
                     is_loading: report.loading,
                     load_percent: report.load_percent.unwrap_or(0),
                     thread_percent: report.thread_percent,

@@ -8,8 +8,8 @@
 //! To cancel the command, the proxy sends a no-op batch with the same session and sequence number. Whichever
 //! of the two batches is executed first wins, and the other gets the same reply. So an element is popped at
 //! most once, and a client that times out has popped nothing. For the same reason the command follows a moved
-//! slot only after the old group has refused it: only that group knows whether it was already served. If the
-//! command's keys are then in different groups, it fails. If that group is gone, or may have forgotten the session,
+//! slot only after the old group has refused it: only that group knows whether it was already served. If that
+//! group is gone, or may have forgotten the session,
 //! the outcome is unknown.
 //!
 //! A read-only blocking command has no sequence number: it may be served twice, and leaves no state in the
@@ -295,6 +295,7 @@ impl LoneCommand {
             session: self.session,
             seq: self.seq,
             commands,
+            follows: Bytes::from_static(if router.across_groups().is_some() { &[0] } else { &[] }),
             is_only_attempt: self.delivery != Delivery::InDoubt,
             in_doubt_ms: if self.delivery == Delivery::InDoubt {
                 self.unserved_at.elapsed().as_millis() as u64
@@ -305,10 +306,10 @@ impl LoneCommand {
         }
     }
 
-    /// Returns true if the command's keys are no longer all in the group of its first key.
+    /// Returns true if the command's keys are no longer all in the group of its first key, which cannot borrow them.
     fn is_scattered(&self, command: &[u8]) -> bool {
-        let group = self.owner.group(&self.driver);
-        group.is_some_and(|group| !self.driver.router.borrow().has_keys(group, command))
+        let (group, router) = (self.owner.group(&self.driver), self.driver.router.borrow());
+        router.across_groups().is_none() && group.is_some_and(|group| !router.has_keys(group, command))
     }
 }
 

@@ -24,11 +24,11 @@ use super::{
     Hooks,
     node::Node,
     one_shot::{Lost, OneShots},
-    router::{BatchId, BatchRouter, Effects, Limits},
+    router::{BatchId, BatchRouter, Effects, Limits, Numbered, Sequencer},
     vital::spawn_vital,
 };
 use crate::{
-    backend_api::{Delay, Sink, deliver},
+    backend_api::{Delay, RunCounts, Sink, deliver},
     routing::{Topologies, Topology},
     transport::Contact,
 };
@@ -67,7 +67,10 @@ type Destination = (GroupId, Option<StoreId>);
 pub(super) struct Driver {
     pub env: Env,
     pub clock: Clock,
-    pub router: RefCell<BatchRouter<Sink>>,
+    pub router: RefCell<BatchRouter<Numbered<Sink>>>,
+    pub sequencer: RefCell<Sequencer<Sink>>,
+    /// Notified when the sequencer has runs to plan.
+    pub runs_due: Notify,
     pub one_shots: RefCell<OneShots>,
     /// The arrival time of the message whose replies are being delivered, if a delivery is in progress.
     pub replies_arrived_at: Cell<Option<Instant>>,
@@ -76,7 +79,7 @@ pub(super) struct Driver {
     hooks: Hooks,
     nodes: RefCell<HashMap<StoreId, Rc<Node>>>,
     /// An empty `Effects` whose buffers are reused, to avoid allocations.
-    spare_effects: RefCell<Effects<Sink>>,
+    spare_effects: RefCell<Effects<Numbered<Sink>>>,
     /// A second receiver of topologies, for `catch_up`, which cannot wait until the task that follows the
     /// topology runs.
     topologies: RefCell<Topologies>,
@@ -95,11 +98,13 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Creates the driver, and spawns the tasks that run its timers and follow the topology.
+    /// Creates the driver, and spawns the tasks that run its timers, plan runs and follow the topology.
     pub fn start(env: Env, topologies: Topologies, limits: Limits, hooks: Hooks) -> Rc<Self> {
         let driver = Rc::new(Self {
             clock: Clock { start: Instant::now(), recent_ms: Cell::new(0) },
             router: RefCell::new(BatchRouter::new(limits, env.entropy.next_u64())),
+            sequencer: RefCell::default(),
+            runs_due: Notify::new(),
             env,
             one_shots: RefCell::default(),
             replies_arrived_at: Cell::default(),
@@ -116,6 +121,7 @@ impl Driver {
             timer_changed: Notify::new(),
         });
         spawn_vital(driver.clone().run_timers());
+        spawn_vital(driver.clone().plan_runs());
         spawn_vital(driver.clone().follow_topology(topologies));
         driver
     }
@@ -212,7 +218,14 @@ impl Driver {
     fn apply_effects_with(self: &Rc<Self>, flush: bool, changes: Vec<Changed>) {
         let Hooks { tracking, script_events, .. } = &self.hooks;
         let mut effects = self.spare_effects.take();
-        self.router.borrow_mut().take_effects(&mut effects);
+        {
+            let (mut router, mut sequencer) = (self.router.borrow_mut(), self.sequencer.borrow_mut());
+            sequencer.settle(&mut router, self.clock.recent_ms());
+            router.take_effects(&mut effects);
+            if sequencer.is_due() {
+                self.runs_due.notify_one();
+            }
+        }
         for store in effects.wake.drain(..) {
             self.node(store).wake();
         }
@@ -230,10 +243,10 @@ impl Driver {
             effects
                 .replies
                 .iter()
-                .for_each(|(sink, _)| script_events.delayed(sink.origin, Delay::Unanswered));
+                .for_each(|(to, _)| script_events.delayed(to.sink.origin, Delay::Unanswered));
         }
         // Invalidations follow the replies, because some replies contain the values from before the change.
-        deliver(effects.replies.drain(..), flush, || {
+        deliver(effects.replies.drain(..).map(|(to, result)| (to.sink, result)), flush, || {
             if let Some(tracking) = tracking {
                 effects.untracked_clients.drain(..).for_each(|client| tracking.read_untracked(client));
                 changes.into_iter().for_each(|changed| tracking.keys_changed(changed));
@@ -312,7 +325,26 @@ impl Driver {
                 () = self.timer_changed.notified() => {}
             }
             self.router.borrow_mut().tick(self.clock.now_ms());
+            self.sequencer.borrow_mut().wake_stalled();
             self.apply_effects(true);
+        }
+    }
+
+    async fn plan_runs(self: Rc<Self>) {
+        loop {
+            self.runs_due.notified().await;
+            let counts = {
+                let mut sequencer = self.sequencer.borrow_mut();
+                sequencer.plan(&mut self.router.borrow_mut(), self.clock.now_ms());
+                std::mem::take(&mut sequencer.counts)
+            };
+            if counts != RunCounts::default() {
+                self.hooks.script_events.runs_sent(counts);
+            }
+            // The replies of a double read are delivered from here, and are no sign of a missing leader.
+            self.replies_arrived_at.set(Some(Instant::now()));
+            self.apply_effects(true);
+            self.replies_arrived_at.set(None);
         }
     }
 

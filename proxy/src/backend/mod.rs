@@ -25,7 +25,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use daemon::env::Env;
 use tokio::time::Instant;
-use topology::{Feature, Format, GroupId, Namespaces, Slot, SlotSet};
+use topology::{AcrossGroups, Feature, Format, GroupId, Namespaces, Slot, SlotSet};
 
 pub use self::router::Limits;
 use self::{
@@ -110,13 +110,17 @@ impl Backend {
 
 impl Submit for Backend {
     fn submit(&self, mut command: Outgoing<'_>, sink: Sink) {
-        let Driver { router, clock, .. } = &*self.driver;
-        let mut router = router.borrow_mut();
+        let Driver { router, sequencer, clock, runs_due, .. } = &*self.driver;
+        let (mut router, mut sequencer) = (router.borrow_mut(), sequencer.borrow_mut());
         command.slots.take_if(|_| !router.routes().state.allows(Feature::Moves));
         let now_ms = if router.queued_bytes() == 0 { clock.now_ms() } else { clock.recent_ms() };
-        router.submit(now_ms, &command, sink);
+        let was_due = sequencer.is_due();
+        sequencer.submit(&mut router, now_ms, &command, sink);
+        if sequencer.is_due() && !was_due {
+            runs_due.notify_one();
+        }
         if router.has_effects() {
-            drop(router);
+            drop((router, sequencer));
             self.driver.apply_effects(false);
         }
     }
@@ -135,6 +139,14 @@ impl Submit for Backend {
 
     fn format(&self) -> Format {
         Format(self.driver.router.borrow().routes().state.format)
+    }
+
+    fn across_groups(&self) -> Option<AcrossGroups> {
+        self.driver.router.borrow().across_groups()
+    }
+
+    fn home_slot(&self, slots: &[Slot]) -> Option<Slot> {
+        self.driver.sequencer.borrow().home_slot(&self.driver.router.borrow(), slots)
     }
 
     fn namespaces(&self) -> Option<Arc<Namespaces>> {

@@ -416,13 +416,13 @@ async fn a_blocking_write_in_doubt_is_not_repeated_when_its_group_is_gone() {
 }
 
 #[tokio::test]
-async fn a_blocking_command_fails_when_its_keys_are_in_different_groups() {
+async fn a_blocking_command_fails_when_its_keys_are_in_groups_that_cannot_lend() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
     store.refusals.lock().expect("not poisoned").push_back(Refusal::WrongGroup);
     let (a, b) = (topology::slot_of(b"a"), topology::slot_of(b"b"));
-    let mut state = state([&address, &address]);
+    let mut state = ClusterState { format: 10, ..state([&address, &address]) };
     let first = state.groups.get_mut(&GroupId(1)).expect("it is there");
     first.slots = SlotSet::from_slots(SlotSet::all().iter().filter(|&slot| slot != b));
     let other = Group { slots: SlotSet::from_slots([b]), ..first.clone() };

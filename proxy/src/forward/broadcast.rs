@@ -3,8 +3,9 @@
 
 use commands::{Merge, Spec, args::cursor};
 use resp::Reply;
+use topology::{AcrossGroups, slot_of};
 
-use super::{fan_out, namespaces, outgoing};
+use super::{across_groups, fan_out, namespaces, outgoing, submit};
 use crate::{
     backend_api::{Outgoing, RouteError, Target},
     clients::Keyspace,
@@ -24,6 +25,15 @@ pub const READ_ONLY: &str = "READONLY You can't write against a read only replic
 pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Merge) {
     if let Some(refusal) = namespaces::refusal(ctx, args, call.spec) {
         return ctx.reject(&refusal);
+    }
+    if call.spec.is_write() && across_groups(ctx) == Some(AcrossGroups::Strict) {
+        // One group borrows all keys of the others.
+        ctx.worker
+            .backend
+            .groups()
+            .into_iter()
+            .for_each(|group| ctx.session.written.record(Target::Group(group)));
+        return submit(ctx, Target::Slot(slot_of(b"")), args, call);
     }
     let parts = ctx.scope(call.spec.is_write()).parts(call.spec.id, &*ctx.worker.backend);
     if parts.is_empty() {

@@ -16,7 +16,8 @@ use std::rc::Rc;
 
 use commands::{CommandError, Merge, Spec, wire, wire::Flags};
 use resp::Reply;
-use topology::{Slot, slot_of};
+use smallvec::SmallVec;
+use topology::{AcrossGroups, Slot, slot_of};
 
 pub use self::{
     broadcast::{READ_ONLY, broadcast, forward_scan, reply_without_groups},
@@ -60,17 +61,32 @@ pub fn forward_keyed(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
 }
 
-/// Returns the slot that a command is routed by, or `None` if it has no keys. In the announced keyspace all
-/// keys must be in that slot; in the whole one it is the first key's slot, and all keys must be in one
-/// group.
+/// Returns the promise across groups if the client's commands may take keys of several.
+pub fn across_groups(ctx: &ClientContext) -> Option<AcrossGroups> {
+    ctx.worker.backend.across_groups().filter(|_| ctx.session.keyspace == Keyspace::Whole)
+}
+
+/// Returns the slot that a command is routed by, or `None` if it has no keys. It fails for keys of several slots in the
+/// announced keyspace, and for a command that the caller must split by group.
 fn routing_slot(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Result<Option<Slot>, CommandError> {
     let slot = spec.slot(args);
-    // A command that can be split fails here, so that the caller splits it by group.
-    let allows_several = ctx.session.keyspace == Keyspace::Whole && spec.split.is_none();
-    if slot.is_ok() || !allows_several || !in_one_group(&*ctx.worker.backend, args, spec) {
+    if slot.is_ok() || ctx.session.keyspace == Keyspace::Announced {
         return slot;
     }
-    Ok(spec.key_positions(args).next().map(|at| slot_of(args[at])))
+    let backend = &*ctx.worker.backend;
+    let slots = || spec.key_positions(args).map(|at| slot_of(args[at]));
+    match (backend.across_groups(), spec.split) {
+        (None, None) if in_one_group(backend, args, spec) => return Ok(slots().next()),
+        (Some(AcrossGroups::Strict), Some(_)) if spec.is_write() => {}
+        (Some(_), None) => {}
+        _ => return slot,
+    }
+    let slots: SmallVec<[Slot; 16]> = slots().collect();
+    if spec.is_write() {
+        slots.iter().for_each(|&slot| ctx.session.written.record(Target::Slot(slot)));
+    }
+    // Blocked clients are served in order only by the same group.
+    Ok(if spec.timeout.is_some() { slots.first().copied() } else { backend.home_slot(&slots) })
 }
 
 /// Returns true if all keys of a command are in the same group.
@@ -101,6 +117,10 @@ pub fn any_slot(ctx: &ClientContext, spec: &Spec) -> Result<Slot, Reply> {
 /// Sends the client's command unchanged to one group, whose reply becomes the client's reply.
 fn submit(ctx: &ClientContext, target: Target, args: &[&[u8]], call: Call) {
     if let Some(sink) = ctx.reserve_forwarded_reply(call) {
+        // The reply to a double read comes a round trip after its keys are tracked.
+        if ctx.session.wire_flags & wire::FLAG_TRACKED != 0 && ctx.worker.backend.across_groups().is_some() {
+            ctx.conn.hold_messages(sink.token);
+        }
         send(ctx, target, args, call.spec, sink);
     }
 }

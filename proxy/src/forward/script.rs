@@ -78,7 +78,7 @@ fn eval_sha(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         worker.scripts.copy_to(&*worker.backend, caller, group, vec![digest]).await;
         let args = borrow_args(&request.args);
         // Check the keys again: slots may have moved to another group while the script was copied.
-        if !in_one_group(&*worker.backend, &args, request.spec) {
+        if worker.backend.across_groups().is_none() && !in_one_group(&*worker.backend, &args, request.spec) {
             return Reply::from(RouteError::Scattered);
         }
         let answer = send_request(&*worker.backend, &request, 0).await;
@@ -91,8 +91,10 @@ fn eval_sha(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 /// false if the call needs no such handling and is routed normally.
 fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool {
     let has_keys = call.spec.key_positions(args).next().is_some();
-    // With only one group, the script cannot start in the wrong one, so the normal pipelined path is used.
-    if ctx.session.keyspace == Keyspace::Announced || has_keys || ctx.worker.backend.groups().len() == 1 {
+    // With one group, or with groups that borrow keys, the script cannot start in the wrong one, so the normal pipelined path is used.
+    let backend = &ctx.worker.backend;
+    let has_all_keys = || backend.across_groups().is_some() || backend.groups().len() == 1;
+    if ctx.session.keyspace == Keyspace::Announced || has_keys || has_all_keys() {
         return false;
     }
     let args = copy_args(args);

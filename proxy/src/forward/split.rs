@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use commands::{Merge, Spec};
+use commands::{Merge, Spec, wire::FLAG_JOINED};
 use smallvec::SmallVec;
-use topology::{GroupId, Slot, slot_of};
+use topology::{AcrossGroups, GroupId, Slot, slot_of};
 
-use super::{fan_out, send, submit};
+use super::{across_groups, fan_out, send_with_flags, submit};
 use crate::{
     backend_api::{Submit, Target},
     connection::ClientContext,
@@ -32,8 +32,10 @@ pub fn run(ctx: &ClientContext, args: &[&[u8]], call: Call, merge: Merge) {
         return submit(ctx, Target::Slot(part.slot), args, call);
     }
     let sinks = fan_out(ctx, call, merge, parts.iter().map(|part| part.positions.clone()));
-    for (part, sink) in parts.iter().zip(sinks) {
-        send(ctx, Target::Slot(part.slot), &part.args, call.spec, sink);
+    let is_atomic = across_groups(ctx) == Some(AcrossGroups::Strict);
+    for (at, (part, sink)) in parts.iter().zip(sinks).enumerate() {
+        let flags = if is_atomic && at > 0 { FLAG_JOINED } else { 0 };
+        send_with_flags(ctx, Target::Slot(part.slot), &part.args, call.spec, flags, sink);
     }
 }
 

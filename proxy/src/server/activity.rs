@@ -84,6 +84,8 @@ fn totals(shared: &Shared) -> Figures {
             .collect(),
         by_error: errors.by_code,
         commands: shared.stats.total(|counters| &counters.commands),
+        across_groups: shared.stats.total(|counters| &counters.across_groups),
+        piped_across_groups: shared.stats.total(|counters| &counters.piped_across_groups),
         errors: errors.total,
         latencies: Some(latencies),
         clients: shared.clients.len() as u64,

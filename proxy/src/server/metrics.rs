@@ -39,8 +39,15 @@ impl fmt::Debug for ProxyMetrics {
 
 type Counter = (&'static str, &'static str, fn(&Counters) -> &AtomicU64);
 
-const COUNTERS: [Counter; 6] = [
+const COUNTERS: [Counter; 9] = [
     ("miraft_proxy_commands", "Commands received", |c| &c.commands),
+    ("miraft_proxy_commands_across_groups", "Commands that needed keys from several groups", |c| {
+        &c.across_groups
+    }),
+    ("miraft_proxy_commands_piped_across_groups", "Commands in pipelines over several groups", |c| {
+        &c.piped_across_groups
+    }),
+    ("miraft_proxy_commands_put_off", "Attempts of commands that found a key not at hand", |c| &c.put_off),
     ("miraft_proxy_connections", "Clients that connected", |c| &c.connections),
     ("miraft_proxy_rejected_connections", "Clients turned away", |c| &c.rejected_connections),
     ("miraft_proxy_protocol_errors", "Clients closed because they do not speak RESP", |c| &c.protocol_errors),

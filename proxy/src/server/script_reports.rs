@@ -10,9 +10,10 @@ use proto::v1::{
 
 use crate::{
     authorization,
-    backend_api::{Delay, ScriptEvents},
+    backend_api::{Delay, RunCounts, ScriptEvents},
     clients::monitor,
     pubsub::{Kind, Topic},
+    stats::Counters,
     users::{Context, Reason},
     worker::Shared,
 };
@@ -92,6 +93,13 @@ impl ScriptEvents for ScriptReports {
         if let Some(client) = self.shared.clients.get(client) {
             *client.delay.lock() = Some((self.shared.now_us(), delay));
         }
+    }
+
+    fn runs_sent(&self, counts: RunCounts) {
+        let counters = self.shared.stats.counters(self.number);
+        Counters::add(&counters.across_groups, counts.across_groups);
+        Counters::add(&counters.piped_across_groups, counts.piped_across_groups);
+        Counters::add(&counters.put_off, counts.put_off);
     }
 
     fn is_closed(&self, client: u64) -> bool {

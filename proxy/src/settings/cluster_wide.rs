@@ -1,6 +1,6 @@
 //! Converts between the cluster-wide CONFIG parameters and the settings in the cluster state.
 
-use topology::{Classes, ClusterState, DATABASES_MAX, EvictionPolicy, Setting};
+use topology::{AcrossGroups, Classes, ClusterState, DATABASES_MAX, EvictionPolicy, Setting};
 
 use super::{SetError, index_of, parameters::INT_MAX, parse_memory, parse_number};
 
@@ -20,6 +20,9 @@ pub fn parse(name: &str, value: &[u8]) -> Option<Result<Setting, SetError>> {
         "lfu-log-factor" => number(0, INT_MAX).map(|factor| Setting::LfuLogFactor(factor as u32)),
         "lfu-decay-time" => number(0, INT_MAX).map(|minutes| Setting::LfuDecayTime(minutes as u32)),
         "databases" => number(1, DATABASES_MAX.into()).map(|count| Setting::Databases(count as u8)),
+        "across-groups" => {
+            index_of(value, &AcrossGroups::NAMES).map(|at| Setting::AcrossGroups(AcrossGroups::ALL[at]))
+        }
         "notify-keyspace-events" => {
             let classes = Classes::parse(value).map_err(|error| SetError::Refused(error.to_string()));
             classes.map(Setting::NotifyKeyspaceEvents)

@@ -170,6 +170,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("lfu-decay-time", Kind::ClusterWide),
     parameter("databases", Kind::ClusterWide),
     parameter("notify-keyspace-events", Kind::ClusterWide),
+    parameter("across-groups", Kind::ClusterWide),
     // These are placeholders: CONFIG GET fills them in from the client's listener and the process options.
     parameter("aclfile", Kind::Fixed("", "the option `aclfile` of the proxy says it")),
     parameter("cluster-enabled", Kind::Fixed("no", "it follows from the listener that a client uses")),

@@ -19,6 +19,10 @@ pub struct Counters {
     /// The number of commands that entered the slow log, and the sum of their durations.
     pub slow_commands: AtomicU64,
     pub slow_us: AtomicU64,
+    /// The sums of the backend's [`RunCounts`](crate::backend_api::RunCounts).
+    pub across_groups: AtomicU64,
+    pub piped_across_groups: AtomicU64,
+    pub put_off: AtomicU64,
 }
 
 impl Counters {
@@ -40,6 +44,9 @@ impl Counters {
             &self.closed_for_output,
             &self.slow_commands,
             &self.slow_us,
+            &self.across_groups,
+            &self.piped_across_groups,
+            &self.put_off,
         ] {
             counter.store(0, Relaxed);
         }

@@ -20,7 +20,7 @@ pub struct Slowest {
     /// The commands with the full names of their rows, the slowest first.
     commands: Mutex<Vec<(&'static str, SlowCommand)>>,
     /// The time that all slow commands have waited for each cause, in microseconds, by the cause's number.
-    pub waited_us: [AtomicU64; 7],
+    pub waited_us: [AtomicU64; 8],
 }
 
 impl Slowest {

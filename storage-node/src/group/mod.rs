@@ -6,6 +6,7 @@
 //! - `queues`: batches and requests on their way in, batches that wait, and replies on their way out.
 //! - `store`: the replicated state, and the format of the log entries that change it.
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
+//! - `loans`: the keys that groups lend each other, and the line of the commands that wait for them.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns.
 //! - `slot_states`: the slots that are loading, and so serve no commands.
@@ -19,6 +20,7 @@
 mod assignment;
 mod evaluator;
 mod execution;
+mod loans;
 mod machine;
 pub mod move_record;
 mod observers;
@@ -31,8 +33,9 @@ mod view;
 
 pub use assignment::{AssignedLibraries, Desired, StartedMove, libraries as stored_libraries};
 pub use execution::scripts::{store_scripts, stored_scripts};
+pub use loans::Directory;
 pub use machine::{Blocking, FlushPermit, FreezeResult};
-pub use queues::{HoldRequest, Incoming, LoadTarget, ReplyQueue, Request};
+pub use queues::{Destination, HoldRequest, Incoming, LoadTarget, Post, ReplyQueue, Request};
 pub use replica::{ArchivedIndexes, CutOff, Damaged, Replica, ReplicaConfig, Scrubs};
 pub use shared::{CommitDelay, DiskSpace, DiskUsage, GroupStats, Load, Shared, Thread, Workers};
 #[cfg(test)]
@@ -44,7 +47,6 @@ pub use store::{
     sizes::is_size_record,
     state::{Applied, GroupState, applied_record, is_applied_record, stored_applied},
 };
-pub use view::together;
 
 /// The sequence number of an entry within one leadership, counted from 1. The number 0 stands for the
 /// committed state.

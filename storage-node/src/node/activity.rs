@@ -3,13 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use daemon::meta_client::{self, MetaClient};
-use proto::v1::{ActivityReport, Figures, StoreHealth, activity_report::Node};
+use proto::v1::{ActivityReport, Figures, HotKey, StoreHealth, activity_report::Node};
 
 use super::{report::Reporter, setup::NodeState, surveys::Surveys};
 use crate::group::GroupStats;
 
 /// The number of reports after which all surveys are sent again, for a meta node that has restarted.
 const REPEAT_SURVEYS_EVERY: u64 = 15;
+/// The most lent keys in a report.
+const LENT_KEYS_MAX: usize = 100;
 
 /// Surveys the keys and sends reports until it is dropped.
 pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
@@ -19,6 +21,7 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
             reporter.due().await;
             let report = ActivityReport {
                 node: Some(Node::Store(health(&node))),
+                hot_keys: most_lent(&state),
                 surveys: surveys.take(number.is_multiple_of(REPEAT_SURVEYS_EVERY)),
                 ..ActivityReport::default()
             };
@@ -26,6 +29,15 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
         }
     };
     tokio::join!(reporting, surveys.run(&state.replicas));
+}
+
+fn most_lent(state: &NodeState) -> Vec<HotKey> {
+    let (now, replicas) = (tokio::time::Instant::now(), state.replicas.all());
+    let mut keys =
+        Vec::from_iter(replicas.iter().flat_map(|it| it.shared().lending.lock().hot_keys(now).to_vec()));
+    keys.sort_by(|one, other| other.rate.total_cmp(&one.rate));
+    keys.truncate(LENT_KEYS_MAX);
+    keys
 }
 
 fn health(node: &Reporter) -> StoreHealth {
@@ -53,6 +65,8 @@ fn totals(state: &NodeState) -> Figures {
         key_misses: sum(|stats| &stats.key_misses),
         block_hits,
         block_misses,
+        line_runs: sum(|stats| &stats.line_runs),
+        line_us: sum(|stats| &stats.line_us),
         ..Figures::default()
     }
 }

@@ -27,7 +27,10 @@ pub struct Sizes {
 impl Sizes {
     /// Returns the sizes for a node whose files take `file_bytes`.
     pub fn of(options: &Options, file_bytes: u64) -> Self {
-        Self::divide(options.block_cache_bytes.unwrap_or(memory::Budget::of_process().block_cache), file_bytes)
+        Self::divide(
+            options.block_cache_bytes.unwrap_or(memory::Budget::of_process().block_cache),
+            file_bytes,
+        )
     }
 
     fn divide(bytes: usize, file_bytes: u64) -> Self {
@@ -43,7 +46,8 @@ pub async fn follow_files(config: ReplicaConfig, replicas: Replicas) {
     let mut current = Sizes::of(&config.options, 0);
     loop {
         next_tick(INTERVAL).await;
-        let sizes = Sizes::of(&config.options, replicas.all().iter().map(|replica| replica.file_bytes()).sum());
+        let sizes =
+            Sizes::of(&config.options, replicas.all().iter().map(|replica| replica.file_bytes()).sum());
         if std::mem::replace(&mut current, sizes) != sizes {
             // Evicting from a large cache takes too long for the thread that serves clients.
             let (engine, records) = (config.engine.clone(), config.records.clone());

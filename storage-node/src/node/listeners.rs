@@ -15,7 +15,8 @@ use daemon::{
 };
 use proto::v1::{
     backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
-    export_server::ExportServer, moves_server::MovesServer, restore_server::RestoreServer,
+    export_server::ExportServer, loans_server::LoansServer, moves_server::MovesServer,
+    restore_server::RestoreServer,
 };
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
@@ -25,7 +26,8 @@ use super::{Addresses, setup::NodeState};
 use crate::{
     options::Options,
     services::{
-        BackupService, DataService, EventsService, ExportService, LocalService, MovesService, RestoreService,
+        BackupService, DataService, EventsService, ExportService, LoansService, LocalService, MovesService,
+        RestoreService,
     },
 };
 
@@ -120,6 +122,10 @@ async fn serve(
         )
         .add_service(
             MovesServer::new(MovesService { replicas: replicas.clone(), cluster: cluster.clone() })
+                .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            LoansServer::new(LoansService { replicas: replicas.clone(), cluster: cluster.clone() })
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )
         .add_service(

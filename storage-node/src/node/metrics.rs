@@ -144,7 +144,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 16] = [
+const READINGS: [Reading; 20] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -175,6 +175,20 @@ const READINGS: [Reading; 16] = [
     counter("miraft_storage_group_fetches", "Records and ranges read from the disk ahead of commands", |r| {
         r.shared().stats.fetches.load(Ordering::Relaxed)
     }),
+    counter("miraft_storage_group_lent_keys", "Keys lent to other groups", |r| {
+        r.shared().stats.lent_keys.load(Ordering::Relaxed)
+    }),
+    gauge("miraft_storage_group_line_length", "Runs of commands that wait for keys", |r| {
+        r.shared().stats.runs_in_line.load(Ordering::Relaxed)
+    }),
+    counter("miraft_storage_group_line_runs", "Runs of commands that have waited for keys", |r| {
+        r.shared().stats.line_runs.load(Ordering::Relaxed)
+    }),
+    counter(
+        "miraft_storage_group_line_microseconds",
+        "Time for which runs of commands have waited for keys",
+        |r| r.shared().stats.line_us.load(Ordering::Relaxed),
+    ),
     counter("miraft_storage_group_evicted_keys", "Keys deleted to stay within maxmemory", |r| {
         r.shared().stats.evicted_keys.load(Ordering::Relaxed)
     }),

@@ -7,7 +7,7 @@ use proto::v1::{Heartbeat, ReplicaReport, SlotsReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
-use crate::group::{GroupState, Replica, ReplicaConfig, Shared, move_record::MoveRecord, together};
+use crate::group::{GroupState, Replica, ReplicaConfig, Shared, move_record::MoveRecord};
 
 /// The time without an answer after which a leader reports that it does not reach a member.
 const UNREACHED_AFTER: Duration = Duration::from_secs(3);
@@ -91,13 +91,13 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
 
 fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsReport> {
     let (record, served) = (MoveRecord::applied(state)?, &state.applied.slots);
-    let together = together::decode(state.get(together::KEY)?, shared.clock_ms()).intersection(served);
+    let (mut lending, now) = (shared.lending.lock(), tokio::time::Instant::now());
     Ok(SlotsReport {
         served: served.to_bytes().into(),
-        together: together.to_bytes().into(),
         bytes: state.sizes.of_slots(served),
         runs: state.sizes.runs(served).into_flattened(),
-        newly_together: shared.new_marks.lock().ongoing(shared.clock_ms()) as u32,
+        hot_slots: lending.hot_slots(now),
+        stuck_loan: lending.stuck_loan(now),
         move_started: record.started,
         move_stage: record.stage as u32,
         move_reason: record.reason,

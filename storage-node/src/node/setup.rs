@@ -68,13 +68,9 @@ impl NodeState {
         let cache_bytes = caches.blocks + caches.records;
         let memtable_bytes = options.memtable_bytes.unwrap_or(memory.memtable);
         tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
-        let engine = Engine::new(
-            options.data_dir.join(GROUPS),
-            caches.blocks,
-            memtable_bytes,
-            &options.compression,
-        )
-        .map(|engine| engine.with_memtables_within(memory.memtables));
+        let engine =
+            Engine::new(options.data_dir.join(GROUPS), caches.blocks, memtable_bytes, &options.compression)
+                .map(|engine| engine.with_memtables_within(memory.memtables));
         let registry = self.registry.clone();
         registry.set_log_room(log.room());
         let peers =
@@ -98,6 +94,7 @@ impl NodeState {
             blocking: switches.blocking,
             disk_space: self.disk_space.clone(),
             report: Arc::default(),
+            post: Arc::default(),
             events: self.events.clone(),
             archived: self.backups.archived.clone(),
             planted: switches.planted,

@@ -4,6 +4,7 @@ mod backup;
 mod data;
 mod events;
 mod export;
+mod loans;
 mod moves;
 mod proxy_stream;
 mod restore;
@@ -13,6 +14,7 @@ pub use self::{
     data::{DataService, LocalService},
     events::{EventsService, watch_leadership},
     export::ExportService,
+    loans::LoansService,
     moves::MovesService,
     restore::RestoreService,
 };

@@ -8,13 +8,16 @@ use std::{io, sync::Arc, time::Duration};
 
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
     engine::Checkpoint,
     group::{Applied, FlushPermit, FreezeResult, HoldRequest, Replica, Request, Shared},
 };
+
+/// The pause between two looks at the stored returns.
+const RETURNS_POLL: Duration = Duration::from_millis(1);
 
 /// A leader that can freeze its state without waiting for a flush. Its flushes are blocked meanwhile.
 pub struct Prepared {
@@ -46,6 +49,17 @@ impl Prepared {
     /// Prepares a hold that only finds the moment's place in the log, and freezes nothing.
     pub fn to_hold(replica: &Replica) -> Self {
         Self { shared: replica.shared().clone(), permit: None }
+    }
+
+    /// Pauses the group's line until the lenders have confirmed all its returns, without which there is no hold. Returns
+    /// `None` if this replica does not lead.
+    pub async fn end_returns(&self) -> Option<()> {
+        while self.shared.meta.desired().directory.groups.len() > 1
+            && self.shared.load(|group| group.end_returns()).await?.is_err()
+        {
+            sleep(RETURNS_POLL).await;
+        }
+        Some(())
     }
 
     /// Stops the group's commits for at most `limit`, and freezes its state. Returns `None` if this replica

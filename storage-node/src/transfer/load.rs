@@ -62,7 +62,12 @@ pub fn submit(
     replica: &Replica,
     request: RestoreRequest,
 ) -> impl Future<Output = Option<Result<RestoreState, Status>>> + use<> {
-    replica.shared().load(move |target| Ok(run(target, &request)?))
+    replica.shared().load(move |target| {
+        if matches!(request.step, Some(Step::Begin(_))) {
+            target.end_loans()?;
+        }
+        Ok(run(target, &request)?)
+    })
 }
 
 fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {

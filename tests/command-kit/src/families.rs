@@ -69,6 +69,8 @@ const LEFT_OUT: [&str; 43] = [
 ];
 
 const KEYS: [&str; 6] = ["{k}1", "{k}2", "{k}3", "{k}4", "{k}5", "{k}6"];
+/// Keys in different slots, two in each third of the slots.
+const SPREAD_KEYS: [&str; 6] = ["a", "b", "c", "d", "f", "g"];
 const STRINGS: [&str; 24] = [
     "",
     "a",
@@ -132,6 +134,7 @@ const IDS: [&str; 12] = [
 
 struct Words<'a> {
     random: Random,
+    keys: &'static [&'static str],
     /// The server's COMMAND DOCS of the command. Options that they lack are left out.
     docs: &'a str,
     out: Vec<Vec<u8>>,
@@ -175,7 +178,7 @@ impl Words<'_> {
 
     fn value(&mut self, arg: &Arg) {
         match arg.kind {
-            ArgType::Key => self.any(&KEYS),
+            ArgType::Key => self.any(self.keys),
             ArgType::PureToken => {}
             ArgType::OneOf => {
                 let chosen = self.below(arg.args.len() as u64) as usize;
@@ -274,6 +277,38 @@ pub trait Candidate {
     fn set_time(&mut self, _now_ms: u64) {}
 
     fn check(&self) {}
+
+    fn keys(&self) -> &'static [&'static str] {
+        &KEYS
+    }
+}
+
+/// A client whose commands have keys in different slots, and must not be refused for that.
+struct Spread<'a>(&'a mut Client);
+
+impl Candidate for Spread<'_> {
+    fn run(&mut self, argv: &[&[u8]]) -> Reply {
+        let reply = self.0.run(argv);
+        assert!(
+            !show(&reply).starts_with("-CROSSSLOT"),
+            "{:?}",
+            argv.iter().map(|it| it.escape_ascii().to_string()).collect::<Vec<_>>()
+        );
+        reply
+    }
+
+    fn speak(&mut self, protocol: Protocol) {
+        self.0.speak(protocol);
+    }
+
+    fn keys(&self) -> &'static [&'static str] {
+        &SPREAD_KEYS
+    }
+}
+
+/// Works like [`compare`], with keys in different slots.
+pub fn compare_across_slots(ours: &mut Client, commands: u64) {
+    compare(&mut Spread(ours), commands);
 }
 
 impl Candidate for Shard {
@@ -358,7 +393,13 @@ pub fn compare_with(
             server.speak(protocol);
         }
         let (spec, docs) = &theirs[random.below(theirs.len() as u64) as usize];
-        let mut words = Words { random: Random::new(random.next_u64()), docs, out: Vec::new(), times: None };
+        let mut words = Words {
+            random: Random::new(random.next_u64()),
+            keys: ours.keys(),
+            docs,
+            out: Vec::new(),
+            times: None,
+        };
         spec.full_name.split('|').for_each(|name| words.push(name));
         spec.doc.args.iter().for_each(|arg| words.argument(arg));
         let argv: Vec<&[u8]> = words.out.iter().map(Vec::as_slice).collect();

@@ -25,10 +25,10 @@ use crate::{
 
 /// The client's timeout for a command. It exceeds the time for which a proxy retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(20);
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(300);
+pub(super) const POLL: Duration = Duration::from_millis(20);
+pub(super) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(300);
 /// The time after which clients rotate to new keys, so that each key's history stays short.
-const EPOCH_MS: u64 = 4_000;
+pub(super) const EPOCH_MS: u64 = 4_000;
 /// The id of the first read-only client. Read-only clients can detect stale reads from a deposed leader, on
 /// which a writing client would just block.
 const FIRST_READER: u32 = 5;
@@ -100,12 +100,19 @@ impl Shared {
     }
 
     /// Returns a logical timestamp that is later than all earlier ones.
-    fn moment(&self) -> Instant {
+    pub(super) fn moment(&self) -> Instant {
         self.sequence.set(self.sequence.get() + 1);
         self.origin + Duration::from_micros(self.sequence.get())
     }
 
-    fn record(&self, client: u32, key: &str, operation: Operation, called: Instant, outcome: Outcome) {
+    pub(super) fn record(
+        &self,
+        client: u32,
+        key: &str,
+        operation: Operation,
+        called: Instant,
+        outcome: Outcome,
+    ) {
         let returned = self.moment();
         self.history.borrow_mut().record_at(client, key, operation, outcome, called..returned);
         let line = format!("{key} {operation:?} {outcome:?}");
@@ -115,7 +122,7 @@ impl Shared {
 
 /// A simulated client with one connection. It switches to the next proxy after each connection error.
 pub(super) struct Client {
-    id: u32,
+    pub id: u32,
     name: String,
     shared: Rc<Shared>,
     connection: Option<Connection>,
@@ -139,12 +146,16 @@ impl Client {
         self.connection.is_some()
     }
 
+    pub fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
     pub async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
         Ok(self.pipeline(&[encode(command)]).await?.remove(0))
     }
 
     /// Sends encoded commands at once and returns their replies. An I/O error or a timeout closes the connection.
-    async fn pipeline(&mut self, commands: &[Vec<u8>]) -> io::Result<Vec<Value>> {
+    pub async fn pipeline(&mut self, commands: &[Vec<u8>]) -> io::Result<Vec<Value>> {
         let asked = timeout(TIMEOUT, async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,

@@ -40,6 +40,7 @@ pub mod rng;
 mod run;
 pub mod suite;
 mod trace;
+mod twins;
 
 pub use cluster::Layout;
 pub use in_memory::InMemory;

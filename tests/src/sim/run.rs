@@ -20,6 +20,7 @@ use super::{
 };
 
 const CLIENTS: u32 = 6;
+const TWIN_CLIENTS: u32 = 3;
 const FORMING_MS: u64 = 30_000;
 const HEALING_MS: u64 = 60_000;
 /// The idle time after the last command, in which heartbeats bring the commit index to the followers.
@@ -139,6 +140,9 @@ impl World<'_> {
         if plan.moves {
             sim.client(format!("client-{}", CLIENTS + 2), super::mover::run(shared.clone()));
             sim.client(format!("client-{}", CLIENTS + 3), super::keyspace::run(CLIENTS + 3, shared.clone()));
+        }
+        for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
+            sim.client(format!("client-{id}"), super::twins::run(id, shared.clone()));
         }
         let nemesis = Nemesis::new(plan.seed, plan.menu, trace);
         Self { storm_ms: plan.storm_ms, sim, cluster, nemesis, shared }

@@ -71,3 +71,33 @@ async fn every_phase_of_a_move_can_be_restored() {
     }
     backup_alone(&format!("verify --read --archive {}", setup.archive())).await.ok();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_moment_has_all_or_nothing_of_a_command_over_groups() {
+    let dir = tempdir().unwrap();
+    let setup = Setup::directory(dir.path()).groups(3).option(Role::Meta, "gather", false);
+    let (source, target) = (setup.start().await, Setup::without_archive().groups(1).start().await);
+    moments::begin(&source).await;
+    let transfer = async |(from, to): (&str, &str)| {
+        let mut client = source.connect().await;
+        loop {
+            let commands =
+                ["MULTI".to_owned(), format!("DECR {from}"), format!("INCR {to}"), "EXEC".to_owned()];
+            send_all(&mut client, commands).await;
+        }
+    };
+    let transfers =
+        futures::future::join_all([("a", "b"), ("b", "c"), ("c", "a"), ("f", "a"), ("g", "d")].map(transfer));
+    let count = test_kit::by_tier(6, 60);
+    let list = tokio::select! {
+        _ = transfers => unreachable!(),
+        list = moments::list_until(&source, "enough moments", async |list| items(list, "moments").len() >= count) => list,
+    };
+    for moment in items(&list, "moments") {
+        moments::restore(&target, setup.archive(), moment.as_str().unwrap()).await;
+        let accounts = target.connect().await.run("MGET a b c d f g").await.unwrap();
+        let sum: i64 = accounts.items().iter().map(|it| it.text().parse().unwrap_or(0)).sum();
+        assert_eq!(sum, 0, "{accounts} at {moment}");
+    }
+    assert_eq!(target.connect().await.run("DBSIZE").await.unwrap().int(), Some(6));
+}

@@ -1,5 +1,6 @@
 //! End-to-end tests of commands, on a complete cluster with real clients.
 
+mod across_groups;
 mod blocking;
 mod clients;
 mod commands;

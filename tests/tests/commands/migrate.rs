@@ -97,8 +97,11 @@ async fn a_server_that_does_not_take_keys_loses_none() {
     assert_eq!(run(&mut here, &words).await, refused);
     let words = ["MIGRATE", "127.0.0.1", "no port", "{kept}key", "0", "100"];
     assert_eq!(run(&mut here, &words).await, refused);
-    let crossed = ["MIGRATE", "127.0.0.1", &silent_port, "", "0", "0", "KEYS", "a", "b"];
-    assert_eq!(run(&mut here, &crossed).await, "-CROSSSLOT Keys in request don't hash to the same slot");
+    run(&mut here, &["MSET", "a", "1", "b", "2"]).await;
+    assert_eq!(migrate(&mut here, &target, "", &["KEYS", "a", "none", "b"]).await, "OK");
+    assert_eq!(run(&mut here, &["EXISTS", "a", "b"]).await, "0");
+    let mut there = super::in_database(&cluster, ELSEWHERE.parse().unwrap()).await;
+    assert_eq!(run(&mut there, &["MGET", "a", "b"]).await, "[1 2]");
     assert_eq!(run(&mut here, &["GET", "{kept}key"]).await, "value");
     assert_eq!(migrate(&mut here, &target, "{kept}key", &["AUTH2", "default", "hush"]).await, "OK");
     assert_eq!(run(&mut here, &["EXISTS", "{kept}key"]).await, "0");
@@ -113,12 +116,15 @@ async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
     for address in super::every_address(&cluster) {
         let mut here = Connection::open(&address).await.unwrap();
         run(&mut here, &["SET", "{same}key", "value"]).await;
+        let is_plain = cluster.plain_addresses().contains(&address);
+        let of_two_slots =
+            if is_plain { "OK" } else { "-CROSSSLOT Keys in request don't hash to the same slot" };
         for (key, options, answer) in [
             ("{same}key", &[][..], "OK"),
             ("{same}key", &["REPLACE"], "OK"),
             ("", &["COPY", "KEYS", "{same}missing", "{same}key"], "OK"),
             ("{same}missing", &[], "NOKEY"),
-            ("", &["KEYS", "a", "b"], "-CROSSSLOT Keys in request don't hash to the same slot"),
+            ("", &["KEYS", "a", "{same}key"], of_two_slots),
         ] {
             let words = [&["MIGRATE", host, port, key, "0", "5000"], options].concat();
             assert_eq!(run(&mut here, &words).await, answer, "{words:?}");

@@ -1,11 +1,10 @@
 //! Tests multi-key commands that cannot be split, with keys in different slots. The plain listener allows
-//! them if one group has all the keys; the cluster listener never does.
+//! them, and a cluster listener that announces several masters does not.
 
 use std::time::Duration;
 
-use local_cluster::{Config, Role};
 use miraft_tests::{
-    cluster::{TestCluster, all_masters, one_server},
+    cluster::{TestCluster, all_masters, one_server, three_groups},
     resp::{Connection, Value, encode, play, run},
     wait,
 };
@@ -93,7 +92,16 @@ const COMMANDS: &str = "
 // covers: D4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_there_is_one_group_plain_clients_need_no_hash_tags() {
-    let cluster = TestCluster::start_with(|config| all_masters(one_server(config))).await;
+    need_no_hash_tags(TestCluster::start_with(|config| all_masters(one_server(config))).await).await;
+}
+
+// covers: D4
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn where_there_are_three_groups_plain_clients_need_no_hash_tags() {
+    need_no_hash_tags(TestCluster::start_with(|config| all_masters(three_groups(config))).await).await;
+}
+
+async fn need_no_hash_tags(cluster: TestCluster) {
     let mut client = cluster.connect().await;
     play(&mut client, COMMANDS).await;
     play(
@@ -111,14 +119,6 @@ async fn where_there_is_one_group_plain_clients_need_no_hash_tags() {
     blocked(&mut client, &cluster.plain()).await;
     run(&mut client, "FLUSHALL").await;
     all_are_refused(&mut Connection::open(&cluster.cluster_addresses()[0]).await.unwrap()).await;
-}
-
-// covers: D4
-#[tokio::test]
-async fn keys_of_several_groups_are_refused() {
-    let three = |config: Config| all_masters(config).option(Role::Meta, "groups", 3);
-    let cluster = TestCluster::start_with(three).await;
-    all_are_refused(&mut cluster.connect().await).await;
 }
 
 /// Tests multi-key commands on large collections, whose elements are stored separately under their key's

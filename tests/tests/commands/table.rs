@@ -10,7 +10,8 @@ use miraft_tests::cluster::{self, TestCluster};
 
 /// The scenarios that cannot run on a real cluster, because they depend on the in-memory store's clock, on
 /// memory usage, or on a refusal specific to the cluster listener.
-const LEFT_OUT: [&str; 5] = [
+const LEFT_OUT: [&str; 6] = [
+    "keys of two slots [here]",
     "HEXPIRE and its kin [here]",
     "conditions of HEXPIRE [here]",
     "HGETEX [here]",

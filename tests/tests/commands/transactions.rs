@@ -56,21 +56,10 @@ async fn transactions_are_atomic() {
     )
     .await;
 
-    // A transaction with keys of several groups is refused, and none of its commands runs.
-    assert_eq!(run(&mut client, "MULTI").await, "OK");
-    for key in 0..20 {
-        assert_eq!(run(&mut client, &format!("SET spread:{key} v")).await, "QUEUED");
-    }
-    let refused = run(&mut client, "EXEC").await;
-    assert!(refused.starts_with("-CROSSSLOT"), "{refused}");
-    assert_eq!(run(&mut client, "EXISTS spread:0 spread:1 spread:2 spread:3").await, "0");
-
     watched(&mut client, &mut other).await;
     in_resp3(&plain[0]).await;
     no_increment_is_lost(&plain).await;
 
-    // With several groups, a command on the entire keyspace works only as the transaction's sole command on
-    // keys.
     play(
         &mut client,
         "SET {t}a 1 => OK
@@ -83,11 +72,6 @@ async fn transactions_are_atomic() {
          EXEC => [0]",
     )
     .await;
-    for command in ["MULTI", "FLUSHDB", "SET {t}a 1"] {
-        run(&mut client, command).await;
-    }
-    let refused = run(&mut client, "EXEC").await;
-    assert!(refused.starts_with("-ERR 'flushdb' needs the keys of several groups at once"), "{refused}");
 }
 
 async fn watched(client: &mut Connection, other: &mut Connection) {

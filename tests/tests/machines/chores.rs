@@ -5,10 +5,10 @@ use topology::slot_of;
 
 use crate::{
     machines::{Machines, address, ask, try_to_operate},
-    workload::TAG,
+    workload::PREFIX,
 };
 
-/// Asks for a split, a merge or a move of the model's slot, and sometimes for other work. Does not wait for them.
+/// Asks for a split, a merge or a move of the model's hottest slot, and sometimes for other work. Does not wait for them.
 pub async fn begin(machines: &Machines, rng: &mut Rng) {
     let report = machines.operate("cluster groups").await;
     let serving = report["groups"].as_array().unwrap().iter().filter(|group| group["slots"] != 0);
@@ -18,10 +18,10 @@ pub async fn begin(machines: &Machines, rng: &mut Rng) {
     let change = match (ids.len(), rng.below(4)) {
         (1, _) | (2, 0) => format!("split {one}"),
         (_, 0 | 1) => format!("merge {one} {next}"),
-        _ => format!("move {} {one}", slot_of(TAG.as_bytes()).number()),
+        _ => format!("move {} {one}", slot_of(format!("{PREFIX}log").as_bytes()).number()),
     };
     // A move is refused while an earlier one has the same slots.
-    let refusal = try_to_operate(&format!("cluster {change} --force --yes --no-wait")).await.err();
+    let refusal = try_to_operate(&format!("cluster {change} --yes --no-wait")).await.err();
     eprintln!("{change} {}", refusal.unwrap_or_default().trim());
     if rng.one_in(4) {
         let host = 1 + rng.below(3) as u8;

@@ -81,7 +81,6 @@ impl Client {
         self.connection = Some(connection);
         match reply.error().map(|_| outcome_of(&reply)) {
             None => Ok(reply),
-            Some(Outcome::Done(error)) if error.contains("CROSSSLOT") => Err(Outcome::Refused),
             Some(Outcome::Done(error)) => panic!("{:?}: {error}", &words[..2]),
             Some(outcome) => Err(outcome),
         }

@@ -26,8 +26,8 @@ const TTL_S: &str = "86400";
 const REFUSALS: [&str; 8] =
     ["CLUSTERDOWN", "OVERLOADED", "MISCONF", "OOM", "BUSY", "LOADING", "TRYAGAIN", "EXECABORT"];
 
-/// The hash tag of all keys, which keeps them in one group through every move.
-pub const TAG: &str = "{storm}";
+/// The prefix of all keys. It is no hash tag, so moves spread them over the groups.
+pub const PREFIX: &str = "storm:";
 
 /// The shared state of all clients.
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub struct Workload {
 
 impl Workload {
     pub async fn prepare(connection: &mut Connection) {
-        assert_eq!(run(connection, &format!("SET {TAG}lease held EX {TTL_S}")).await, "OK");
+        assert_eq!(run(connection, &format!("SET {PREFIX}lease held EX {TTL_S}")).await, "OK");
     }
 
     /// Sends random transactions to `host` until the workload is over.
@@ -133,28 +133,31 @@ pub fn outcome_of(reply: &Value) -> Outcome {
 fn commands(id: u64, action: Action) -> Vec<String> {
     let mut commands = match action {
         Action::Append { first, second } => {
-            vec![format!("RPUSH {TAG}list{first} {id}"), format!("RPUSH {TAG}list{second} {id}")]
+            vec![format!("RPUSH {PREFIX}list{first} {id}"), format!("RPUSH {PREFIX}list{second} {id}")]
         }
         Action::Transfer { from, to, amount } => {
-            vec![format!("DECRBY {TAG}account{from} {amount}"), format!("INCRBY {TAG}account{to} {amount}")]
+            vec![
+                format!("DECRBY {PREFIX}account{from} {amount}"),
+                format!("INCRBY {PREFIX}account{to} {amount}"),
+            ]
         }
-        Action::Enqueue => vec![format!("RPUSH {TAG}todo {id}"), format!("RPUSH {TAG}jobs {id}")],
-        Action::Take => vec![format!("LMOVE {TAG}todo {TAG}taken LEFT RIGHT")],
-        Action::Lock { client } => vec![format!("SET {TAG}lock {client} NX EX {TTL_S}")],
-        Action::Unlock { .. } => vec![format!("DEL {TAG}lock")],
+        Action::Enqueue => vec![format!("RPUSH {PREFIX}todo {id}"), format!("RPUSH {PREFIX}jobs {id}")],
+        Action::Take => vec![format!("LMOVE {PREFIX}todo {PREFIX}taken LEFT RIGHT")],
+        Action::Lock { client } => vec![format!("SET {PREFIX}lock {client} NX EX {TTL_S}")],
+        Action::Unlock { .. } => vec![format!("DEL {PREFIX}lock")],
         Action::Audit => return audit(),
-        Action::Count => return vec![format!("LLEN {TAG}log")],
-        Action::Work => return vec![format!("BLMOVE {TAG}jobs {TAG}worked LEFT RIGHT 0.3")],
+        Action::Count => return vec![format!("LLEN {PREFIX}log")],
+        Action::Work => return vec![format!("BLMOVE {PREFIX}jobs {PREFIX}worked LEFT RIGHT 0.3")],
     };
-    commands.push(format!("RPUSH {TAG}log {id}"));
+    commands.push(format!("RPUSH {PREFIX}log {id}"));
     commands
 }
 
 fn audit() -> Vec<String> {
-    let accounts = (0..ACCOUNTS).map(|account| format!("GET {TAG}account{account}"));
-    let lists = (0..LISTS).map(|list| format!("LLEN {TAG}list{list}"));
+    let accounts = (0..ACCOUNTS).map(|account| format!("GET {PREFIX}account{account}"));
+    let lists = (0..LISTS).map(|list| format!("LLEN {PREFIX}list{list}"));
     let rest = ["LLEN todo", "LLEN taken", "GET lock", "GET lease", "LLEN log"]
-        .map(|read| read.replace(' ', &format!(" {TAG}")));
+        .map(|read| read.replace(' ', &format!(" {PREFIX}")));
     accounts.chain(lists).chain(rest).collect()
 }
 
@@ -192,7 +195,7 @@ fn as_script(id: u64, action: Action) -> Vec<u8> {
         _ => "EVAL",
     };
     let mut words =
-        vec![name.to_owned(), format!("{CALL}\n{}", script(action)), "1".to_owned(), TAG.to_owned()];
+        vec![name.to_owned(), format!("{CALL}\n{}", script(action)), "1".to_owned(), PREFIX.to_owned()];
     words.append(&mut commands);
     if let Action::Unlock { client } = action {
         words.push(client.to_string());
@@ -206,8 +209,9 @@ async fn send(connection: &mut Connection, id: u64, action: Action) -> io::Resul
         return connection.run(&commands[0]).await;
     }
     if let Action::Unlock { client } = action {
-        let replies =
-            connection.pipeline(&["WATCH", "GET"].map(|name| encode([name, &format!("{TAG}lock")]))).await?;
+        let replies = connection
+            .pipeline(&["WATCH", "GET"].map(|name| encode([name, &format!("{PREFIX}lock")])))
+            .await?;
         if replies[0].error().is_some() || replies[1].text() != client.to_string() {
             connection.run("UNWATCH").await?;
             return Ok(Value::Nil);
@@ -227,7 +231,7 @@ async fn send(connection: &mut Connection, id: u64, action: Action) -> io::Resul
 pub async fn read_back(connection: &mut Connection) -> io::Result<Stored> {
     let names = ["log", "worked", "jobs", "todo", "taken"].map(str::to_owned);
     let names = names.into_iter().chain((0..LISTS).map(|list| format!("list{list}")));
-    let reads = names.map(|name| format!("LRANGE {TAG}{name} 0 -1")).chain(audit());
+    let reads = names.map(|name| format!("LRANGE {PREFIX}{name} 0 -1")).chain(audit());
     let all = ["MULTI".to_owned()].into_iter().chain(reads).chain(["EXEC".to_owned()]);
     let replies = connection.pipeline(&all.map(|words| encode(words.split(' '))).collect::<Vec<_>>()).await?;
     let reply = replies.last().unwrap();

@@ -154,6 +154,11 @@ async fn stored_clusters_open_and_serve_everything() {
         cluster.crash_and_restart();
         cluster.wait_ready(|_| ()).await.unwrap();
         assert_replies(&cluster, rows_of(&archive)).await;
+
+        let promise = if state.groups.len() > 1 { "fast" } else { "strict" };
+        let spread = "MSETNX {a}new 1 {b}new 2 {c}new 3 => 1\nMGET {a}new {b}new {c}new => [1 2 3]";
+        let script = format!("CONFIG GET across-groups => [across-groups {promise}]\n{spread}");
+        miraft_tests::resp::play(&mut cluster.connect().await, &script).await;
     }
 }
 

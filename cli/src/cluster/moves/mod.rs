@@ -78,7 +78,7 @@ struct How {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Part slots even if their keys were used together.
+    /// Divide a group even during an upgrade, while commands over groups still fail.
     #[arg(long)]
     force: bool,
     /// Show the plan, and change nothing.

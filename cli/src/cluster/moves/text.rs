@@ -11,11 +11,18 @@ use crate::{
 };
 
 const NOTHING: &str = "The groups are already as you asked.\n";
-const FIRST_SPLIT: &str = "\
-With several groups, for clients that know no slots and for Sentinel clients:
-- A command, transaction or script with keys in different groups fails with CROSSSLOT. Give such keys a common hash tag.
-- MSET, MGET, DEL and FLUSHALL are atomic only within each group, and a pipeline keeps its order only within each group.
-This holds from now on. `miraft cluster moves cancel` or a later `miraft cluster shrink` undoes it.
+const STRICT: &str = "\
+The cluster stays one Redis, because `across-groups` is strict: any command takes any keys, and pipelines keep their order.
+- A command with keys in several groups takes two commits instead of one. A common hash tag saves that.
+- A pipeline that writes unrelated keys gets several times slower. For a cache, run `CONFIG SET across-groups fast`.
+";
+const FAST: &str = "\
+Any command takes any keys. A command with keys in several groups takes two commits instead of one.
+- `across-groups` is fast: MSET, MGET, DEL and FLUSHALL are atomic, and pipelines keep their order, only within each group.
+- `CONFIG SET across-groups strict` changes that, and makes pipelines that write unrelated keys several times slower.
+";
+const WITHOUT_LOANS: &str = "\
+Until the upgrade is finished, a command, transaction or script with keys in different groups fails with CROSSSLOT.
 ";
 
 /// Returns A, B, … Z, AA and so on for the new groups of a plan, counted from 1. They have no ids yet.
@@ -58,22 +65,11 @@ pub(super) fn plan(plan: &Plan) -> String {
         names::bytes(bytes),
         names::duration(seconds * 1000)
     );
-    if plan.is_first_split {
-        text += FIRST_SPLIT;
-    }
-    let count = |slots: u32| names::count(slots as usize, "slot");
-    text + &match (plan.kept_slots, plan.parted_slots) {
-        (0, 0) if plan.is_first_split => {
-            "The leaders have recently seen no key used together with one of another slot.\n".to_owned()
-        }
-        (0, 0) => String::new(),
-        (kept, 0) => format!(
-            "Keys in {} were used together in the last two weeks, and stay in their group.\n",
-            count(kept)
-        ),
-        (_, parted) => {
-            format!("Keys in {} were used together with others, and are parted from them.\n", count(parted))
-        }
+    text + match plan.across_groups.as_deref() {
+        _ if plan.new_groups.is_empty() => "",
+        Some("strict") => STRICT,
+        Some(_) => FAST,
+        None => WITHOUT_LOANS,
     }
 }
 

@@ -14,6 +14,7 @@ const ANY_END: &[u8] = b"\0\xff any end \xfe\x01";
 #[derive(Debug, Serialize)]
 pub struct Keys {
     pub hot: Vec<HotKey>,
+    pub borrowed: Vec<BorrowedKey>,
     pub large: Vec<LargeKey>,
     pub prefixes: Vec<Prefix>,
     /// The share of the data that was read for `large` and `prefixes`, in the group that is least known.
@@ -27,6 +28,13 @@ pub struct HotKey {
     pub db: u32,
     pub key: String,
     pub commands_per_s: f64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct BorrowedKey {
+    pub db: u32,
+    pub key: String,
+    pub loans_per_s: f64,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,6 +73,10 @@ impl Keys {
             .hot_keys
             .iter()
             .filter_map(|hot| shown(&hot.key).map(|(db, key)| HotKey { db, key, commands_per_s: hot.rate }));
+        let borrowed = activity
+            .borrowed_keys
+            .iter()
+            .filter_map(|it| shown(&it.key).map(|(db, key)| BorrowedKey { db, key, loans_per_s: it.rate }));
         let large = survey.large_keys.into_iter().filter_map(|it| {
             shown(&it.key).map(|(db, key)| LargeKey { db, key, kind: it.kind, bytes: it.bytes })
         });
@@ -77,6 +89,7 @@ impl Keys {
         });
         Self {
             hot: hot.take(ROWS_MAX).collect(),
+            borrowed: borrowed.take(ROWS_MAX).collect(),
             large: large.take(ROWS_MAX).collect(),
             prefixes: prefixes.take(ROWS_MAX).collect(),
             surveyed_percent: survey.percent,

@@ -6,14 +6,14 @@ mod keys;
 mod machines;
 mod slow;
 
-use daemon::grpc;
+use daemon::{grpc, meta_client::MetaChannel};
 pub use proto::v1::{BackupList, Breakdown, ClientSet, History, NamedFigure, Sample};
 use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient};
 use serde::Serialize;
 use tokio::time::timeout;
 
 pub use self::{
-    keys::{HotKey, Keys, LargeKey, Prefix},
+    keys::{BorrowedKey, HotKey, Keys, LargeKey, Prefix},
     machines::{Disk, Machine, Process},
     slow::{SlowCommand, Wait},
 };
@@ -60,12 +60,22 @@ impl Event {
     }
 }
 
+fn client(channel: MetaChannel) -> ActivityClient<MetaChannel> {
+    ActivityClient::new(channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
+}
+
 impl Admin {
+    /// Returns the samples of the shortest history that meta's leader has, or `None` if it does not answer.
+    pub async fn recent_samples(&self) -> Option<Vec<Sample>> {
+        let request = GetActivityRequest { with_history: true, ..GetActivityRequest::default() };
+        let call = self.client.call_with_retries(|channel| async move { client(channel).get(request).await });
+        let activity = timeout(self.time_limit / 4, call).await.ok()?.ok()?.into_inner();
+        Some(activity.histories.into_iter().next()?.samples)
+    }
+
     /// Asks meta's leader, or if there is none, the meta node with the newest state.
     pub async fn observe(&self, with_history: bool) -> Result<Observation, AdminError> {
         let request = GetActivityRequest { from_any_node: false, with_history, watches: true };
-        let client =
-            |channel| ActivityClient::new(channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
         let of_leader =
             self.client.call_with_retries(|channel| async move { client(channel).get(request).await });
         match timeout(self.time_limit / 4, of_leader).await {

@@ -63,6 +63,7 @@ impl Wait {
             Cause::Queue => "earlier commands",
             Cause::Disk => "the disk",
             Cause::Execution => "its execution",
+            Cause::Loan => "keys from another group",
             Cause::Commit => "replication and sync",
         };
         Self {

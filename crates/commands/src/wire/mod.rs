@@ -14,13 +14,13 @@
 
 mod outcome;
 
-use datatypes::varint;
+use datatypes::{database, varint};
 use resp::Protocol;
 use smallvec::SmallVec;
 use topology::{Feature, Format};
 
 pub use self::outcome::Outcome;
-use crate::{Spec, by_id};
+use crate::{GroupCommand, Id, Spec, by_id};
 
 /// The flags of a command.
 pub type Flags = u16;
@@ -60,6 +60,13 @@ pub const FLAG_TAGGED: Flags = 1 << 9;
 /// them. A group that does not serve them all refuses the batch. Needs [`Feature::Moves`].
 pub const FLAG_SLOTS: Flags = 1 << 10;
 
+/// Flag bit 11: the command is a further part of the same divided read as the one before. A line executes both or neither.
+pub const FLAG_JOINED: Flags = 1 << 11;
+/// Flag bit 12: the command is the first half of a double read, and ends with [`Outcome::Stamped`].
+pub const FLAG_STAMP: Flags = 1 << 12;
+/// Flag bit 13: the command is the second half of a double read, and has the first half's stamp in the place of the writer.
+/// It is not executed, and ends with [`Outcome::PutOff`] if one of its keys may have changed since.
+pub const FLAG_CONFIRM: Flags = 1 << 13;
 /// The bit of the id that announces the second byte of flags.
 const WIDE: u16 = 1 << 15;
 
@@ -115,6 +122,45 @@ impl WireCommand<'_> {
     #[inline]
     pub fn has_any_slots(&self) -> bool {
         self.flags & FLAG_ANY_SLOTS != 0 && !self.can_block()
+    }
+
+    /// Returns true if the command may be executed by a group that has to borrow its keys.
+    pub fn may_borrow(&self) -> bool {
+        use GroupCommand::{Replication, Spread, Stats, Watch};
+        let is_pinned =
+            |spec: &Spec| matches!(spec.group_command(), Some(Replication | Spread | Stats | Watch));
+        (self.flags & FLAG_ANY_SLOTS != 0 || self.can_block())
+            && self.slots.is_empty()
+            && by_id(self.id).is_some_and(|spec| !is_pinned(spec))
+    }
+
+    /// Calls `visit` with the command, or with each command of a transaction.
+    pub fn each_inner(&self, visit: &mut dyn FnMut(&'static Spec, &WireCommand<'_>)) {
+        let Some(spec) = by_id(self.id) else { return };
+        match (spec.group_command(), &*self.args) {
+            (Some(GroupCommand::Transaction), [_, queued]) => {
+                for inner in commands(queued).map_while(Result::ok) {
+                    by_id(inner.id).into_iter().for_each(|spec| visit(spec, &inner));
+                }
+            }
+            _ => visit(spec, self),
+        }
+    }
+
+    /// Calls `visit` with the database and the name of each key that the command names or watches.
+    pub fn each_key(&self, visit: &mut dyn FnMut(u8, &[u8])) {
+        if let (true, [keys, _]) = (self.id == Id::Transaction as u16, &*self.args) {
+            watched(keys).map_while(Result::ok).for_each(|it| visit(it.db, it.key));
+        }
+        self.each_inner(&mut |spec, inner| {
+            spec.key_positions(&inner.args).for_each(|at| visit(inner.database(), inner.args[at]));
+        });
+    }
+
+    /// Returns the database of the command's keys.
+    #[inline]
+    pub fn database(&self) -> u8 {
+        if self.flags & FLAG_SHARD == 0 { self.db } else { database::shards_of(self.db) }
     }
 
     fn can_block(&self) -> bool {

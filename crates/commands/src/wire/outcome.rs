@@ -5,6 +5,8 @@
 //!          | 01 ( len:varint bytes )*       WouldBlock
 //!          | 02 [ slot:u16le ]              Moved
 //!          | 03                             Cancelled
+//!          | 04                             PutOff
+//!          | 05 stamp:u64le RESP bytes      Stamped
 //! ```
 //!
 //! A sender without [`FLAG_TAGGED`] gets the forms of the formats before 4, which only the command tells apart:
@@ -26,6 +28,8 @@ const UNTAGGED: u8 = 0;
 const WOULD_BLOCK: u8 = 1;
 const MOVED: u8 = 2;
 const CANCELLED: u8 = 3;
+const PUT_OFF: u8 = 4;
+const STAMPED: u8 = 5;
 const OK: &[u8] = b"+OK\r\n";
 
 /// The outcome of one command. Apart from [`Outcome::Reply`], no client sees it.
@@ -40,6 +44,10 @@ pub enum Outcome {
     Moved { slot: Option<Slot> },
     /// The blocked command of this session was not served, and no longer waits.
     Cancelled,
+    /// The command changed nothing, because it or an earlier one of its run needs a key that is not at hand.
+    PutOff,
+    /// The reply to the first half of a double read, with the stamp for the second.
+    Stamped { stamp: u64, reply: Bytes },
 }
 
 impl Outcome {
@@ -66,6 +74,25 @@ impl Outcome {
                 );
             }
             Self::Cancelled => out.extend_from_slice(if is_tagged { &[CANCELLED] } else { OK }),
+            Self::PutOff => out.push(PUT_OFF),
+            Self::Stamped { stamp, reply } => {
+                out.push(STAMPED);
+                out.extend_from_slice(&stamp.to_le_bytes());
+                out.extend_from_slice(reply);
+            }
+        }
+    }
+
+    /// Decodes the outcomes that only a command of a run can have. Returns `None` for any other.
+    #[inline]
+    pub fn of_run(bytes: &Bytes) -> Option<Self> {
+        match bytes.split_first()? {
+            (&PUT_OFF, _) => Some(Self::PutOff),
+            (&STAMPED, rest) => {
+                let (stamp, reply) = rest.split_first_chunk()?;
+                Some(Self::Stamped { stamp: u64::from_le_bytes(*stamp), reply: bytes.slice_ref(reply) })
+            }
+            _ => None,
         }
     }
 

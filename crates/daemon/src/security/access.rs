@@ -41,6 +41,7 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Backup/Probe", &[Storage]),
     (Storage, "/miraft.v1.Restore/Step", &[Admin]),
     (Storage, "/miraft.v1.Moves/Step", &[Storage]),
+    (Storage, "/miraft.v1.Loans/Deliver", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
     (Meta, "/miraft.v1.RaftPeer/Exchange", &[Meta]),

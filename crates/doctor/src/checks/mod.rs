@@ -9,6 +9,7 @@ mod distances;
 mod format;
 mod groups;
 mod integrity;
+mod loans;
 mod machines;
 mod meta;
 mod moves;
@@ -52,6 +53,7 @@ const CHECKS: &[Check] = &[
     check("groups-led", "every group has a leader with a majority", groups::led),
     check("groups-replicas", "every group has its replicas", groups::replicas),
     check("groups-stores", "no replica is lost", groups::stores),
+    check("loans", "no key waits for another group", loans::returned),
     check("machine-loss", "the cluster survives the loss of any one machine", survival::any_machine),
     check("restore", "no restore is unfinished", restore::finished),
     check("damage", "no damaged file is known", integrity::damage),
@@ -63,6 +65,7 @@ const CHECKS: &[Check] = &[
     check("storage-draining", "every drain can complete", stores::draining),
     check("disks", "disks have free space", machines::disks),
     check("leaders-load", "no leader's thread is nearly full", moves::load),
+    check("across-groups", "nothing is known that would make commands over groups faster", loans::suited),
     check("leaders-zone", "no leader is outside a chosen zone", distances::leader_zone),
     check("round-trips", "no round trip is known to be too long", distances::round_trips),
     check("clocks", "clocks agree", machines::clocks),
@@ -109,6 +112,7 @@ mod tests {
             [
                 "format",
                 "slots-served",
+                "loans",
                 "machine-loss",
                 "restore",
                 "damage",

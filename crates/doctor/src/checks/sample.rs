@@ -47,7 +47,15 @@ pub(super) fn healthy() -> Collected {
     let state = &snapshot.state;
     let probes = (0..3).map(|number| probe(state, number)).collect();
     let stores = state.stores.keys().map(|&id| (id, Ok(()))).collect();
-    Collected { metas, health, probes, stores, snapshot: Some(snapshot), ..Collected::default() }
+    Collected {
+        metas,
+        health,
+        probes,
+        stores,
+        snapshot: Some(snapshot),
+        samples: Some(Vec::new()),
+        ..Collected::default()
+    }
 }
 
 /// Returns a test cluster in which only one of three meta nodes replies, and the proxies' addresses come from

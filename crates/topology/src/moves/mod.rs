@@ -8,6 +8,7 @@
 //! The groups' logs decide who serves a slot: meta requests a move and records its result. Invariants: a slot is in at
 //! most one listed move, and a group is in at most one that has started.
 
+pub mod gather;
 pub mod plan;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -165,15 +166,10 @@ pub enum MoveRefused {
     #[error("group {0} has fewer than two slots, so it cannot be split; give its keys different hash tags")]
     TooFewSlots(GroupId),
     #[error(
-        "the keys of {together} of the {all} slots of group {group} were used together in the last two weeks, and such \
-         commands would fail with CROSSSLOT; give those keys a common hash tag, or add --force"
+        "commands with keys in different groups fail until every process runs {}; finish the upgrade, or add --force",
+        version_for(Feature::Loans.format().0)
     )]
-    UsedTogether { group: GroupId, together: usize, all: usize },
-    #[error(
-        "applications keep using new keys of group {group} together, lately in {new} more slots, and such commands would \
-         fail with CROSSSLOT; give those keys a common hash tag, or add --force"
-    )]
-    StillCombining { group: GroupId, new: usize },
+    CannotLend,
     #[error(
         "storage node {store} would get about {} MiB and has room for {} MiB; free some space, or add a server",
         needed.div_ceil(1 << 20),

@@ -8,8 +8,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Destination, Move, MovePhase, MoveRefused, MovesRequest, RequestedMove};
-use crate::{ClusterState, GroupId, MoveId, SLOT_COUNT, SlotSet, StoreId, host_of};
+use super::{Destination, Move, MovePhase, MoveRefused, MovesRequest, RequestedMove, gather::HotSlot};
+use crate::{ClusterState, Feature, GroupId, MoveId, SLOT_COUNT, SlotSet, StoreId, host_of};
 
 /// The most groups that growing makes.
 const GROUPS_MAX: usize = 1024;
@@ -46,10 +46,8 @@ pub struct GroupFacts {
     pub bytes: u64,
     /// The number of slots and the bytes of consecutive runs of the group's slots.
     pub runs: Vec<[u64; 2]>,
-    /// The slots whose keys were recently used together with those of another slot.
-    pub together: SlotSet,
-    /// The number of such slots that are new, while applications keep adding more; else 0.
-    pub newly_together: usize,
+    /// The slots of which another group borrows keys all the time.
+    pub hot_slots: Vec<HotSlot>,
     pub is_loading: bool,
     /// The load of the group, and that of its thread, in percent of a core.
     pub load_percent: u32,
@@ -64,10 +62,6 @@ pub struct Plan {
     pub request: MovesRequest,
     /// The listed moves that already work towards the wish.
     pub listed: Vec<MoveId>,
-    /// The number of slots that stay where they are because their keys were used together.
-    pub kept_slots: usize,
-    /// The number of such slots that are parted from others, because the operator insists.
-    pub parted_slots: usize,
 }
 
 impl Facts {
@@ -86,13 +80,13 @@ impl Facts {
     }
 }
 
-/// Plans a wish. With `force`, slots may be parted although their keys were used together.
+/// Plans a wish. With `force`, a group may be divided although groups cannot lend each other keys yet.
 pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Result<Plan, MoveRefused> {
     state.check_movable()?;
     if facts.groups.values().any(|group| group.is_loading) {
         return Err(MoveRefused::Restoring);
     }
-    let mut planner = Planner { state, facts, force, plan: Plan::default() };
+    let mut planner = Planner { state, facts, plan: Plan::default() };
     match wish {
         Wish::Split(group) => planner.split(*group),
         Wish::Merge(one, other) => planner.merge(*one.max(other), *one.min(other)),
@@ -100,7 +94,10 @@ pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Re
         Wish::Grow(groups) => planner.grow(*groups),
         Wish::Shrink(groups) => planner.shrink(*groups),
     }?;
-    planner.check_settled()?;
+    let divides = |it: &RequestedMove| it.slots != state.groups[&it.source].slots;
+    if !force && !state.allows(Feature::Loans) && planner.plan.request.moves.iter().any(divides) {
+        return Err(MoveRefused::CannotLend);
+    }
     planner.check_room()?;
     Ok(planner.plan)
 }
@@ -139,7 +136,6 @@ pub fn automatic(state: &ClusterState, facts: &Facts, bytes_max: u64) -> Option<
 struct Planner<'a> {
     state: &'a ClusterState,
     facts: &'a Facts,
-    force: bool,
     plan: Plan,
 }
 
@@ -153,11 +149,10 @@ impl<'a> Planner<'a> {
         !self.plan.listed.is_empty()
     }
 
-    /// Returns the slots of a group that can take part in a move, and those that were used together.
-    fn slots_of(&self, id: GroupId) -> Result<(&'a SlotSet, SlotSet), MoveRefused> {
+    /// Returns the slots of a group that can take part in a move.
+    fn slots_of(&self, id: GroupId) -> Result<&'a SlotSet, MoveRefused> {
         let slots = &self.state.movable(id)?.slots;
-        let facts = self.facts.groups.get(&id).ok_or(MoveRefused::NoLeader(id))?;
-        Ok((slots, facts.together.intersection(slots)))
+        self.facts.groups.get(&id).map(|_| slots).ok_or(MoveRefused::NoLeader(id))
     }
 
     fn add(&mut self, source: GroupId, target: Destination, slots: SlotSet) -> Planned {
@@ -173,7 +168,7 @@ impl<'a> Planner<'a> {
         if self.adopt(|listed| listed.source == id && fills_new_group(listed)) {
             return Ok(());
         }
-        let half = self.slots_of(id)?.0.len() / 2;
+        let half = self.slots_of(id)?.len() / 2;
         if half == 0 {
             return Err(MoveRefused::TooFewSlots(id));
         }
@@ -196,7 +191,7 @@ impl<'a> Planner<'a> {
         if self.state.moves.listed.values().any(|listed| listed.involves(source) && !is_this_merge(listed)) {
             return Err(MoveRefused::Moving);
         }
-        match self.slots_of(source)?.0 {
+        match self.slots_of(source)? {
             slots if slots.is_empty() && !self.state.moves.involve(source) => {
                 self.add(source, Destination::Group(target), SlotSet::default())
             }
@@ -208,7 +203,7 @@ impl<'a> Planner<'a> {
     }
 
     fn move_to(&mut self, slots: &SlotSet, target: GroupId) -> Planned {
-        let mut left = slots.difference(self.slots_of(target)?.0);
+        let mut left = slots.difference(self.slots_of(target)?);
         self.adopt(|listed| listed.target == target && listed.slots.intersects(slots));
         self.plan.listed.sort_unstable();
         self.plan.listed.dedup();
@@ -216,18 +211,7 @@ impl<'a> Planner<'a> {
             left = left.difference(&self.state.moves.listed[id].slots);
         }
         for source in self.state.groups_of(&left) {
-            let (own, together) = self.slots_of(source)?;
-            let moving = left.intersection(own);
-            let parted = if together.is_subset(slots) { 0 } else { together.intersection(&moving).len() };
-            if parted > 0 && !self.force {
-                return Err(MoveRefused::UsedTogether {
-                    group: source,
-                    together: together.len(),
-                    all: own.len(),
-                });
-            }
-            self.plan.parted_slots += parted;
-            self.add(source, Destination::Group(target), moving)?;
+            self.add(source, Destination::Group(target), left.intersection(self.slots_of(source)?))?;
         }
         Ok(())
     }
@@ -250,7 +234,7 @@ impl<'a> Planner<'a> {
         }
         let mut spare = Vec::new();
         for id in serving {
-            let surplus = self.slots_of(id)?.0.len().saturating_sub(usize::from(SLOT_COUNT).div_ceil(wanted));
+            let surplus = self.slots_of(id)?.len().saturating_sub(usize::from(SLOT_COUNT).div_ceil(wanted));
             spare.push((id, self.spare_slots(id, surplus)?));
         }
         let all: usize = spare.iter().map(|(_, slots)| slots.len()).sum();
@@ -284,33 +268,21 @@ impl<'a> Planner<'a> {
         state.moves.check_none()?;
         let mut sizes = BTreeSet::new();
         for id in kept {
-            sizes.insert((self.slots_of(id)?.0.len(), id));
+            sizes.insert((self.slots_of(id)?.len(), id));
         }
         for source in surplus {
             let (slots, (size, target)) =
-                (self.slots_of(source)?.0, sizes.pop_first().expect("one group is kept"));
+                (self.slots_of(source)?, sizes.pop_first().expect("one group is kept"));
             sizes.insert((size + slots.len(), target));
             self.add(source, Destination::Group(target), slots.clone())?;
         }
         Ok(())
     }
 
-    /// Chooses up to `count` slots that a group gives away: its highest, apart from those that were used together.
-    fn spare_slots(&mut self, id: GroupId, count: usize) -> Result<SlotSet, MoveRefused> {
-        let (all, together) = self.slots_of(id)?;
-        let highest =
-            |slots: &SlotSet| SlotSet::from_slots(slots.iter().skip(slots.len().saturating_sub(count)));
-        let free = highest(&all.difference(&together));
-        if 2 * free.len() >= count {
-            self.plan.kept_slots += together.len();
-            return Ok(free);
-        }
-        if !self.force {
-            return Err(MoveRefused::UsedTogether { group: id, together: together.len(), all: all.len() });
-        }
-        let chosen = highest(all);
-        self.plan.parted_slots += chosen.intersection(&together).len();
-        Ok(chosen)
+    /// Chooses up to `count` slots that a group gives away: its highest.
+    fn spare_slots(&self, id: GroupId, count: usize) -> Result<SlotSet, MoveRefused> {
+        let all = self.slots_of(id)?;
+        Ok(SlotSet::from_slots(all.iter().skip(all.len().saturating_sub(count))))
     }
 
     fn usable_stores(&self) -> impl Iterator<Item = StoreId> + use<'a> {
@@ -360,17 +332,6 @@ impl<'a> Planner<'a> {
             stores.iter().for_each(|&store| *replicas.entry(store).or_default() += 1);
             *led.entry(stores[0]).or_default() += 1;
             self.plan.request.groups.push(stores);
-        }
-        Ok(())
-    }
-
-    /// Refuses to divide a group whose applications keep combining new slots, because no choice of slots suits them.
-    fn check_settled(&self) -> Planned {
-        for RequestedMove { source, slots, .. } in &self.plan.request.moves {
-            let new = self.facts.groups.get(source).map_or(0, |facts| facts.newly_together);
-            if new > 0 && !self.force && *slots != self.state.groups[source].slots {
-                return Err(MoveRefused::StillCombining { group: *source, new });
-            }
         }
         Ok(())
     }

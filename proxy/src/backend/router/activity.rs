@@ -7,7 +7,7 @@ use topology::StoreId;
 pub(super) const SCRIPT_GRACE_MS: u64 = 5000;
 
 /// The times, in milliseconds, at which a group was last heard from.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Activity {
     /// The time of the group's last successful reply.
     replied_at_ms: Option<u64>,

@@ -13,7 +13,7 @@ use foldhash::HashMap;
 
 use super::{
     Recipient,
-    batch::{Entry, OpenBatch, Payload},
+    batch::{Entry, Mark, OpenBatch, Payload},
 };
 use crate::backend_api::ClientId;
 
@@ -69,6 +69,10 @@ impl<S: Recipient> Pair<S> {
         self.reads.is_empty() && self.writes.is_empty()
     }
 
+    fn has_runs(&self) -> bool {
+        self.reads.has_runs() || self.writes.has_runs()
+    }
+
     /// Returns true if either batch has reached `batch_bytes_max`.
     fn is_full(&self, batch_bytes_max: usize) -> bool {
         self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
@@ -98,7 +102,7 @@ pub(super) struct Backlog<S> {
     /// The clients with commands in these batches, or in those that were popped and are not answered.
     clients: HashMap<ClientId, Unanswered>,
     /// The consecutive commands of one client that end a batch of the last pair. `clients` does not count them yet.
-    run: Option<(ClientId, Unanswered)>,
+    tail: Option<(ClientId, Unanswered)>,
     /// The deferred commands of each client, in order. No list is empty.
     deferred: BTreeMap<ClientId, OpenBatch<S>>,
     read_capacity: Capacity,
@@ -111,7 +115,7 @@ impl<S: Recipient> Backlog<S> {
             pairs: VecDeque::new(),
             batch_bytes_max,
             clients: HashMap::default(),
-            run: None,
+            tail: None,
             deferred: BTreeMap::new(),
             read_capacity: Capacity::default(),
             write_capacity: Capacity::default(),
@@ -124,25 +128,25 @@ impl<S: Recipient> Backlog<S> {
 
     /// Returns the clients that have unanswered commands, in no order.
     pub fn clients(&mut self) -> impl Iterator<Item = ClientId> {
-        self.end_run();
+        self.end_tail();
         self.clients.keys().copied()
     }
 
     pub fn has_commands_of(&self, client: ClientId) -> bool {
-        self.clients.contains_key(&client) || self.run.is_some_and(|(of, _)| of == client)
+        self.clients.contains_key(&client) || self.tail.is_some_and(|(of, _)| of == client)
     }
 
     /// Appends or defers a command, and returns the number of bytes by which the backlog's weight grows.
     pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>) -> usize {
         let client = entry.sink.as_ref().expect("only awaited commands are queued").client();
         let own_kind = if entry.write { BatchKind::Writes } else { BatchKind::Reads };
-        if let Some((of, run)) = self.run
+        if let Some((of, tail)) = self.tail
             && of == client
-            && (run.kind == BatchKind::Writes || !entry.write)
+            && (tail.kind == BatchKind::Writes || !entry.write)
         {
-            return self.append(client, run.kind, entry, payload);
+            return self.append(client, tail.kind, entry, payload);
         }
-        self.end_run();
+        self.end_tail();
         match self.clients.get(&client).map(|earlier| earlier.kind) {
             None => {}
             // The reads between two writes are recorded with them, so that the second write need not wait.
@@ -158,9 +162,23 @@ impl<S: Recipient> Backlog<S> {
         self.append(client, own_kind, entry, payload)
     }
 
-    /// Appends a command to the last batch of this kind, as part of the run. Returns the command's weight.
+    /// Appends a command of a run, all of which go into one batch of this kind. The client has no other commands here.
+    pub fn push_of_run(&mut self, kind: BatchKind, entry: Entry<S>, encoded: &[u8]) -> usize {
+        let client = entry.sink.as_ref().expect("only awaited commands are queued").client();
+        if entry.mark == Mark::Begins {
+            self.end_tail();
+        }
+        self.append(client, kind, entry, &Payload::Encoded(encoded))
+    }
+
+    /// Appends a command to the last batch of this kind, as part of the tail. Returns the command's weight.
     fn append(&mut self, client: ClientId, kind: BatchKind, entry: Entry<S>, payload: &Payload<'_>) -> usize {
-        if self.pairs.back().is_none_or(|pair| pair.is_full(self.batch_bytes_max)) {
+        let is_closed = |pair: &Pair<S>| match entry.mark {
+            Mark::None => pair.is_full(self.batch_bytes_max) || pair.has_runs(),
+            Mark::Begins => pair.is_full(self.batch_bytes_max) || !pair.has_runs(),
+            Mark::Follows => false,
+        };
+        if self.pairs.back().is_none_or(is_closed) {
             self.pairs.push_back(Pair { reads: OpenBatch::default(), writes: OpenBatch::default() });
         }
         let pair = self.pairs.back_mut().expect("a pair was just added if there was none");
@@ -170,25 +188,25 @@ impl<S: Recipient> Backlog<S> {
         };
         capacity.prepare(batch);
         let weight = batch.push(entry, payload);
-        self.run.get_or_insert((client, Unanswered { commands: 0, kind })).1.commands += 1;
+        self.tail.get_or_insert((client, Unanswered { commands: 0, kind })).1.commands += 1;
         if pair.is_full(self.batch_bytes_max) {
-            self.end_run();
+            self.end_tail();
         }
         weight
     }
 
-    fn end_run(&mut self) {
-        if let Some((client, run)) = self.run.take() {
-            let all = self.clients.entry(client).or_insert(Unanswered { commands: 0, ..run });
-            assert_eq!(all.kind, run.kind, "client {client} has commands in both kinds of batches");
-            all.commands += run.commands;
+    fn end_tail(&mut self) {
+        if let Some((client, tail)) = self.tail.take() {
+            let all = self.clients.entry(client).or_insert(Unanswered { commands: 0, ..tail });
+            assert_eq!(all.kind, tail.kind, "client {client} has commands in both kinds of batches");
+            all.commands += tail.commands;
         }
     }
 
     /// Records that these commands, none of which was deferred, have their results. Queues those that waited for them.
     pub fn answered<T>(&mut self, results: &[(S, T)]) {
         for results in results.chunk_by(|(one, _), (next, _)| one.client() == next.client()) {
-            self.end_run();
+            self.end_tail();
             let client = results[0].0.client();
             let left = self.clients.get_mut(&client).expect("an answered command was counted");
             left.commands -= results.len();
@@ -228,7 +246,7 @@ impl<S: Recipient> Backlog<S> {
 
     /// Removes and returns the batch that is to be sent next.
     pub fn pop(&mut self) -> Option<(BatchKind, OpenBatch<S>)> {
-        self.end_run();
+        self.end_tail();
         let kind = self.next_kind()?;
         let pair = self.pairs.front_mut()?;
         let (batch, capacity) = match kind {
@@ -244,7 +262,7 @@ impl<S: Recipient> Backlog<S> {
 
     /// Calls `edit` with every open batch, in order, and then drops the pairs that have become empty.
     pub fn edit_batches(&mut self, mut edit: impl FnMut(&mut OpenBatch<S>)) {
-        self.end_run();
+        self.end_tail();
         self.pairs.retain_mut(|pair| {
             edit(&mut pair.reads);
             edit(&mut pair.writes);

@@ -12,6 +12,15 @@ use crate::{
 /// The approximate memory, in bytes, that a queued command uses in addition to its encoding.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
+/// The place of a command in its run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// The command was submitted while there was only one group, and is in no run.
+    None,
+    Begins,
+    Follows,
+}
+
 /// The bookkeeping for one command in a batch.
 #[derive(Debug)]
 pub(super) struct Entry<S> {
@@ -24,10 +33,27 @@ pub(super) struct Entry<S> {
     pub announced: bool,
     /// True if the command's route has lost slots since it was queued, so that the group must check its keys.
     pub is_outdated: bool,
+    pub mark: Mark,
     pub deadline_ms: u64,
 }
 
 impl<S> Entry<S> {
+    pub fn new(command: &Outgoing<'_>, sink: S, deadline_ms: u64) -> Self {
+        let Outgoing { target, write, announced, .. } = *command;
+        Self { sink: Some(sink), target, write, announced, is_outdated: false, mark: Mark::None, deadline_ms }
+    }
+
+    /// Returns a new entry for the same command, with another destination of the reply.
+    pub fn with<T>(&self, sink: Option<T>) -> Entry<T> {
+        let Self { target, write, announced, mark, deadline_ms, .. } = *self;
+        Entry { sink, target, write, announced, is_outdated: false, mark, deadline_ms }
+    }
+
+    pub fn map<T>(mut self, convert: impl FnOnce(S) -> T) -> Entry<T> {
+        let sink = self.sink.take().map(convert);
+        self.with(sink)
+    }
+
     /// Fails a command whose batch may have been executed. Even a read cannot be repeated, because it would see the later
     /// writes of its client.
     pub fn fail_in_doubt(&mut self) -> Option<(S, Result<Bytes, RouteError>)> {
@@ -43,7 +69,7 @@ pub(super) enum Payload<'a> {
 }
 
 impl Payload<'_> {
-    fn put(&self, out: &mut Vec<u8>) {
+    pub fn put(&self, out: &mut Vec<u8>) {
         match self {
             Payload::Command(c @ Outgoing { slots: Some(slots), .. }) => {
                 let slots = slots.to_bytes();
@@ -81,6 +107,11 @@ pub(super) type ClosedCommands<S> = Commands<S, Bytes>;
 impl<S, B: AsRef<[u8]>> Commands<S, B> {
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns true if the commands are in runs. That holds for all of a batch, or for none.
+    pub fn has_runs(&self) -> bool {
+        self.entries.first().is_some_and(|entry| entry.mark != Mark::None)
     }
 
     /// Returns the approximate memory use of the batch in bytes, which counts towards the queue limits.

@@ -9,17 +9,20 @@
 //! attempt can still be executed.
 //!
 //! Order: the commands of one connection for one route take effect in the order of submission (ADR 65). The `backlog`
-//! keeps that order across retries, and `placement` across changes of the routes.
+//! keeps that order across retries, and `placement` across changes of the routes. With several groups, the [`Sequencer`]
+//! in front of the router keeps it instead.
 
 mod activity;
 mod backlog;
 mod batch;
+mod carriers;
 mod contact;
 mod deadlines;
 mod limits;
 mod placement;
 mod queue;
 mod replies;
+mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -32,13 +35,18 @@ use bytes::Bytes;
 use commands::Random;
 use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
 use smallvec::SmallVec;
-use topology::{GroupId, StoreId};
+use topology::{AcrossGroups, GroupId, StoreId};
 
-pub use self::limits::Limits;
 use self::{
+    backlog::BatchKind,
     batch::{Entry, Payload},
+    carriers::Carriers,
     placement::Held,
     queue::{MessageBuilder, Queue},
+};
+pub use self::{
+    limits::Limits,
+    runs::{Numbered, Sequencer},
 };
 use crate::{
     backend_api::{ClientId, Delay, Outgoing},
@@ -119,7 +127,7 @@ pub struct BatchRouter<S> {
     limits: Limits,
     rng: Random,
     routes: Arc<Routes>,
-    /// The queues: first the one for commands submitted before any topology, then one for each route. The place of a
+    /// The queues: first the one for commands submitted before any topology, then one for each route or carrier. The place of a
     /// route that has ended is used again.
     queues: Vec<Queue<S>>,
     /// The index into `queues` for each route's id.
@@ -130,6 +138,13 @@ pub struct BatchRouter<S> {
     by_route: Vec<usize>,
     /// The clients whose earlier commands are in the queue of a route that has lost slots since.
     held: BTreeMap<ClientId, Held<S>>,
+    carriers: Carriers,
+    /// The promise across groups, if commands must be sent in runs.
+    across_groups: Option<AcrossGroups>,
+    /// The commands from before there were runs that the sequencer must take over, with their encodings.
+    unmarked: Vec<(Entry<S>, Vec<u8>)>,
+    /// True if a held client or a carrier has been released since the sequencer last looked.
+    has_released: bool,
     /// The number of batches sent so far, including resent ones.
     batch_count: u64,
     /// The total weight, in bytes, of all commands that are queued or in flight.
@@ -153,6 +168,10 @@ impl<S: Recipient> BatchRouter<S> {
             moving: Vec::new(),
             by_route: Vec::new(),
             held: BTreeMap::new(),
+            carriers: Carriers::default(),
+            across_groups: None,
+            unmarked: Vec::new(),
+            has_released: false,
             batch_count: 0,
             queued_bytes: 0,
             effects: Effects::default(),
@@ -187,15 +206,21 @@ impl<S: Recipient> BatchRouter<S> {
         &self.routes
     }
 
+    pub fn across_groups(&self) -> Option<AcrossGroups> {
+        self.across_groups
+    }
+
+    fn is_full(&self) -> bool {
+        self.queued_bytes >= self.limits.queued_bytes_max
+    }
+
     /// Queues a command for its group. If it fails immediately, its error is added to the effects.
     pub fn submit(&mut self, now_ms: u64, command: &Outgoing<'_>, sink: S) {
-        if self.queued_bytes >= self.limits.queued_bytes_max {
+        if self.is_full() {
             return self.effects.replies.push((sink, Err(RouteError::Overloaded)));
         }
-        let deadline_ms = now_ms + self.limits.deadline_ms;
-        let Outgoing { target, write, announced, .. } = *command;
         let held = self.held.get_mut(&sink.client());
-        let entry = Entry { sink: Some(sink), target, write, announced, is_outdated: false, deadline_ms };
+        let entry = Entry::new(command, sink, now_ms + self.limits.deadline_ms);
         match held {
             Some(held) => self.queued_bytes += held.commands.push(entry, &Payload::Command(command)),
             None => self.dispatch(now_ms, entry, &Payload::Command(command)),
@@ -204,6 +229,9 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Appends a command to the queue that `place` chooses, or fails it.
     fn dispatch(&mut self, now_ms: u64, entry: Entry<S>, payload: &Payload<'_>) {
+        if let (Some(_), Payload::Encoded(encoded)) = (self.across_groups, payload) {
+            return self.unmarked.push((entry, encoded.to_vec()));
+        }
         let reachable =
             |at: usize| if self.queues[at].is_cut_off { Err(RouteError::CUT_OFF) } else { Ok(at) };
         match self.place(entry.target, payload).and_then(reachable) {
@@ -214,6 +242,19 @@ impl<S: Recipient> BatchRouter<S> {
             }
             Err(error) => self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(error)))),
         }
+    }
+
+    /// Appends the commands that `fill` pushes to one batch of queue `at`.
+    fn submit_run(
+        &mut self,
+        now_ms: u64,
+        at: usize,
+        writes: bool,
+        fill: impl FnOnce(&mut dyn FnMut(Entry<S>, &[u8])),
+    ) {
+        let (queue, kind) = (&mut self.queues[at], if writes { BatchKind::Writes } else { BatchKind::Reads });
+        fill(&mut |entry, encoded| self.queued_bytes += queue.backlog.push_of_run(kind, entry, encoded));
+        self.effects.wake.extend(queue.take_wake(now_ms, &self.limits));
     }
 
     /// Returns the batches that can be sent to `store` now, and marks them as in flight.
@@ -262,10 +303,16 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Returns the indexes of the queues that send to `group`: its own, and those of moves.
+    /// Returns the indexes of the queues that send to `group`: its own, those of moves, and the carriers in use.
     fn queues_to(&self, group: GroupId) -> SmallVec<[usize; 2]> {
         let moving = self.moving.iter().filter(|&&at| self.queues[at].group == group);
-        self.by_group.get(&group).into_iter().chain(moving).copied().collect()
+        self.by_group
+            .get(&group)
+            .into_iter()
+            .chain(moving)
+            .copied()
+            .chain(self.carriers.busy(group))
+            .collect()
     }
 
     /// Records that `group` is running a long script, which suspends the deadlines of its commands.
@@ -321,5 +368,8 @@ impl<S: Recipient> BatchRouter<S> {
         }
         self.release_held(now_ms, at, Queue::has_commands_of);
         self.effects.wake.extend(self.queues[at].take_wake(now_ms, &self.limits));
+        if self.queues[at].is_carrier() {
+            self.release_carrier(at);
+        }
     }
 }

@@ -8,7 +8,7 @@ use topology::{GroupId, Slot, SlotSet, slot_of};
 
 use super::{
     BatchRouter, Recipient, UNROUTED,
-    batch::{Entry, OpenBatch, Payload},
+    batch::{Entry, Mark, OpenBatch, Payload},
     queue::Queue,
 };
 use crate::{
@@ -30,7 +30,16 @@ type Slots = SmallVec<[Slot; 8]>;
 impl<S: Recipient> BatchRouter<S> {
     /// Returns the index of the queue that a command must join, or the error with which it fails.
     pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Result<usize, RouteError> {
-        let slots = slots_to_check(payload);
+        self.queue_for(target, &slots_to_check(payload))
+    }
+
+    pub(super) fn queue_of_slot(&self, slot: Slot) -> Result<usize, RouteError> {
+        self.queue_for(Target::Slot(slot), &[])
+    }
+
+    /// Returns the index of the queue of `target`, if all these slots have that queue.
+    #[inline]
+    pub(super) fn queue_for(&self, target: Target, slots: &[Slot]) -> Result<usize, RouteError> {
         let index = match (target, slots.first()) {
             // A command that names its slots follows them.
             (Target::Slot(slot), _) | (Target::Group(_), Some(&slot)) => self.routes.index_of(slot),
@@ -67,7 +76,9 @@ impl<S: Recipient> BatchRouter<S> {
         }
         let old = std::mem::replace(&mut self.routes, routes);
         self.index_groups();
-        self.hold_clients(&old);
+        let had_runs =
+            std::mem::replace(&mut self.across_groups, self.routes.state.across_groups()).is_some();
+        self.hold_clients(&old, !had_runs && self.across_groups.is_some());
         for at in 0..self.queues.len() {
             self.queues[at].fit_to(&self.routes, &self.limits);
             self.advance(now_ms, at);
@@ -80,7 +91,8 @@ impl<S: Recipient> BatchRouter<S> {
         let (routes, queues) = (self.routes.clone(), &self.queues);
         let current: HashSet<GroupId> = routes.groups().iter().map(|group| group.id).collect();
         self.by_group.retain(|route, at| current.contains(route) || !queues[*at].is_idle());
-        let used: HashSet<usize> = self.by_group.values().copied().collect();
+        self.carriers.retain(|group| current.contains(&group));
+        let used: HashSet<usize> = self.by_group.values().copied().chain(self.carriers.all()).collect();
         self.moving.retain(|at| used.contains(at));
         let mut free = (UNROUTED + 1..).filter(|at| !used.contains(at));
         self.by_route.clear();
@@ -107,16 +119,18 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Holds back the further commands of each client that has commands on a route that has lost slots.
-    fn hold_clients(&mut self, old: &Routes) {
+    /// Holds back the further commands of each client that has commands on a route that has lost slots, or on any route
+    /// if runs begin.
+    fn hold_clients(&mut self, old: &Routes, runs_begin: bool) {
         let lost = old.moved_slots(&self.routes);
 
         for (at, queue) in self.queues.iter_mut().enumerate().filter(|(_, q)| !q.is_idle()) {
             let slots = SlotSet::from_slots(lost.iter().filter(|(g, _)| *g == queue.route).map(|&(_, s)| s));
-            if slots.is_empty() {
+            if !slots.is_empty() {
+                queue.mark_outdated();
+            } else if !runs_begin {
                 continue;
             }
-            queue.mark_outdated();
             // If a move has only divided the group's slots into two routes, the group still executes these commands.
             if slots.iter().any(|slot| self.routes.group_of(slot) != Some(queue.route)) {
                 queue.slots_moved();
@@ -143,6 +157,7 @@ impl<S: Recipient> BatchRouter<S> {
             }
             !held.queues.is_empty()
         });
+        self.has_released |= !released.is_empty();
         for mut commands in released {
             self.queued_bytes -= commands.weight();
             commands.extend_deadlines(now_ms + self.limits.deadline_ms);
@@ -161,6 +176,7 @@ impl<S: Recipient> BatchRouter<S> {
             }
             queue.group_removed();
             self.reroute(now_ms, at);
+            self.release_carrier(at);
         }
     }
 
@@ -190,6 +206,9 @@ impl<S: Recipient> BatchRouter<S> {
             batch.into_message().commands.each(|mut entry, bytes| {
                 if is_in_doubt {
                     self.effects.replies.extend(entry.fail_in_doubt());
+                } else if entry.mark != Mark::None {
+                    // The sequencer plans the command again.
+                    self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(RouteError::Scattered))));
                 } else if entry.sink.is_some() {
                     self.dispatch(now_ms, Entry { is_outdated: false, ..entry }, &Payload::Encoded(bytes));
                 }

@@ -18,7 +18,7 @@ use super::{
     BatchId, Limits, Recipient, Seq, SessionId,
     activity::Activity,
     backlog::{Backlog, BatchKind},
-    batch::{Attempt, ClosedBatch, OpenBatch, Withdrawal},
+    batch::{Attempt, ClosedBatch, Mark, OpenBatch, Withdrawal},
 };
 use crate::{
     backend_api::ClientId,
@@ -33,6 +33,11 @@ const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 2, max_ms: 100 };
 /// The divisor of a shared `maxmemory` that gives the bytes of writes in flight to all groups, and the least for one group.
 const IN_FLIGHT_DIVISOR: u64 = 32;
 const IN_FLIGHT_BYTES_MIN: usize = 16 << 10;
+
+/// The route of a carrier, and of the commands that wait for the first topology.
+const NO_ROUTE: GroupId = GroupId(u64::MAX);
+/// The divisor of the deadline that gives the time which a run in a line leaves for its error to arrive.
+const LINE_MARGIN_DIVISOR: u64 = 10;
 
 /// The phase of sending that a queue is in.
 ///
@@ -164,7 +169,33 @@ impl<S: Recipient> Queue<S> {
 
     /// Creates the queue for commands that are submitted before the first topology arrives.
     pub fn unrouted(limits: &Limits) -> Self {
-        Self { reroute: Some(Reroute::NoTopology), ..Self::new(GroupId(u64::MAX), 0, limits) }
+        Self { reroute: Some(Reroute::NoTopology), ..Self::new(NO_ROUTE, 0, limits) }
+    }
+
+    pub fn carrier(group: GroupId, session: SessionId, limits: &Limits) -> Self {
+        Self { route: NO_ROUTE, ..Self::new(group, session, limits) }
+    }
+
+    pub fn is_carrier(&self) -> bool {
+        self.route != self.group && self.route == NO_ROUTE
+    }
+
+    /// Takes over what another queue knows of the same group.
+    pub fn learn_from(&mut self, other: &Self) {
+        (self.leader, self.leader_term) = (other.leader.clone(), other.leader_term);
+        (self.is_cut_off, self.is_busy) = (other.is_cut_off, other.is_busy);
+        self.activity = other.activity.clone();
+    }
+
+    /// Makes an idle carrier send nowhere. The `own` queue of its group, if that is idle, turns to the leader that has answered.
+    pub fn park(&mut self, own: Option<&mut Self>) {
+        if let Some((own, leader)) =
+            own.filter(|own| own.is_idle()).zip(self.target().filter(|_| self.leader.failures() == 0))
+        {
+            own.leader_answered(0, leader);
+        }
+        (self.phase, self.reroute, self.stream_woken) = (Phase::Open, None, false);
+        self.leader.set_target(None);
     }
 
     pub fn is_idle(&self) -> bool {
@@ -297,7 +328,7 @@ impl<S: Recipient> Queue<S> {
 
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
     fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
-        let is_in_doubt = self.unanswered[at].is_in_doubt();
+        let (is_in_doubt, is_carrier) = (self.unanswered[at].is_in_doubt(), self.is_carrier());
         let withdraws_rest =
             (at..self.unanswered.len()).all(|at| self.unanswered[at].withdrawal != Withdrawal::None);
         let batch = self.unanswered.mark_sent(at);
@@ -316,6 +347,14 @@ impl<S: Recipient> Queue<S> {
         };
         let announced =
             batch.commands.has_announced.then(|| ranges(message.routes.announced().visible_slots(false)));
+        let follows = match batch.commands.has_runs() && !commands.is_empty() {
+            true => {
+                batch.commands.entries.iter().map(|entry| u8::from(entry.mark == Mark::Follows)).collect()
+            }
+            false => Bytes::new(),
+        };
+        let margin_ms = message.limits.deadline_ms / LINE_MARGIN_DIVISOR;
+        let wait_ms = batch.commands.deadline_min_ms.saturating_sub(message.now_ms + margin_ms).max(1);
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,
@@ -325,11 +364,13 @@ impl<S: Recipient> Queue<S> {
             session: self.session.id,
             seq: batch.seq,
             acked_seq,
-            commands,
             announced,
             withdraws_through: if withdraws_rest { self.session.last_seq } else { 0 },
             in_doubt_ms: if is_in_doubt { age_ms } else { 0 },
             is_only_attempt: !is_in_doubt,
+            follows,
+            line_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
+            commands,
             ..Batch::default()
         });
     }

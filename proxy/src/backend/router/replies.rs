@@ -149,7 +149,7 @@ impl<S: Recipient> BatchRouter<S> {
     }
 
     /// Returns true if a command with this deadline has waited long enough to be reported as slow.
-    fn is_slow(&self, now_ms: u64, deadline_ms: u64) -> bool {
+    pub(super) fn is_slow(&self, now_ms: u64, deadline_ms: u64) -> bool {
         // The slow log measures with another clock, so err on the side of reporting.
         const MARGIN_MS: u64 = 2;
         let waited_ms = (now_ms + self.limits.deadline_ms + MARGIN_MS).saturating_sub(deadline_ms);

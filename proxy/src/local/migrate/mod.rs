@@ -10,13 +10,13 @@ use std::{rc::Rc, time::Duration};
 use bytes::Bytes;
 use commands::{Args, CommandError, Id, wire};
 use resp::{Protocol, Reply};
-use topology::{Slot, slot_of};
+use topology::slot_of;
 
 use self::target::{Destination, Restore, RestoreOutcome};
 use super::{is, syntax_error, watch::fetch_tokens};
 use crate::{
     backend_api::{Submit, Target},
-    clients::ListenerKind,
+    clients::{Keyspace, ListenerKind},
     connection::ClientContext,
     forward::{namespaces, redirect},
     requests::{
@@ -33,7 +33,7 @@ const ATTEMPTS_MAX: usize = 16;
 const TIMEOUT_DEFAULT: Duration = Duration::from_millis(1000);
 
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    let migration = match MigrateArgs::parse(args) {
+    let mut migration = match MigrateArgs::parse(args) {
         Ok(migration) => migration,
         Err(refusal) => return ctx.reply(&refusal),
     };
@@ -41,18 +41,21 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if let Some(refusal) = refusal.or_else(|| namespaces::refusal(ctx, args, call.spec)) {
         return ctx.reject(&refusal);
     }
-    let slot = match slot_of_all(&migration.keys) {
-        Ok(Some(slot)) => slot,
-        Ok(None) => return ctx.reply(&NO_KEY),
-        Err(error) => return ctx.reject(&error.into()),
-    };
+    migration.keys.sort_by_cached_key(|key| slot_of(key));
+    match by_slot(&migration.keys).count() {
+        0 => return ctx.reply(&NO_KEY),
+        2.. if ctx.session.keyspace == Keyspace::Announced => {
+            return ctx.reject(&CommandError::CrossSlot.into());
+        }
+        _ => {}
+    }
     if !migration.copies {
-        ctx.session.written.record(Target::Slot(slot));
+        migration.keys.iter().for_each(|key| ctx.session.written.record(Target::Slot(slot_of(key))));
     }
     let caller = Caller { protocol: Protocol::Resp2, ..ctx.caller() };
     let net = ctx.worker.shared.env.net.clone();
     let asking = ctx.conn.info.listener == ListenerKind::Cluster;
-    let source = Source { backend: ctx.worker.backend.clone(), caller, slot };
+    let source = Source { backend: ctx.worker.backend.clone(), caller };
     let is_known = |port| ctx.worker.cluster.is_announced_at(&migration.host, port);
     let is_same_cluster = migration.db == i64::from(caller.db) && migration.port.parse().is_ok_and(is_known);
     let token = ctx.reply_async(call, async move {
@@ -137,10 +140,9 @@ impl MigrateArgs {
     }
 }
 
-fn slot_of_all(keys: &[Bytes]) -> Result<Option<Slot>, CommandError> {
-    let mut slots = keys.iter().map(|key| slot_of(key));
-    let first = slots.next();
-    if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::CrossSlot) }
+/// Divides keys that are sorted by slot into those of each slot.
+fn by_slot(keys: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
+    keys.chunk_by(|one, next| slot_of(one) == slot_of(next))
 }
 
 /// Migrates all requested keys, a chunk at a time. Returns OK, NOKEY if none of them exists, or an error
@@ -151,7 +153,7 @@ async fn move_all(
     migration: &MigrateArgs,
 ) -> Result<Reply, Reply> {
     let mut any = false;
-    for keys in migration.keys.chunks(KEYS_PER_CHUNK) {
+    for keys in by_slot(&migration.keys).flat_map(|keys| keys.chunks(KEYS_PER_CHUNK)) {
         any |= move_chunk(source, &mut destination, migration, keys).await?;
     }
     Ok(if any { Reply::OK } else { NO_KEY })
@@ -192,31 +194,39 @@ async fn move_chunk(
     Err(Reply::error("IOERR keys were changed while they were sent, again and again; both servers have them"))
 }
 
-/// Access to the local group that stores the keys to migrate.
+/// Access to the keys that are to be migrated.
 struct Source {
     backend: Rc<dyn Submit>,
     caller: Caller,
-    slot: Slot,
 }
 
 impl Source {
     /// Returns the reply of a MIGRATE within this cluster: OK if any of the keys exists, else NOKEY.
     async fn has_any(&self, keys: &[Bytes]) -> Reply {
         let caller = Caller { flags: self.caller.flags | wire::FLAG_NO_TOUCH, ..self.caller };
-        let keys = borrow_args(keys);
-        match send_command(&*self.backend, caller, self.slot, Id::Exists, &keys).await {
-            Ok(none) if none == b":0\r\n".as_slice() => NO_KEY,
-            Ok(error) if error.starts_with(b"-") => Reply::Raw(error),
-            Ok(_) => Reply::OK,
-            Err(error) => error.into(),
+        for keys in by_slot(keys).map(borrow_args) {
+            match send_command(&*self.backend, caller, slot_of(keys[0]), Id::Exists, &keys).await {
+                Ok(none) if none == b":0\r\n".as_slice() => {}
+                Ok(error) if error.starts_with(b"-") => return Reply::Raw(error),
+                Ok(_) => return Reply::OK,
+                Err(error) => return error.into(),
+            }
         }
+        NO_KEY
     }
 
-    async fn execute(&self, watched: Vec<u8>, commands: Vec<u8>, writes: bool) -> Result<Reply, Reply> {
+    /// Executes a transaction on keys in the slot of `key`.
+    async fn execute(
+        &self,
+        key: &[u8],
+        watched: Vec<u8>,
+        commands: Vec<u8>,
+        writes: bool,
+    ) -> Result<Reply, Reply> {
         // The wrapping transaction uses database 0; each command inside it carries its own database.
         let (caller, spec) = (Caller { db: 0, ..self.caller }, Id::Transaction.spec());
         let args = vec![watched.into(), commands.into()];
-        let request = Request { writes, ..Request::new(caller, Target::Slot(self.slot), spec, args) };
+        let request = Request { writes, ..Request::new(caller, Target::Slot(slot_of(key)), spec, args) };
         let bytes = send_request(&*self.backend, &request, 0).await?;
         match resp::parse(&bytes, Protocol::Resp2) {
             Ok(Some((Reply::Error(_), _))) | Ok(None) | Err(_) => Err(Reply::Raw(bytes)),
@@ -231,7 +241,7 @@ impl Source {
             self.put(&mut commands, Id::Dump, &[key]);
             self.put(&mut commands, Id::Pttl, &[key]);
         }
-        let Reply::Array(replies) = self.execute(Vec::new(), commands, false).await? else {
+        let Reply::Array(replies) = self.execute(&keys[0], Vec::new(), commands, false).await? else {
             return Err(malformed_reply());
         };
         let (pairs, _) = replies.as_chunks();
@@ -261,7 +271,7 @@ impl Source {
         }
         let keys: Vec<&[u8]> = watched.iter().map(|(key, _)| &key[..]).collect();
         self.put(&mut commands, Id::Del, &keys);
-        Ok(matches!(self.execute(tokens, commands, true).await?, Reply::Array(_)))
+        Ok(matches!(self.execute(keys[0], tokens, commands, true).await?, Reply::Array(_)))
     }
 
     fn put<T: AsRef<[u8]>>(&self, commands: &mut Vec<u8>, id: Id, args: &[T]) {

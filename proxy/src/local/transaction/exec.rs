@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use commands::{CommandError, Id, Kind, Spec, wire};
 use resp::Reply;
-use topology::{GroupId, Slot};
+use topology::{AcrossGroups, GroupId, Slot, slot_of};
 
 use super::{
     queue::put_keyed,
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     backend_api::{RouteError, Submit, Target},
     connection::{ClientContext, Queued, Transaction},
-    forward::{READ_ONLY, any_slot, reply_without_groups},
+    forward::{READ_ONLY, across_groups, any_slot, reply_without_groups},
     local::{cluster::TopologyChanger, tracking, watch},
     requests::args::{borrow_args, client_args, without_user},
     worker::Call,
@@ -114,7 +114,9 @@ fn apply_client_caching(ctx: &mut ClientContext, transaction: &mut Transaction, 
 /// Lets a whole-database command, such as FLUSHDB, run as outside a transaction if it is the only key command
 /// and nothing is watched. Its keys may then span groups.
 fn detach_whole_db_command(ctx: &mut ClientContext, transaction: &mut Transaction) {
-    if transaction.whole_db.is_none() {
+    if transaction.whole_db.is_none()
+        || transaction.writes && across_groups(ctx) == Some(AcrossGroups::Strict)
+    {
         return;
     }
     let keyed = transaction.queued.iter().filter(|queued| matches!(queued, Queued::Keyed(_))).count();
@@ -152,6 +154,9 @@ fn plan(ctx: &ClientContext, transaction: &Transaction) -> Result<Option<Target>
         groups.push(served_by(backend, slot)?);
     }
     groups.dedup();
+    if across_groups(ctx).is_some() && (groups.len() > 1 || transaction.whole_db.is_some()) {
+        return Ok(Some(Target::Slot(backend.home_slot(&Vec::from_iter(slots())).unwrap_or(slot_of(b"")))));
+    }
     if let (Some(whole_db), 0..=1) = (transaction.whole_db, groups.len()) {
         groups.extend(whole_db_groups(ctx, transaction)?);
         groups.dedup();

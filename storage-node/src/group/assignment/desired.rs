@@ -9,12 +9,15 @@ use proto::v1::MoveProgress;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::Notify;
 use topology::{
-    Classes, Format, Group, GroupId, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, moves::Move,
+    Classes, Format, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, moves::Move,
     namespace::ConflictCheck,
 };
 
 use super::libraries::AssignedLibraries;
-use crate::group::queues::{Control, Request};
+use crate::group::{
+    loans::Directory,
+    queues::{Control, Request},
+};
 
 /// The configuration that meta wants the group to have, as this node last received it.
 #[derive(Debug, Default)]
@@ -23,8 +26,7 @@ pub struct Desired {
     /// The format in which the cluster writes logs and state.
     pub format: Format,
     pub slots: SlotSet,
-    /// The ids and slots of all groups of the cluster.
-    pub groups: Arc<Vec<(GroupId, SlotSet)>>,
+    pub directory: Arc<Directory>,
     /// The group's replicas, in meta's order. Empty if the node of any replica is unknown.
     pub members: Vec<(NodeId, Member)>,
     /// The number of replicas that the group should have once there are enough nodes.

@@ -56,6 +56,7 @@ impl Evaluator {
                 key::parse_head(head).is_some_and(|at| desired.namespaces.of(at.key).is_some())
             };
             self.reroute_blocked(desired.version, is_covered);
+            self.pending.loans().retry_all();
         }
         self.search_conflicts(&desired, &state);
     }
@@ -63,6 +64,8 @@ impl Evaluator {
     /// Invalidates all tracked keys and reroutes blocked commands, because the group serves only `slots` from now on.
     pub(super) fn leave_other_slots(&mut self, slots: &SlotSet, topology_version: u64) {
         self.observers.tracking.invalidate_all(&mut self.pending.notifications().invalidations);
+        self.pending.stamps().note_all();
+        self.pending.loans().retry_all();
         let stays = |head: &Bytes| key::parse_head(head).is_some_and(|at| slots.contains(at.slot));
         self.reroute_blocked(topology_version, |head| !stays(head));
     }

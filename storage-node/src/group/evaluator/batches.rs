@@ -87,8 +87,18 @@ impl Evaluator {
     /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
         incoming.stopwatch.lap(Lap::Queue);
-        let start = self.pending.mark_batch();
-        let may_skip_log = incoming.batch.seq > 0 && self.may_skip_log(state, &incoming.batch);
+        let (batch, loans) = (&incoming.batch, self.pending.loans());
+        let (is_in_line, has_borrowed_writes) = (loans.turn.is_some(), loans.home.has_changes());
+        if !is_in_line && batch.line_wait_ms > 0 && !batch.commands.is_empty() {
+            return match self.assignment.in_force(&state.applied).slots.is_empty() {
+                true => self.refuse_admitted(state, &incoming, Refusal::WrongGroup),
+                false => self.wait_in_line(incoming),
+            };
+        }
+        let mut start = self.pending.mark_batch();
+        // The changes to borrowed keys join the entry only when it is sealed, so it cannot be split.
+        start.follows_effects &= !has_borrowed_writes;
+        let may_skip_log = batch.seq > 0 && !is_in_line && self.may_skip_log(state, batch);
         match self.execution(state, &incoming).run() {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
             executed => {
@@ -120,9 +130,17 @@ impl Evaluator {
     ) {
         // The batch may have met the damage. Its effects are never proposed, and the next leader executes it.
         if self.shared.must_stop() {
+            self.pending.loans().misses = Default::default();
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
+        let loans = self.pending.loans();
+        let is_in_line = loans.turn.is_some();
+        if !is_in_line && !loans.line.is_empty() && !matches!(executed, Executed::Missed) {
+            // The batch withdraws an earlier attempt, or has done its work.
+            loans.is_due |= loans.line.remove_session(incoming.batch.session);
+        }
         let (replies, seen, commands, reads, side_effects, more, memory_use) = match executed {
+            Executed::Missed => return self.wait_in_line(incoming),
             Executed::Done { replies, seen, commands, reads, side_effects, more, slowest, memory_use } => {
                 self.measure_execution(&mut incoming, slowest);
                 let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
@@ -151,7 +169,9 @@ impl Evaluator {
                 batch.session
             );
             self.proposals.count_commands(commands);
-            self.shared.node.commit_delay.arrived(commands, Instant::now());
+            if !is_in_line {
+                self.shared.node.commit_delay.arrived(commands, Instant::now());
+            }
             self.log_unlogged(batch.session, batch.acked_seq);
             let effects = self.pending.effects();
             effects.session(batch.session, batch.seq, batch.acked_seq, &replies);
@@ -162,6 +182,9 @@ impl Evaluator {
             // The batch read an expired key. Delete expired keys now, so that there is an entry for the reply
             // to wait for.
             self.expire(state);
+            if is_in_line {
+                self.need_entry();
+            }
         }
         if self.pending.is_empty() {
             // The batch's writes were rolled back, so its reply need not wait for the pending entry.
@@ -231,7 +254,9 @@ impl Evaluator {
     /// Holds back the replies to served blocked commands until the pending entry, which served them, is
     /// settled.
     pub(super) fn hold_served(&mut self) {
-        for served in self.executor.take_served() {
+        for served in Vec::from_iter(self.executor.take_served()) {
+            // A blocked read that a borrowed key has served has written nothing.
+            self.need_entry();
             if served.seq > 0 {
                 self.session_seqs.set(served.session, served.seq);
             }

@@ -54,7 +54,7 @@ impl Evaluator {
 
     /// Adds the next slice to the pending entry.
     pub(super) fn convert(&mut self) {
-        if !self.is_converting() || !self.has_room() || self.hold.is_some() {
+        if !self.is_converting() || !self.has_room() || self.hold.is_some() || self.pending.has_lent() {
             return;
         }
         self.begin_own_writes();

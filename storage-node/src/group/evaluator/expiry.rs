@@ -77,9 +77,14 @@ impl Evaluator {
     }
 
     /// Runs work that belongs to no batch, and holds the replies to the blocked commands that it serves.
-    fn without_batch(&mut self, state: &GroupState, work: impl FnOnce(Execution<'_>)) {
-        work(self.execution(state, &Incoming::new(Batch::default(), Arc::default())));
+    pub(super) fn without_batch<T>(
+        &mut self,
+        state: &GroupState,
+        work: impl FnOnce(Execution<'_>) -> T,
+    ) -> T {
+        let result = work(self.execution(state, &Incoming::new(Batch::default(), Arc::default())));
         self.hold_served();
+        result
     }
 
     /// Locks the state and adds the deletion of expired keys to the pending entry.

@@ -14,6 +14,8 @@ use crate::group::queues::HoldRequest;
 pub(super) struct Hold {
     until: tokio::time::Instant,
     phase: Phase,
+    /// True if the hold is for a move, and not for a moment.
+    yields: bool,
     release: oneshot::Receiver<oneshot::Sender<()>>,
 }
 
@@ -36,7 +38,8 @@ impl Evaluator {
         if yields && self.hold.is_some() {
             return;
         }
-        self.hold = self.is_serving().then_some(Hold { until, phase: Phase::Draining(held), release });
+        self.hold =
+            self.is_serving().then_some(Hold { until, phase: Phase::Draining(held), yields, release });
     }
 
     /// Returns true if the hold has been answered, so that not even a queued entry may be proposed.
@@ -47,6 +50,11 @@ impl Evaluator {
     /// Answers the hold once no entry is in flight.
     pub(super) fn answer_hold(&mut self) {
         let Some(hold) = self.hold.as_mut().filter(|_| self.proposals.is_empty()) else { return };
+        // The state of the lender might lack a write that this group has committed.
+        if !hold.yields && self.pending.loans().home.has_returns() {
+            self.hold = None;
+            return;
+        }
         let Phase::Draining(held) = std::mem::replace(&mut hold.phase, Phase::Held) else { return };
         if self.suspended.is_none() {
             self.advance_time();
@@ -59,6 +67,7 @@ impl Evaluator {
     pub(super) async fn end_hold(&mut self, release: Option<oneshot::Sender<()>>) {
         let was_held = self.is_held();
         self.hold = None;
+        self.pending.loans().resume_line();
         let (Some(confirmed), &Role::Serving(leader)) = (release, &self.role) else { return };
         if was_held && self.leads_now().await && raft_rocks::leads_as(&self.raft) == Some(leader) {
             let _ = confirmed.send(());

@@ -34,6 +34,7 @@ impl Evaluator {
         self.drop_suspended(hint);
         self.proposals.refuse_held(hint);
         self.refuse_backlog(hint, 0);
+        self.refuse_line(hint);
         self.stop_tracking();
         for Served { sink, id, .. } in self.executor.take_served() {
             sink.push(refused(id, refusal, hint, 0));
@@ -69,9 +70,11 @@ impl Evaluator {
             // After a failed read, the next tick tries again.
             let Ok(slot_states) = SlotStates::applied(&state) else { return };
             let Ok(record) = MoveRecord::applied(&state) else { return state.note_disk_failure() };
+            let leader = *leader;
+            let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
-            (self.role, self.serving_since) = (Role::Serving(*leader), Instant::now());
+            (self.role, self.serving_since) = (Role::Serving(leader), Instant::now());
             self.follow_move(record);
             self.log_format = state.applied.format;
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());

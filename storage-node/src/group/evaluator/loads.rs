@@ -12,9 +12,8 @@ use crate::group::{
     EntrySeq,
     move_record::MoveRecord,
     observers::Watches,
-    queues::{LoadAnswer, LoadRequest, LoadTarget},
+    queues::{LoadAnswer, LoadRequest, LoadTarget, OpenLoans},
     slot_states::{self, SlotStates},
-    view::together,
 };
 
 /// The answer to a load, which waits until the entry `due` is settled.
@@ -86,6 +85,9 @@ impl Evaluator {
         self.executor.forget_stored_scripts();
         let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
         let before = self.assignment.in_force(&state.applied).slots.clone();
+        let loans = self.pending.loans();
+        let (has_lent, has_returns) =
+            (loans.lender.has_loans(), loans.home.has_returns() || loans.home.has_changes());
         let mut view = self.pending.view(&state);
         let listed = desired.started_move.as_ref().map(|started| &started.listed);
         let (slots, time_ms) = (before.clone(), self.time.now_ms());
@@ -98,9 +100,10 @@ impl Evaluator {
             planted: shared.settings.planted,
             room_bytes,
             search,
+            loans: OpenLoans { has_lent, has_returns, ..OpenLoans::default() },
         };
         let answer = step(&mut target);
-        let LoadTarget { slots, time_ms, search, .. } = target;
+        let LoadTarget { slots, time_ms, search, loans, .. } = target;
         let records = match answer {
             _ if view.is_overfull() => {
                 Err(Status::invalid_argument("it has more than fits into a log entry"))
@@ -118,6 +121,7 @@ impl Evaluator {
         // The records of a load are not served yet, so no client is notified of them.
         self.pending.changes_since(&state, self.pending.writes());
         self.pending.settings().staged = staged;
+        self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
         let (marker, record) = records?;
         self.executor.slot_states = SlotStates::marked(&marker);
         self.time.raise_to(time_ms);
@@ -129,6 +133,7 @@ impl Evaluator {
             self.observers.watches = Watches::new(shared.node.entropy.next_u64());
         }
         if slots != before {
+            self.pending.stamps().note_all();
             self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
         }
         let is_same_stage = self.move_stage == (record.started, record.stage);
@@ -144,25 +149,5 @@ impl Evaluator {
         self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
         self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
         self.pending.settings().staged = staged;
-    }
-
-    /// Adds the slots that have newly been used together to the pending entry.
-    pub(super) fn store_together(&mut self) {
-        let now_ms = self.time.now_ms();
-        let Some(slots) = self.pending.together().take_news(now_ms) else { return };
-        let shared = self.shared.clone();
-        let stored = self.run_step(|group| {
-            let new = together::add(group.kv, &slots, now_ms)
-                .map_err(|error| Status::internal(error.to_string()))?;
-            shared.new_marks.lock().add(new, now_ms);
-            Ok(())
-        });
-        if let Err(error) = stored {
-            tracing::error!(
-                group = self.shared.group.0,
-                error = error.message(),
-                "cannot store which slots are used together"
-            );
-        }
     }
 }

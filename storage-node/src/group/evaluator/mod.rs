@@ -21,6 +21,8 @@ mod expiry;
 mod hold;
 mod idle_sessions;
 mod leadership;
+mod letters;
+mod line;
 mod loads;
 mod notifications;
 mod parked;
@@ -49,6 +51,7 @@ use self::{
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
+    letters::Letters,
     loads::HeldAnswer,
     parked::Parked,
     proposals::{Outcome, Proposals},
@@ -60,6 +63,7 @@ use self::{
 use super::{
     assignment::Assignment,
     execution::Executor,
+    loans::Loans,
     machine::StateMachine,
     observers::Observers,
     queues::{Incoming, LongCommand, Request},
@@ -105,6 +109,7 @@ pub struct Evaluator {
     hold: Option<Hold>,
     /// The answers to loads that wait for their entries, oldest first.
     held_answers: VecDeque<HeldAnswer>,
+    letters: Letters,
     /// The start and the stage of the group's latest move, as of the end of the log.
     move_stage: (u64, MoveStage),
     observers: Observers,
@@ -116,6 +121,8 @@ pub struct Evaluator {
 
 impl Evaluator {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
+        let mut pending = Pending::default();
+        *pending.loans() = Loans::new(shared.group, shared.node.entropy.next_u64(), shared.settings.planted);
         Self {
             role: Role::Follower,
             serving_since: Instant::now(),
@@ -129,10 +136,11 @@ impl Evaluator {
             session_seqs: SessionSeqs::default(),
             unlogged: Default::default(),
             executor: Executor::new(shared.clone(), raft.clone()),
-            pending: Pending::default(),
+            pending,
             proposals: Proposals::default(),
             hold: None,
             held_answers: VecDeque::new(),
+            letters: Letters::default(),
             move_stage: Default::default(),
             observers: Observers::new(shared.node.entropy.next_u64()),
             assignment: Assignment::default(),
@@ -171,7 +179,7 @@ impl Evaluator {
                 Event::Request(Request::Adopt) => self.adopt(),
                 Event::Request(Request::Hold(request)) => self.begin_hold(request),
                 Event::Request(Request::Load(request)) => self.load(request).await,
-                Event::Work => {}
+                Event::Work | Event::Request(Request::Letters) => {}
                 Event::Tick => {
                     self.on_tick();
                     sources.tick_in(self.tick_interval());
@@ -222,14 +230,21 @@ impl Evaluator {
         if self.suspended.is_some() {
             self.resume().await;
         }
+        self.advance_line().await;
         self.evaluate_backlog().await;
         self.expire_overdue();
         self.evict_excess();
-        if self.has_entry() && self.shared.node.commit_delay.is_open(Instant::now()) {
+        self.advance_line().await;
+        self.send_letters();
+        if self.has_entry()
+            && (self.is_awaited_by_others() || self.shared.node.commit_delay.is_open(Instant::now()))
+        {
             // Yield first, so that batches about to arrive join this entry and replies are sent before the
             // disk gets busy.
             tokio::task::yield_now().await;
             self.evaluate_backlog().await;
+            self.advance_line().await;
+            self.send_letters();
             self.propose();
         }
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });
@@ -249,6 +264,7 @@ impl Evaluator {
     fn propose(&mut self) {
         let Role::Serving(leader) = self.role else { return };
         if self.has_entry() {
+            self.store_returns();
             let header = self.next_header(leader);
             self.proposals.push(self.pending.seal(&header), &self.shared, &self.raft, leader);
         }

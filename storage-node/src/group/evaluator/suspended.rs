@@ -135,9 +135,12 @@ impl Evaluator {
         sinks.iter().for_each(|sink| sink.push_running(over));
         // The lease may have expired while the batch was suspended.
         if incoming.batch.seq == 0 && !self.leads_now().await {
-            return incoming.refuse(Refusal::NotLeader, 0, 0);
+            self.pending.loans().misses = Default::default();
+            incoming.refuse(Refusal::NotLeader, 0, 0);
+        } else {
+            self.finish_batch(&shared.state.lock(), incoming, executed, false);
         }
-        self.finish_batch(&shared.state.lock(), incoming, executed, false);
+        self.pending.loans().end_turn();
         self.send_read_notifications();
     }
 
@@ -159,6 +162,7 @@ impl Evaluator {
         sinks.retain(|sink| !sink.is_closed());
         add_sink(sinks, &suspended.incoming.sink);
         self.parked.iter().chain(&self.backlog).for_each(|incoming| add_sink(sinks, &incoming.sink));
+        self.pending.waiting_in_line().for_each(|incoming| add_sink(sinks, &incoming.sink));
         self.shared.inbox.add_sinks(sinks);
         suspended.notify(self.shared.group, false);
     }

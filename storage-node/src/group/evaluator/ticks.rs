@@ -33,12 +33,16 @@ impl Evaluator {
         self.advance_time();
         self.adopt();
         self.observers.waiting.remove_closed();
+        self.observers.awaited.forget_old(tokio::time::Instant::now());
+        self.shared.lending.lock().note_oldest(&self.pending.loans().lender);
+        if !self.pending.has_no_loans() {
+            (self.pending.loans().is_due, self.letters.is_repeat_due) = (true, true);
+        }
         if self.measure_room().is_last {
             return;
         }
         self.expire_keys();
         self.claim_idle_entries();
-        self.store_together();
         self.convert();
         let state = self.shared.state.lock();
         self.pending.usage().reserve(state.applied.key_counts.sum());
@@ -69,9 +73,12 @@ impl Evaluator {
         }
     }
 
-    /// Returns true if no entry is in flight, no batch is suspended and no command is blocked.
+    /// Returns true if no entry is in flight, no batch is suspended, no command is blocked and no key is lent or borrowed.
     fn is_at_rest(&self) -> bool {
-        self.proposals.is_empty() && self.suspended.is_none() && self.observers.waiting.is_empty()
+        self.proposals.is_empty()
+            && self.suspended.is_none()
+            && self.observers.waiting.is_empty()
+            && self.pending.has_no_loans()
     }
 
     /// Returns true if the lease is not merely late, as it often is with distant followers or between the long commands
@@ -92,5 +99,6 @@ impl Evaluator {
         self.held_answers.clear();
         self.backlog.extend(self.shared.inbox.take());
         self.refuse_backlog(0, 0);
+        self.refuse_line(0);
     }
 }

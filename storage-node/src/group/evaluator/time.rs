@@ -15,7 +15,7 @@ use super::{Evaluator, idle_sessions::IdleSessions};
 
 /// The most milliseconds by which group time may be ahead of the clock before it counts as wrong. Two clocks
 /// that both agree with the majority can be almost this far apart.
-const AHEAD_MAX_MS: u64 = 4_000;
+pub(super) const AHEAD_MAX_MS: u64 = 4_000;
 
 /// The leader's group time.
 pub(super) struct GroupTime {

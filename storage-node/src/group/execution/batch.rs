@@ -2,13 +2,18 @@
 
 use commands::{
     CommandError,
-    wire::{self, Outcome},
+    wire::{self, Outcome, WireCommand},
 };
+use planted::Bug;
 use proto::v1::{Aside, CallCount, MemoryUse, Refusal};
 use tokio::time::Instant;
 
-use super::{Execution, Interrupted, SLICE, Step, protocol, reply_of, scripts};
-use crate::group::{EntrySeq, queues::Reason, view::Extent};
+use super::{
+    Execution, Interrupted, SLICE, Step, protocol, reply_of,
+    runs::{Reports, VOID_MAX},
+    scripts,
+};
+use crate::group::{EntrySeq, loans::Access, queues::Reason, view::Extent};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
@@ -16,6 +21,17 @@ const SLICE_BYTES: usize = 4 << 20;
 /// Returns the number of commands that the scripts of a batch have called so far.
 fn script_calls(side_effects: &Aside) -> u64 {
     side_effects.called.iter().map(|command| command.calls).sum()
+}
+
+/// Returns true if one of the commands may read or write keys.
+fn uses_keys(commands: &[u8]) -> bool {
+    use commands::GroupCommand::{Spread, Transaction, Watch};
+    let uses = |spec: &commands::Spec| {
+        spec.handler().is_some()
+            || super::is_script(spec.id as u16)
+            || matches!(spec.group_command(), Some(Spread | Transaction | Watch))
+    };
+    wire::commands(commands).map_while(Result::ok).filter_map(|command| commands::by_id(command.id)).any(uses)
 }
 
 /// The result of executing a batch for one time slice.
@@ -40,6 +56,8 @@ pub enum Executed {
     },
     /// The batch has changed nothing, and must wait.
     Waits(Reason),
+    /// The batch has changed nothing, and must wait in the line for the keys that its first command has missed.
+    Missed,
     /// The batch was refused before any command ran.
     Refused(Refusal),
     /// The batch has used up its time slice and must be resumed.
@@ -47,12 +65,35 @@ pub enum Executed {
 }
 
 /// The replies of the commands of a batch that have been executed so far.
+#[derive(Default)]
 struct Progress {
     replies: Vec<u8>,
     seen: EntrySeq,
     commands: u64,
     /// The index of the command that ran when the last time slice ended.
     slowest: Option<u64>,
+    /// True if the rest of the current run is put off.
+    is_put_off: bool,
+    /// The number of commands, and the bytes of their replies, before the last one that is not a joined part.
+    before_parts: (u64, usize),
+    /// The reports before the current command, if it may miss keys.
+    reports: Option<Reports>,
+}
+
+impl Progress {
+    fn put_off(&mut self) {
+        let mut outcome = Vec::new();
+        Outcome::PutOff.encode(0, &mut outcome);
+        wire::put_bytes(&mut self.replies, &outcome);
+        (self.commands, self.is_put_off) = (self.commands + 1, true);
+    }
+}
+
+/// The result of one command's time slice, as the batch sees it.
+enum Ended {
+    With(Result<resp::Reply, Outcome>, EntrySeq),
+    Waits(Reason),
+    Interrupted(Box<Interrupted>),
 }
 
 /// The saved state of a batch that ran out of time: a write batch between two commands, or any batch inside a
@@ -96,9 +137,15 @@ impl Execution<'_> {
         if let Err(refusal) = self.routing.check(&batch.commands) {
             return Executed::Refused(refusal);
         }
+        if batch.follows.is_empty() && self.pending.has_lent() && uses_keys(&batch.commands) {
+            return Executed::Refused(Refusal::WrongGroup);
+        }
         self.begin_batch();
+        if let Some(turn) = &self.pending.loans().turn {
+            (self.seeds, self.kept_time) = (Some(datatypes::Random::new(turn.seed)), turn.kept_time);
+        }
         let replies = Vec::with_capacity(batch.commands.len() / 4 + 16);
-        let progress = Progress { replies, commands: self.incoming.done, seen: 0, slowest: None };
+        let progress = Progress { replies, commands: self.incoming.done, ..Progress::default() };
         self.run_slice(progress, None)
     }
 
@@ -124,17 +171,48 @@ impl Execution<'_> {
         Executed::Suspended(Box::new(SuspendedBatch { progress, interrupted, side_effects, reads }))
     }
 
+    /// Decides what a command's step means for the batch.
+    #[inline]
+    fn conclude(&mut self, command: &WireCommand<'_>, step: Step) -> Ended {
+        match step {
+            Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, command) => {
+                Ended::Waits(self.reason_to_wait(command))
+            }
+            // The proxy will resend the command as a blocking one.
+            Step::Done((Err(CommandError::WouldBlock(_)), seen)) if command.flags & wire::FLAG_TRY != 0 => {
+                Ended::With(Err(Outcome::WouldBlock { args: self.pinned_args(command) }), seen)
+            }
+            Step::Done((result, seen)) => Ended::With(Ok(reply_of(result)), seen),
+            Step::Aborted(reply, seen) => Ended::With(Ok(reply), seen),
+            Step::Declined(outcome, seen) => Ended::With(Err(outcome), seen),
+            Step::Interrupted(saved) => Ended::Interrupted(saved),
+        }
+    }
+
     fn run_slice(mut self, mut done: Progress, mut interrupted: Option<(usize, Interrupted)>) -> Executed {
         let batch = &self.incoming.batch;
         let mut scratch = Vec::new();
         let mut more = false;
         let (begun, begun_at) = (done.commands, Instant::now());
+        let (has_runs, is_in_line) = (!batch.follows.is_empty(), self.pending.loans().turn.is_some());
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
         let is_backlogged = batch.seq == 0 && self.incoming.sink.is_backlogged();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
             let Ok(command) = command else { break };
-            let is_over = interrupted.is_none() && done.commands > begun && begun_at.elapsed() >= SLICE;
-            if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES) {
+            let follows = || batch.follows.get(done.commands as usize) == Some(&1);
+            if done.is_put_off && follows() && !self.shared.settings.planted.has(Bug::FollowerNotPutOff) {
+                done.put_off();
+                continue;
+            }
+            done.is_put_off = false;
+            let is_joined = command.flags & wire::FLAG_JOINED != 0 && done.commands > begun;
+            let is_over =
+                interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
+            if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
+                if is_in_line {
+                    done.put_off();
+                    continue;
+                }
                 more = true;
                 break;
             }
@@ -145,41 +223,52 @@ impl Execution<'_> {
             if batch.seq > 0 && interrupted.is_none() {
                 self.make_room();
             }
+            if has_runs && interrupted.is_none() {
+                done.reports = Some(self.reports());
+                if !is_joined {
+                    done.before_parts = (done.commands, done.replies.len());
+                }
+            }
             self.tracking.begin_command(&command, done.commands as usize);
             let (denied, called) = (self.side_effects.denied.len(), script_calls(&self.side_effects));
+            self.pending.loans().access = self.access(&command);
             let (before, step) = match interrupted.take() {
                 None if is_backlogged => {
                     (self.pending.writes(), Step::Done((Err(CommandError::TooMuchAtOnce), 0)))
                 }
-                None => {
-                    self.watch_slots(&command);
-                    (self.pending.writes(), self.run_one(batch.session, &command))
+                None if has_runs && let Some(step) = self.step_instead(&command) => {
+                    (self.pending.writes(), step)
                 }
+                None => (self.pending.writes(), self.run_one(batch.session, &command)),
                 Some((before, saved)) => (before, self.resume_one(&command, saved)),
             };
-            if !matches!(step, Step::Interrupted(_)) {
-                self.pending.together().end_watching();
+            let ended = self.conclude(&command, step);
+            let has_missed = self.pending.loans().has_missed();
+            if has_missed && done.before_parts.0 == 0 {
+                self.look_ahead(&batch.commands, done.commands as usize + 1, Instant::now() + VOID_MAX);
+            }
+            (self.pending.loans().access, self.kept_time) = (Access::Unchecked, None);
+            if has_missed {
+                self.tracking.end_command();
+                done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
+                let (first, last) = (done.before_parts.0, done.commands);
+                if command.blocks() || is_in_line && first == 0 {
+                    return Executed::Missed;
+                }
+                self.pending.loans().misses = Default::default();
+                done.replies.truncate(done.before_parts.1);
+                done.commands = first;
+                (first..=last).for_each(|_| done.put_off());
+                continue;
             }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
             if let calls @ 1.. = script_calls(&self.side_effects) - called {
                 self.side_effects.call_counts.push(CallCount { command: done.commands, calls });
             }
-            scratch.clear();
-            let (result, seen) = match step {
-                Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, &command) => {
-                    self.tracking.end_command();
-                    return Executed::Waits(self.reason_to_wait(&command));
-                }
-                // The proxy will resend the command as a blocking one.
-                Step::Done((Err(CommandError::WouldBlock(_)), seen))
-                    if command.flags & wire::FLAG_TRY != 0 =>
-                {
-                    (Err(Outcome::WouldBlock { args: self.pinned_args(&command) }), seen)
-                }
-                Step::Done((result, seen)) => (Ok(reply_of(result)), seen),
-                Step::Aborted(reply, seen) => (Ok(reply), seen),
-                Step::Declined(outcome, seen) => (Err(outcome), seen),
-                Step::Interrupted(saved) => return self.suspend(done, Some((before, *saved))),
+            let (result, seen) = match ended {
+                Ended::With(result, seen) => (result, seen),
+                Ended::Waits(reason) => return Executed::Waits(reason),
+                Ended::Interrupted(saved) => return self.suspend(done, Some((before, *saved))),
             };
             self.publish_script_messages();
             self.tracking.end_command();
@@ -188,6 +277,11 @@ impl Execution<'_> {
             if command.blocks() {
                 // The same command may still be blocked from an earlier attempt over a connection that broke.
                 self.observers.waiting.remove_session(batch.session);
+            }
+            scratch.clear();
+            if command.flags & wire::FLAG_STAMP != 0 && result.is_ok() {
+                let stamp = self.pending.stamps().issue(self.random.next_u64());
+                Outcome::Stamped { stamp, reply: Default::default() }.encode(command.flags, &mut scratch);
             }
             match result {
                 Ok(reply) => resp::encode(&reply, protocol(&command), &mut scratch),
@@ -198,7 +292,7 @@ impl Execution<'_> {
                 self.notify_observers(before);
             }
         }
-        let Progress { replies, seen, commands, slowest } = done;
+        let Progress { replies, seen, commands, slowest, .. } = done;
         Executed::Done {
             memory_use: self.memory_use(),
             replies,

@@ -19,6 +19,7 @@ use resp::Reply;
 use super::{Execution, protocol, reply_of};
 use crate::group::{
     EntrySeq,
+    loans::{Access, Misses},
     queues::{Position, Reason, ReplyQueue},
 };
 
@@ -41,6 +42,8 @@ enum Attempt {
     /// The command stays blocked and the key does not exist, so only XREADGROUP commands still need an
     /// attempt.
     KeyMissing,
+    /// The command has missed keys. It and those behind it are tried again when the line has these.
+    Missed(Misses),
 }
 
 impl Execution<'_> {
@@ -51,6 +54,12 @@ impl Execution<'_> {
         self.serve(changed);
     }
 
+    /// Retries the commands that are blocked on these keys, outside any batch.
+    pub fn retry_blocked(&mut self, heads: VecDeque<Bytes>) {
+        self.begin_batch();
+        self.serve(heads);
+    }
+
     /// Retries the commands that are blocked on the changed keys.
     pub fn serve(&mut self, mut changed: VecDeque<Bytes>) {
         while let Some(head) = changed.pop_front() {
@@ -58,7 +67,12 @@ impl Execution<'_> {
             while let Some(position) = self.observers.waiting.next(&head, from, is_gone) {
                 from = position + 1;
                 let before = self.pending.writes();
-                match self.attempt(position, &head) {
+                match self.attempt_with_loans(position, &head) {
+                    Attempt::Missed(misses) => {
+                        let desired = self.shared.meta.desired();
+                        self.pending.loans().wake(head, misses, &desired.directory, self.time_ms);
+                        break;
+                    }
                     Attempt::Served => changed.extend(self.record_changes(before)),
                     Attempt::StillBlocked => {}
                     Attempt::KeyMissing => is_gone = true,
@@ -88,6 +102,7 @@ impl Execution<'_> {
         let mut seen = HashSet::new();
         let mut ready = VecDeque::new();
         if changes.flushed {
+            self.observers.awaited.all_changed();
             // Retry all blocked commands, so that XREADGROUP fails if its stream was flushed.
             let mut heads = self.observers.waiting.heads();
             heads.sort_unstable();
@@ -96,6 +111,7 @@ impl Execution<'_> {
         }
         for (at, head) in changes.heads.into_iter().enumerate() {
             self.observers.watches.changed(&head);
+            self.observers.awaited.changed(&head);
             let waiting = &self.observers.waiting;
             let may_serve =
                 if at < changes.written { waiting.is_blocked_on(&head) } else { waiting.has_claimers(&head) };
@@ -104,6 +120,34 @@ impl Execution<'_> {
             }
         }
         ready
+    }
+
+    /// Makes an attempt with the keys that are at hand, whichever batch has caused it.
+    fn attempt_with_loans(&mut self, position: Position, head: &Bytes) -> Attempt {
+        if !self.pending.settings().format.allows(topology::Feature::Loans) {
+            return self.attempt(position, head);
+        }
+        let loans = self.pending.loans();
+        loans.access = loans.turn.as_ref().map_or(Access::Ordinary, |turn| Access::Line(turn.ticket));
+        let attempt = self.attempt(position, head);
+        let loans = self.pending.loans();
+        loans.access = Access::Unchecked;
+        match (attempt, std::mem::take(&mut loans.misses)) {
+            (Attempt::Served, _) => Attempt::Served,
+            (_, misses) if misses.any() => Attempt::Missed(misses),
+            (attempt, _) => {
+                self.await_change(head);
+                attempt
+            }
+        }
+    }
+
+    /// Asks the lender of a held key to report its next change. Returns true if earlier commands saw another value.
+    fn await_change(&mut self, head: &Bytes) -> bool {
+        let (loans, groups) =
+            (self.pending.loans(), (self.shared.group, &*self.shared.meta.desired_owned().directory));
+        loans.home.loan_of(head).is_some()
+            && loans.home.await_change(head, groups, &mut loans.outbox, tokio::time::Instant::now())
     }
 
     /// Executes the blocked command at `position` again, after the key with the head record `head` has
@@ -119,11 +163,13 @@ impl Execution<'_> {
             self.observers.waiting.retry_at(position, at_ms);
         }
         match result {
+            _ if self.pending.loans().has_missed() => return Attempt::StillBlocked,
             Err(CommandError::WouldBlock(_)) if !self.is_stored(head) => return Attempt::KeyMissing,
             Err(CommandError::WouldBlock(_)) => return Attempt::StillBlocked,
             Err(CommandError::WrongType) if self.is_of_another_type(spec, head) => {
                 return Attempt::StillBlocked;
             }
+            Err(_) if self.pending.loans().has_missed() => return Attempt::StillBlocked,
             _ => {}
         }
         self.reply_to(position, &reply_of(result), protocol(&command));
@@ -162,6 +208,15 @@ impl Execution<'_> {
 
     /// Returns the event for which a blocked command waits.
     pub(super) fn reason_to_wait(&mut self, command: &WireCommand<'_>) -> Reason {
+        let awaited = commands::by_id(command.id)
+            .into_iter()
+            .flat_map(|spec| spec.blocking_key_positions(&command.args));
+        for head in Vec::from_iter(awaited.map(|at| key::head(command.db, command.args[at]))) {
+            if !self.pending.loans().has_missed() && self.await_change(&head) {
+                let desired = self.shared.meta.desired();
+                self.pending.loans().wake(head, Misses::default(), &desired.directory, self.time_ms);
+            }
+        }
         match self.next_claim_ms(command) {
             Some(at_ms) => Reason::Claim(heads(command), at_ms),
             None => Reason::Key(heads(command)),

@@ -85,10 +85,16 @@ impl Execution<'_> {
     /// Evicts what has been added since the last round, and finds out whether the group is out of memory.
     #[inline]
     pub(super) fn make_room(&mut self) {
-        let Some(Allowance { evicts_above, refuses_above, .. }) = self.allowance else { return };
+        let Some(Allowance { evicts_above, .. }) = self.allowance else { return };
         let level = self.evictor.level.unwrap_or(u64::MAX);
         self.evict_down_to(evicts_above.max(level), COMMAND_KEYS);
-        self.is_out_of_memory = self.used_bytes() > refuses_above && self.evictable_keys().0 == 0;
+        self.is_out_of_memory = self.exceeds_allowance()
+            || self.pending.loans().turn.as_ref().is_some_and(|turn| turn.is_out_of_memory);
+    }
+
+    /// Returns true if the group stores more than it may, and has no key to evict.
+    pub(super) fn exceeds_allowance(&mut self) -> bool {
+        self.allowance.is_some_and(|it| self.used_bytes() > it.refuses_above) && self.evictable_keys().0 == 0
     }
 
     /// Evicts one slice of the keys that exceed the bound.

@@ -7,7 +7,6 @@ use datatypes::key;
 use foldhash::fast::FixedState;
 use proto::v1::Batch;
 
-use super::database_of;
 use crate::group::observers::Observers;
 
 /// The accesses of one batch. Keys are known by the hash of their name, in any database.
@@ -70,7 +69,7 @@ impl Footprint {
                 keys.named.push(FixedState::default().hash_one(name));
                 // The write may serve a blocked command, which can write any other key.
                 keys.all |=
-                    writes && observers.waiting.is_blocked_on(&key::head_buf(database_of(&command), name));
+                    writes && observers.waiting.is_blocked_on(&key::head_buf(command.database(), name));
             }
             // SORT reads keys by patterns. MOVE and COPY may serve a command that is blocked in another database.
             keys.all |=

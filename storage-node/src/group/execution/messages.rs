@@ -59,9 +59,8 @@ impl Execution<'_> {
             self.pending.notifications().events.push(Announcement::Message(turn, Box::new(message)));
             return None;
         }
-        let desired = self.shared.meta.desired();
-        let owner = desired.groups.iter().find(|(_, slots)| slots.contains(slot));
-        message.turn = owner.map(|&(group, _)| self.next_turn(group));
+        let owner = self.shared.meta.desired().directory.owner(slot);
+        message.turn = owner.map(|group| self.next_turn(group));
         Some(message)
     }
 

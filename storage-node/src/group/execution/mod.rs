@@ -6,11 +6,13 @@ mod disk_limit;
 mod eviction;
 mod footprint;
 mod info;
+mod lending;
 mod messages;
 mod prefetch;
 mod replication;
 mod reservoir;
 mod routing;
+mod runs;
 pub mod scripts;
 mod tracking;
 mod transaction;
@@ -37,6 +39,7 @@ pub use self::{
     blocking::Served,
     disk_limit::{HEADER_BYTES, disk_bytes},
     footprint::Footprint,
+    runs::is_script,
 };
 use self::{
     disk_limit::DiskLimit, eviction::Evictor, messages::Sequences, routing::Routing, scripts::Scripts,
@@ -158,6 +161,10 @@ impl Executor {
         settings.is_bounded = self.allowance.is_some();
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&desired.settings);
+        pending.loans().follow_slots(assignment.slots);
+        let turn = pending.loans().turn.as_ref();
+        let disk_bytes =
+            if turn.is_some_and(|turn| turn.is_disk_full) { 0 } else { shared.node.disk_space.bytes() };
         Execution {
             shared,
             raft: &self.raft,
@@ -165,6 +172,8 @@ impl Executor {
             sequences: &mut self.sequences,
             evictor: &mut self.evictor,
             random: &mut self.random,
+            seeds: None,
+            kept_time: None,
             served: &mut self.served,
             incoming,
             state,
@@ -174,7 +183,7 @@ impl Executor {
             slot_states: &self.slot_states,
             routing: Routing::new(assignment, &desired, &incoming.batch, is_moving, shared.settings.planted),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
-            disk: DiskLimit::new(shared.node.disk_space.bytes(), self.room),
+            disk: DiskLimit::new(disk_bytes, self.room),
             settings: desired.settings,
             allowance: self.allowance,
             hidden_bytes,
@@ -203,6 +212,9 @@ pub struct Execution<'a> {
     sequences: &'a mut Sequences,
     evictor: &'a mut Evictor,
     random: &'a mut Random,
+    /// The source of the commands' seeds, and the first command's reply to TIME, if each attempt must get the same.
+    seeds: Option<Random>,
+    kept_time: Option<Duration>,
     served: &'a mut Vec<Served>,
     incoming: &'a Incoming,
     state: &'a GroupState,
@@ -289,22 +301,13 @@ impl Execution<'_> {
     fn context(&mut self, command: &WireCommand<'_>) -> Cx {
         Cx {
             now_ms: self.time_ms,
-            db: database_of(command),
+            db: command.database(),
             databases: self.settings.databases,
-            seed: self.random.next_u64(),
+            seed: self.seeds.as_mut().unwrap_or(self.random).next_u64(),
             protocol: protocol(command),
             in_script: false,
             reach: self.routing.reach(command),
             limits: self.limits,
-        }
-    }
-
-    /// Begins to note which slots a command uses together.
-    #[inline]
-    fn watch_slots(&mut self, command: &WireCommand<'_>) {
-        if let Some(spec) = commands::by_id(command.id).filter(|spec| may_join_slots(spec, &command.args)) {
-            let named = spec.key_positions(&command.args).map(|at| topology::slot_of(command.args[at]));
-            self.pending.together().watch(named);
         }
     }
 
@@ -349,16 +352,6 @@ impl Execution<'_> {
     }
 }
 
-/// Returns true if the command may use keys of several slots, and cannot be split by group.
-#[inline]
-fn may_join_slots(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.group_command() {
-        Some(what) => matches!(what, GroupCommand::Script(_) | GroupCommand::Transaction),
-        None if matches!(spec.id, Id::Sort | Id::SortRo) => true,
-        None => args.len() > 1 && spec.split.is_none() && spec.key_positions(args).nth(1).is_some(),
-    }
-}
-
 /// Converts a command's result into its reply. A command that would block gets its null reply.
 fn reply_of(result: Result<Reply, CommandError>) -> Reply {
     match result {
@@ -366,11 +359,6 @@ fn reply_of(result: Result<Reply, CommandError>) -> Reply {
         Err(CommandError::WouldBlock(null)) => null.into(),
         Err(error) => error.into(),
     }
-}
-
-/// Returns the database of a command's keys.
-fn database_of(command: &WireCommand<'_>) -> u8 {
-    if command.flags & wire::FLAG_SHARD == 0 { command.db } else { database::shards_of(command.db) }
 }
 
 fn protocol(command: &WireCommand<'_>) -> Protocol {

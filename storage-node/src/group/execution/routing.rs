@@ -46,6 +46,9 @@ pub struct Routing<'a> {
     /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
     /// checking.
     is_exact: bool,
+    /// True if the batch marks its runs, so that a command that lacks a key can be put off or wait.
+    has_runs: bool,
+    is_in_line: bool,
     planted: Planted,
 }
 
@@ -60,6 +63,7 @@ impl<'a> Routing<'a> {
         planted: Planted,
     ) -> Self {
         let is_exact = (!is_moving || planted.has(Bug::UncheckedSlots))
+            && batch.line_wait_ms == 0
             && desired.version > 0
             && batch.topology_version == desired.version
             && *group.slots == desired.slots
@@ -69,6 +73,8 @@ impl<'a> Routing<'a> {
             proxy_version: batch.topology_version,
             announced: batch.announced.as_ref(),
             is_exact,
+            has_runs: !batch.follows.is_empty(),
+            is_in_line: batch.line_wait_ms > 0,
             planted,
         }
     }
@@ -83,12 +89,20 @@ impl<'a> Routing<'a> {
 
     /// Returns which keys the command may access besides those that it names.
     pub fn reach(&self, command: &WireCommand<'_>) -> Reach {
-        reach(command.has_any_slots(), self.group.slots)
+        if self.borrows_any(command) { Reach::All } else { reach(command.has_any_slots(), self.group.slots) }
+    }
+
+    /// Returns true if the command may use keys of other groups that it does not name.
+    pub fn borrows_any(&self, command: &WireCommand<'_>) -> bool {
+        self.has_runs && command.has_any_slots() && command.slots.is_empty()
     }
 
     /// Returns the slots that the command covers if it, or a command that it calls, works on a whole
     /// database. Such commands never block.
     pub fn scope(&self, command: &WireCommand<'_>) -> Scope<'a> {
+        if self.borrows_any(command) {
+            return Scope::Cluster;
+        }
         Scope::of(command.has_any_slots(), self.announced, self.group.slots)
     }
 
@@ -104,15 +118,22 @@ impl<'a> Routing<'a> {
         }
     }
 
-    /// Checks that all keys of the batch belong to this group. A batch is refused as a whole, before any
+    /// Checks that all keys of the batch belong to this group, or may be borrowed. A batch is refused as a whole, before any
     /// command runs.
     pub fn check(&self, commands: &[u8]) -> Result<(), Refusal> {
         if self.is_exact {
             return Ok(());
         }
+        // A group without slots is no home, because it may be removed.
+        if self.is_in_line && self.group.slots.is_empty() && !commands.is_empty() {
+            return Err(Refusal::WrongGroup);
+        }
         for command in wire::commands(commands) {
             let Ok(command) = command else { break };
             let Some(spec) = commands::by_id(command.id) else { continue };
+            if self.borrows(spec, &command) && !self.has_older_rules(spec, &command) {
+                continue;
+            }
             if !self.owns_keys(spec, &command) || self.has_older_rules(spec, &command) {
                 return Err(Refusal::WrongGroup);
             }
@@ -127,6 +148,15 @@ impl<'a> Routing<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the group borrows the keys that the command lacks. A blocked one waits where it has one of its keys.
+    fn borrows(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
+        let is_served = |at: usize| self.group.slots.contains(topology::slot_of(command.args[at]));
+        match command.blocks() {
+            true => self.has_runs && spec.key_positions(&command.args).any(is_served),
+            false => self.is_in_line && command.may_borrow(),
+        }
     }
 
     fn owns_keys(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {

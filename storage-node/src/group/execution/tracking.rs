@@ -78,6 +78,13 @@ impl Execution<'_> {
         self.pending.settings().observed = true;
         let invalidations = &mut self.pending.notifications().invalidations;
         self.observers.tracking.track(key, &self.incoming.sink, invalidations);
+        // Only the lender learns of the changes to a borrowed key.
+        if !self.incoming.batch.follows.is_empty()
+            && !self.routing.slots().contains(topology::slot_of(key))
+            && !self.routing.is_namespace(key)
+        {
+            self.observers.tracking.changed(&bytes::Bytes::copy_from_slice(key), 0, invalidations);
+        }
     }
 
     /// Creates the invalidations for keys that the current command has changed.

@@ -10,7 +10,9 @@ use proto::v1::Publication;
 use resp::Reply;
 use tokio::time::Instant;
 
-use super::{Evaluated, Execution, Interrupted, SLICE, Step, messages::message, reply_of, scripts};
+use super::{
+    Evaluated, Execution, Interrupted, SLICE, Step, messages::message, reply_of, runs::VOID_MAX, scripts,
+};
 use crate::group::EntrySeq;
 
 /// The replies and messages of the commands of a transaction that have been executed so far.
@@ -29,6 +31,7 @@ impl Execution<'_> {
         let mut tokens = Vec::with_capacity(command.args.len());
         for name in &command.args {
             match self.exists(command.db, name).0 {
+                _ if self.pending.loans().has_missed() => break,
                 Ok(exists) => {
                     let token = self.observers.watches.watch(key::head(command.db, name), exists);
                     tokens.push(Reply::bulk(token));
@@ -49,12 +52,20 @@ impl Execution<'_> {
             match self.exists(watched.db, watched.key) {
                 (Ok(exists), seen) => {
                     let head = key::head(watched.db, watched.key);
-                    if !self.observers.watches.is_current(&head, watched.token, exists) {
+                    let loans = self.pending.loans();
+                    let is_current = match loans.served().contains(key::slot_of_head(&head)) {
+                        true => self.observers.watches.is_current(&head, watched.token, exists),
+                        false => loans.home.is_current(&head, watched.token, exists),
+                    };
+                    if !is_current {
                         return Step::Done((Ok(Reply::NullArray), seen));
                     }
                 }
                 (Err(error), seen) => return Step::Done((Err(error), seen)),
             }
+        }
+        if self.pending.loans().has_missed() {
+            return Step::Done((Ok(Reply::NullArray), 0));
         }
         let any = |check: fn(&Self, &Spec, &WireCommand<'_>) -> bool| {
             let is_match = |command: WireCommand<'_>| {
@@ -113,6 +124,10 @@ impl Execution<'_> {
                 (None, Some(_)) => Step::Done((Err(CommandError::Syntax), 0)),
             };
             match step {
+                _ if self.pending.loans().has_missed() => {
+                    self.look_ahead(commands, progress.replies.len() + 1, Instant::now() + VOID_MAX);
+                    return self.abort_transaction(Reply::Null, 0);
+                }
                 Step::Done((Err(error), seen)) if error.is_refusal() => {
                     return self.abort_transaction(error.into(), progress.latest.max(seen));
                 }

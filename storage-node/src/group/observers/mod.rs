@@ -3,12 +3,14 @@
 //! None of this is replicated. It lives in the leader's memory and ends with the leadership. Keys are known by
 //! the store keys of their head records, but with the database that clients select.
 
+mod awaited;
 mod tracking;
 mod watches;
 
 use bytes::Bytes;
 
 pub use self::{
+    awaited::Awaited,
     tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
     watches::Watches,
 };
@@ -49,6 +51,7 @@ pub struct Observers {
     pub watches: Watches,
     pub waiting: Waiting,
     pub tracking: Tracking,
+    pub awaited: Awaited,
     /// The number of consecutive ticks at which keys were tracked and the lease was missing.
     ticks_without_lease: u32,
 }
@@ -60,19 +63,26 @@ impl Observers {
             watches: Watches::new(generation),
             waiting: Waiting::default(),
             tracking: Tracking::default(),
+            awaited: Awaited::default(),
             ticks_without_lease: 0,
         }
     }
 
     /// Returns true if no client watches, tracks or is blocked on any key.
     pub fn is_empty(&self) -> bool {
-        self.watches.is_empty() && self.waiting.is_empty() && self.tracking.is_empty()
+        self.watches.is_empty()
+            && self.waiting.is_empty()
+            && self.tracking.is_empty()
+            && self.awaited.is_empty()
     }
 
     /// Invalidates the cached copies and the watches of keys that expiry has deleted.
     pub fn expired(&mut self, changes: &Changes, broadcasts: bool, notifications: &mut Notifications) {
         self.tracking.invalidate(changes, 0, broadcasts, notifications);
-        changes.heads.iter().for_each(|head| self.watches.expired(head));
+        for head in &changes.heads {
+            self.watches.expired(head);
+            self.awaited.changed(head);
+        }
     }
 
     /// Counts one tick. Returns true if keys are tracked and the lease has been missing for so many ticks

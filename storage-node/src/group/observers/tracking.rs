@@ -76,7 +76,7 @@ impl Tracking {
     }
 
     /// Removes a changed key from the table and creates an invalidation for each stream that has read it.
-    fn changed(&mut self, key: &Bytes, writer: u64, invalidations: &mut Vec<Invalidation>) {
+    pub fn changed(&mut self, key: &Bytes, writer: u64, invalidations: &mut Vec<Invalidation>) {
         let Some(streams) = self.keys.remove(key) else { return };
         self.bytes -= weight(key, streams.len());
         invalidations.extend(

@@ -87,6 +87,11 @@ impl Watches {
         keys.map(|(head, watched)| (head.clone(), watched.existed)).collect()
     }
 
+    /// Returns the current token of a watched key, and true if the key existed when a client began to watch it.
+    pub fn token_of(&self, head: &[u8]) -> Option<([u8; 16], bool)> {
+        self.keys.get(head).map(|watched| (token(self.generation, watched.version), watched.existed))
+    }
+
     /// Returns true if the key has not changed since the token `given` was issued. `exists` says whether the
     /// key exists now.
     pub fn is_current(&self, head: &[u8], given: &[u8], exists: bool) -> bool {

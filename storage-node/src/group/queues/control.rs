@@ -18,6 +18,8 @@ const LOADS_MAX: usize = 16;
 pub enum Request {
     /// Meta's assignment has changed, or its adoption can continue.
     Adopt,
+    /// Letters about loans have arrived.
+    Letters,
     Hold(HoldRequest),
     Load(LoadRequest),
 }
@@ -58,6 +60,38 @@ pub struct LoadTarget<'a> {
     pub room_bytes: u64,
     /// The search for renamed values that an earlier step has begun in this term and stage of a move.
     pub search: Option<datatypes::separation::Search>,
+    pub loans: OpenLoans,
+}
+
+/// The group's part in loans, and what a step wants to end.
+#[derive(Default)]
+pub struct OpenLoans {
+    pub has_lent: bool,
+    /// True if other groups lack changes that this one has made to their keys.
+    pub has_returns: bool,
+    pub ends_lending: bool,
+    pub ends_returns: bool,
+}
+
+impl LoadTarget<'_> {
+    /// Fails while keys are lent. The group then recalls them and pauses its lending, so that the step can soon be repeated.
+    pub fn end_loans(&mut self) -> LoadAnswer {
+        self.loans.ends_lending = self.loans.has_lent;
+        if self.loans.has_lent {
+            Err(Status::unavailable("other groups have not returned its keys yet"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Pauses the group's line for a moment, and fails while other groups lack changes that it has made to their keys.
+    pub fn end_returns(&mut self) -> LoadAnswer {
+        self.loans.ends_returns = true;
+        match self.loans.has_returns {
+            true => Err(Status::unavailable("other groups have not confirmed its changes to their keys yet")),
+            false => Ok(()),
+        }
+    }
 }
 
 /// The requests that wait for an evaluator, oldest first. The mutex is never held across an await.
@@ -68,11 +102,13 @@ pub struct Control {
 }
 
 impl Control {
-    /// Queues a request. A hold or an adoption replaces a waiting one, and a load is refused if too many wait.
+    /// Queues a request. A load is refused if too many wait, and any other request replaces a waiting one of its kind.
     pub fn push(&self, request: Request) {
         let mut waiting = self.waiting.lock();
         waiting.retain(|earlier| match (earlier, &request) {
-            (Request::Adopt, Request::Adopt) | (Request::Hold(_), Request::Hold(_)) => false,
+            (Request::Adopt, Request::Adopt)
+            | (Request::Letters, Request::Letters)
+            | (Request::Hold(_), Request::Hold(_)) => false,
             (Request::Load(load), _) => !load.answer.is_closed(),
             _ => true,
         });

@@ -2,12 +2,14 @@
 
 mod control;
 mod inbox;
+mod post;
 mod replies;
 mod stopwatch;
 mod waiting;
 
-pub use control::{Control, HoldRequest, LoadAnswer, LoadRequest, LoadTarget, Request};
+pub use control::{Control, HoldRequest, LoadAnswer, LoadRequest, LoadTarget, OpenLoans, Request};
 pub use inbox::{Inbox, Incoming, add_sink, refused};
+pub use post::{Destination, Mailbox, Post};
 pub use replies::ReplyQueue;
 pub use stopwatch::{Lap, LongCommand, Stopwatch};
 pub use waiting::{Position, Reason, Waiting};

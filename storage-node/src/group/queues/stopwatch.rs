@@ -16,6 +16,8 @@ pub enum Lap {
     Disk,
     Execution,
     Commit,
+    /// The wait for keys that are borrowed, lent or claimed.
+    Line,
 }
 
 /// A command that held its group for long.
@@ -37,7 +39,7 @@ impl LongCommand {
 pub struct Stopwatch {
     /// The end of the last lap.
     since: Instant,
-    laps_us: [u32; 4],
+    laps_us: [u32; 5],
     /// The last long command, and true if it is of this batch.
     blocker: Option<(LongCommand, bool)>,
 }
@@ -48,7 +50,7 @@ fn micros(duration: Duration) -> u32 {
 
 impl Stopwatch {
     pub fn start() -> Self {
-        Self { since: Instant::now(), laps_us: [0; 4], blocker: None }
+        Self { since: Instant::now(), laps_us: [0; 5], blocker: None }
     }
 
     /// Counts the time since the last lap towards `lap`. Returns that time and its end.
@@ -70,13 +72,13 @@ impl Stopwatch {
     /// Returns the times of a batch whose reply is sent now.
     pub fn stop(mut self) -> BatchTimes {
         let (_, now) = self.lap(Lap::Commit);
-        let [queue_us, disk_us, execution_us, commit_us] = self.laps_us;
+        let [queue_us, disk_us, execution_us, commit_us, line_us] = self.laps_us;
         let blocker = self.blocker.map(|(LongCommand { id, held, ended }, is_own)| Blocker {
             command: id.into(),
             held_us: micros(held),
             ago_us: micros(now - ended),
             is_own,
         });
-        BatchTimes { queue_us, disk_us, execution_us, commit_us, blocker }
+        BatchTimes { queue_us, disk_us, execution_us, commit_us, blocker, line_us }
     }
 }

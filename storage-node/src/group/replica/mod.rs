@@ -27,7 +27,7 @@ use super::{
     assignment::Desired,
     evaluator::Evaluator,
     machine::{self, Blocking, FlushPermit, StateMachine},
-    queues::Incoming,
+    queues::{Incoming, Post},
     shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
     store::{
         memory::Budget,
@@ -72,6 +72,7 @@ pub struct ReplicaConfig {
     /// Notified when a replica has something new to report to meta.
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
+    pub post: Arc<Post>,
     pub archived: Arc<ArchivedIndexes>,
     pub scrubs: Arc<Scrubs>,
     /// The damaged replicas of this node, with the reasons. They are not started again while the node runs.
@@ -94,6 +95,7 @@ impl ReplicaConfig {
             events: self.events.clone(),
             commit_delay: self.commit_delay.clone(),
             workers: self.workers.clone(),
+            post: self.post.clone(),
         }
     }
 }

@@ -25,14 +25,14 @@ pub use self::{
 };
 use super::{
     assignment::MetaLink,
+    loans::Tally,
     move_record::MoveRecord,
-    queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Request},
+    queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Mailbox, Post, Request},
     store::{
         memory::Share,
         record_cache::RecordCache,
         state::{Applied, GroupState},
     },
-    view::together::NewMarks,
 };
 use crate::{
     engine::{Damage, Fetcher},
@@ -53,6 +53,12 @@ pub struct GroupStats {
     /// The recent size of RocksDB's files, and the bytes that its compactions are behind. Both stay 0 in the simulation.
     pub file_bytes: AtomicU64,
     pub compaction_bytes: AtomicU64,
+    /// The keys that were lent to other groups, and the runs that now wait in the line.
+    pub lent_keys: AtomicU64,
+    pub runs_in_line: AtomicU64,
+    /// The runs that have left the line, and the sum of their times there.
+    pub line_runs: AtomicU64,
+    pub line_us: AtomicU64,
 }
 
 /// The services of the storage node that a replica uses.
@@ -73,6 +79,7 @@ pub struct NodeServices {
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,
     pub workers: Arc<Workers>,
+    pub post: Arc<Post>,
 }
 
 /// The thread on which a batch arrives.
@@ -101,11 +108,13 @@ pub struct Shared {
     pub stats: GroupStats,
     /// The replica's part in the last check that it has met.
     pub check: Mutex<Option<proto::v1::CheckProgress>>,
-    pub new_marks: Mutex<NewMarks>,
+    pub lending: Mutex<Tally>,
     pub place: Arc<Place>,
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
+    /// The letters about loans that the evaluator has not read.
+    pub(super) letters: Mailbox,
     pub(super) control: Arc<Control>,
     pub(super) direct_reads: OnceLock<Weak<dyn DirectReads>>,
     pub(super) settings: Settings,
@@ -133,10 +142,11 @@ impl Shared {
             meta: MetaLink::new(control.clone(), report),
             stats: GroupStats::default(),
             check: Mutex::default(),
-            new_marks: Mutex::default(),
+            lending: Mutex::default(),
             place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
             inbox: Inbox::default(),
+            letters: Mailbox::default(),
             control,
             direct_reads: OnceLock::new(),
             settings,
@@ -173,6 +183,12 @@ impl Shared {
 
     pub fn request(&self, request: Request) {
         self.control.push(request);
+    }
+
+    /// Queues letters about loans for the evaluator.
+    pub fn receive(&self, letters: Vec<proto::v1::Letter>) {
+        self.letters.push(letters);
+        self.request(Request::Letters);
     }
 
     /// Queues a load. The future has its result once its writes, and all that it has read, are committed. It has `None`

@@ -1,8 +1,10 @@
 //! The key-value view through which a command reads and writes: the committed state with the overlay of
 //! uncommitted writes on top.
 
+mod borrowed;
 mod cursor_cache;
 mod dry_run;
+mod key_counts;
 mod memory_quota;
 mod overlay;
 mod patches;
@@ -11,9 +13,10 @@ mod scan_cache;
 mod scans;
 mod scope;
 mod sizes;
+mod stamps;
 #[cfg(test)]
 mod tests;
-pub mod together;
+mod undo;
 mod usage;
 
 use std::cell::Cell;
@@ -21,7 +24,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage};
+use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage, WideChange};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
@@ -37,14 +40,15 @@ pub use self::{
 use self::{
     memory_quota::{MemoryQuota, Turn},
     overlay::{Overlay, Tag},
+    undo::{RollbackPoint, Undo},
 };
 use super::{
     EntrySeq,
     store::{
         Span,
-        counts::{self, index_of},
-        effects::{EffectsBuilder, Mark},
-        memory::{Found, Hidden, Key, Value},
+        counts::index_of,
+        effects::EffectsBuilder,
+        memory::{Found, Key, Value},
         state::GroupState,
     },
 };
@@ -86,6 +90,8 @@ pub struct View<'a> {
     /// The bytes that may still be read while disk reads are forbidden.
     memory_bytes_left: usize,
     scope: Scope<'a>,
+    /// True if the command has changed the databases of other groups, and now changes the group's own.
+    sees_only_own: bool,
     /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
 }
@@ -114,7 +120,7 @@ impl Paused {
                 {
                     *previous = None;
                 }
-                Undo::Point(..) => {}
+                Undo::Point(..) | Undo::Borrowed(_) => {}
                 Undo::Range(_, _, hidden) => hidden.forget(|tag| tag.entry_seq <= entry_seq),
             }
         }
@@ -125,49 +131,6 @@ impl Paused {
         self.start.effects = self.start.effects.minus(&by.effects);
         self.start.keys -= by.keys;
         self.start.events -= by.events;
-    }
-}
-
-/// A point that a command can roll back to: the lengths of all its append-only buffers.
-#[derive(Clone, Copy)]
-struct RollbackPoint {
-    undo: usize,
-    effects: Mark,
-    keys: usize,
-    modified: usize,
-    events: usize,
-    flushed: bool,
-    /// The bytes reserved for the batch's replies.
-    replies: usize,
-}
-
-impl RollbackPoint {
-    fn now(undo: &[Undo], effects: &EffectsBuilder, written: &Written) -> Self {
-        Self {
-            undo: undo.len(),
-            effects: effects.mark(),
-            keys: written.keys.len(),
-            modified: written.modified.len(),
-            events: written.notifications.events.len(),
-            flushed: written.flushed,
-            replies: effects.reserved_bytes(),
-        }
-    }
-}
-
-/// One record of a command's undo log.
-enum Undo {
-    /// A written key, with its previous value in the overlay.
-    Point(Key, Option<(Value, Tag)>),
-    /// A deleted range, with the overlay contents that the deletion removed.
-    Range(Bytes, Bytes, Hidden<Tag>),
-}
-
-impl Undo {
-    /// Returns true if the record restores a write at or after the position `from`. A rollback to `from` undoes
-    /// that write too, and so does not need this record.
-    fn is_obsolete(&self, from: u64) -> bool {
-        matches!(self, Self::Point(_, Some((_, tag))) if tag.position >= from)
     }
 }
 
@@ -192,7 +155,7 @@ impl<'a> View<'a> {
         Self {
             entry_seq,
             seen: Cell::new(0),
-            start: RollbackPoint::now(&undo, effects, written),
+            start: RollbackPoint::now(&undo, effects, written, overlay),
             undo,
             counts: CountChanges::new(),
             latest_before: overlay.latest,
@@ -202,6 +165,7 @@ impl<'a> View<'a> {
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
+            sees_only_own: false,
             overfull: false,
             state,
             overlay,
@@ -248,6 +212,7 @@ impl<'a> View<'a> {
     /// may have created a consumer.
     pub fn finish(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
         let result = match self.exceeded_memory() {
+            _ if self.overlay.loans.has_missed() => Err(CommandError::Store(StoreError::NotCached)),
             Some(limit) => Err(CommandError::OverMemoryLimit(limit)),
             None if self.overfull => Err(CommandError::TooMuchAtOnce),
             None => result,
@@ -290,7 +255,8 @@ impl<'a> View<'a> {
         if let Some(transaction) = &mut self.overlay.transaction {
             let from = self.effects.position_at(&transaction.start.effects);
             self.effects.release(&self.start.effects, from);
-            transaction.undo.extend(self.undo.drain(..).filter(|undo| !undo.is_obsolete(from)));
+            let borrowed = transaction.start.borrowed;
+            transaction.undo.extend(self.undo.drain(..).filter(|undo| !undo.is_obsolete(from, borrowed)));
             self.counts.iter().for_each(|&(at, delta)| add_count(&mut transaction.counts, at, delta));
         } else {
             for &(at, delta) in &self.counts {
@@ -328,6 +294,10 @@ impl<'a> View<'a> {
                 Undo::Range(from, to, hidden) => {
                     self.overlay.scan_cache.forget(&from, &to);
                     self.overlay.layer.restore_range(&from, &to, hidden);
+                }
+                Undo::Borrowed(undo) => {
+                    self.overlay.loans.home.written.roll_back(*undo);
+                    self.effects.borrowed_bytes = self.overlay.loans.home.written.bytes();
                 }
             }
         }
@@ -382,8 +352,22 @@ impl<'a> View<'a> {
         self.seen.set(self.seen.get().max(entry_seq));
     }
 
+    /// Exchanges the stored numbers of two databases, also during a move.
+    pub fn exchange_numbers(&mut self, a: u8, b: u8) {
+        self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
+        self.overlay.has_swapped = true;
+        self.overlay.stamps.note_all();
+        if self.overlay.settings.observed {
+            self.written.flushed = true;
+            self.written.swapped.extend([a, b]);
+        }
+    }
+
     /// Stores a value, which `is_edited` if it was made from the key's old one.
     fn store(&mut self, key: Bytes, value: Bytes, is_edited: bool) {
+        if self.is_guarded() && self.write_guarded(&key, Some(&value)) {
+            return;
+        }
         let patch = self.patch(&key, &value, is_edited);
         let bytes = key.len() + patch.map_or(value.len(), |(patch, _)| patch.middle.len());
         if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
@@ -412,6 +396,7 @@ impl<'a> View<'a> {
             self.overlay.collections.insert(part.id, self.entry_seq);
         }
         self.overlay.scan_cache.write(key, value.get());
+        self.overlay.stamps.note(key);
         let key = Key::from(key);
         let previous = self.overlay.layer.set_shared(&key, value, tag);
         if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
@@ -427,7 +412,11 @@ impl Kv for View<'_> {
         if self.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
-        self.overlay.together.read(key);
+        if self.is_guarded()
+            && let Some(borrowed) = self.get_guarded(key)?
+        {
+            return Ok(borrowed);
+        }
         let value = match self.overlay.layer.get(key) {
             Found::Here(value, tag) => {
                 // The command's own writes count as read too, which is harmless: they are in the entry that
@@ -457,22 +446,11 @@ impl Kv for View<'_> {
     }
 
     fn key_count(&self, db: u8) -> u64 {
-        let at = index_of(db);
-        self.depend_on(self.overlay.counts.changed_by(at));
-        let earlier = self.overlay.transaction.iter().flat_map(|transaction| &transaction.counts);
-        let change =
-            earlier.chain(&self.counts).filter(|(index, _)| *index == at).map(|(_, delta)| delta).sum();
-        self.overlay.counts.get(self.state, at).saturating_add_signed(change)
+        if matches!(self.admit_all(), Ok(true)) { self.count_all(db) } else { self.own_key_count(db) }
     }
 
     fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.depend_on(self.overlay.counts.changed_by(index_of(db)));
-        let mut counts = self.state.key_counts(db)?;
-        let changes = self.overlay.counts.unapplied(self.state).chain([self.effects.counts()]);
-        for change in changes.flat_map(counts::changes).flatten().filter(|change| change.db == db) {
-            change.apply(&mut counts);
-        }
-        Some(counts)
+        matches!(self.admit_all(), Ok(false)).then(|| self.own_key_counts(db))?
     }
 
     #[inline]
@@ -484,6 +462,16 @@ impl Kv for View<'_> {
 
     fn hidden_slots(&self) -> Option<&SlotSet> {
         self.overlay.settings.hidden.as_ref()
+    }
+
+    fn is_withheld(&self, head: &[u8]) -> bool {
+        let lender = &self.overlay.loans.lender;
+        self.hidden_slots().is_some_and(|hidden| hidden.contains(datatypes::key::slot_of_head(head)))
+            || lender.has_loans() && lender.home_of(&self.own_name(head)).is_some()
+    }
+
+    fn is_borrowed(&self, head: &[u8]) -> bool {
+        self.is_foreign(datatypes::key::slot_of_head(head))
     }
 }
 
@@ -497,6 +485,9 @@ impl KvMut for View<'_> {
     }
 
     fn delete(&mut self, key: Bytes) {
+        if self.is_guarded() && self.write_guarded(&key, None) {
+            return;
+        }
         // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
         self.overfull |= !self.effects.has_room(key.len());
         self.resize(&key, None);
@@ -507,12 +498,21 @@ impl KvMut for View<'_> {
     }
 
     fn note_length(&mut self, key: &[u8], length: Option<usize>) {
-        self.overlay.lengths.replace(key, length);
+        if !self.is_guarded()
+            || !datatypes::key::slot_of_stored(key).is_some_and(|slot| self.is_foreign(slot))
+        {
+            self.overlay.lengths.replace(key, length);
+        }
     }
 
     fn delete_range(&mut self, from: Bytes, to: Bytes) {
         if from >= to {
             return;
+        }
+        if self.is_guarded()
+            && datatypes::key::parse_part(&from).is_some_and(|part| self.is_foreign(part.slot))
+        {
+            return self.delete_borrowed(&from, &to);
         }
         if let Some(staged) = self.overlay.settings.staged.take() {
             staged.deletions(&from, &to).into_iter().for_each(|(from, to)| self.delete_range(from, to));
@@ -527,6 +527,10 @@ impl KvMut for View<'_> {
             Some(id) => _ = self.overlay.collections.insert(id, self.entry_seq),
             None => self.overlay.latest_wide = self.entry_seq,
         }
+        match collection {
+            Some(_) => self.overlay.stamps.note(&from),
+            None => self.overlay.stamps.note_all(),
+        }
         self.resize_range(&from, &to);
         let tag = self.tag();
         self.effects.delete_range(&from, &to);
@@ -538,7 +542,7 @@ impl KvMut for View<'_> {
     }
 
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
-        if delta != 0 {
+        if delta != 0 && !self.is_foreign(slot) {
             self.effects.count(slot, db, delta);
             add_count(&mut self.counts, index_of(db), delta);
         }
@@ -555,13 +559,12 @@ impl KvMut for View<'_> {
         if self.overlay.settings.is_moving || !self.format().allows(Feature::DatabaseMaps) {
             return false;
         }
-        self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
-        self.overlay.has_swapped = true;
-        if self.overlay.settings.observed {
-            self.written.flushed = true;
-            self.written.swapped.extend([a, b]);
-        }
+        self.exchange_numbers(a, b);
         true
+    }
+
+    fn change_borrowed(&mut self, change: WideChange) -> Result<(), StoreError> {
+        self.change_all(change)
     }
 
     fn format(&self) -> Format {
@@ -571,7 +574,8 @@ impl KvMut for View<'_> {
 
 impl Savepoints for View<'_> {
     fn savepoint(&mut self) {
-        let now = RollbackPoint::now(&self.undo, self.effects, self.written);
+        self.sees_only_own = false;
+        let now = RollbackPoint::now(&self.undo, self.effects, self.written, self.overlay);
         self.marks.push((now, self.counts.clone(), self.overfull));
     }
 
@@ -582,7 +586,7 @@ impl Savepoints for View<'_> {
         // back to the earlier write. Free that value and its undo record.
         let from = self.effects.position_at(&before.effects);
         self.effects.release(&kept.effects, from);
-        self.undo.extract_if(kept.undo.., |undo| undo.is_obsolete(from)).for_each(drop);
+        self.undo.extract_if(kept.undo.., |undo| undo.is_obsolete(from, before.borrowed)).for_each(drop);
     }
 
     fn roll_back(&mut self) {
@@ -625,6 +629,12 @@ impl Observer for View<'_> {
     }
 
     fn signal_modified(&mut self, head: &[u8]) {
+        if self.is_borrowed(head) {
+            // The lender tells its observers of the head records that come back.
+            let unchanged = self.get(head).ok().flatten();
+            return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
+        }
+        self.overlay.stamps.note(head);
         if self.overlay.settings.observed {
             self.written.modified.push(Bytes::copy_from_slice(head));
         }
@@ -669,6 +679,9 @@ impl Observer for View<'_> {
 impl ScanContext for View<'_> {
     fn scope(&self) -> SlotSet {
         let slots = self.scope.slots();
+        if matches!(self.admit_all(), Ok(true)) {
+            return slots;
+        }
         self.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots)
     }
 

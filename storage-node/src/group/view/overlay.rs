@@ -7,10 +7,11 @@ use topology::{Classes, Format, SlotSet};
 
 use super::{
     Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, scan_cache::ScanCache,
-    sizes::KnownLengths, together::Together,
+    sizes::KnownLengths, stamps::Stamps,
 };
 use crate::group::{
     EntrySeq,
+    loans::Loans,
     store::{
         counts::{ByDatabase, database_at},
         effects::EffectsBuilder,
@@ -104,7 +105,8 @@ pub struct Overlay {
     pub(super) scan_cache: ScanCache,
     pub cursors: CursorCache,
     pub usage: UsageTable,
-    pub together: Together,
+    pub loans: Loans,
+    pub stamps: Stamps,
     pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.
     pub lookups: Lookups,

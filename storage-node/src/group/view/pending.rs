@@ -5,9 +5,10 @@ use bytes::Bytes;
 use datatypes::{DatabaseMap, moving::Renumbering};
 use topology::{Feature, Format, SlotSet};
 
-use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, together::Together};
+use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, stamps::Stamps};
 use crate::group::{
     EntrySeq,
+    loans::Loans,
     observers::{Changes, Notifications},
     store::{
         effects::{EffectsBuilder, Mark},
@@ -186,8 +187,30 @@ impl Pending {
         &mut self.overlay.usage
     }
 
-    pub fn together(&mut self) -> &mut Together {
-        &mut self.overlay.together
+    #[inline]
+    pub fn loans(&mut self) -> &mut Loans {
+        &mut self.overlay.loans
+    }
+
+    pub fn loans_and_effects(&mut self) -> (&mut Loans, &mut EffectsBuilder) {
+        (&mut self.overlay.loans, &mut self.effects)
+    }
+
+    /// Returns true if the group takes part in no loan, and no run waits.
+    pub fn has_no_loans(&self) -> bool {
+        self.overlay.loans.is_idle()
+    }
+
+    pub fn waiting_in_line(&self) -> impl Iterator<Item = &crate::group::queues::Incoming> {
+        self.overlay.loans.line.batches()
+    }
+
+    pub fn has_lent(&self) -> bool {
+        self.overlay.loans.lender.has_loans()
+    }
+
+    pub fn stamps(&mut self) -> &mut Stamps {
+        &mut self.overlay.stamps
     }
 
     pub fn hidden_slots(&self) -> Option<&SlotSet> {

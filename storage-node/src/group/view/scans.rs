@@ -37,6 +37,10 @@ pub(super) fn successor(key: &[u8]) -> Key {
 
 impl View<'_> {
     pub(super) fn scan_in(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        if self.is_guarded() { self.scan_guarded(span, visit) } else { self.scan_own(span, visit) }
+    }
+
+    pub(super) fn scan_own(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), StoreError> {
         if self.overfull {
             return self.fail_overfull();
         }

@@ -15,6 +15,8 @@ pub enum Scope<'a> {
     Group,
     /// The command covers all slots of the cluster. The field holds the group's slots.
     Everything(&'a SlotSet),
+    /// The command covers all slots of the cluster, and the group borrows those that it lacks.
+    Cluster,
     /// The command covers the slots announced for the proxy (first field). The second field holds the group's
     /// slots.
     Announced(&'a SlotRanges, &'a SlotSet),
@@ -35,16 +37,16 @@ impl<'a> Scope<'a> {
     /// Returns the covered slots, or the set of all slots if they include every slot of this group.
     pub fn slots(&self) -> SlotSet {
         match self {
-            Self::Group | Self::Everything(_) => SlotSet::all(),
+            Self::Group | Self::Everything(_) | Self::Cluster => SlotSet::all(),
             Self::Announced(announced, here) => all_if_it_covers(decode(announced), here),
             Self::Named(named, here) => all_if_it_covers(SlotSet::from_bytes(named), here),
         }
     }
 
-    /// Returns true if this group has all covered slots. Otherwise its reply is only a part of the result.
+    /// Returns true if this group has or borrows all covered slots. Otherwise its reply is only a part of the result.
     pub fn is_here(&self) -> bool {
         match self {
-            Self::Group | Self::Named(..) => true,
+            Self::Group | Self::Cluster | Self::Named(..) => true,
             Self::Everything(here) => **here == SlotSet::all(),
             Self::Announced(announced, here) => decode(announced).is_subset(here),
         }

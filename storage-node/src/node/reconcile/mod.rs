@@ -19,9 +19,9 @@ use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId, moves::Move};
 
 use super::{Replicas, balance::next_transfer, damage};
 use crate::{
-    group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig, StartedMove},
+    group::{AssignedLibraries, CutOff, Desired, Directory, Post, Replica, ReplicaConfig, StartedMove},
     paths::group_dir,
-    transfer::moves::mover,
+    transfer::{courier, link::Link, moves::mover},
 };
 
 /// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
@@ -53,6 +53,8 @@ pub struct Reconciler {
     last_balance_check: Instant,
     /// The task of each move whose source this node leads.
     movers: BTreeMap<GroupId, AbortOnDropHandle<()>>,
+    /// The tasks that carry letters to each group.
+    couriers: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Reconciler {
@@ -70,6 +72,7 @@ impl Reconciler {
             leaders: BTreeMap::new(),
             last_balance_check: Instant::now(),
             movers: BTreeMap::new(),
+            couriers: Vec::new(),
         }
     }
 
@@ -116,6 +119,28 @@ impl Reconciler {
         let there = state.stores.iter().filter(|(_, node)| !node.gone);
         self.config.peers.set_addresses(there.map(|(id, node)| (id.0, node.rpc_addr.clone())).collect());
         self.state = state;
+        self.address_letters();
+    }
+
+    /// Tells the post where the groups are, and starts a courier for each new one.
+    fn address_letters(&mut self) {
+        let post: &Post = &self.config.post;
+        if self.couriers.is_empty() {
+            // The couriers of an earlier reconciler have ended with it.
+            post.set_groups(BTreeMap::new());
+        }
+        self.couriers.retain(|courier| !courier.is_finished());
+        for (group, destination) in
+            post.set_groups(self.state.groups.keys().map(|&id| (id, self.nodes_of(id))).collect())
+        {
+            let link = Link::new(
+                self.config.env.clone(),
+                self.config.registry.cluster().clone(),
+                courier::DELIVERY_TIMEOUT,
+            );
+            let courier = courier::run(group, destination, self.replicas.clone(), link);
+            self.couriers.push(AbortOnDropHandle::new(tokio::spawn(courier)));
+        }
     }
 
     /// Returns true if it is this node's turn to initialize a new Raft group. All nodes use the same initial
@@ -127,8 +152,11 @@ impl Reconciler {
     }
 
     fn assign(&self) {
-        let groups =
-            Arc::new(self.state.groups.iter().map(|(id, group)| (*id, group.slots.clone())).collect());
+        let directory = Arc::new(Directory {
+            groups: self.state.groups.iter().map(|(id, group)| (*id, group.slots.clone())).collect(),
+            started_moves: self.state.moves.started().cloned().collect(),
+            next_id: self.state.next_id,
+        });
         for (id, group) in &self.state.groups {
             let Some(replica) = self.replicas.get(*id) else { continue };
             // Skip the group if this fails: a recovered replica could otherwise mistake cut-off replicas for
@@ -145,7 +173,7 @@ impl Reconciler {
                 version: self.state.version.0,
                 format: topology::Format(self.state.format),
                 slots: group.slots.clone(),
-                groups: Arc::clone(&groups),
+                directory: directory.clone(),
                 members,
                 replication: self.state.replication as usize,
                 cut_off,
@@ -163,11 +191,15 @@ impl Reconciler {
     }
 
     fn started_move(&self, listed: &Move) -> StartedMove {
-        let target = self.state.groups.get(&listed.target).into_iter();
+        StartedMove { listed: listed.clone(), target_nodes: self.nodes_of(listed.target) }
+    }
+
+    /// Returns the store ids and addresses of a group's replicas.
+    fn nodes_of(&self, id: GroupId) -> Vec<(u64, String)> {
+        let group = self.state.groups.get(&id).into_iter();
         let stores =
-            target.flat_map(|group| group.replicas.iter().chain(&group.leaving)).map(|replica| replica.store);
-        let node = |store: StoreId| Some((store.0, self.state.stores.get(&store)?.rpc_addr.clone()));
-        StartedMove { listed: listed.clone(), target_nodes: stores.filter_map(node).collect() }
+            group.flat_map(|group| group.replicas.iter().chain(&group.leaving)).map(|replica| replica.store);
+        stores.filter_map(|store| Some((store.0, self.state.stores.get(&store)?.rpc_addr.clone()))).collect()
     }
 
     /// Starts a task for each started move whose source this node leads, unless one runs.

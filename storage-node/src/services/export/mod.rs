@@ -155,6 +155,8 @@ async fn freeze(call: &mut Call, replica: Arc<Replica>, purpose: ExportPurpose) 
     let prepared = prepared.ok_or_else(|| Status::aborted("its leader cannot write to its disk"))?;
     let source = Arc::downgrade(&replica);
     drop(replica);
+    let ended = timeout(STEP_TIMEOUT, prepared.end_returns()).await.ok().flatten();
+    ended.ok_or_else(|| Status::aborted("other groups have not confirmed its changes to their keys"))?;
     call.send(Answer::Opened(ExportSignal {})).await?;
 
     let Step::HoldMs(limit_ms) = in_time(call.next()).await?? else { return Err(out_of_order()) };

@@ -16,14 +16,14 @@ use tonic::{Code, Status};
 use topology::moves::{Move, MovePhase, MoveStage};
 
 use super::{
-    END,
-    link::Link,
+    END, link,
     pieces::{self, PIECE_BYTES, Pieces},
     source, unusable,
 };
 use crate::group::{
     HoldRequest, LoadTarget, Replica, ReplicaConfig, Request, Shared, StartedMove, stored_scripts,
 };
+use crate::transfer::link::Link;
 
 /// The pause after a step has failed, and between two pieces that have nothing to copy.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -42,7 +42,7 @@ const HOLD_MAX: Duration = Duration::from_secs(1);
 pub fn run(replica: &Replica, config: &ReplicaConfig, listed: Move) -> impl Future<Output = ()> + use<> {
     let mover = Mover {
         shared: replica.shared().clone(),
-        link: Link::new(config.env.clone(), config.registry.cluster().clone()),
+        link: Link::new(config.env.clone(), config.registry.cluster().clone(), link::STEP_TIMEOUT),
         pieces: Pieces::new(replica.log(), listed.slots, config.planted),
         rate: config.options.move_rate,
         planted: config.planted,
@@ -203,7 +203,7 @@ impl Mover {
         lost: Option<MovePosition>,
     ) -> Result<MoveState, Status> {
         let start = Some(self.shared.with_state(pieces::start));
-        self.link.send(started, Step::Begin(MoveBegin { start, lost })).await
+        link::send(&mut self.link, started, Step::Begin(MoveBegin { start, lost })).await
     }
 
     /// Reads the next piece. Returns `None` if the log does not reach `from`.
@@ -221,7 +221,7 @@ impl Mover {
     async fn send(&mut self, started: &StartedMove, piece: MovePiece) -> Result<MoveState, Status> {
         let (sent_at, scripts, to) = (Instant::now(), piece.scripts.clone(), piece.to.clone());
         let before = piece.from.as_ref().map_or(0, |from| from.copied_bytes);
-        let state = self.link.send(started, Step::Piece(piece)).await?;
+        let state = link::send(&mut self.link, started, Step::Piece(piece)).await?;
         let Some(to) = to.filter(|to| state.position.as_ref() == Some(to)) else { return Ok(state) };
         self.pieces.note_round(sent_at.elapsed());
         self.sent_scripts.extend(scripts);
@@ -272,7 +272,7 @@ impl Mover {
         // Before the give, the source needs no word from the target, which may be down for good.
         let (own, has_aborted) = (reason.clone(), self.planted.has(Bug::EarlyReopen));
         self.step(started, move |group, listed| source::cancel(group, listed, own, has_aborted)).await?;
-        let state = self.link.send(started, Step::Abort(reason)).await?;
+        let state = link::send(&mut self.link, started, Step::Abort(reason)).await?;
         self.conclude(started, state).await
     }
 

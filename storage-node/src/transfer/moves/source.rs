@@ -6,7 +6,7 @@ use tonic::Status;
 use topology::moves::{Move, MoveStage};
 
 use super::{check_counted, key_counts, unusable};
-use crate::group::{LoadTarget, move_record::MoveRecord, stored_libraries, together};
+use crate::group::{LoadTarget, move_record::MoveRecord, stored_libraries};
 
 /// The bytes of renamed values that one step copies to the slots of their keys.
 const RENAMED_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 256 << 10 };
@@ -34,6 +34,11 @@ pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake
                 ));
             }
             check_counted(group.kv)?;
+            group.end_loans()?;
+            // A group without slots may be removed, and is left out of moments.
+            if group.slots.is_subset(slots) {
+                group.end_returns()?;
+            }
             group.search.take_if(|search| search.slots != *slots);
             let search = group.search.get_or_insert_with(|| separation::Search::new(slots.clone()));
             if !separation::step(group.kv, search, &mut record.staged, RENAMED_BYTES_MAX).map_err(unusable)? {
@@ -51,12 +56,10 @@ pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake
 }
 
 pub(super) fn summarize(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveTake, Status> {
-    let together = together::decode(group.kv.get(together::KEY).map_err(unusable)?, group.time_ms);
     Ok(MoveTake {
         key_counts: key_counts(group.kv, &listed.slots).map_err(unusable)?,
         time_ms: group.time_ms,
         libraries_version: stored_libraries::version(group.kv).map_err(unusable)?,
-        together: together.intersection(&listed.slots).to_bytes().into(),
     })
 }
 

@@ -9,10 +9,10 @@ use datatypes::{
 use planted::Bug;
 use proto::v1::{MoveBegin, MovePiece, MoveRequest, MoveState, MoveTake, move_request::Step};
 use tonic::Status;
-use topology::{SlotSet, moves::MoveStage};
+use topology::moves::MoveStage;
 
 use super::{END, check_counted, key_counts, unusable};
-use crate::group::{LoadTarget, move_record::MoveRecord, store_scripts, stored_libraries, together};
+use crate::group::{LoadTarget, move_record::MoveRecord, store_scripts, stored_libraries};
 
 /// Executes a step, unless it does not fit the group's record of the move. Returns the state afterwards.
 pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveState, Status> {
@@ -131,7 +131,6 @@ fn take(group: &mut LoadTarget<'_>, record: MoveRecord, source: &MoveTake) -> Re
         return abort(group, record, "the copy does not have as many keys as the source");
     }
     group.time_ms = group.time_ms.max(source.time_ms);
-    together::add(group.kv, &SlotSet::from_bytes(&source.together), group.time_ms).map_err(unusable)?;
     group.slots = group.slots.union(&record.slots);
     Ok(MoveRecord { stage: MoveStage::Taken, hidden: record.hidden.difference(&record.slots), ..record })
 }

@@ -125,6 +125,9 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "repeated-piece" => (Bug::RepeatedPiece, Menu::Mixed),
             "hidden-expiry" => (Bug::HiddenExpiry, Menu::Mixed),
             "missed-slots" => (Bug::MissedSlots, Menu::Mixed),
+            "lent-key-is-used" => (Bug::LentKeyIsUsed, Menu::Mixed),
+            "follower-not-put-off" => (Bug::FollowerNotPutOff, Menu::Mixed),
+            "return-only-in-memory" => (Bug::ReturnOnlyInMemory, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };
         planted = Planted::new(bug);

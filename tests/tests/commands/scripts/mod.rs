@@ -356,7 +356,7 @@ async fn scripts_keep_their_place_in_pipelines_and_transactions() {
 
 /// On the plain listener, a script without declared keys runs in the group of the first key that it accesses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_script_that_declares_no_keys_finds_its_first_one() {
+async fn a_script_that_declares_no_keys_takes_those_of_any_group() {
     let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut client = open(&cluster.plain()).await;
     let append = "return redis.call('APPEND', ARGV[1], 'x')";
@@ -373,12 +373,12 @@ async fn a_script_that_declares_no_keys_finds_its_first_one() {
         assert_eq!(client.pipeline(&commands).await.unwrap()[1].text(), "xxxx", "{key}");
     }
     let far = "for number = 0, 49 do redis.call('DEL', 'undeclared:key:' .. number) end";
-    let refused = call(&mut client, &["EVAL", far, "0"]).await;
-    assert!(refused.starts_with("-ERR Script attempted to access a non local key"), "{refused}");
+    assert_eq!(call(&mut client, &["EVAL", far, "0"]).await, "nil");
+    assert_eq!(call(&mut client, &["KEYS", "undeclared:*"]).await, "[]");
     assert_eq!(call(&mut client, &["FUNCTION", "DELETE", "undeclared"]).await, "OK");
 }
 
-/// On the plain listener, a script may use keys in different slots as long as one group has them all.
+/// On the plain listener, a script may use keys in different slots and groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_the_plain_listener_scripts_take_keys_of_several_slots() {
     let cluster = TestCluster::start_with(|config| cluster::three_groups(all_masters(config))).await;
@@ -409,7 +409,7 @@ async fn on_the_plain_listener_scripts_take_keys_of_several_slots() {
     assert_eq!(call(&mut client, &["LLEN", to]).await, "5");
 
     let crossing = "-CROSSSLOT Keys in request don't hash to the same slot";
-    assert_eq!(call(&mut client, &["EVAL", declared, "2", from, elsewhere, "x"]).await, crossing);
+    assert_eq!(call(&mut client, &["EVAL", declared, "2", from, elsewhere, "x"]).await, "x");
     let mut aware = open(&cluster.cluster_addresses()[0]).await;
     assert_eq!(call(&mut aware, &["EVAL", declared, "2", from, to, "x"]).await, crossing);
     let refused = call(&mut aware, &["EVAL", &undeclared, "1", from, from, to]).await;

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::{ReadView, SLOT_COUNT, WriteView, glob, slots};
+use datatypes::{ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -34,6 +34,7 @@ pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.
 pub fn flushdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     check_flush_mode(args)?;
+    kv.change_borrowed(WideChange::Flush(kv.databases().selected(cx.db)))?;
     let slots = kv.scope();
     slots::flush_database(kv, &slots, cx.db)?;
     Ok(Reply::OK)
@@ -41,6 +42,7 @@ pub fn flushdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
     check_flush_mode(args)?;
+    kv.change_borrowed(WideChange::FlushAll)?;
     let slots = kv.scope();
     slots::flush_all(kv, &slots)?;
     Ok(Reply::OK)

@@ -1,11 +1,8 @@
 //! The handler of SWAPDB.
 
-use datatypes::WriteView;
-use datatypes::database;
 use datatypes::number::parse_i64;
-use datatypes::swap::swap_databases;
+use datatypes::{WideChange, WriteView, swap};
 use resp::Reply;
-use topology::SlotSet;
 
 use super::super::Outcome;
 use crate::{Args, CommandError, Cx};
@@ -13,7 +10,7 @@ use crate::{Args, CommandError, Cx};
 const INVALID_FIRST: CommandError = CommandError::Specific("ERR invalid first DB index");
 const INVALID_SECOND: CommandError = CommandError::Specific("ERR invalid second DB index");
 
-/// Executes `SWAPDB index1 index2` on the keys of this group.
+/// Executes `SWAPDB index1 index2`.
 pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let first = index(args.at(0)?, INVALID_FIRST)?;
     let second = index(args.at(1)?, INVALID_SECOND)?;
@@ -21,17 +18,8 @@ pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (Some(first), Some(second)) = (database(first), database(second)) else {
         return Err(CommandError::DatabaseOutOfRange);
     };
-    let slots = kv.scope();
-    if first == second || slots == SlotSet::all() && kv.swap_numbers(first, second) {
-        return Ok(Reply::OK);
-    }
-    let [first, second] = [first, second].map(|db| kv.databases().stored(db));
-    let (shards, other_shards) = (database::shards_of(first), database::shards_of(second));
-    if swap_databases(kv, &slots, first, second)? && swap_databases(kv, &slots, shards, other_shards)? {
-        Ok(Reply::OK)
-    } else {
-        Err(CommandError::TooMuchToSwap)
-    }
+    kv.change_borrowed(WideChange::Swap(first, second))?;
+    if swap::swap(kv, first, second)? { Ok(Reply::OK) } else { Err(CommandError::TooMuchToSwap) }
 }
 
 fn index(text: &[u8], error: CommandError) -> Result<i32, CommandError> {

@@ -3,6 +3,7 @@
 
 mod chaos;
 mod contact;
+mod runs;
 mod scripted;
 mod unlogged;
 
@@ -33,6 +34,8 @@ impl Recipient for Tag {
     }
 }
 
+/// The last format in which commands go straight to the router although there are several groups.
+const FORMAT_WITHOUT_RUNS: u32 = 10;
 /// A command id that is not in the command table, so that the router finds no keys in the arguments.
 const WRITE: u16 = 0x7FFF - 1;
 const READ: u16 = 0x7FFF;
@@ -43,7 +46,8 @@ fn slot(number: u16) -> Slot {
 
 /// Builds a routing table from a list of (group id, slots, store ids).
 fn routes(version: u64, groups: &[(u64, &[u16], &[u64])]) -> Arc<Routes> {
-    let mut state = ClusterState { version: Version(version), ..ClusterState::default() };
+    let mut state =
+        ClusterState { version: Version(version), format: FORMAT_WITHOUT_RUNS, ..ClusterState::default() };
     for &(id, slots, stores) in groups {
         let replicas =
             stores.iter().map(|&s| Replica { id: ReplicaId(id * 100 + s), store: StoreId(s) }).collect();

@@ -4,6 +4,7 @@ mod databases;
 mod direct;
 mod hold;
 mod loads;
+mod loans;
 mod moves;
 mod parked;
 mod sessions;
@@ -71,6 +72,12 @@ impl Leader {
     }
 
     async fn start_planted(format: u32, options: Options, planted: Planted) -> Self {
+        let desired =
+            Desired { version: 1, format: Format(format), slots: SlotSet::all(), ..Desired::default() };
+        Self::start_group(GroupId(1), desired, options, planted).await
+    }
+
+    async fn start_group(group: GroupId, desired: Desired, options: Options, planted: Planted) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
         let options = Options { data_dir: dir.path().to_owned(), ..options };
@@ -79,13 +86,8 @@ impl Leader {
             replica_config(options, &env, TestSwitches { planted, ..TestSwitches::default() }).unwrap();
         let heartbeat = config.options.timings().heartbeat;
         tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
-        let replica = Replica::start(&config, GroupId(1), ReplicaId(1)).await.unwrap();
-        replica.set_desired(Desired {
-            version: 1,
-            format: Format(format),
-            slots: SlotSet::all(),
-            ..Desired::default()
-        });
+        let replica = Replica::start(&config, group, ReplicaId(1)).await.unwrap();
+        replica.set_desired(desired);
         replica.initialize(BTreeMap::from([(1, member(1))])).await.unwrap();
         let leader = Self { replica, config, clock, dir };
         until(|| leader.replica.is_serving()).await;

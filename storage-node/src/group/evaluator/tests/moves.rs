@@ -24,7 +24,7 @@ const MOVING: &str = "moving";
 /// The topology version at which the move starts.
 const STARTED: u64 = 2;
 
-fn listed() -> Move {
+pub fn listed() -> Move {
     Move {
         source: GroupId(1),
         target: GroupId(2),
@@ -107,7 +107,7 @@ async fn a_cancelled_move_keeps_given_slots_closed_until_the_target_has_aborted(
         source.give().await;
         let cancelled = Move { cancel: Some("an operator has cancelled it".to_owned()), ..listed() };
         source.hear_of(STARTED + 1, SlotSet::all(), cancelled.clone()).await;
-        let has_called_target = || source.replica.shared().meta.move_progress.lock().obstacle.contains("target");
+        let has_called_target = || source.replica.shared().meta.move_progress.lock().obstacle.contains("other group");
         tokio::select! {
             () = mover::run(&source.replica, &source.config, cancelled) => panic!("the move ends without its target"),
             () = until(has_called_target) => {}

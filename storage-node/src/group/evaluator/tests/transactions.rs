@@ -49,12 +49,12 @@ async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
 async fn only_the_messages_of_committed_scripts_get_turns() {
     let leader = Leader::start().await;
     let (here, there) = (SlotSet::share(0, 2), SlotSet::share(1, 2));
-    let groups = Arc::new(vec![(GroupId(1), here.clone()), (GroupId(2), there)]);
+    let groups = vec![(GroupId(1), here.clone()), (GroupId(2), there)];
     leader.replica.set_desired(Desired {
         version: 2,
         format: Format::NEWEST,
         slots: here,
-        groups,
+        directory: Arc::new(crate::group::Directory { groups, ..Default::default() }),
         ..Desired::default()
     });
     until(|| leader.replica.shared().state.lock().applied.slots_version == 2).await;

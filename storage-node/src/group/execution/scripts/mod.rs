@@ -35,7 +35,7 @@ use self::{
     request::ScriptRequest,
     side_effects::SideEffects,
 };
-use super::{Execution, Executor, Interrupted, Step, messages::message};
+use super::{Execution, Executor, Interrupted, Step, messages::message, runs::VOID_MAX};
 use crate::{
     events::{Hub, channel_kind},
     group::{
@@ -146,12 +146,12 @@ impl<'e> Execution<'e> {
         };
         let cx = self.context(command);
         let deadline = Deadline::new(self.shared.settings.script_limit);
-        let slots = self.routing.slots();
-        let serves = |slot| slots.contains(slot);
+        let (slots, borrows) = (self.routing.slots(), self.routing.borrows_any(command));
+        let serves = |slot| borrows || slots.contains(slot);
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, spec.full_name, command);
         // On a full disk, EVAL does not store its script; only SCRIPT LOAD does.
-        let stores_script = !self.disk.is_full();
+        let stores_script = !self.disk.is_full() && !self.pending.loans().is_void();
         let request = ScriptRequest {
             spec,
             args: &command.args,
@@ -200,8 +200,8 @@ impl<'e> Execution<'e> {
     pub(super) fn resume_script(&mut self, command: &WireCommand<'_>, paused: Paused) -> Step {
         let limited = authorization::take(command);
         let user = limited.as_ref().map(|(_, user)| &**user);
-        let slots = self.routing.slots();
-        let serves = |slot| slots.contains(slot);
+        let (slots, borrows) = (self.routing.slots(), self.routing.borrows_any(command));
+        let serves = |slot| borrows || slots.contains(slot);
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, "", command);
         let Paused { view, ticket, context, stored, side_effects, words, is_function, time_offset } = paused;
@@ -247,6 +247,7 @@ impl<'e> Execution<'e> {
             group,
             shows_calls,
             is_full,
+            kept_time: self.kept_time,
             is_guessed: command.flags & FLAG_TRY != 0,
             any_slots: command.has_any_slots(),
             scope: self.routing.scope(command),
@@ -283,6 +284,8 @@ struct Environment<'a> {
     shows_calls: bool,
     /// True if the disk is full, so that commands that need more space fail.
     is_full: bool,
+    /// The reply to TIME, if it must be that of an earlier attempt.
+    kept_time: Option<Duration>,
     /// True if the proxy guessed the group. If the script's first key is in another group, the script is
     /// rolled back and the reply names that key's slot.
     is_guessed: bool,
@@ -340,7 +343,22 @@ impl ActiveScript {
         messages: &mut Vec<Publication>,
         reads: Option<&Reads>,
     ) -> Step {
-        let Some(result) = self.run_lua(env, &mut view, reads) else {
+        let is_scouted = view.is_void();
+        let mut result = self.run_lua(env, &mut view, reads);
+        if result.is_none() && !is_scouted && view.is_void() {
+            // A long script gets a multiple of its time to find further keys, so that it needs few attempts.
+            let ran = self.lua.deadline.ran();
+            while result.is_none() && self.lua.deadline.ran() < ran + VOID_MAX.min(3 * ran) {
+                self.lua.deadline.end_slice();
+                self.lua.deadline.begin_slice();
+                result = self.run_lua(env, &mut view, reads);
+            }
+        }
+        let Some(result) = result else {
+            if view.is_void() {
+                self.stored.iter().for_each(|digest| digests.forget(digest));
+                return Step::Aborted(Reply::Null, view.discard());
+            }
             let Self { lua, context, stored, side_effects, words, is_function, time_offset } = self;
             lua.deadline.end_slice();
             let (view, ticket) = (view.pause(), lua.park());
@@ -379,7 +397,12 @@ impl ActiveScript {
         view: &mut View<'_>,
         reads: Option<&Reads>,
     ) -> Option<Result<Reply, ScriptError>> {
-        let mut log = log::write;
+        let is_scouted = view.is_void();
+        let mut log = |level, text: &[u8]| {
+            if !is_scouted {
+                log::write(level, text)
+            }
+        };
         let is_namespace = |key: &[u8]| env.namespaces.of(key).is_some();
         let restrictions = Restrictions { namespaces: env.namespaces, user: env.user, scope: env.scope };
         let side_effects = RefCell::new(&mut self.side_effects);
@@ -398,7 +421,12 @@ impl ActiveScript {
             .refusing_namespaces(&is_namespace)
             .disk_full(env.is_full)
             .across_slots(env.any_slots)
-            .time_offset(if ran < CLOCK_FROZEN_FOR { self.time_offset } else { ran })
+            .keeping_start(env.kept_time)
+            .time_offset(match env.kept_time {
+                _ if ran >= CLOCK_FROZEN_FOR => ran,
+                Some(_) => Duration::ZERO,
+                None => self.time_offset,
+            })
             .with_rights(Some(&restrictions))
             .tracking_reads(reads.is_some().then_some(&note_read))
             .with_replication(env.progress)

@@ -84,6 +84,8 @@ pub struct EffectsBuilder {
     namespaces: Vec<u8>,
     /// The bytes of the current batch's replies, which will be stored in its session record.
     replies: usize,
+    /// The bytes of the changes to borrowed keys, which are added when the entry is sealed.
+    pub borrowed_bytes: usize,
     /// True if the entry sets group time back.
     sets_time: bool,
     /// True if the cluster writes format 0, so that the entry is encoded as version 1.
@@ -121,9 +123,9 @@ impl EffectsBuilder {
         self.len_with(bytes) <= self.bytes_max()
     }
 
-    /// Returns the size of the entry with the current batch's replies and `bytes` more bytes.
+    /// Returns the size of the entry with the current batch's replies, the changes to borrowed keys and `bytes` more bytes.
     pub fn len_with(&self, bytes: usize) -> usize {
-        self.len().saturating_add(self.replies).saturating_add(bytes)
+        self.len().saturating_add(self.replies + self.borrowed_bytes).saturating_add(bytes)
     }
 
     #[cfg(not(test))]
@@ -321,6 +323,7 @@ impl EffectsBuilder {
             slots: std::mem::take(&mut self.slots),
             namespaces: std::mem::take(&mut self.namespaces),
             replies: 0,
+            borrowed_bytes: 0,
             sets_time: std::mem::take(&mut self.sets_time),
             in_first_format: self.in_first_format,
             omits_sizes: self.omits_sizes,

@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod figures;
+mod loans;
 mod views;
 
 use miraft_tests::{

@@ -189,7 +189,10 @@ async fn a_move_is_throttled_repeatable_and_can_be_cancelled() {
     fill(&mut client, 20_000).await;
     let (id, meta) = (group_ids(&hosts, 1).await[0], hosts.meta(1));
     let unconfirmed = miraft(["cluster", "split", &id.to_string(), "--meta", &meta]).unwrap_err();
-    assert!(unconfirmed.contains("CROSSSLOT") && unconfirmed.contains("add --yes"), "{unconfirmed}");
+    assert!(
+        unconfirmed.contains("`across-groups` is strict") && unconfirmed.contains("add --yes"),
+        "{unconfirmed}"
+    );
 
     let listed = cluster(&hosts, 1, &format!("split {id} --yes --no-wait")).await;
     assert_eq!(
@@ -202,8 +205,7 @@ async fn a_move_is_throttled_repeatable_and_can_be_cancelled() {
     assert!(copying["bytes_per_second"].as_u64() < Some(20_000), "{copying}");
     assert!(miraft(["cluster", "moves", "--meta", &meta]).unwrap().contains(" left"));
     let (moving, staying) = (key("a", true), key("a", false));
-    assert!(run(&mut client, &format!("RENAME {moving} {staying}")).await.starts_with("-CROSSSLOT"));
-    play(&mut client, &format!("MSET {moving} 1 {staying} 2 => OK\nDBSIZE => 20002")).await;
+    play(&mut client, &format!("SET {moving} 1 => OK\nCOPY {moving} {staying} => 1\nDBSIZE => 20002")).await;
     for (words, refusal) in [
         (format!("move 16000 {id} --yes --repair"), "slots are moving"),
         ("namespaces add some".to_owned(), "slots are moving"),
@@ -217,48 +219,7 @@ async fn a_move_is_throttled_repeatable_and_can_be_cancelled() {
 
     assert_eq!(cluster(&hosts, 1, "moves cancel --yes").await["moves"][0]["phase"], "cancelled");
     assert_eq!(group_ids(&hosts, 1).await, [id]);
-    wait::until_true("any keys go together", TIMEOUT, async || {
-        run(&mut client, &format!("RENAME {moving} {staying}")).await == "OK"
-    })
-    .await;
-    play(&mut client, "DBSIZE => 20001").await;
-}
-
-#[tokio::test]
-async fn slots_that_were_used_together_stay_together() {
-    let mut hosts = Hosts::new(1);
-    start(&mut hosts, 1, 0);
-    let mut client = plain(&hosts, 1).await;
-    let (id, [from, to, declared]) =
-        (group_ids(&hosts, 1).await[0], ["from", "to", "declared"].map(|name| key(name, true)));
-    let undeclared = key("undeclared", false);
-    let script =
-        format!("EVAL return(redis.call('incr',KEYS[1])+redis.call('incr','{undeclared}')) 1 {declared}");
-    let together = format!("RPUSH {from} job => 1\nLMOVE {from} {to} LEFT LEFT => job");
-    play(&mut client, &format!("LMOVE {from} {to} LEFT LEFT => nil\n{script} => 2\nMSET a 1 b 2 c 3 => OK"))
-        .await;
-    let kept = async || cluster(&hosts, 1, &format!("split {id} --dry-run")).await["kept_slots"] == 4;
-    wait::until_true("meta knows the slots", TIMEOUT, kept).await;
-    cluster(&hosts, 1, &format!("split {id} --yes")).await;
-    play(&mut client, &format!("{together}\n{script} => 4")).await;
-
-    let (new, slot) = (group_ids(&hosts, 1).await[1], slot_of(from.as_bytes()).number());
-    assert!(
-        ask(&hosts, 1, &format!("cluster move {slot} {new} --yes"))
-            .unwrap_err()
-            .contains("were used together")
-    );
-    assert_eq!(cluster(&hosts, 1, &format!("move {slot} {new} --yes --force")).await["parted_slots"], 1);
-    assert!(run(&mut client, &format!("LMOVE {to} {from} LEFT LEFT")).await.starts_with("-CROSSSLOT"));
-    cluster(&hosts, 1, &format!("merge {id} {new} --yes")).await;
-    play(&mut client, &format!("LMOVE {to} {from} LEFT LEFT => job")).await;
-
-    let generated = |n: u32| encode(["SUNION", &format!("one:{n}"), &format!("other:{n}")]);
-    client.pipeline(&(0..40_000).map(generated).collect::<Vec<_>>()).await.unwrap();
-    let is_refused = async || {
-        ask(&hosts, 1, "cluster grow --groups 2 --dry-run").is_err_and(|said| said.contains("--force"))
-    };
-    wait::until_true("generated names forbid a split", TIMEOUT, is_refused).await;
+    play(&mut client, &format!("RENAME {moving} {staying} => OK\nDBSIZE => 20001")).await;
 }
 
 #[tokio::test]

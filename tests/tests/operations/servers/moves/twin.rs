@@ -9,7 +9,7 @@ use miraft_tests::{
 use super::{cluster, group_ids, last_move, plain, start};
 
 const TAGS: usize = 24;
-/// The commands, in which `@` is a hash tag, `#` a random number, `*` 200 random pairs, and `LONG` a value of 40 kB.
+/// The commands, in which `@` is a random hash tag, `#` a random number, `*` 200 random pairs, and `LONG` a value of 40 kB.
 #[rustfmt::skip]
 const COMMANDS: &[&str] = &[
     "SET @s# #", "SET @s# # PXAT 99999999999#", "PERSIST @s#", "DEL @s#", "GET @s#", "PEXPIRETIME @s#",
@@ -20,10 +20,18 @@ const COMMANDS: &[&str] = &[
     "SADD @set *", "SREM @set # #", "SCARD @set", "RENAME @set @renamed", "SISMEMBER @renamed #",
     "RPUSH @l *", "LPOP @l 50", "LTRIM @l 10 -200", "LINDEX @l #", "LMOVE @l @other-list LEFT RIGHT",
     "XADD @x MAXLEN 20 1-* f #", "XRANGE @x - + COUNT 2", "JSON.SET @j $ [#,#]", "JSON.ARRAPPEND @j $ #", "PFADD @p # #",
+    "ZUNIONSTORE @union 2 @z @copy", "ZCARD @union", "SMOVE @set @renamed #", "SINTERCARD 2 @set @renamed", "EXISTS @h @z @l",
+    "MULTI;INCR @n;HINCRBY @h # 1;RPOP @l;HLEN @h;EXEC", "SORT @set LIMIT 0 5 STORE @other-list",
+    "EVAL return{redis.call('incr',ARGV[1]),redis.call('zrange',ARGV[2],#,300)[1],redis.call('hget',ARGV[3],#)} 0 @n @z @h",
     "SELECT 0", "SELECT 0", "SELECT 1", "DBSIZE",
 ];
 /// The commands that are drawn a tenth as often.
-const RARE: &[&str] = &["SWAPDB 0 1", "SWAPDB 1 2", "SELECT 1;FLUSHDB;SELECT 0"];
+const RARE: &[&str] = &[
+    "SWAPDB 0 1",
+    "SWAPDB 1 2",
+    "SELECT 1;FLUSHDB;SELECT 0",
+    "MULTI;DEL @h;DBSIZE;SWAPDB 0 2;HSET @h *;DBSIZE;EXEC",
+];
 
 fn draw(rng: &mut Rng) -> Vec<Vec<String>> {
     let line = if rng.one_in(10 * COMMANDS.len() as u64 / RARE.len() as u64) {
@@ -31,12 +39,12 @@ fn draw(rng: &mut Rng) -> Vec<Vec<String>> {
     } else {
         COMMANDS[rng.below(COMMANDS.len())]
     };
-    let tag = format!("{{{}}}", rng.below(TAGS));
     let mut expand = |word: &str| match word {
         "*" => (0..400).map(|_| rng.below(1000).to_string()).collect(),
         "1-*" => vec![word.to_owned()],
         "LONG" => vec![format!("{:08}", rng.below(1000)).repeat(5000)],
         _ => {
+            let tag = format!("{{{}}}", rng.below(TAGS));
             let parts = word.replace('@', &tag).split('#').map(str::to_owned).collect::<Vec<_>>();
             vec![
                 parts.into_iter().reduce(|text, part| format!("{text}{}{part}", 1 + rng.below(300))).unwrap(),

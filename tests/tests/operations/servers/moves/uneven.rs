@@ -1,6 +1,6 @@
 //! Tests growing with data and commands that do not spread evenly over the slots.
 
-use miraft_tests::{cluster::info_field, resp::send_all};
+use miraft_tests::cluster::info_field;
 
 use super::*;
 
@@ -59,36 +59,6 @@ async fn maxmemory_bounds_the_cluster_however_its_groups_are_filled() {
         assert!((100..110).contains(&used), "{command}: {used}");
         assert_eq!(store(&mut client, "SET other#", 20).await, 20);
     }
-}
-
-// covers: D4
-#[tokio::test]
-async fn a_script_that_reaches_another_group_changes_nothing() {
-    let (hosts, mut client) = lone_server().await;
-    cluster(&hosts, 1, "grow --groups 3 --yes").await;
-    play(&mut client, "RPUSH {a}list 1 => 1").await;
-    for reach in
-        ["call('incr', 'b')", "pcall('get', 'b')", "call('dbsize')", "call('sort', '{a}list', 'by', 'w*')"]
-    {
-        let script = format!("redis.call('incr', KEYS[1]) redis.{reach}");
-        let eval = encode(["EVAL", &script, "1", "a"]);
-        let commands = [eval.clone(), encode(["MULTI"]), encode(["INCR", "a"]), eval, encode(["EXEC"])];
-        let replies = client.pipeline(&commands).await.unwrap();
-        assert!(replies[0].error().is_some() && replies[4].error().is_some(), "{replies:?}");
-        play(&mut client, "EXISTS a b => 0").await;
-    }
-}
-
-#[tokio::test]
-async fn growing_is_refused_while_applications_combine_new_slots() {
-    let (hosts, mut client) = lone_server().await;
-    send_all(&mut client, (0..300).map(|job| format!("MSETNX job:{job} 1 result:{job} 1"))).await;
-    let is_refused = async || {
-        ask(&hosts, 1, "cluster grow --groups 3 --dry-run")
-            .is_err_and(|said| said.contains("keep using new keys"))
-    };
-    wait::until_true("the plan is refused", TIMEOUT, is_refused).await;
-    ask(&hosts, 1, "cluster grow --groups 3 --dry-run --force").unwrap();
 }
 
 #[tokio::test]

@@ -1,0 +1,104 @@
+//! A command that waits for its run or for its result, with what decides its way.
+
+use bytes::Bytes;
+use commands::{
+    GroupCommand, Id, Kind, ScriptCommand,
+    wire::{self, Flags},
+};
+use smallvec::SmallVec;
+use topology::{Slot, SlotSet, slot_of};
+
+use crate::{backend::router::batch::Entry, backend_api::Target};
+
+/// The progress of a command.
+#[derive(Debug, Default)]
+pub enum Stage {
+    /// The command has not been executed, and waits for a run.
+    #[default]
+    Ready,
+    /// The command has missed a key or followed one that has, and waits for a run in a line.
+    PutOff,
+    Sent,
+    /// The stages of a double read, each with the reply to its first half.
+    Stamped(u64, Bytes),
+    Confirming(Bytes),
+    Confirmed(Bytes),
+    Done,
+}
+
+/// The ways that are open to a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// The command belongs to the group of its route, and has no order with such commands of other routes.
+    Pinned,
+    /// The command only reads the keys that it names, so it can be part of a double read.
+    Read,
+    /// The command names keys, and may use others.
+    Keyed,
+    /// The command names no key, or works on a whole database.
+    Wide,
+}
+
+pub struct Command<S> {
+    /// The bookkeeping for the router. It has no sink while the router has the command.
+    pub entry: Entry<S>,
+    pub encoded: Vec<u8>,
+    /// The slots of the keys that the command names or watches, and those that it names itself.
+    pub slots: SmallVec<[Slot; 8]>,
+    pub class: Class,
+    /// True if the command is a further part of the same divided read as the one before.
+    pub is_joined: bool,
+    /// True if the command calls a script by its digest, which only the group of its target is known to store.
+    pub needs_script: bool,
+    pub stage: Stage,
+}
+
+impl<S> Command<S> {
+    pub fn new(entry: Entry<S>, encoded: Vec<u8>) -> Self {
+        let (mut slots, mut class, mut is_joined, mut needs_script) =
+            (SmallVec::new(), Class::Pinned, false, false);
+        if let Some(Ok(command)) = wire::commands(&encoded).next() {
+            command.each_key(&mut |_, name| slots.push(slot_of(name)));
+            if !command.slots.is_empty() {
+                slots.extend(SlotSet::from_bytes(command.slots).iter());
+            }
+            let (mut is_wide, mut is_read) = (slots.is_empty(), command.id != Id::Transaction as u16);
+            command.each_inner(&mut |spec, _| {
+                is_wide |= matches!(spec.kind, Kind::Broadcast { .. });
+                is_read &=
+                    matches!(spec.kind, Kind::Read(_)) && spec.timeout.is_none() && spec.id != Id::SortRo;
+                needs_script |= spec.group_command() == Some(GroupCommand::Script(ScriptCommand::EvalSha));
+            });
+            // A namespace exists to spread its load, which a line would gather.
+            let is_free = command.may_borrow() && command.flags & wire::FLAG_SHARD == 0;
+            class = match entry.target {
+                Target::Slot(_) if is_free && is_wide => Class::Wide,
+                Target::Slot(_) if is_free && is_read && !entry.write => Class::Read,
+                Target::Slot(_) if is_free => Class::Keyed,
+                _ => Class::Pinned,
+            };
+            is_joined = command.flags & wire::FLAG_JOINED != 0;
+        }
+        Self { entry, encoded, slots, class, is_joined, needs_script, stage: Stage::Ready }
+    }
+
+    /// Returns the approximate memory use in bytes, which counts towards the queue limits.
+    pub fn weight(&self) -> usize {
+        self.encoded.len() + size_of::<Self>()
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.stage, Stage::Ready | Stage::PutOff)
+    }
+
+    /// Returns the command as one half of a double read, with `stamp` in the place of the writer if there is one.
+    pub fn encode_half(&self, flag: Flags, stamp: Option<u64>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.encoded.len() + 16);
+        if let Some(Ok(command)) = wire::commands(&self.encoded).next() {
+            let dropped = wire::FLAG_WRITER | if stamp.is_some() { wire::FLAG_TRACKED } else { 0 };
+            let (writer, flags) = (stamp.unwrap_or(command.writer), command.flags & !dropped | flag);
+            wire::put_command_with_writer(writer, &mut out, command.id, flags, command.db, &command.args);
+        }
+        out
+    }
+}

@@ -1,0 +1,351 @@
+//! Chooses the next runs of one client, and their ways: the ordinary batch of a group, a double read, or a line.
+//!
+//! A command is *exclusive* if it must keep its order with all others of its client. Its run is then the only one in flight.
+//! Other commands only keep their order within a route, which has one run in flight.
+
+use std::borrow::Cow;
+
+use commands::wire;
+use smallvec::SmallVec;
+use topology::{AcrossGroups, Slot};
+
+use super::{
+    Client, Numbered, Router,
+    command::{Class, Command, Stage},
+    homes::Heat,
+};
+use crate::{
+    backend::router::{
+        Recipient,
+        batch::{Entry, Mark},
+    },
+    backend_api::{ClientId, RouteError, RunCounts},
+};
+
+/// The most commands that one plan looks at, and the most that go to a line together.
+const WINDOW_MAX: usize = 1024;
+const LINE_MAX: usize = 128;
+/// The number of consecutive commands of one route that are worth a round trip, whatever follows them.
+const LONG_PIECE: usize = 32;
+/// The most pieces, each of one route, in which a pipeline is faster than in a line, and than in a double read.
+const WRITE_PIECES_MAX: usize = 3;
+const READ_PIECES_MAX: usize = 2;
+/// The number of failed double reads after which the reads go to a line.
+const FAILED_READS_MAX: u8 = 2;
+
+/// The error for a client that must wait until the router releases it or a carrier.
+pub struct Stalled;
+
+/// A command's index among its client's, and the index of the queue of all its slots if they have the same.
+type Placed = (usize, Option<usize>);
+type Window = SmallVec<[Placed; 16]>;
+
+/// The form in which the commands of a run are sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Whole,
+    FirstHalf,
+    SecondHalf,
+}
+
+pub struct Planner<'a, S> {
+    pub id: ClientId,
+    pub client: &'a mut Client<S>,
+    pub router: &'a mut Router<S>,
+    pub heat: &'a mut Heat,
+    pub counts: &'a mut RunCounts,
+    pub now_ms: u64,
+}
+
+impl<S: Recipient> Planner<'_, S> {
+    pub fn plan(mut self) -> Result<(), Stalled> {
+        loop {
+            self.drop_answered();
+            let client = &*self.client;
+            if client.commands.is_empty() || client.is_exclusive && client.in_flight > 0 {
+                return Ok(());
+            }
+            if client.first < client.read_end {
+                self.continue_double_read();
+                continue;
+            }
+            let first = match client.commands[0].is_waiting().then(|| self.place(0)) {
+                Some(Err(error)) => {
+                    self.answer(0, Err(error));
+                    continue;
+                }
+                Some(Ok(queue)) => Some(queue),
+                None => None,
+            };
+            if self.router.held.contains_key(&self.id) {
+                return Err(Stalled);
+            }
+            return match first.filter(|&queue| self.is_exclusive(0, queue)) {
+                Some(_) if self.client.in_flight > 0 => Ok(()),
+                Some(_) => self.send_exclusive(),
+                None => {
+                    self.send_by_route();
+                    Ok(())
+                }
+            };
+        }
+    }
+
+    fn drop_answered(&mut self) {
+        let client = &mut *self.client;
+        while let Some(command) = client.commands.pop_front_if(|command| matches!(command.stage, Stage::Done))
+        {
+            self.router.queued_bytes -= command.weight();
+            (client.first, client.adopted) = (client.first + 1, client.adopted.saturating_sub(1));
+        }
+    }
+
+    fn answer(&mut self, at: usize, result: Result<bytes::Bytes, RouteError>) {
+        let command = &mut self.client.commands[at];
+        command.stage = Stage::Done;
+        if let Some(sink) = command.entry.sink.take() {
+            if self.router.is_slow(self.now_ms, command.entry.deadline_ms) {
+                sink.report_slow(&command.encoded);
+            }
+            self.router.effects.replies.push((Numbered::without_run(sink), result));
+        }
+    }
+
+    /// Returns the queue of all slots of a command, `None` if they have several, or the error with which the command fails.
+    fn place(&mut self, at: usize) -> Result<Option<usize>, RouteError> {
+        let (command, router) = (&mut self.client.commands[at], &*self.router);
+        let (entry, limit_ms) = (&mut command.entry, router.limits.deadline_ms);
+        // A long pipeline is not late while its earlier commands are being answered.
+        if entry.deadline_ms < self.now_ms + limit_ms / 2
+            && entry.deadline_ms < self.client.answered_at_ms + limit_ms
+        {
+            entry.sink.iter().for_each(|sink| sink.report_slow(&command.encoded));
+            entry.deadline_ms = self.client.answered_at_ms + limit_ms;
+        }
+        if entry.deadline_ms <= self.now_ms {
+            return Err(RouteError::Timeout);
+        }
+        let reachable =
+            |at: usize| if router.queues[at].is_cut_off { Err(RouteError::CUT_OFF) } else { Ok(at) };
+        match router.queue_for(entry.target, &command.slots) {
+            Err(RouteError::Scattered) if command.class != Class::Pinned => {
+                command
+                    .slots
+                    .iter()
+                    .try_for_each(|&slot| router.queue_of_slot(slot).and_then(reachable).map(drop))?;
+                Ok(None)
+            }
+            queue => queue.and_then(reachable).map(Some),
+        }
+    }
+
+    fn is_strict(&self) -> bool {
+        self.router.across_groups != Some(AcrossGroups::Fast)
+    }
+
+    fn is_exclusive(&self, at: usize, queue: Option<usize>) -> bool {
+        let Command { class, stage, is_joined, .. } = &self.client.commands[at];
+        let is_divided = *is_joined || self.client.commands.get(at + 1).is_some_and(|next| next.is_joined);
+        match class {
+            _ if matches!(stage, Stage::PutOff) => true,
+            Class::Pinned => false,
+            Class::Read | Class::Keyed => self.is_strict() || queue.is_none() || is_divided,
+            Class::Wide => true,
+        }
+    }
+
+    /// Sends a run to each route that has none in flight, with the commands before the first exclusive one.
+    fn send_by_route(&mut self) {
+        let mut window = Window::new();
+        for at in 0..self.client.commands.len().min(WINDOW_MAX) {
+            if self.client.commands[at].is_waiting() {
+                match self.place(at) {
+                    Ok(queue) if !self.is_exclusive(at, queue) => window.push((at, queue)),
+                    Ok(_) => break,
+                    Err(error) => self.answer(at, Err(error)),
+                }
+            }
+        }
+        self.client.is_exclusive = false;
+        let is_across = window
+            .iter()
+            .any(|&(at, queue)| queue != window[0].1 && self.client.commands[at].class != Class::Pinned);
+        self.each_route(window, |this, queue, run| {
+            if !this.router.queues[queue].has_commands_of(this.id) {
+                let length = this.ordinary_length(queue, run);
+                this.counts.piped_across_groups += if is_across { length as u64 } else { 0 };
+                this.send(queue, &run[..length], Form::Whole);
+            }
+        });
+    }
+
+    fn each_route(&mut self, mut window: Window, mut visit: impl FnMut(&mut Self, usize, &[Placed])) {
+        window.sort_unstable_by_key(|&(at, queue)| (queue, at));
+        for run in window.chunk_by(|one, next| one.1 == next.1) {
+            run[0].1.into_iter().for_each(|queue| visit(self, queue, run));
+        }
+    }
+
+    /// Returns how many of the first commands can share an ordinary batch. Reads before any write need no log entry.
+    fn ordinary_length(&self, queue: usize, run: &[Placed]) -> usize {
+        let writes = |&(at, _): &Placed| self.client.commands[at].entry.write;
+        let length =
+            if writes(&run[0]) { run.len() } else { run.iter().position(writes).unwrap_or(run.len()) };
+        self.fitting(&run[..length], self.router.queues[queue].backlog.batch_bytes_max)
+    }
+
+    /// Returns how many of the first commands begin within `bytes_max`.
+    fn fitting(&self, run: &[Placed], bytes_max: usize) -> usize {
+        let mut bytes = 0;
+        let has_room = |&&(at, _): &&Placed| {
+            let command = &self.client.commands[at];
+            let before = bytes;
+            bytes += command.encoded.len();
+            before < bytes_max || command.is_joined
+        };
+        run.iter().take_while(has_room).count()
+    }
+
+    /// Returns the longest start of `window` with at most `length` commands that leaves no divided read incomplete.
+    fn whole_reads<'w>(&self, window: &'w [Placed], length: usize) -> &'w [Placed] {
+        let is_followed = |&(at, _): &Placed| {
+            self.client.commands.get(at + 1).is_some_and(|it| it.is_joined && it.is_waiting())
+        };
+        let length = length.min(window.len());
+        &window[..length - window[..length].iter().rev().take_while(|placed| is_followed(placed)).count()]
+    }
+
+    /// Sends the run of the first command, which is exclusive.
+    fn send_exclusive(&mut self) -> Result<(), Stalled> {
+        let mut window = Window::new();
+        let is_pinned = self.client.commands[0].class == Class::Pinned;
+        for at in 0..self.client.commands.len() {
+            let command = &self.client.commands[at];
+            if !command.is_waiting() {
+                continue;
+            }
+            if (command.class == Class::Pinned) != is_pinned || at >= WINDOW_MAX && !command.is_joined {
+                break;
+            }
+            match self.place(at) {
+                Ok(queue) if is_pinned && window.first().is_some_and(|first| first.1 != queue) => break,
+                Ok(queue) if self.is_exclusive(at, queue) => window.push((at, queue)),
+                // All parts of a divided read are sent, and the one that cannot be executed fails there.
+                Err(_) if self.client.commands[at].is_joined => window.push((at, None)),
+                _ => break,
+            }
+        }
+        self.client.is_exclusive = true;
+        if matches!(self.client.commands[0].stage, Stage::PutOff)
+            || self.client.failed_reads >= FAILED_READS_MAX
+        {
+            return self.send_to_line(&window);
+        }
+        let is_read =
+            |(at, queue): &&Placed| queue.is_some() && self.client.commands[*at].class == Class::Read;
+        let reads = self.whole_reads(&window, window.iter().take_while(is_read).count());
+        let pieces_max = if reads.len() == window.len() { READ_PIECES_MAX } else { WRITE_PIECES_MAX };
+        let piece =
+            self.whole_reads(&window, window.iter().take_while(|placed| placed.1 == window[0].1).count());
+        let pieces = window[..window.len().min(LINE_MAX)].chunk_by(|one, next| one.1 == next.1).count();
+        match piece.first() {
+            Some(&(_, Some(queue))) if pieces <= pieces_max || piece.len() >= LONG_PIECE => {
+                let length = self.ordinary_length(queue, piece);
+                self.counts.piped_across_groups += if pieces > 1 { length as u64 } else { 0 };
+                self.send(queue, &piece[..length], Form::Whole);
+            }
+            _ if reads.len() > piece.len() => {
+                let reads = &reads[..self.fitting(reads, self.router.limits.batch_bytes_max)];
+                self.counts.piped_across_groups +=
+                    reads.iter().filter(|(at, _)| !self.client.commands[*at].is_joined).count() as u64;
+                self.client.read_end = self.client.first + reads[reads.len() - 1].0 as u64 + 1;
+                self.each_route(reads.into(), |this, queue, run| this.send(queue, run, Form::FirstHalf));
+            }
+            _ => return self.send_to_line(&window),
+        }
+        Ok(())
+    }
+
+    /// Takes the next step of the double read, all of whose requests have been answered.
+    fn continue_double_read(&mut self) {
+        let length = (self.client.read_end - self.client.first) as usize;
+        let stages = || self.client.commands.range(..length).map(|command| &command.stage);
+        if stages().all(|stage| matches!(stage, Stage::Confirmed(_))) {
+            for at in 0..length {
+                if let Stage::Confirmed(reply) = std::mem::take(&mut self.client.commands[at].stage) {
+                    self.answer(at, Ok(reply));
+                }
+            }
+            (self.client.failed_reads, self.client.answered_at_ms) = (0, self.now_ms);
+            return;
+        }
+        let is_stamped = stages().all(|stage| matches!(stage, Stage::Stamped(..)));
+        let failures =
+            if stages().any(|stage| matches!(stage, Stage::PutOff)) { FAILED_READS_MAX } else { 1 };
+        let placed = |at| Some((at, Some(self.place(at).ok().flatten()?)));
+        if is_stamped && let Some(window) = (0..length).map(placed).collect::<Option<Window>>() {
+            return self.each_route(window, |this, queue, run| this.send(queue, run, Form::SecondHalf));
+        }
+        let unanswered =
+            self.client.commands.range_mut(..length).filter(|command| command.entry.sink.is_some());
+        unanswered.for_each(|command| command.stage = Stage::Ready);
+        (self.client.read_end, self.client.failed_reads) = (0, self.client.failed_reads + failures);
+    }
+
+    /// Sends the first commands to the line of their home.
+    fn send_to_line(&mut self, window: &[Placed]) -> Result<(), Stalled> {
+        let (commands, router) = (&self.client.commands, &*self.router);
+        let own_queue = |&(at, queue): &Placed| match &commands[at] {
+            Command { class: Class::Pinned, .. } => queue,
+            Command { needs_script: true, entry, .. } => router.queue_for(entry.target, &[]).ok(),
+            _ => None,
+        };
+        let is_in_run = |&&(at, _): &&Placed| at < LINE_MAX || commands[at].is_joined;
+        let run = &window[..window.iter().take_while(is_in_run).count()];
+        let required = run.iter().find_map(own_queue);
+        let length = run
+            .iter()
+            .take_while(|placed| own_queue(placed).is_none_or(|queue| Some(queue) == required))
+            .count();
+        let run = &run[..self.fitting(&run[..length], router.limits.batch_bytes_max)];
+        let slots: SmallVec<[Slot; 16]> =
+            run.iter().flat_map(|(at, _)| commands[*at].slots.iter().copied()).collect();
+        let chosen = || router.queue_of_slot(self.heat.home_slot(&slots, &router.routes)?).ok();
+        let home = required.or_else(chosen).or_else(|| router.queue_for(commands[0].entry.target, &[]).ok());
+        let carrier = self.router.take_carrier(home.ok_or(Stalled)?).ok_or(Stalled)?;
+        for (at, queue) in run.iter().filter(|(at, _)| !commands[*at].is_joined) {
+            let is_across = queue.is_none() || matches!(commands[*at].stage, Stage::PutOff);
+            *if is_across { &mut self.counts.across_groups } else { &mut self.counts.piped_across_groups } +=
+                1;
+        }
+        if commands[0].class != Class::Pinned {
+            self.heat.record(&slots);
+        }
+        self.client.failed_reads = 0;
+        self.send(carrier, run, Form::Whole);
+        Ok(())
+    }
+
+    fn send(&mut self, queue: usize, run: &[Placed], form: Form) {
+        let client = &mut *self.client;
+        let writes = run.iter().any(|(at, _)| client.commands[*at].entry.write);
+        self.router.submit_run(self.now_ms, queue, writes, |push| {
+            for (position, &(at, _)) in run.iter().enumerate() {
+                let command = &mut client.commands[at];
+                let encoded = match std::mem::replace(&mut command.stage, Stage::Sent) {
+                    Stage::Stamped(stamp, reply) if form == Form::SecondHalf => {
+                        command.stage = Stage::Confirming(reply);
+                        Cow::Owned(command.encode_half(wire::FLAG_CONFIRM, Some(stamp)))
+                    }
+                    _ if form == Form::FirstHalf => Cow::Owned(command.encode_half(wire::FLAG_STAMP, None)),
+                    _ => Cow::Borrowed(&command.encoded[..]),
+                };
+                let number = Some(client.first + at as u64);
+                let sink = command.entry.sink.take().map(|sink| Numbered { sink, number });
+                let mark = if position == 0 { Mark::Begins } else { Mark::Follows };
+                push(Entry { mark, ..command.entry.with(sink) }, &encoded);
+            }
+        });
+        client.in_flight += run.len();
+    }
+}

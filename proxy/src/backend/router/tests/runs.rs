@@ -1,0 +1,203 @@
+//! Tests of the sequencer against scripted replies. The keys `b` and `f` are in group 1, and `a` and `d` in group 2.
+
+use commands::Id;
+use proto::v1::{Batch, BatchReply, Refusal};
+use topology::{AcrossGroups, FORMAT, slot_of};
+
+use super::*;
+use crate::backend::router::{Numbered, Sequencer};
+
+const DEADLINE_MS: u64 = 1000;
+const PUT_OFF: &[u8] = b"\x04";
+const STAMPED: &[u8] = b"\x05\x07\0\0\0\0\0\0\0:1\r\n";
+const OK: &[u8] = b"+OK\r\n";
+
+struct Worker {
+    router: BatchRouter<Numbered<Tag>>,
+    sequencer: Sequencer<Tag>,
+    now_ms: u64,
+    submitted: u64,
+    answers: Vec<(u64, Result<Bytes, RouteError>)>,
+}
+
+impl Worker {
+    fn new(format: u32, promise: AcrossGroups) -> Self {
+        let router = BatchRouter::new(Limits { deadline_ms: DEADLINE_MS, ..Limits::default() }, 1);
+        let mut worker =
+            Self { router, sequencer: Sequencer::default(), now_ms: 0, submitted: 0, answers: Vec::new() };
+        worker.switch_to(1, format, promise);
+        worker
+    }
+
+    fn switch_to(&mut self, version: u64, format: u32, promise: AcrossGroups) {
+        let [one, two] =
+            [["b", "f"], ["a", "d"]].map(|keys| keys.map(|key| slot_of(key.as_bytes()).number()));
+        let mut state = routes(version, &[(1, &one, &[1]), (2, &two, &[1])]).state.clone();
+        (state.format, state.settings.across_groups) = (format, promise);
+        self.router
+            .routes_changed(self.now_ms, Arc::new(Routes::of(state, &topology::ProxyId::of_address("h", 1))));
+    }
+
+    /// Submits the command once for each of the comma-separated lists of keys.
+    fn submit(&mut self, id: Id, commands: &str) {
+        for keys in commands.split(',') {
+            let args = Vec::from_iter(keys.split(' ').map(str::as_bytes));
+            let (target, write) = (Target::Slot(slot_of(args[0])), id.spec().is_write());
+            let (id, flags) = (id as u16, wire::FLAG_ANY_SLOTS);
+            let command = Outgoing {
+                slots: None,
+                target,
+                id,
+                flags,
+                db: 0,
+                args: &args,
+                write,
+                writer: 0,
+                announced: false,
+            };
+            self.submitted += 1;
+            self.sequencer.submit(
+                &mut self.router,
+                self.now_ms,
+                &command,
+                Tag { origin: 1, number: self.submitted },
+            );
+        }
+    }
+
+    /// Returns the batches that are sent now, after checking their groups, ways and keys.
+    #[track_caller]
+    fn sends(&mut self, expected: &[&str]) -> Vec<Batch> {
+        loop {
+            self.sequencer.settle(&mut self.router, self.now_ms);
+            let replies = std::mem::take(&mut self.router.effects.replies);
+            self.answers.extend(replies.into_iter().map(|(to, result)| (to.sink.number, result)));
+            if !self.sequencer.is_due() && self.router.effects.replies.is_empty() {
+                break;
+            }
+            self.sequencer.plan(&mut self.router, self.now_ms);
+        }
+        let batches = self.router.collect(self.now_ms, StoreId(1));
+        let show = |batch: &Batch| {
+            let commands = wire::commands(&batch.commands).map(Result::unwrap);
+            let keys = Vec::from_iter(commands.map(|it| String::from_utf8(it.args.join(&b' ')).unwrap()));
+            format!(
+                "{}{}: {}",
+                batch.group,
+                if batch.line_wait_ms > 0 { " line" } else { "" },
+                keys.join(",")
+            )
+        };
+        assert_eq!(Vec::from_iter(batches.iter().map(show)), expected);
+        batches
+    }
+
+    /// Answers the commands of a batch with `outcomes`, of which the last is repeated.
+    fn answer(&mut self, batch: &Batch, outcomes: &[&[u8]]) {
+        let mut outcomes = outcomes.iter().chain(std::iter::repeat(outcomes.last().unwrap()));
+        let replies = replies_to(&batch.commands, |_| outcomes.next().unwrap().to_vec());
+        self.router.reply(self.now_ms, BatchReply { id: batch.id, replies, ..BatchReply::default() });
+    }
+
+    #[track_caller]
+    fn exchange(&mut self, expected: &[&str], outcomes: &[&[u8]]) -> Vec<Batch> {
+        let batches = self.sends(expected);
+        batches.iter().for_each(|batch| self.answer(batch, outcomes));
+        batches
+    }
+
+    #[track_caller]
+    fn has_answered_all(mut self) {
+        self.sends(&[]);
+        assert!(
+            self.answers.len() as u64 == self.submitted
+                && self.answers.iter().all(|(_, result)| result.is_ok())
+        );
+        assert_eq!(self.router.queued_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_pipeline_goes_piece_by_piece_or_to_a_line_whose_session_is_used_again() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Incr, "b,f,a,b");
+    assert_eq!(worker.exchange(&["1: b,f"], &[OK])[0].follows, [0, 1][..]);
+    worker.exchange(&["2: a"], &[OK]);
+    worker.exchange(&["1: b"], &[OK]);
+    worker.submit(Id::Incr, "a,b,d,f,a");
+    let first = worker.exchange(&["2 line: a,b,d,f,a"], &[OK, OK, PUT_OFF]);
+    let second = worker.exchange(&["2 line: d,f,a"], &[OK]);
+    assert_eq!((second[0].session, second[0].seq), (first[0].session, 2));
+    worker.has_answered_all();
+}
+
+#[test]
+fn under_fast_only_a_command_over_groups_waits_for_the_other_group() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Fast);
+    worker.submit(Id::Del, "b,a,f,a b,d");
+    let batches = worker.sends(&["1: b,f", "2: a"]);
+    worker.answer(&batches[0], &[OK]);
+    worker.sends(&[]);
+    worker.answer(&batches[1], &[OK]);
+    worker.exchange(&["2 line: a b"], &[OK]);
+    worker.exchange(&["2: d"], &[PUT_OFF]);
+    worker.exchange(&["2 line: d"], &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn reads_are_answered_once_they_are_confirmed_and_go_to_a_line_after_two_failures() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    let halves = ["1: b,f", "2: a"];
+    worker.submit(Id::Get, "b,a,f");
+    worker.exchange(&halves, &[STAMPED]);
+    let second = worker.exchange(&halves, &[OK]);
+    assert!(
+        worker.answers.is_empty() && wire::commands(&second[0].commands).all(|it| it.unwrap().writer == 7)
+    );
+    worker.submit(Id::Get, "b,a,f");
+    for _ in 0..2 {
+        worker.exchange(&halves, &[STAMPED]);
+        worker.exchange(&halves, &[OK, PUT_OFF]);
+    }
+    assert_eq!(worker.answers, [1, 2, 3].map(|number| (number, Ok(Bytes::from_static(b":1\r\n")))));
+    worker.exchange(&["1 line: b,a,f"], &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn commands_from_before_there_were_runs_come_first() {
+    let mut worker = Worker::new(FORMAT_WITHOUT_RUNS, AcrossGroups::Strict);
+    worker.submit(Id::Incr, "b");
+    let unmarked = worker.sends(&["1: b"]).remove(0);
+    assert!(unmarked.follows.is_empty());
+    worker.switch_to(2, FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Incr, "f,a");
+    worker.sends(&[]);
+    worker.router.reply(
+        0,
+        BatchReply { id: unmarked.id, refusal: Refusal::WrongGroup.into(), ..BatchReply::default() },
+    );
+    worker.now_ms = 100;
+    worker.exchange(&["1: "], &[OK]);
+    worker.exchange(&["1: b,f"], &[OK]);
+    worker.exchange(&["2: a"], &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn a_pipeline_is_late_only_if_none_of_its_commands_is_answered_for_a_deadline() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Incr, "b,a,b");
+    let first = worker.sends(&["1: b"]);
+    worker.now_ms = DEADLINE_MS - 1;
+    worker.answer(&first[0], &[OK]);
+    worker.sends(&["2: a"]);
+    for (now_ms, answered) in [(2 * DEADLINE_MS - 2, 1), (2 * DEADLINE_MS - 1, 3)] {
+        worker.now_ms = now_ms;
+        worker.router.tick(now_ms);
+        worker.sends(&[]);
+        assert_eq!(worker.answers.len(), answered);
+    }
+    assert_eq!(worker.answers[1..], [(2, Err(RouteError::Unknown)), (3, Err(RouteError::Timeout))]);
+}

@@ -1,0 +1,262 @@
+//! Receives and sends the letters about loans (ADR 76).
+//!
+//! Invariants:
+//! - A letter that grants, returns or confirms is decided under the lease, and leaves once all that was evaluated before it
+//!   is applied.
+//! - An evaluator joins in only after an entry of its own is applied, because an earlier one of the same term may have
+//!   proposed an entry that is still on its way.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::atomic::Ordering::Relaxed,
+};
+
+use datatypes::{StoreError, database, key};
+use planted::Bug;
+use proto::v1::{Letter, LoanAsk, LoanName, letter::Body};
+use tokio::time::Instant;
+use topology::GroupId;
+
+use super::{Evaluator, time::AHEAD_MAX_MS};
+use crate::{
+    engine::EngineError,
+    group::{
+        EntrySeq,
+        loans::{Misses, group_named_by},
+        store::state::GroupState,
+    },
+};
+
+/// An evaluator's progress in joining the exchange of letters.
+#[derive(Default, Clone, Copy)]
+enum Joining {
+    #[default]
+    NotBegun,
+    /// The evaluator waits until this entry is settled.
+    Begun(EntrySeq),
+    Done,
+}
+
+/// The letters that an evaluator holds back.
+#[derive(Default)]
+pub(super) struct Letters {
+    joining: Joining,
+    /// The letters that wait until an entry is settled, oldest first.
+    held: VecDeque<(EntrySeq, GroupId, Body)>,
+    /// True if the next pass repeats the letters that have had no effect.
+    pub is_repeat_due: bool,
+}
+
+impl Evaluator {
+    /// Reads the loans and the stored returns from a state that has applied the whole log.
+    pub(super) fn load_loans(&mut self, state: &GroupState) -> Result<(), EngineError> {
+        let (loans, now) = (self.pending.loans(), Instant::now());
+        loans.lender.load(state, now)?;
+        if !self.shared.settings.planted.has(Bug::ReturnOnlyInMemory) {
+            loans.home.load(state, now)?;
+        }
+        (loans.is_due, self.letters.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
+        Ok(())
+    }
+
+    /// Begins to join, unless that has begun. Returns true once it is done.
+    pub(super) fn join(&mut self) -> bool {
+        match self.letters.joining {
+            Joining::NotBegun => {
+                self.need_entry();
+                self.letters.joining = Joining::Begun(self.pending.entry_seq());
+            }
+            Joining::Begun(entry_seq) if self.proposals.is_settled(entry_seq) => {
+                let shared = self.shared.clone();
+                let state = shared.state.lock();
+                match self.load_loans(&state) {
+                    Ok(()) => self.letters.joining = Joining::Done,
+                    Err(_) => state.note_disk_failure(),
+                }
+            }
+            Joining::Begun(_) | Joining::Done => {}
+        }
+        matches!(self.letters.joining, Joining::Done)
+    }
+
+    /// Makes sure that the pending entry will be proposed, although it may change nothing but the group's time.
+    pub(super) fn need_entry(&mut self) {
+        if self.pending.is_empty() {
+            self.pending.effects().drop_session(0);
+        }
+    }
+
+    pub(super) fn receive(&mut self, state: &GroupState, Letter { from, time_ms, body }: Letter) {
+        let (from, now) = (GroupId(from), Instant::now());
+        let (desired, is_timely) =
+            (self.shared.meta.desired_owned(), time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS);
+        // A key that has expired in one group must not be alive in the other.
+        if is_timely && matches!(body, Some(Body::Lend(_) | Body::GiveBack(_))) {
+            self.time.raise_to(time_ms);
+        }
+        let (groups, loans) = ((self.shared.group, &*desired.directory), self.pending.loans());
+        match body {
+            Some(Body::Ask(ask))
+                if key::parse_head(&ask.key).is_some() || group_named_by(&ask.key).is_some() =>
+            {
+                loans
+                    .lender
+                    .ask(from, ask, now)
+                    .into_iter()
+                    .for_each(|loan| self.hand_over(state, from, loan));
+            }
+            Some(Body::Read(read)) => match read.loan.clone() {
+                Some(loan) if loans.lender.has(&loan) => {
+                    let records = self.without_batch(state, |mut execution| execution.read_lent(read));
+                    self.answer(from, records.map(Body::Records));
+                }
+                loan => {
+                    let declined =
+                        loan.map(|LoanName { key, ask, .. }| LoanAsk { key, id: ask, ticket: None });
+                    loans.outbox.at_once.extend(declined.map(|ask| (from, Body::Decline(ask))));
+                }
+            },
+            Some(Body::GiveBack(returned)) => {
+                let taken = self.without_batch(state, |mut execution| execution.take_back(&returned));
+                if returned.number != 0 {
+                    self.answer(from, taken.map(|()| Body::Done(returned.number)));
+                }
+            }
+            Some(Body::AwaitChange(awaited))
+                if key::parse_head(&awaited.key).is_some_and(|it| loans.served().contains(it.slot)) =>
+            {
+                let head = self.without_batch(state, |mut execution| execution.head_for_home(&awaited.key));
+                self.observers.awaited.add(awaited.key.clone(), from, now);
+                if head.is_ok_and(|head| head != awaited.head) {
+                    self.observers.awaited.changed(&awaited.key);
+                }
+            }
+            // The lender sets a wrong time back by itself. Until then its keys are not used.
+            Some(Body::Lend(lend)) if !is_timely => {
+                let declined =
+                    lend.loan.map(|LoanName { key, ask, .. }| LoanAsk { key, id: ask, ticket: None });
+                declined.iter().for_each(|ask| {
+                    loans.home.declined(ask, groups, (&mut loans.ids, &mut loans.outbox), now)
+                });
+            }
+            Some(Body::Lend(lend)) => loans.home.lent(from, lend, &mut loans.outbox),
+            Some(Body::Decline(ask)) => {
+                loans.home.declined(&ask, groups, (&mut loans.ids, &mut loans.outbox), now)
+            }
+            Some(Body::Records(records)) => {
+                loans.home.add_records(&records.loan.unwrap_or_default(), records.stretches)
+            }
+            Some(Body::Recall(recall)) => loans.home.recalled(from, recall, &mut loans.outbox),
+            Some(Body::Done(number)) => loans.home.confirm(number),
+            Some(Body::Wake(head)) if loans.home.woken(&head) => {
+                loans.wake(head, Misses::default(), groups.1, self.time.now_ms())
+            }
+            _ => {}
+        }
+    }
+
+    /// Queues the lender's answer. After an error there is none, and the home asks again.
+    fn answer(&mut self, home: GroupId, answer: Result<Body, StoreError>) {
+        let outbox = &mut self.pending.loans().outbox;
+        match answer {
+            Ok(records @ Body::Records(_)) => outbox.at_once.push((home, records)),
+            Ok(answer) => outbox.when_applied.push((home, answer)),
+            Err(error) => {
+                tracing::warn!(group = self.shared.group.0, home = home.0, %error, "cannot answer about a lent key yet")
+            }
+        }
+    }
+
+    fn hand_over(&mut self, state: &GroupState, home: GroupId, loan: LoanName) {
+        let lend = self.without_batch(state, |mut execution| execution.lend(loan));
+        self.answer(home, lend.map(Body::Lend));
+    }
+
+    /// Declines the asks that the group cannot grant, grants those for free keys, and recalls the loans that are wanted.
+    pub(super) fn lend(&mut self, state: &GroupState, repeats: bool) {
+        if self.pending.loans().lender.is_idle() {
+            return;
+        }
+        let (group, has_room) = (self.shared.group, !self.measure_room().is_last);
+        let (in_force, all_serve) =
+            (self.assignment.in_force(&state.applied), self.executor.slot_states.all_serve());
+        // The home may not know a new namespace rule yet, whose search for conflicting keys this group has finished.
+        let can_lend = |name: &[u8]| match key::parse_head(name) {
+            Some(head) => {
+                in_force.slots.contains(head.slot)
+                    && (database::is_shards(head.db) || in_force.namespaces.of(head.key).is_none())
+            }
+            None => group_named_by(name) == Some(group) && in_force.namespaces.changing().next().is_none(),
+        };
+        let (loans, effects) = self.pending.loans_and_effects();
+        let now = Instant::now();
+        let lent = loans.lend(effects, (|name: &[u8]| all_serve && can_lend(name), has_room), repeats, now);
+        lent.iter().for_each(|(home, loan)| self.shared.lending.lock().count(&loan.key, *home, now));
+        self.shared.stats.lent_keys.fetch_add(lent.len() as u64, Relaxed);
+        lent.into_iter().for_each(|(home, loan)| self.hand_over(state, home, loan));
+    }
+
+    /// Repeats what has had no effect, and forgets what has run out.
+    pub(super) fn repeat_letters(&mut self, state: &GroupState) {
+        let (now, time_ms, desired) = (Instant::now(), self.time.now_ms(), self.shared.meta.desired_owned());
+        let (loans, effects) = self.pending.loans_and_effects();
+        loans.line.end_rests();
+        loans.home.repeat((self.shared.group, &desired.directory), (&mut loans.ids, &mut loans.outbox), now);
+        loans.home.delete_confirmed(effects);
+        let (served, waiting) = (loans.served().clone(), &self.observers.waiting);
+        for head in loans
+            .home
+            .end_awaiting(|head| !waiting.is_blocked_on(head) || served.contains(key::slot_of_head(head)))
+        {
+            if waiting.is_blocked_on(&head) {
+                loans.wake(head, Misses::default(), &desired.directory, time_ms);
+            }
+        }
+        for (home, body) in loans.lender.tick(&desired.directory, now) {
+            self.receive(state, Letter { from: home.0, time_ms: 0, body: Some(body) });
+        }
+    }
+
+    /// Adds the returns of changed keys to the pending entry, which is about to be sealed.
+    pub(super) fn store_returns(&mut self) {
+        let (loans, effects) = self.pending.loans_and_effects();
+        loans.home.delete_confirmed(effects);
+        if loans.home.has_changes() {
+            let now = Instant::now();
+            loans.home.store_returns(effects, (&mut loans.ids, &mut loans.outbox), now);
+            effects.borrowed_bytes = 0;
+            loans.borrow(&self.shared.meta.desired().directory, now);
+            self.send_letters();
+        }
+    }
+
+    /// Returns true if another group waits for the pending entry, whose clients the commit delay would wait for in vain.
+    pub(super) fn is_awaited_by_others(&mut self) -> bool {
+        self.pending.loans().home.has_changes()
+            || self.letters.held.back().is_some_and(|(due, ..)| *due == self.pending.entry_seq())
+    }
+
+    /// Sends the letters that may leave, and holds the others back.
+    pub(super) fn send_letters(&mut self) {
+        let (due, loans) = (self.pending.latest_entry(), self.pending.loans());
+        let (held, woken) = (&mut self.letters.held, &mut self.observers.awaited.woken);
+        if held.is_empty()
+            && woken.is_empty()
+            && loans.outbox.at_once.is_empty()
+            && loans.outbox.when_applied.is_empty()
+        {
+            return;
+        }
+        held.extend(loans.outbox.when_applied.drain(..).map(|(to, body)| (due, to, body)));
+        let settled = std::iter::from_fn(|| held.pop_front_if(|(due, ..)| self.proposals.is_settled(*due)));
+        let woken = woken.drain(..).map(|(home, head)| (home, Body::Wake(head)));
+        let (from, time_ms, mut by_group) =
+            (self.shared.group.0, self.time.now_ms(), BTreeMap::<_, Vec<_>>::new());
+        for (to, body) in
+            settled.map(|(_, to, body)| (to, body)).chain(loans.outbox.at_once.drain(..)).chain(woken)
+        {
+            by_group.entry(to).or_default().push(Letter { from, time_ms, body: Some(body) });
+        }
+        by_group.into_iter().for_each(|(to, letters)| self.shared.node.post.send(to, letters));
+    }
+}

@@ -1,0 +1,168 @@
+//! The pass over the line: executes the runs whose keys are at hand, and borrows and lends for the others (ADR 76).
+
+use std::{collections::VecDeque, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use commands::wire;
+use proto::v1::Refusal;
+use resp::Reply;
+use tokio::time::Instant;
+
+use super::{Evaluator, batches::ENTRY_BYTES_MAX};
+use crate::group::{
+    execution::is_script,
+    loans::{Step, Ticket, Work},
+    queues::{Incoming, Lap},
+    store::state::GroupState,
+};
+
+/// The most runs that are scouted at once, and the number of scoutings from which on a run asks for no further one.
+const SCOUTED_MAX: usize = 64;
+const SCOUTINGS_MAX: u32 = 3;
+
+impl Evaluator {
+    /// Handles the letters that have arrived, and makes a pass over the line if anything has changed.
+    pub(super) async fn advance_line(&mut self) {
+        if !self.pending.loans().is_due && self.shared.letters.is_empty() {
+            return;
+        }
+        if self.is_serving() && (!self.has_room() || !self.join()) {
+            return;
+        }
+        self.pending.loans().is_due = false;
+        let (letters, _) = self.shared.letters.take();
+        if !self.is_serving() {
+            return;
+        }
+        self.advance_time();
+        if !self.leads_now().await || self.shared.must_stop() {
+            return;
+        }
+        let shared = self.shared.clone();
+        let state = shared.state.lock();
+        let repeats = std::mem::take(&mut self.letters.is_repeat_due)
+            && self.pending.loans().begin_repeats(Instant::now());
+        self.pending.loans().follow_slots(self.assignment.in_force(&state.applied).slots);
+        letters.into_iter().for_each(|letter| self.receive(&state, letter));
+        if repeats {
+            self.repeat_letters(&state);
+        }
+        let is_complete = self.execute_line(&state);
+        if self.suspended.is_none() {
+            self.pending.loans().borrow(&shared.meta.desired().directory, Instant::now());
+            self.lend(&state, repeats);
+        }
+        self.pending.loans().is_due = !is_complete;
+        let (runs, waited) = std::mem::take(&mut self.pending.loans().ended);
+        shared.stats.line_runs.fetch_add(runs, Relaxed);
+        shared.stats.line_us.fetch_add(waited.as_micros() as u64, Relaxed);
+        shared.stats.runs_in_line.store(self.pending.loans().line.len() as u64, Relaxed);
+        self.send_read_notifications();
+    }
+
+    /// Tries the runs that are due, oldest first. Returns false if it has had to stop before the last one.
+    fn execute_line(&mut self, state: &GroupState) -> bool {
+        let (now, desired) = (Instant::now(), self.shared.meta.desired_owned());
+        let (silent, bytes_max) = (self.shared.node.post.silent(now), self.shared.settings.command_bytes);
+        let (mut last, mut has_void_script) = (None, false);
+        // Only the oldest run may read on while the borrowed records of all take the memory of a whole command.
+        let mut may_read = self.pending.loans().home.bytes() as u64 <= bytes_max;
+        let mut is_first = true;
+        while let Some(ticket) = self.pending.loans().line.next(last) {
+            if self.suspended.is_some() || self.pending.effects().len_with(0) >= ENTRY_BYTES_MAX {
+                return false;
+            }
+            last = Some(ticket);
+            match self.pending.loans().step(ticket, (&desired.directory, &silent), bytes_max, now) {
+                Step::Wait => {}
+                Step::Try if !may_read && !is_first && self.pending.loans().has_borrowed(ticket) => {}
+                Step::Try => has_void_script |= self.take_turn(state, ticket, None),
+                Step::Fail(error) => {
+                    self.take_turn(state, ticket, Some(error));
+                    may_read = true;
+                }
+            }
+            is_first = is_first && (may_read || !self.pending.loans().has_borrowed(ticket));
+        }
+        if has_void_script && self.suspended.is_none() {
+            self.scout(state);
+        }
+        self.suspended.is_none()
+    }
+
+    /// Executes a run, or lets it fail. Returns true if it begins with a script that has missed keys.
+    fn take_turn(&mut self, state: &GroupState, ticket: Ticket, failure: Option<Reply>) -> bool {
+        let time = Duration::from_millis(self.time.now_ms());
+        match self.pending.loans().begin_turn(ticket, failure, time) {
+            Some(Work::Batch(mut incoming)) => {
+                incoming.stopwatch.lap(Lap::Line);
+                self.admit(state, *incoming);
+            }
+            Some(Work::Wake(head)) => {
+                self.without_batch(state, |mut execution| execution.retry_blocked(VecDeque::from([head])));
+            }
+            None => {}
+        }
+        if self.suspended.is_some() {
+            return false;
+        }
+        let loans = self.pending.loans();
+        let stays = begins_with_script(&loans.line.run(ticket).work);
+        loans.end_turn();
+        stays
+    }
+
+    /// Puts a batch into the line, or back after its attempt has missed keys.
+    pub(super) fn wait_in_line(&mut self, incoming: Incoming) {
+        // As with a blocked batch, the sequence number is used up only by the execution.
+        self.session_seqs.remove(incoming.batch.session);
+        let loans = self.pending.loans();
+        if loans.turn.is_none() && loans.line.is_full() {
+            loans.misses = Default::default();
+            return incoming.refuse(Refusal::Overloaded, 0, 0);
+        }
+        if loans.turn.is_none() && incoming.batch.seq > 0 {
+            self.shared.node.commit_delay.arrived(incoming.batch.follows.len() as u64, Instant::now());
+        }
+        loans.enter(incoming, &self.shared.meta.desired().directory, self.time.now_ms(), Instant::now());
+    }
+
+    /// Tries the waiting scripts on top of each other's writes, only to claim the keys that they will need when their turn
+    /// comes. Otherwise each would learn them only after the one before it has ended.
+    fn scout(&mut self, state: &GroupState) {
+        let runs = self.pending.loans().line.runs();
+        let scripts =
+            runs.filter(|(_, run)| begins_with_script(&run.work) && !run.is_aside() && !run.claims_groups());
+        let scripts = Vec::from_iter(scripts.take(SCOUTED_MAX).map(|(ticket, run)| (ticket, run.scoutings)));
+        let fresh = scripts.iter().filter(|(_, scoutings)| *scoutings < SCOUTINGS_MAX).count();
+        if scripts.len() < 2 || 2 * fresh < scripts.len() {
+            return;
+        }
+        let lookups = self.pending.lookups();
+        self.pending.begin_transaction(state);
+        for (ticket, _) in scripts {
+            let work = self.pending.loans().line.run_mut(ticket).work.take();
+            if let Some(Work::Batch(incoming)) = &work {
+                self.execution(state, incoming).scout(ticket.seed());
+            }
+            self.pending.loans().line.run_mut(ticket).work = work;
+            self.pending.loans().claim_scouted(ticket);
+        }
+        self.pending.end_transaction(state).discard();
+        self.pending.restore_lookups(lookups);
+    }
+
+    /// Refuses the batches in the line, because this replica does not lead or cannot prove that it does.
+    pub(super) fn refuse_line(&mut self, leader_hint: u64) {
+        self.shared.stats.runs_in_line.store(0, Relaxed);
+        self.pending
+            .loans()
+            .line
+            .drain()
+            .into_iter()
+            .for_each(|incoming| incoming.refuse(Refusal::NotLeader, leader_hint, 0));
+    }
+}
+
+fn begins_with_script(work: &Option<Work>) -> bool {
+    matches!(work, Some(Work::Batch(incoming)) if wire::first_id(&incoming.batch.commands).is_some_and(is_script))
+}

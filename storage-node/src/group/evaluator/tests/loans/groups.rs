@@ -1,0 +1,142 @@
+//! Three groups whose letters the test carries, loses or repeats. The keys `b`, `c` and `a` are in groups 1, 2 and 3.
+
+use proto::v1::{Letter, letter::Body};
+use tokio::time::sleep;
+
+use super::super::*;
+use crate::group::{Destination, Directory};
+
+const IDS: [u64; 3] = [1, 2, 3];
+const POLL: Duration = Duration::from_millis(1);
+/// A time in which every letter is repeated.
+const A_WHILE: Duration = Duration::from_millis(350);
+
+/// A letter with the group that it is for.
+pub type Addressed = (u64, Letter);
+
+pub struct Groups {
+    leaders: BTreeMap<u64, Leader>,
+    outgoing: Vec<(GroupId, Arc<Destination>)>,
+    /// All letters that the groups have sent.
+    pub sent: Vec<Addressed>,
+}
+
+pub fn desired(group: u64) -> Desired {
+    let share = |group: u64| SlotSet::share((group - 1).try_into().unwrap(), 3);
+    let groups = IDS.map(|group| (GroupId(group), share(group))).into();
+    let directory = Arc::new(Directory { groups, next_id: 4, ..Directory::default() });
+    Desired { version: 1, format: Format::NEWEST, slots: share(group), directory, ..Desired::default() }
+}
+
+/// Returns one run of the encoded commands, as the first batch of a session.
+pub fn run(session: u64, commands: Vec<u8>) -> Batch {
+    let follows = (0..wire::commands(&commands).count()).map(|at| u8::from(at > 0)).collect();
+    Batch { session, seq: u64::from(session > 0), commands: commands.into(), follows, ..Batch::default() }
+}
+
+pub fn in_line(batch: Batch) -> Batch {
+    Batch { line_wait_ms: 60_000, ..batch }
+}
+
+pub fn any_slots(id: Id, args: &[&str]) -> Vec<u8> {
+    encoded(&[(id, wire::FLAG_ANY_SLOTS, args)])
+}
+
+/// Returns the reply to a batch if it has arrived.
+pub fn arrived(replies: &ReplyQueue) -> Option<BatchReply> {
+    match replies.poll_message(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
+        Poll::Ready(mut message) => message.replies.pop(),
+        Poll::Pending => None,
+    }
+}
+
+impl Groups {
+    pub async fn start() -> Self {
+        let (mut leaders, mut outgoing) = (BTreeMap::new(), Vec::new());
+        for id in IDS {
+            let leader =
+                Leader::start_group(GroupId(id), desired(id), Options::default(), Planted::default()).await;
+            outgoing.extend(
+                leader.replica.shared().node.post.set_groups(IDS.map(|id| (GroupId(id), Vec::new())).into()),
+            );
+            leaders.insert(id, leader);
+        }
+        Self { leaders, outgoing, sent: Vec::new() }
+    }
+
+    pub fn leader(&self, group: u64) -> &Leader {
+        &self.leaders[&group]
+    }
+
+    /// Replaces a group's leader by one that knows only the log.
+    pub async fn restart(&mut self, group: u64) {
+        let Leader { replica, config, clock, dir } = self.leaders.remove(&group).unwrap();
+        replica.stop(false).await.unwrap();
+        drop(replica);
+        let replica = Replica::start(&config, GroupId(group), ReplicaId(1)).await.unwrap();
+        replica.set_desired(desired(group));
+        until(|| replica.is_serving()).await;
+        self.leaders.insert(group, Leader { replica, config, clock, dir });
+    }
+
+    pub fn submit(&self, group: u64, batch: Batch) -> Arc<ReplyQueue> {
+        self.leader(group).submit_batch(Batch { group, ..batch })
+    }
+
+    /// Returns the first outcome of an ordinary batch.
+    pub async fn ask(&self, group: u64, batch: Batch) -> String {
+        text(reply(&self.submit(group, batch)).await)
+    }
+
+    pub fn deliver(&self, (to, letter): &Addressed) {
+        self.leader(*to).replica.shared().receive(vec![letter.clone()]);
+    }
+
+    /// Waits for a moment, and returns the letters that the groups have sent since the last call.
+    pub async fn collect(&mut self) -> Vec<Addressed> {
+        sleep(POLL).await;
+        let queued = self.outgoing.iter().map(|(to, destination)| (to.0, destination.letters.take().0));
+        let letters = Vec::from_iter(
+            queued.flat_map(|(to, letters)| letters.into_iter().map(move |letter| (to, letter))),
+        );
+        self.sent.extend(letters.iter().cloned());
+        letters
+    }
+
+    /// Delivers the letters that are not `lost` until `done` has a result.
+    pub async fn carry_until<T>(
+        &mut self,
+        lost: fn(&Body) -> bool,
+        mut done: impl FnMut(&Self) -> Option<T>,
+    ) -> T {
+        let carry = async {
+            loop {
+                for letter in
+                    self.collect().await.iter().filter(|(_, letter)| !letter.body.as_ref().is_some_and(lost))
+                {
+                    self.deliver(letter);
+                }
+                if let Some(result) = done(self) {
+                    return result;
+                }
+            }
+        };
+        timeout(TIMEOUT, carry).await.expect("the groups get on")
+    }
+
+    pub async fn carry_a_while(&mut self, lost: fn(&Body) -> bool) {
+        let end = tokio::time::Instant::now() + A_WHILE;
+        self.carry_until(lost, |_| (tokio::time::Instant::now() >= end).then_some(())).await;
+    }
+
+    /// Executes a run in a group's line, and returns its first reply.
+    pub async fn execute(&mut self, group: u64, batch: Batch, lost: fn(&Body) -> bool) -> String {
+        let replies = self.submit(group, in_line(batch));
+        text(self.carry_until(lost, |_| arrived(&replies)).await)
+    }
+
+    /// Returns the last sent letter that matches.
+    pub fn last(&self, matches: fn(&Body) -> bool) -> Option<Addressed> {
+        self.sent.iter().rfind(|(_, letter)| letter.body.as_ref().is_some_and(matches)).cloned()
+    }
+}

@@ -1,0 +1,261 @@
+//! The lender's work on its store: it reads the records that a home asks for, and writes the changes that it returns.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use commands::wire::put_bytes;
+use datatypes::{
+    DatabaseMap, Kv, KvMut, Observer as _, Record, Savepoints as _, ScanContext as _, Slot, StoreError,
+    database, key,
+    moving::{self, Renumbering},
+    slots, swap,
+};
+use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, LoanStretch};
+use topology::moves::MoveStage;
+
+use super::Execution;
+use crate::group::{
+    loans::{
+        changes::{Changes, bit_of},
+        group_named_by,
+    },
+    move_record::MoveRecord,
+    view::View,
+};
+
+/// The bytes of a large value's parts that are lent with its head record.
+const FIRST_BYTES: usize = 16 << 10;
+/// The bytes after which the answer to a request for further records ends.
+const READ_BYTES_MAX: usize = 16 << 20;
+/// The bytes of a head record that have its type and expiry.
+const LISTED_BYTES: usize = 9;
+
+/// Returns the records of a range, up to the first that begins after `bytes`.
+fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<LoanStretch, StoreError> {
+    let own = view.databases().0.to_vec();
+    let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
+    let outward = Renumbering { from: inward.to, to: inward.from };
+    let (mut pairs, mut stop) = (Vec::new(), None);
+    let mut visit = |stored: &[u8], value: &[u8]| {
+        let name = outward.key(Bytes::copy_from_slice(stored));
+        if !pairs.is_empty() && pairs.len() >= bytes {
+            stop = Some(name);
+            return ControlFlow::Break(());
+        }
+        put_bytes(&mut pairs, &name);
+        put_bytes(
+            &mut pairs,
+            if range.listed_db.is_some() { &value[..value.len().min(LISTED_BYTES)] } else { value },
+        );
+        ControlFlow::Continue(())
+    };
+    let (from, to) = (inward.key(range.from.clone()), inward.key(range.to.clone()));
+    let mut scan = |view: &mut View<'_>, from: &[u8], to: &[u8]| {
+        let mut flow = ControlFlow::Continue(());
+        let mut visit = |stored: &[u8], value: &[u8]| {
+            flow = visit(stored, value);
+            flow
+        };
+        match range.is_backward {
+            _ if from >= to => {}
+            true => view.scan_back(from, to, &mut visit)?,
+            false => view.scan(from, to, &mut visit)?,
+        }
+        Ok::<_, StoreError>(flow)
+    };
+    if let Some(db) = range.listed_db {
+        let (db, scope) = (inward.to.stored(db as u8), view.scope());
+        let mut used = slots::used_slots(view, &scope, db)?;
+        if range.is_backward {
+            used.reverse();
+        }
+        for heads in used.into_iter().map(|slot: Slot| key::heads_of_slot(slot, db)) {
+            if scan(view, (&from[..]).max(&heads.from), (&to[..]).min(&heads.to))?.is_break() {
+                break;
+            }
+        }
+    } else if key::parse_part(&from).is_some() {
+        _ = scan(view, &from, &to)?;
+    } else if let Some(head) = view.get(&from)? {
+        _ = visit(&from, &outward.value(&from, head)?);
+    }
+    match stop {
+        Some(name) if range.is_backward => range.from = [&name[..], &[0]].concat().into(),
+        Some(name) => range.to = name,
+        None => {}
+    }
+    Ok(LoanStretch { range: Some(range), pairs: pairs.into(), ..LoanStretch::default() })
+}
+
+/// Returns the first records of each range, about `bytes` in all. Where the ranges are dense, they become one long scan.
+fn stretches(
+    view: &mut View<'_>,
+    mut ranges: Vec<LoanRange>,
+    bytes: usize,
+) -> Result<Vec<LoanStretch>, StoreError> {
+    let kind = |range: &LoanRange| (range.listed_db, range.is_backward);
+    ranges.sort_by(|a, b| (kind(a), &a.from, &a.to).cmp(&(kind(b), &b.from, &b.to)));
+    ranges.dedup();
+    let (share, mut saved, mut total) = (bytes / ranges.len().max(1), 0, 0);
+    let mut found = Vec::<LoanStretch>::new();
+    for range in ranges {
+        saved += share;
+        let last =
+            found.last().and_then(|last| last.range.as_ref()).filter(|last| kind(last) == kind(&range));
+        if total < READ_BYTES_MAX && (range.is_backward || last.is_none_or(|last| last.to <= range.from)) {
+            let next = stretch(view, range, std::mem::take(&mut saved))?;
+            total += next.pairs.len();
+            found.push(next);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns a head record with the database numbers that clients select.
+fn head_of(view: &mut View<'_>, name: &Bytes) -> Result<Option<Bytes>, StoreError> {
+    let stored = Renumbering { from: DatabaseMap::default(), to: view.databases() }.key(name.clone());
+    let head = view.get(&stored)?;
+    head.map(|head| Renumbering { from: view.databases(), to: DatabaseMap::default() }.value(name, head))
+        .transpose()
+}
+
+/// Writes the changes of a return.
+fn apply(view: &mut View<'_>, changes: Changes) -> Result<(), StoreError> {
+    let own = view.databases().0.to_vec();
+    let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
+    if changes.flushed != 0 {
+        let flushed =
+            database::all().filter(|db| changes.flushed & bit_of(*db) != 0).map(|db| inward.to.stored(db));
+        let scope = view.scope();
+        slots::flush(view, &scope, &Vec::from_iter(flushed))?;
+    }
+    changes.ranges.into_iter().for_each(|(from, to)| view.delete_range(inward.key(from), inward.key(to)));
+    for (name, value) in changes.records {
+        let value = value.map(|value| inward.value(&name, value)).transpose()?;
+        moving::write(view, inward.key(name), value, false)?;
+    }
+    changes.swaps.into_iter().try_for_each(|(a, b)| swap_anyhow(view, a, b))
+}
+
+/// Swaps two databases of any size. If the group is in a move and cannot rewrite them, the move's copy begins again.
+fn swap_anyhow(view: &mut View<'_>, a: u8, b: u8) -> Result<(), StoreError> {
+    view.savepoint();
+    if matches!(swap::swap(view, a, b), Ok(true)) && !view.is_overfull() {
+        view.release();
+        return Ok(());
+    }
+    view.roll_back();
+    view.exchange_numbers(a, b);
+    let mut record = MoveRecord::read(view)?;
+    if record.stage == MoveStage::Receiving {
+        // No source has these numbers.
+        record.position.databases = Bytes::from_static(&[u8::MAX]);
+        record.write(view);
+    }
+    Ok(())
+}
+
+impl Execution<'_> {
+    /// Runs work of the lender in a view without limits, and discards its writes.
+    fn reading<T>(
+        &mut self,
+        work: impl FnOnce(&mut View<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.pending.settings().command_bytes = 0;
+        let mut view = self.pending.view(self.state);
+        let result = work(&mut view);
+        view.discard();
+        result
+    }
+
+    fn with_token(&self, mut stretch: LoanStretch) -> LoanStretch {
+        let token = stretch.range.as_ref().and_then(|range| self.observers.watches.token_of(&range.from));
+        if let Some((token, has_existed)) = token {
+            (stretch.token, stretch.has_existed) = (Bytes::copy_from_slice(&token), has_existed);
+        }
+        stretch
+    }
+
+    /// Returns the letter that hands a loan over.
+    pub fn lend(&mut self, loan: LoanName) -> Result<LoanLend, StoreError> {
+        let (is_out_of_memory, is_disk_full) = (self.exceeds_allowance(), self.disk.is_full());
+        let mut lend = LoanLend { is_out_of_memory, is_disk_full, ..LoanLend::default() };
+        let (name, served, time_ms) = (&loan.key, self.routing.slots(), self.time_ms);
+        if group_named_by(name).is_some() {
+            self.pending.stamps().note_all();
+            lend.slots = served.to_bytes().into();
+            let databases = 0..self.settings.databases;
+            lend.key_counts = self.reading(|view| {
+                let (scope, own) = (view.scope(), view.databases().0.to_vec());
+                databases.map(|db| slots::key_count(view, &scope, DatabaseMap(&own).stored(db))).collect()
+            })?;
+            return Ok(LoanLend { loan: Some(loan), ..lend });
+        }
+        self.pending.stamps().note(name);
+        self.pending.settings().no_touch = false;
+        let range = |from: &[u8], to: &[u8]| LoanRange {
+            from: from.to_vec().into(),
+            to: to.to_vec().into(),
+            ..LoanRange::default()
+        };
+        let stretches = self.reading(|view| {
+            let (head, mut pairs) = (head_of(view, name)?, Vec::new());
+            if let Some(head) = &head {
+                [name, head].into_iter().for_each(|bytes| put_bytes(&mut pairs, bytes));
+                view.record_write(&key::in_database(name, view.databases().stored(name[2])), time_ms);
+            }
+            let only_head = Some(range(name, &[name, &[0][..]].concat()));
+            let mut stretches =
+                vec![LoanStretch { range: only_head, pairs: pairs.into(), ..LoanStretch::default() }];
+            if let Some(parts) = head.map(Record::decode).transpose()?.and_then(|record| record.parts(name)) {
+                stretches.push(stretch(view, range(&parts.from, &parts.to), FIRST_BYTES)?);
+            }
+            Ok(stretches)
+        })?;
+        lend.stretches = stretches.into_iter().map(|stretch| self.with_token(stretch)).collect();
+        Ok(LoanLend { loan: Some(loan), ..lend })
+    }
+
+    /// Returns the further records of a loan that its home asks for.
+    pub fn read_lent(
+        &mut self,
+        LoanRead { loan, ranges, bytes }: LoanRead,
+    ) -> Result<LoanRecords, StoreError> {
+        let stretches = self.reading(|view| stretches(view, ranges, READ_BYTES_MAX.min(bytes as usize)))?;
+        Ok(LoanRecords {
+            loan,
+            stretches: stretches.into_iter().map(|stretch| self.with_token(stretch)).collect(),
+        })
+    }
+
+    /// Returns the head record of one of the group's keys, as a home would get it.
+    pub fn head_for_home(&mut self, name: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        self.reading(|view| head_of(view, name))
+    }
+
+    /// Ends the loans of a return, with its changes if the group has them all. After an error nothing has changed.
+    pub fn take_back(&mut self, returned: &LoanReturn) -> Result<(), StoreError> {
+        self.begin_batch();
+        let before = self.pending.writes();
+        let lender = &self.pending.loans().lender;
+        if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
+            let changes = Changes::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
+            self.pending.settings().command_bytes = 0;
+            let mut view = self.pending.view(self.state);
+            let applied = apply(&mut view, changes).and(if view.is_overfull() {
+                Err(StoreError::LimitExceeded)
+            } else {
+                Ok(())
+            });
+            _ = if applied.is_ok() { view.commit() } else { view.discard() };
+            applied?;
+            self.pending.settings().command_bytes = self.shared.settings.command_bytes;
+        }
+        let (loans, effects) = self.pending.loans_and_effects();
+        returned.loans.iter().for_each(|loan| loans.lender.end(loan, effects));
+        if self.pending.settings().observed {
+            self.notify_observers(before);
+        }
+        Ok(())
+    }
+}

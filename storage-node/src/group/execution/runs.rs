@@ -1,0 +1,111 @@
+//! The commands of a batch that marks its runs: the keys that they may use, and what becomes of one that misses a key (ADR 76).
+
+use std::time::Duration;
+
+use commands::{
+    GroupCommand, ScriptCommand, Spec,
+    wire::{self, Outcome, WireCommand},
+};
+use proto::v1::{Aside, CalledCommand};
+use resp::Reply;
+use tokio::time::Instant;
+use topology::slot_of;
+
+use super::{Execution, Step};
+use crate::group::{loans::Access, view::Lookups};
+
+/// The longest time for which an attempt goes on after a miss, to find what else it lacks.
+pub(super) const VOID_MAX: Duration = Duration::from_millis(100);
+
+/// The statistics and reports before a command, to which a void attempt returns.
+pub(super) struct Reports {
+    lookups: Lookups,
+    called: Vec<CalledCommand>,
+    /// The numbers of errors, shown calls and denials.
+    lengths: [usize; 3],
+}
+
+/// Returns true if the command starts a script.
+pub fn is_script(id: u16) -> bool {
+    use ScriptCommand::{Call, Eval, EvalSha};
+    matches!(
+        commands::by_id(id).and_then(|spec| spec.group_command()),
+        Some(GroupCommand::Script(Eval | EvalSha | Call))
+    )
+}
+
+/// Returns true if the command samples keys for INFO, which may be lent.
+fn is_stats(id: u16) -> bool {
+    commands::by_id(id).is_some_and(|spec| spec.group_command() == Some(GroupCommand::Stats))
+}
+
+impl Execution<'_> {
+    /// Returns the rules by which a command of the batch may use keys.
+    #[inline]
+    pub(super) fn access(&mut self, command: &WireCommand<'_>) -> Access {
+        if self.incoming.batch.follows.is_empty() || is_stats(command.id) {
+            return Access::Unchecked;
+        }
+        self.pending.loans().turn.as_ref().map_or(Access::Ordinary, |turn| Access::Line(turn.ticket))
+    }
+
+    pub(super) fn reports(&self) -> Reports {
+        let Aside { called, errors, shown, denied, .. } = &self.side_effects;
+        let lengths = [errors.len(), shown.len(), denied.len()];
+        Reports { lookups: self.pending.lookups(), called: called.clone(), lengths }
+    }
+
+    pub(super) fn take_reports_back(
+        &mut self,
+        Reports { lookups, called, lengths: [errors, shown, denied] }: Reports,
+    ) {
+        self.pending.restore_lookups(lookups);
+        self.side_effects.called = called;
+        self.side_effects.errors.truncate(errors);
+        self.side_effects.shown.truncate(shown);
+        self.side_effects.denied.truncate(denied);
+    }
+
+    /// Returns the result of a command that is not executed: the second half of a double read, or one of a run that fails.
+    #[inline]
+    pub(super) fn step_instead(&mut self, command: &WireCommand<'_>) -> Option<Step> {
+        if let Some(failure) = self.pending.loans().turn.as_ref().and_then(|turn| turn.failure.clone()) {
+            return Some(Step::Done((Ok(failure), 0)));
+        }
+        if command.flags & wire::FLAG_CONFIRM == 0 {
+            return None;
+        }
+        let (stamps, mut is_current) = (self.pending.stamps(), true);
+        command.each_key(&mut |_, name| is_current &= stamps.is_current(slot_of(name), command.writer));
+        Some(if is_current { Step::Done((Ok(Reply::OK), 0)) } else { Step::Declined(Outcome::PutOff, 0) })
+    }
+
+    /// Tries the commands after one that has missed records of a borrowed value, so that one request gets theirs too. They are
+    /// rolled back, like all that follows a miss.
+    pub(super) fn look_ahead(&mut self, commands: &[u8], skipped: usize, until: Instant) {
+        if !self.pending.loans().misses.has_gaps() {
+            return;
+        }
+        let commands = wire::commands(commands).skip(skipped).map_while(Result::ok);
+        for command in commands.take_while(|_| Instant::now() < until) {
+            let spec = commands::by_id(command.id).filter(|spec| !spec.is_database_wide());
+            match (spec.map(Spec::group_command), &*command.args) {
+                (Some(None), _) => _ = self.run_one(0, &command),
+                (Some(Some(GroupCommand::Transaction)), [_, queued]) if skipped > 0 => {
+                    self.look_ahead(queued, 0, until)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Runs the script with which the batch begins, only to learn its keys. The caller discards its writes.
+    pub fn scout(mut self, seed: u64) {
+        let Some(Ok(command)) = wire::commands(&self.incoming.batch.commands).next() else { return };
+        self.begin_batch();
+        self.seeds = Some(datatypes::Random::new(seed));
+        self.pending.loans().access = Access::Scout;
+        self.run_one(0, &command);
+        self.pending.loans().access = Access::Unchecked;
+    }
+}

@@ -1,0 +1,186 @@
+//! The changes that commands make to borrowed keys: in the home's memory, and as a return carries them.
+//!
+//! ```text
+//! changes := flushed:varint  len:varint (db:u8 db:u8)*  n:varint n × (len:varint from  len:varint to)  record*
+//! record  := len:varint key  ( 00 | 01 len:varint value )
+//! ```
+//!
+//! Databases have the numbers that clients selected when the keys were lent, and `flushed` has a bit for each. The lender
+//! flushes, deletes the ranges, writes the records, and then swaps. It derives its counts and indexes from the head records.
+
+use bytes::Bytes;
+use commands::wire::{Malformed, put_bytes, put_varint, take_bytes, take_varint};
+use datatypes::{DatabaseMap, WideChange, database::DATABASES_MAX, varint};
+
+use crate::group::store::memory::{Hidden, Key, Layer, Value};
+
+/// The changes to the keys of one lender.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    pub flushed: u64,
+    pub ranges: Vec<(Bytes, Bytes)>,
+    pub records: Vec<(Bytes, Option<Bytes>)>,
+    pub swaps: Vec<(u8, u8)>,
+}
+
+impl Changes {
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        varint::put(&mut out, self.flushed);
+        put_bytes(&mut out, &Vec::from_iter(self.swaps.iter().flat_map(|&(a, b)| [a, b])));
+        put_varint(&mut out, self.ranges.len());
+        self.ranges.iter().flat_map(|(from, to)| [from, to]).for_each(|bound| put_bytes(&mut out, bound));
+        for (key, value) in &self.records {
+            put_bytes(&mut out, key);
+            out.push(value.is_some().into());
+            value.iter().for_each(|value| put_bytes(&mut out, value));
+        }
+        out.into()
+    }
+
+    pub fn decode(encoded: &[u8]) -> Result<Self, Malformed> {
+        let rest = &mut { encoded };
+        let take = |rest: &mut &[u8]| take_bytes(rest).map(Bytes::copy_from_slice);
+        let mut changes = Self { flushed: varint::take(rest).ok_or(Malformed)?, ..Self::default() };
+        changes.swaps = take_bytes(rest)?.as_chunks().0.iter().map(|&[a, b]| (a, b)).collect();
+        for _ in 0..take_varint(rest)? {
+            changes.ranges.push((take(rest)?, take(rest)?));
+        }
+        while !rest.is_empty() {
+            let key = take(rest)?;
+            let value = if take_varint(rest)? == 0 { None } else { Some(take(rest)?) };
+            changes.records.push((key, value));
+        }
+        let is_valid = changes.swaps.iter().all(|&(a, b)| a.max(b) < DATABASES_MAX);
+        is_valid.then_some(changes).ok_or(Malformed)
+    }
+}
+
+/// Returns the bit of a database, and of its shards, in a set of flushed ones.
+pub fn bit_of(db: u8) -> u64 {
+    1 << (db % DATABASES_MAX)
+}
+
+/// The changes to all borrowed keys that belong to the pending entry.
+#[derive(Default)]
+pub struct Written {
+    /// The head records and parts, each with the number of its write.
+    pub layer: Layer<u64>,
+    pub flushed: u64,
+    pub swaps: Vec<(u8, u8)>,
+    /// The encoded numbers that the databases had before `swaps`.
+    databases: Vec<u8>,
+    writes: u64,
+}
+
+/// The record by which one change is rolled back.
+pub enum Undo {
+    Point(Key, Option<(Value, u64)>),
+    Range(Bytes, Bytes, Hidden<u64>),
+    /// A flush or a swap, with the flushed databases and the numbers from before.
+    Wide {
+        flushed: u64,
+        swaps: usize,
+        databases: Vec<u8>,
+    },
+}
+
+impl Undo {
+    /// Returns true if the record restores one of the writes from the number `from` on.
+    pub fn restores_from(&self, from: u64) -> bool {
+        matches!(self, Self::Point(_, Some((_, number))) if *number >= from)
+    }
+}
+
+impl Written {
+    pub fn is_empty(&self) -> bool {
+        self.layer.is_empty() && !self.is_wide()
+    }
+
+    /// Returns true if a database was flushed or swapped.
+    pub fn is_wide(&self) -> bool {
+        self.flushed != 0 || !self.swaps.is_empty()
+    }
+
+    /// Returns the number of the next write.
+    pub fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// Returns an upper estimate of the bytes that the changes add to the entry.
+    pub fn bytes(&self) -> usize {
+        if self.layer.is_empty() { 0 } else { self.layer.bytes() }
+    }
+
+    pub fn databases(&self) -> DatabaseMap<'_> {
+        DatabaseMap(&self.databases)
+    }
+
+    pub fn set(&mut self, key: &[u8], value: Option<Bytes>) -> Undo {
+        self.writes += 1;
+        Undo::Point(key.into(), self.layer.set(key, value.into(), self.writes - 1))
+    }
+
+    pub fn delete_range(&mut self, from: Bytes, to: Bytes) -> Undo {
+        let hidden = self.layer.clear_range(from.clone(), to.clone(), self.writes);
+        Undo::Range(from, to, hidden)
+    }
+
+    /// Records a flush or a swap. After a flush, the caller must delete the records that were written to its databases.
+    pub fn change(&mut self, change: WideChange) -> Undo {
+        let undo =
+            Undo::Wide { flushed: self.flushed, swaps: self.swaps.len(), databases: self.databases.clone() };
+        match change {
+            WideChange::FlushAll => self.flushed = u64::MAX,
+            WideChange::Flush(db) => self.flushed |= bit_of(self.databases().stored(db)),
+            WideChange::Swap(a, b) => {
+                self.databases = self.databases().swapped(a, b);
+                self.swaps.push((a, b));
+            }
+        }
+        undo
+    }
+
+    pub fn roll_back(&mut self, undo: Undo) {
+        match undo {
+            Undo::Point(key, previous) => self.layer.restore(&key, previous),
+            Undo::Range(from, to, hidden) => self.layer.restore_range(&from, &to, hidden),
+            Undo::Wide { flushed, swaps, databases } => {
+                (self.flushed, self.databases) = (flushed, databases);
+                self.swaps.truncate(swaps);
+            }
+        }
+        if self.layer.is_empty() {
+            // A layer does not take removed points out of its size.
+            self.layer = Layer::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_kit::fuzzer::{Fuzzer, concat, part};
+
+    use super::*;
+
+    #[test]
+    fn fuzz_changes() {
+        let changes = Changes {
+            flushed: 5,
+            ranges: vec![("a".into(), "b".into())],
+            records: vec![("k".into(), Some("".into())), ("l".into(), None)],
+            swaps: vec![(0, 3)],
+        };
+        assert_eq!(Changes::decode(&changes.encode()).as_ref(), Ok(&changes));
+        let samples = vec![vec![part('r', changes.encode())]];
+        Fuzzer { samples, dictionary: &[b"\0", b"\xFF\xFF\xFF\xFF\x07"], cases: 3000, bytes_max: 200 }.run(
+            |parts| {
+                let decoded = Changes::decode(&concat(parts));
+                decoded
+                    .iter()
+                    .for_each(|changes| assert_eq!(Changes::decode(&changes.encode()).as_ref(), Ok(changes)));
+                decoded.is_ok()
+            },
+        );
+    }
+}

@@ -1,0 +1,305 @@
+//! The records of the keys that a home holds, as its commands see them: those that were lent, under those that were written.
+
+use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
+
+use bytes::Bytes;
+use commands::wire::take_bytes;
+use datatypes::{Record, WideChange, key, kv::Visit};
+use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanStretch, letter::Body};
+use tokio::time::Instant;
+use topology::SlotSet;
+
+use super::Home;
+use crate::group::{
+    loans::{
+        Outbox, REPEAT_AFTER,
+        changes::{Undo, bit_of},
+        fetched::{self, Fetched},
+        group_named_by,
+    },
+    store::{Direction, Span, memory::Found},
+};
+
+/// The slowest rate, in bytes per millisecond, at which a long letter is expected to travel.
+const SLOWEST_RATE: u64 = 10 << 10;
+
+/// Returns the time after which a letter of this size, or one that is answered with it, is sent again.
+pub(super) fn repeat_after(bytes: u64) -> Duration {
+    REPEAT_AFTER + Duration::from_millis(bytes / SLOWEST_RATE)
+}
+
+/// A loan that has arrived.
+pub(super) struct Held {
+    pub id: u64,
+    records: Fetched,
+    /// The names, types and expiry times of the keys of each database, if all keys of a group are lent.
+    listings: BTreeMap<u8, Fetched>,
+    slots: SlotSet,
+    key_counts: Vec<u64>,
+    /// The WATCH token of each watched key, and true if a client saw the key exist.
+    tokens: BTreeMap<Bytes, (Bytes, bool)>,
+    /// The prefixes under which `Home::owners` has the loan's large values.
+    pub large_values: Vec<[u8; key::PART_PREFIX]>,
+    /// The request for further records that is not answered, and the time at which it was sent.
+    read: Option<(LoanRead, Instant)>,
+    pub bytes: usize,
+    is_out_of_memory: bool,
+    is_disk_full: bool,
+}
+
+/// The loan to which the parts of a large value belong, and the database of its key.
+pub(super) struct Owner {
+    pub loan: Bytes,
+    db: u8,
+}
+
+/// Records of a loan that a command needs and that the home does not have.
+pub struct Gap {
+    pub loan: Bytes,
+    pub range: LoanRange,
+}
+
+/// The result of looking up a borrowed record.
+pub enum Lookup {
+    Known(Option<Bytes>),
+    Gap(Gap),
+    NotHeld,
+}
+
+impl Held {
+    pub fn new(lend: &LoanLend) -> Self {
+        Self {
+            id: lend.loan.as_ref().map_or(0, |loan| loan.id),
+            records: Fetched::default(),
+            listings: BTreeMap::new(),
+            slots: SlotSet::from_bytes(&lend.slots),
+            key_counts: lend.key_counts.clone(),
+            tokens: BTreeMap::new(),
+            large_values: Vec::new(),
+            read: None,
+            bytes: 0,
+            is_out_of_memory: lend.is_out_of_memory,
+            is_disk_full: lend.is_disk_full,
+        }
+    }
+
+    pub fn repeated_read(&mut self, now: Instant) -> Option<Body> {
+        let (read, sent_at) =
+            self.read.as_mut().filter(|(read, at)| now >= *at + repeat_after(read.bytes))?;
+        *sent_at = now;
+        Some(Body::Read(read.clone()))
+    }
+}
+
+fn pairs(encoded: &Bytes) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let mut rest = &encoded[..];
+    let mut next = move || take_bytes(&mut rest).ok().map(|bytes| encoded.slice_ref(bytes));
+    std::iter::from_fn(move || next().zip(next()))
+}
+
+fn gap(loan: &Bytes, (from, to): (&[u8], &[u8]), direction: Direction, listed_db: Option<u8>) -> Gap {
+    let (from, to, is_backward) =
+        (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to), direction == Direction::Backward);
+    Gap {
+        loan: loan.clone(),
+        range: LoanRange { from, to, is_backward, listed_db: listed_db.map(u32::from) },
+    }
+}
+
+/// Returns the gap of a scan that has stopped at `bound`. It reaches to the end of `range`.
+fn gap_from(loan: &Bytes, bound: &[u8], range: Span<'_>, listed_db: Option<u8>) -> Gap {
+    let rest = range.after((bound, bound));
+    gap(loan, (rest.from, rest.to), range.direction, listed_db)
+}
+
+impl Home {
+    fn held(&self, name: &[u8]) -> Option<&Held> {
+        self.asks.get(name)?.held.as_ref()
+    }
+
+    /// Returns the loans of all keys of a group, each with its name.
+    fn held_groups(&self) -> impl Iterator<Item = (&Bytes, &Held)> {
+        let of_groups = self.asks.iter().rev().take_while(|(name, _)| group_named_by(name).is_some());
+        of_groups.filter_map(|(name, ask)| Some((name, ask.held.as_ref()?)))
+    }
+
+    /// Returns the name and the slots of each loan of all keys of a group.
+    pub fn held_slots(&self) -> impl Iterator<Item = (&Bytes, &SlotSet)> {
+        self.held_groups().map(|(name, held)| (name, &held.slots))
+    }
+
+    /// Returns the name of the held loan that has a key: its own, or that of all keys of its group.
+    pub fn loan_of(&self, name: &[u8]) -> Option<&Bytes> {
+        match self.asks.get_key_value(name).filter(|(_, ask)| ask.held.is_some()) {
+            Some((own, _)) => Some(own),
+            None => {
+                let slot = key::slot_of_stored(name)?;
+                self.held_slots().find(|(_, slots)| slots.contains(slot)).map(|(name, _)| name)
+            }
+        }
+    }
+
+    pub(super) fn owner_of(&self, part: &[u8]) -> Option<&Owner> {
+        self.owners.get(part.first_chunk::<{ key::PART_PREFIX }>()?)
+    }
+
+    /// Returns true if further records of a loan are on their way.
+    pub fn is_reading(&self, loan: &[u8]) -> bool {
+        self.held(loan).is_some_and(|held| held.read.is_some())
+    }
+
+    /// Returns the bytes that have arrived of a loan.
+    pub fn bytes_of(&self, loan: &[u8]) -> usize {
+        self.held(loan).map_or(0, |held| held.bytes)
+    }
+
+    /// Returns the bytes that have arrived of all loans.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns true if the lender of a key is out of memory, and true if its disk is full.
+    pub fn lacks_room(&self, name: &[u8]) -> (bool, bool) {
+        let held = self.loan_of(name).and_then(|loan| self.held(loan));
+        held.map_or((false, false), |held| (held.is_out_of_memory, held.is_disk_full))
+    }
+
+    /// Requests further records of a loan, unless an earlier request is not answered.
+    pub fn read(
+        &mut self,
+        name: &Bytes,
+        (ranges, bytes): (Vec<LoanRange>, u64),
+        outbox: &mut Outbox,
+        now: Instant,
+    ) {
+        let Some(ask) = self.asks.get_mut(name) else { return };
+        let Some((held, lender)) = ask.held.as_mut().filter(|held| held.read.is_none()).zip(ask.lender)
+        else {
+            return;
+        };
+        let read =
+            LoanRead { loan: Some(LoanName { key: name.clone(), ask: ask.id, id: held.id }), ranges, bytes };
+        outbox.at_once.push((lender, Body::Read(read.clone())));
+        held.read = Some((read, now));
+    }
+
+    /// Adds records to a loan, if it is still held.
+    pub fn add_records(&mut self, loan: &LoanName, stretches: Vec<LoanStretch>) {
+        let held = self.asks.get_mut(&loan.key).and_then(|ask| ask.held.as_mut());
+        let Some(held) = held.filter(|held| held.id == loan.id) else { return };
+        held.read = None;
+        for LoanStretch { range, pairs: encoded, token, has_existed } in stretches {
+            let Some(range) = range.filter(|range| range.from < range.to) else { continue };
+            held.bytes += encoded.len();
+            self.bytes += encoded.len();
+            if let Some(db) = range.listed_db {
+                held.listings.entry(db as u8).or_default().add(range.from, range.to, pairs(&encoded));
+                continue;
+            }
+            for (name, value) in pairs(&encoded) {
+                let Some(head) = key::parse_head(&name) else { continue };
+                if let Some(parts) = Record::decode(value).ok().and_then(|record| record.parts(&name)) {
+                    self.owners.insert(parts.from, Owner { loan: loan.key.clone(), db: head.db });
+                    held.large_values.push(parts.from);
+                }
+            }
+            if !token.is_empty() {
+                held.tokens.insert(range.from.clone(), (token, has_existed));
+            }
+            held.records.add(range.from, range.to, pairs(&encoded));
+        }
+    }
+
+    /// Returns a head record or part. The parts of a value that was not lent are those that were written.
+    pub fn get(&self, name: &[u8]) -> Lookup {
+        if let Found::Here(value, _) = self.written.layer.get(name) {
+            return Lookup::Known(value);
+        }
+        let (loan, end) = match (key::parse_part(name), self.owner_of(name)) {
+            (Some(part), Some(owner)) => (&owner.loan, key::parts(name, part.id).to.to_vec()),
+            (Some(_), None) => return Lookup::Known(None),
+            (None, _) => match self.loan_of(name) {
+                Some(_) if self.written.flushed & bit_of(key::place(name)[2]) != 0 => {
+                    return Lookup::Known(None);
+                }
+                Some(loan) => (loan, [name, &[0]].concat()),
+                None => return Lookup::NotHeld,
+            },
+        };
+        match self.held(loan).and_then(|held| held.records.get(name)) {
+            Some(value) => Lookup::Known(value),
+            None => Lookup::Gap(gap(loan, (name, &end), Direction::Forward, None)),
+        }
+    }
+
+    /// Visits parts of one value. Returns the gap at which the scan has had to stop.
+    pub fn scan_parts(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Option<Gap> {
+        let owner = self.owner_of(span.from);
+        let records = owner.and_then(|owner| self.held(&owner.loan)).map(|held| &held.records);
+        let bound = fetched::scan(records, &self.written.layer, span, visit)?;
+        let parts = key::parts(span.from, key::parse_part(span.from)?.id);
+        Some(gap_from(&owner?.loan, &bound, Span { from: &parts.from, to: &parts.to, ..span }, None))
+    }
+
+    /// Visits the head records of one database in slots that belong to a loan of all keys. Their values may end after the
+    /// expiry time. Returns the gap at which the scan has had to stop.
+    pub fn list(&self, loan: &Bytes, db: u8, span: Span<'_>, visit: &mut Visit<'_>) -> Option<Gap> {
+        let nothing = Fetched::default();
+        let listing = self.held(loan).and_then(|held| held.listings.get(&db)).unwrap_or(&nothing);
+        let listing = (self.written.flushed & bit_of(db) == 0).then_some(listing);
+        let bound = fetched::scan(listing, &self.written.layer, span, &mut |name, value| {
+            let is_listed = key::parse_head(name).is_some_and(|head| head.db == db);
+            if is_listed { visit(name, value) } else { ControlFlow::Continue(()) }
+        })?;
+        let all = key::all_slots();
+        Some(gap_from(loan, &bound, Span { from: &all.from, to: &all.to, ..span }, Some(db)))
+    }
+
+    /// Returns the number of keys that a database has in the loans of all keys.
+    pub fn key_count(&self, db: u8) -> u64 {
+        let is_flushed = self.written.flushed & bit_of(db) != 0;
+        let lent = self
+            .held_groups()
+            .filter(|_| !is_flushed)
+            .filter_map(|(_, held)| held.key_counts.get(usize::from(db)));
+        let heads = self
+            .written
+            .layer
+            .points()
+            .filter(|(name, _)| key::parse_head(name).is_some_and(|head| head.db == db));
+        let was_lent = |name: &[u8]| {
+            let held = self.loan_of(name).and_then(|loan| self.held(loan)).filter(|_| !is_flushed);
+            held.is_some_and(|held| held.records.get(name).flatten().is_some())
+        };
+        let added =
+            heads.map(|(name, value)| i64::from(value.get().is_some()) - i64::from(was_lent(name))).sum();
+        lent.sum::<u64>().saturating_add_signed(added)
+    }
+
+    /// Flushes or swaps databases of all held keys. Returns the records that roll that back.
+    pub fn change(&mut self, change: WideChange) -> Vec<Undo> {
+        let flushed = match change {
+            WideChange::FlushAll => u64::MAX,
+            WideChange::Flush(db) => bit_of(self.written.databases().stored(db)),
+            WideChange::Swap(..) => 0,
+        };
+        let is_flushed = |name: &[u8]| {
+            let owner = key::parse_part(name).and_then(|_| self.owner_of(name));
+            flushed & bit_of(owner.map_or(key::place(name)[2], |owner| owner.db)) != 0
+        };
+        let gone = Vec::from_iter(
+            self.written.layer.points().map(|(name, _)| name.clone()).filter(|name| is_flushed(name)),
+        );
+        let mut undo = vec![self.written.change(change)];
+        undo.extend(gone.iter().map(|name| self.written.set(name, None)));
+        undo
+    }
+
+    /// Returns true if a held key has not changed since the WATCH token `given` was issued.
+    pub fn is_current(&self, name: &[u8], given: &[u8], exists: bool) -> bool {
+        let token = self.loan_of(name).and_then(|loan| self.held(loan)?.tokens.get(name));
+        token.is_some_and(|(token, has_existed)| token == given && (exists || !has_existed))
+            && self.written.layer.peek(name).is_none()
+            && !self.written.is_wide()
+    }
+}

@@ -1,0 +1,284 @@
+//! The home's side of loans: its open asks, the keys that it holds, and the keys for which its blocked commands wait.
+
+mod held;
+mod returns;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use datatypes::key;
+use proto::v1::{LoanAsk, LoanAwait, LoanLend, LoanName, LoanRecall, LoanReturn, letter::Body};
+use tokio::time::Instant;
+use topology::GroupId;
+
+pub use self::held::{Gap, Lookup};
+use self::{
+    held::{Held, Owner},
+    returns::StoredReturn,
+};
+use super::{
+    Directory, Ids, Line, Outbox, REPEAT_AFTER, Ticket, allowance, changed::Changed, changes::Written,
+    group_named_by,
+};
+
+/// The interval at which a lender is reminded of a key that blocked commands wait for.
+const AWAIT_EVERY: Duration = Duration::from_secs(1);
+
+/// An open ask.
+struct Ask {
+    id: u64,
+    /// The group that was asked; `None` if no other group is known to serve the key.
+    lender: Option<GroupId>,
+    /// The oldest ticket with which the ask was sent, and the oldest with which its loan was recalled.
+    ticket: Ticket,
+    recalled: Ticket,
+    /// The number of times that the key was declined.
+    declines: usize,
+    sent_at: Instant,
+    held: Option<Held>,
+}
+
+impl Ask {
+    fn send(&mut self, name: &Bytes, outbox: &mut Outbox, now: Instant) {
+        self.sent_at = now;
+        let ask = LoanAsk { key: name.clone(), id: self.id, ticket: self.ticket.encode() };
+        outbox.at_once.extend(self.lender.map(|lender| (lender, Body::Ask(ask))));
+    }
+}
+
+/// The loans that one leader has asked for or holds, and the returns of its group.
+#[derive(Default)]
+pub struct Home {
+    asks: BTreeMap<Bytes, Ask>,
+    pub(super) changed: Changed,
+    /// The held keys that may go back once the pending entry is sealed.
+    kept: Vec<Bytes>,
+    /// The bytes that have arrived of all held keys.
+    bytes: usize,
+    /// The owner of each borrowed large value, by the prefix of its parts.
+    owners: BTreeMap<[u8; key::PART_PREFIX], Owner>,
+    pub written: Written,
+    /// The stored returns that their lenders have not confirmed, by number, and the ids of their loans.
+    returns: BTreeMap<u64, StoredReturn>,
+    returning: BTreeSet<u64>,
+    /// The numbers of the confirmed returns that are still stored.
+    confirmed: Vec<u64>,
+    /// The head record that blocked commands have last seen of each other group's key, and when its lender was told.
+    awaited: BTreeMap<Bytes, (Option<Bytes>, Instant)>,
+}
+
+/// Returns the group to ask for a key. While the key's slot moves, its two groups take turns.
+fn lender_of(name: &[u8], declines: usize, (own, directory): (GroupId, &Directory)) -> Option<GroupId> {
+    let Some(slot) = key::slot_of_stored(name) else { return group_named_by(name) };
+    let count = directory.candidates(slot, own).count();
+    directory.candidates(slot, own).nth(declines % count.max(1))
+}
+
+impl Home {
+    pub fn is_idle(&self) -> bool {
+        self.asks.is_empty()
+            && self.returns.is_empty()
+            && self.confirmed.is_empty()
+            && self.awaited.is_empty()
+    }
+
+    /// Returns the group that is or would be asked for a key.
+    pub fn lender(&self, name: &[u8], groups: (GroupId, &Directory)) -> Option<GroupId> {
+        self.asks.get(name).map_or_else(|| lender_of(name, 0, groups), |ask| ask.lender)
+    }
+
+    /// Returns the keys that may have to be released or asked for.
+    pub fn take_changed(&mut self, line: &Line) -> Vec<Bytes> {
+        if self.written.is_empty() {
+            self.kept.drain(..).for_each(|name| self.changed.note(&name));
+        }
+        self.changed.take(self.asks.keys().chain(line.claimed()))
+    }
+
+    /// Asks for each of these keys that a run claims and the group `lacks`, and again if an older run has come to claim it.
+    pub fn ask(
+        &mut self,
+        (names, line, lacks): (&[Bytes], &Line, impl Fn(&[u8]) -> bool),
+        groups: (GroupId, &Directory),
+        (ids, outbox): (&mut Ids, &mut Outbox),
+        now: Instant,
+    ) {
+        for name in names {
+            let ticket = line.oldest(name);
+            if ticket == Ticket::YOUNGEST || !lacks(name) || self.loan_of(name).is_some() {
+                continue;
+            }
+            let ask = self.asks.entry(name.clone()).or_insert_with(|| Ask {
+                id: ids.next(),
+                lender: lender_of(name, 0, groups),
+                ticket: Ticket::YOUNGEST,
+                recalled: Ticket::YOUNGEST,
+                declines: 0,
+                sent_at: now,
+                held: None,
+            });
+            if ticket < ask.ticket {
+                ask.ticket = ticket;
+                ask.send(name, outbox, now);
+            }
+        }
+    }
+
+    /// Keeps a lent key if its ask is open, and otherwise answers as for a recall.
+    pub fn lent(&mut self, lender: GroupId, lend: LoanLend, outbox: &mut Outbox) {
+        let Some(loan) = lend.loan.clone() else { return };
+        match self.asks.get_mut(&loan.key).filter(|ask| ask.id == loan.ask) {
+            Some(Ask { held: held @ None, .. }) => {
+                *held = Some(Held::new(&lend));
+                self.changed.note(&loan.key);
+                self.add_records(&loan, lend.stretches);
+            }
+            Some(_) => {}
+            None => self.recalled(lender, LoanRecall { loan: Some(loan), ticket: None }, outbox),
+        }
+    }
+
+    /// Notes the ticket of a recall if its ask is open. Otherwise returns the key unchanged, unless a stored return has it.
+    pub fn recalled(&mut self, lender: GroupId, recall: LoanRecall, outbox: &mut Outbox) {
+        let Some(loan) = recall.loan else { return };
+        if let Some(ask) = self.asks.get_mut(&loan.key).filter(|ask| ask.id == loan.ask) {
+            ask.recalled = ask.recalled.min(Ticket::decode(recall.ticket));
+            self.changed.note(&loan.key);
+        } else if !self.returning.contains(&loan.id) {
+            outbox.when_applied.push((lender, unchanged(vec![loan])));
+        }
+    }
+
+    /// Closes an ask that its lender cannot grant, and opens the next. Only the first is sent before the next tick.
+    pub fn declined(
+        &mut self,
+        declined: &LoanAsk,
+        groups: (GroupId, &Directory),
+        (ids, outbox): (&mut Ids, &mut Outbox),
+        now: Instant,
+    ) {
+        let is_open = |ask: &&Ask| ask.id == declined.id && (ask.held.is_none() || self.written.is_empty());
+        let Some(&Ask { ticket, declines, .. }) = self.asks.get(&declined.key).filter(is_open) else {
+            return;
+        };
+        self.close(&declined.key);
+        self.changed.note(&declined.key);
+        let (declines, recalled) = (declines + 1, Ticket::YOUNGEST);
+        let lender = lender_of(&declined.key, declines, groups);
+        let mut ask = Ask { id: ids.next(), lender, ticket, recalled, declines, sent_at: now, held: None };
+        if declines == 1 {
+            ask.send(&declined.key, outbox, now);
+        }
+        self.asks.insert(declined.key.clone(), ask);
+    }
+
+    /// Closes an ask. Returns its lender and its loan if the key was held.
+    fn close(&mut self, name: &Bytes) -> Option<(GroupId, LoanName)> {
+        let ask = self.asks.remove(name)?;
+        let held = ask.held?;
+        self.bytes -= held.bytes;
+        held.large_values.iter().for_each(|prefix| _ = self.owners.remove(prefix));
+        Some((ask.lender?, LoanName { key: name.clone(), ask: ask.id, id: held.id }))
+    }
+
+    /// Closes the asks for those of these keys that no run claims, that an older ticket has recalled, or that the group no
+    /// longer `lacks`. While borrowed keys are changed, all held ones stay until the entry is sealed.
+    pub fn release(
+        &mut self,
+        (names, line, lacks): (&[Bytes], &Line, impl Fn(&[u8]) -> bool),
+        outbox: &mut Outbox,
+    ) {
+        let mut by_lender = BTreeMap::<GroupId, Vec<LoanName>>::new();
+        for name in names {
+            let Some(ask) = self.asks.get(name) else { continue };
+            let (claimed, is_held) = (line.oldest(name), ask.held.is_some());
+            if claimed != Ticket::YOUNGEST && lacks(name) && !(is_held && ask.recalled < claimed) {
+                continue;
+            }
+            if is_held && self.has_changes() {
+                self.kept.push(name.clone());
+            } else if let Some((lender, loan)) = self.close(name) {
+                by_lender.entry(lender).or_default().push(loan);
+            }
+        }
+        outbox.when_applied.extend(by_lender.into_iter().map(|(lender, loans)| (lender, unchanged(loans))));
+    }
+
+    /// Repeats the letters that have had no effect.
+    pub fn repeat(
+        &mut self,
+        groups: (GroupId, &Directory),
+        (ids, outbox): (&mut Ids, &mut Outbox),
+        now: Instant,
+    ) {
+        let old = REPEAT_AFTER / 2 + allowance(self.asks.len());
+        for (name, ask) in &mut self.asks {
+            if let Some(held) = &mut ask.held {
+                outbox.at_once.extend(ask.lender.zip(held.repeated_read(now)));
+            } else if now >= ask.sent_at + old {
+                let lender = lender_of(name, ask.declines, groups);
+                if lender != ask.lender {
+                    (ask.id, ask.lender, ask.recalled) = (ids.next(), lender, Ticket::YOUNGEST);
+                }
+                ask.send(name, outbox, now);
+            }
+        }
+        for (name, (head, told_at)) in
+            self.awaited.iter_mut().filter(|(_, (_, told_at))| now >= *told_at + AWAIT_EVERY)
+        {
+            *told_at = now;
+            send_await(name, head, groups, outbox);
+        }
+        self.repeat_returns(groups.1, outbox, now);
+    }
+
+    /// Asks the lender of a held key, for which commands stay blocked, to report its next change. Returns true if earlier
+    /// commands were blocked at another value.
+    pub fn await_change(
+        &mut self,
+        name: &Bytes,
+        groups: (GroupId, &Directory),
+        outbox: &mut Outbox,
+        now: Instant,
+    ) -> bool {
+        let head = match self.get(name) {
+            Lookup::Known(head) => head,
+            Lookup::Gap(_) | Lookup::NotHeld => None,
+        };
+        if self.awaited.get(name).is_some_and(|(seen, _)| *seen == head) {
+            return false;
+        }
+        send_await(name, &head, groups, outbox);
+        self.awaited.insert(name.clone(), (head, now)).is_some()
+    }
+
+    /// Forgets an awaited key that has changed. Returns true if it was awaited.
+    pub fn woken(&mut self, name: &[u8]) -> bool {
+        self.awaited.remove(name).is_some()
+    }
+
+    /// Forgets and returns the awaited keys that no longer are.
+    pub fn end_awaiting(&mut self, is_over: impl Fn(&Bytes) -> bool) -> Vec<Bytes> {
+        self.awaited.extract_if(.., |name, _| is_over(name)).map(|(name, _)| name).collect()
+    }
+}
+
+fn send_await(
+    name: &Bytes,
+    head: &Option<Bytes>,
+    (own, directory): (GroupId, &Directory),
+    outbox: &mut Outbox,
+) {
+    let letter = Body::AwaitChange(LoanAwait { key: name.clone(), head: head.clone() });
+    outbox
+        .when_applied
+        .extend(directory.candidates(key::slot_of_head(name), own).map(|lender| (lender, letter.clone())));
+}
+
+/// Returns the letter that ends loans whose keys were not changed.
+fn unchanged(loans: Vec<LoanName>) -> Body {
+    Body::GiveBack(LoanReturn { loans, ..LoanReturn::default() })
+}

@@ -1,0 +1,183 @@
+//! The stored returns: the changes to borrowed keys that a home has committed, until their lenders confirm them.
+//!
+//! ```text
+//! FF 10 number:u64be  →  lender:varint  n:varint n × (len:varint name  ask:varint  id:varint)  changes
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{Bound, ControlFlow},
+};
+
+use bytes::Bytes;
+use commands::wire::{put_bytes, take_bytes};
+use datatypes::{System, key, varint};
+use proto::v1::{LoanName, LoanReturn, letter::Body};
+use tokio::time::Instant;
+use topology::GroupId;
+
+use super::{Home, held::repeat_after};
+use crate::{
+    engine::EngineError,
+    group::{
+        loans::{Directory, Ids, Outbox, STUCK_AFTER, allowance, changes::Changes},
+        store::{Span, effects::EffectsBuilder, memory::Layer, state::GroupState},
+    },
+};
+
+pub(super) struct StoredReturn {
+    lender: GroupId,
+    letter: LoanReturn,
+    since: Instant,
+    /// The time at which the return was last sent; `None` if this leader has not sent it.
+    sent_at: Option<Instant>,
+}
+
+fn record_key(number: u64) -> Vec<u8> {
+    [&System::Return.prefix()[..], &number.to_be_bytes()].concat()
+}
+
+impl StoredReturn {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        varint::put(&mut out, self.lender.0);
+        varint::put(&mut out, self.letter.loans.len() as u64);
+        for loan in &self.letter.loans {
+            put_bytes(&mut out, &loan.key);
+            [loan.ask, loan.id].into_iter().for_each(|id| varint::put(&mut out, id));
+        }
+        out.extend_from_slice(&self.letter.changes);
+        out
+    }
+
+    fn decode(stored: &[u8], mut rest: &[u8], since: Instant) -> Option<Self> {
+        let (number, lender) = (u64::from_be_bytes(*stored.last_chunk()?), GroupId(varint::take(&mut rest)?));
+        let mut loans = Vec::new();
+        for _ in 0..varint::take(&mut rest)? {
+            let key = Bytes::copy_from_slice(take_bytes(&mut rest).ok()?);
+            loans.push(LoanName { key, ask: varint::take(&mut rest)?, id: varint::take(&mut rest)? });
+        }
+        let letter = LoanReturn { number, loans, changes: Bytes::copy_from_slice(rest) };
+        Some(Self { lender, letter, since, sent_at: None })
+    }
+}
+
+impl Home {
+    /// Reads the stored returns from the state, which must have applied the whole log.
+    pub fn load(&mut self, state: &GroupState, now: Instant) -> Result<(), EngineError> {
+        let (range, mut found) = (System::Return.range(), Vec::new());
+        state.scan(
+            &Layer::<()>::default(),
+            Span::forward(&range.from, &range.to),
+            &mut |stored, value| {
+                found.push(StoredReturn::decode(stored, value, now).expect("a stored return is well formed"));
+                ControlFlow::Continue(())
+            },
+        )?;
+        found.into_iter().for_each(|stored| self.keep(stored));
+        Ok(())
+    }
+
+    fn keep(&mut self, stored: StoredReturn) {
+        self.returning.extend(stored.letter.loans.iter().map(|loan| loan.id));
+        self.returns.insert(stored.letter.number, stored);
+    }
+
+    /// Returns true if the pending entry changes borrowed keys.
+    pub fn has_changes(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// Returns true if a lender may lack changes that this group has committed or proposed.
+    pub fn has_returns(&self) -> bool {
+        !self.returns.is_empty()
+    }
+
+    pub fn has_stuck_return(&self, now: Instant) -> bool {
+        self.returns.values().any(|stored| now >= stored.since + STUCK_AFTER)
+    }
+
+    /// Returns the held loan to which a written record belongs. A new large value lies in the slot of its key, which was
+    /// written too, so any loan of that slot has the right lender.
+    fn loan_for(&self, written: &[u8]) -> (Option<&Bytes>, Option<GroupId>) {
+        let loan = match key::parse_part(written) {
+            Some(_) => self.owner_of(written).map(|owner| &owner.loan),
+            None => self.loan_of(written),
+        };
+        let of_slot = || {
+            let from_slot = self.asks.range::<[u8], _>((Bound::Included(&written[..2]), Bound::Unbounded));
+            let held = from_slot
+                .take_while(|(name, _)| name[..2] == written[..2])
+                .find(|(_, ask)| ask.held.is_some());
+            held.map(|(name, _)| name).or_else(|| self.loan_of(written))
+        };
+        (loan, loan.or_else(of_slot).and_then(|loan| self.asks[loan].lender))
+    }
+
+    /// Adds one return for each lender whose keys have changed to the entry that is about to be sealed, and closes their asks.
+    pub fn store_returns(
+        &mut self,
+        effects: &mut EffectsBuilder,
+        (ids, outbox): (&mut Ids, &mut Outbox),
+        now: Instant,
+    ) {
+        let mut by_lender = BTreeMap::<GroupId, (BTreeSet<Bytes>, Changes)>::new();
+        let mut changes_of = |written: &[u8], change: &dyn Fn(&mut Changes)| {
+            let (loan, lender) = self.loan_for(written);
+            let (loans, changes) = by_lender.entry(lender.expect("a written key is held")).or_default();
+            loans.extend(loan.cloned());
+            change(changes);
+        };
+        for (from, to) in self.written.layer.cleared() {
+            changes_of(from, &|changes| changes.ranges.push((from.clone(), to.clone())));
+        }
+        for (name, value) in self.written.layer.sorted() {
+            let owned = Bytes::copy_from_slice;
+            changes_of(name, &|changes| changes.records.push((owned(name), value.map(owned))));
+        }
+        for (name, _) in self.held_slots().filter(|_| self.written.is_wide()) {
+            let (loans, changes) =
+                by_lender.entry(self.asks[name].lender.expect("the key is held")).or_default();
+            loans.insert(name.clone());
+            (changes.flushed, changes.swaps) = (self.written.flushed, self.written.swaps.clone());
+        }
+        self.written = Default::default();
+        for (lender, (names, changes)) in by_lender {
+            names.iter().for_each(|name| self.changed.note(name));
+            let loans = names.iter().filter_map(|name| self.close(name)).map(|(_, loan)| loan).collect();
+            let letter = LoanReturn { number: ids.next(), loans, changes: changes.encode() };
+            outbox.when_applied.push((lender, Body::GiveBack(letter.clone())));
+            let stored = StoredReturn { lender, letter, since: now, sent_at: Some(now) };
+            effects.put(&record_key(stored.letter.number), &stored.encode());
+            self.keep(stored);
+        }
+    }
+
+    /// Forgets a return that its lender has applied. Its record is deleted later, so that it costs no entry of its own.
+    pub fn confirm(&mut self, number: u64) {
+        if let Some(stored) = self.returns.remove(&number) {
+            stored.letter.loans.iter().for_each(|loan| _ = self.returning.remove(&loan.id));
+            self.confirmed.push(number);
+        }
+    }
+
+    pub fn delete_confirmed(&mut self, effects: &mut EffectsBuilder) {
+        self.confirmed.drain(..).for_each(|number| effects.delete(&record_key(number)));
+    }
+
+    /// Repeats the returns that are not confirmed. The removal of a lender confirms them.
+    pub(super) fn repeat_returns(&mut self, directory: &Directory, outbox: &mut Outbox, now: Instant) {
+        let mut obsolete = Vec::new();
+        for (number, StoredReturn { lender, letter, sent_at, .. }) in &mut self.returns {
+            if directory.is_removed(*lender) {
+                obsolete.push(*number);
+            } else if sent_at.is_none_or(|at| {
+                now >= at + repeat_after(letter.changes.len() as u64) + allowance(letter.loans.len())
+            }) {
+                *sent_at = Some(now);
+                outbox.when_applied.push((*lender, Body::GiveBack(letter.clone())));
+            }
+        }
+        obsolete.into_iter().for_each(|number| self.confirm(number));
+    }
+}

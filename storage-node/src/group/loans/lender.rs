@@ -1,0 +1,280 @@
+//! The lender's side of loans: the keys that the group has lent, and the asks that wait for a key.
+//!
+//! ```text
+//! FF 0F name  →  home:u64le  ask:u64le  id:u64le
+//! ```
+
+use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
+
+use bytes::Bytes;
+use datatypes::System;
+use proto::v1::{LoanAsk, LoanName, LoanRecall, LoanReturn, letter::Body};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use topology::GroupId;
+
+use super::{
+    Directory, Ids, Line, Outbox, REPEAT_AFTER, STUCK_AFTER, Ticket, all_keys_of, allowance,
+    changed::Changed, group_named_by,
+};
+use crate::{
+    engine::EngineError,
+    group::store::{Span, effects::EffectsBuilder, memory::Layer, state::GroupState},
+};
+
+/// The time for which an ask waits unless it is repeated. A key that goes to a dead home is stuck there.
+const ASK_LASTS: Duration = Duration::from_millis(500);
+
+struct Loan {
+    home: GroupId,
+    ask: u64,
+    id: u64,
+    since: Instant,
+    /// The oldest ticket with which the loan was recalled.
+    recalled: Ticket,
+    /// The time of the last recall, or `since`.
+    recalled_at: Instant,
+}
+
+impl Loan {
+    fn name(&self, key: &Bytes) -> LoanName {
+        LoanName { key: key.clone(), ask: self.ask, id: self.id }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct WaitingAsk {
+    home: GroupId,
+    id: u64,
+    ticket: Ticket,
+    heard_at: Instant,
+}
+
+/// The loans of one group, as of the end of its log, and the asks that its leader has not answered.
+#[derive(Default)]
+pub struct Lender {
+    loans: BTreeMap<Bytes, Loan>,
+    /// The asks for each key. No list is empty.
+    asks: BTreeMap<Bytes, SmallVec<[WaitingAsk; 1]>>,
+    pub(super) changed: Changed,
+    /// The time until which nothing is lent.
+    paused_until: Option<Instant>,
+}
+
+fn record_key(name: &[u8]) -> Vec<u8> {
+    [&System::Loan.prefix()[..], name].concat()
+}
+
+impl Lender {
+    /// Reads the loans from the state, which must have applied the whole log.
+    pub fn load(&mut self, state: &GroupState, now: Instant) -> Result<(), EngineError> {
+        let (range, mut loans) = (System::Loan.range(), BTreeMap::new());
+        state.scan(
+            &Layer::<()>::default(),
+            Span::forward(&range.from, &range.to),
+            &mut |stored, value| {
+                if let &[home, ask, id] = value.as_chunks().0 {
+                    let [home, ask, id] = [home, ask, id].map(u64::from_le_bytes);
+                    let loan = Loan {
+                        home: GroupId(home),
+                        ask,
+                        id,
+                        since: now,
+                        recalled: Ticket::YOUNGEST,
+                        recalled_at: now,
+                    };
+                    loans.insert(Bytes::copy_from_slice(&stored[range.from.len()..]), loan);
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
+        self.loans = loans;
+        Ok(())
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.loans.is_empty() && self.asks.is_empty()
+    }
+
+    #[inline]
+    pub fn has_loans(&self) -> bool {
+        !self.loans.is_empty()
+    }
+
+    /// Returns each lent key with its home and the time since which this leader knows the loan.
+    pub fn loans(&self) -> impl ExactSizeIterator<Item = (&Bytes, GroupId, Instant)> {
+        self.loans.iter().map(|(name, loan)| (name, loan.home, loan.since))
+    }
+
+    fn loan_of_all(&self) -> Option<&Loan> {
+        self.loans.last_key_value().filter(|(name, _)| group_named_by(name).is_some()).map(|(_, loan)| loan)
+    }
+
+    /// Returns the group to which one of this group's keys is lent. For the name of all keys, that is the oldest loan's.
+    pub fn home_of(&self, name: &[u8]) -> Option<GroupId> {
+        match group_named_by(name) {
+            Some(_) => self.loans.values().min_by_key(|loan| loan.since),
+            None => self.loans.get(name).or_else(|| self.loan_of_all()),
+        }
+        .map(|loan| loan.home)
+    }
+
+    pub fn has(&self, name: &LoanName) -> bool {
+        self.loans.get(&name.key).is_some_and(|loan| loan.id == name.id)
+    }
+
+    pub fn pause_until(&mut self, until: Instant) {
+        self.paused_until = Some(until);
+    }
+
+    /// Lets an ask wait. Returns the loan instead if that ask has been granted.
+    pub fn ask(&mut self, home: GroupId, ask: LoanAsk, now: Instant) -> Option<LoanName> {
+        if let Some(loan) = self.loans.get(&ask.key).filter(|loan| (loan.home, loan.ask) == (home, ask.id)) {
+            return Some(loan.name(&ask.key));
+        }
+        self.changed.note(&ask.key);
+        let (ticket, waiting) = (Ticket::decode(ask.ticket), self.asks.entry(ask.key).or_default());
+        match waiting.iter_mut().find(|it| (it.home, it.id) == (home, ask.id)) {
+            Some(known) => (known.ticket, known.heard_at) = (known.ticket.min(ticket), now),
+            None => waiting.push(WaitingAsk { home, id: ask.id, ticket, heard_at: now }),
+        }
+        None
+    }
+
+    /// Returns the keys that may have to be declined, lent or recalled.
+    pub fn take_changed(&mut self, group: GroupId, line: &Line, now: Instant) -> Vec<Bytes> {
+        let all = all_keys_of(group);
+        self.changed.is_all |= self.paused_until.is_some()
+            || self.asks.contains_key(&all)
+            || self.loans.contains_key(&all)
+            || line.oldest(&all) != Ticket::YOUNGEST;
+        self.paused_until.take_if(|until| now >= *until);
+        self.changed.take(self.asks.keys().chain(self.loans.keys()))
+    }
+
+    /// Declines the asks for these keys.
+    pub fn decline<'a>(&mut self, names: impl Iterator<Item = &'a Bytes>, outbox: &mut Outbox) {
+        for (key, waiting) in names.filter_map(|name| self.asks.remove_entry(name)) {
+            let declined = |ask: WaitingAsk| {
+                (ask.home, Body::Decline(LoanAsk { key: key.clone(), id: ask.id, ticket: None }))
+            };
+            outbox.at_once.extend(waiting.into_iter().map(declined));
+        }
+    }
+
+    /// Ends a loan, if it is the named one.
+    pub fn end(&mut self, name: &LoanName, effects: &mut EffectsBuilder) {
+        if self.has(name) {
+            self.loans.remove(&name.key);
+            self.changed.note(&name.key);
+            effects.delete(&record_key(&name.key));
+        }
+    }
+
+    fn oldest_ask(&self, name: &[u8]) -> Option<WaitingAsk> {
+        self.asks.get(name)?.iter().copied().min_by_key(|ask| ask.ticket)
+    }
+
+    /// Returns the oldest ticket that waits for all loans to end. It counts for nothing while one is stuck.
+    fn wish_for_all(&self, group: GroupId, line: &Line, now: Instant) -> Ticket {
+        let all = all_keys_of(group);
+        let asked = self.oldest_ask(&all).map_or(Ticket::YOUNGEST, |ask| ask.ticket);
+        let wish = if self.paused_until.is_some() { Ticket::OLDEST } else { asked.min(line.oldest(&all)) };
+        let is_stuck = || self.loans.values().any(|loan| now >= loan.since + STUCK_AFTER);
+        if wish == Ticket::YOUNGEST || is_stuck() { Ticket::YOUNGEST } else { wish }
+    }
+
+    /// Lends each of these keys to its oldest ask, if it is free and no older run wants it. Returns the new loans with their homes.
+    pub fn lend(
+        &mut self,
+        names: &[Bytes],
+        (group, line, ids): (GroupId, &Line, &mut Ids),
+        effects: &mut EffectsBuilder,
+        now: Instant,
+    ) -> Vec<(GroupId, LoanName)> {
+        if self.asks.is_empty() || self.loan_of_all().is_some() {
+            return Vec::new();
+        }
+        let (for_all, mut lent) = (self.wish_for_all(group, line, now), Vec::new());
+        // The name of all keys comes last, so it is not lent beside an older ask for a single key.
+        for name in names {
+            let Some(ask) = self.oldest_ask(name) else { continue };
+            let is_free = match group_named_by(name) {
+                Some(_) => self.loans.is_empty() && ask.ticket < line.oldest_of_all(),
+                None => !self.loans.contains_key(name) && ask.ticket < line.oldest(name),
+            };
+            if !is_free || for_all < ask.ticket {
+                continue;
+            }
+            let waiting = self.asks.get_mut(name).expect("the key has an ask");
+            waiting.retain(|other| (other.home, other.id) != (ask.home, ask.id));
+            if waiting.is_empty() {
+                self.asks.remove(name);
+            }
+            let loan = Loan {
+                home: ask.home,
+                ask: ask.id,
+                id: ids.next(),
+                since: now,
+                recalled: Ticket::YOUNGEST,
+                recalled_at: now,
+            };
+            effects.put(
+                &record_key(name),
+                [loan.home.0, loan.ask, loan.id].map(u64::to_le_bytes).as_flattened(),
+            );
+            lent.push((loan.home, loan.name(name)));
+            self.loans.insert(name.clone(), loan);
+        }
+        lent
+    }
+
+    /// Recalls each of these keys for which an older ticket than before waits. If it `repeats`, it also recalls every old loan.
+    pub fn recall(
+        &mut self,
+        names: &[Bytes],
+        (group, line): (GroupId, &Line),
+        repeats: bool,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) {
+        if self.loans.is_empty() {
+            return;
+        }
+        let (for_all, old) =
+            (self.wish_for_all(group, line, now), REPEAT_AFTER + allowance(self.loans.len()));
+        for name in names {
+            let Some(loan) = self.loans.get_mut(name) else { continue };
+            // A home that asks again has already given the key up.
+            let waiting = match group_named_by(name) {
+                Some(_) => {
+                    self.asks.values().flatten().map(|ask| ask.ticket).chain([line.oldest_of_all()]).min()
+                }
+                None => {
+                    let asks = self.asks.get(name).into_iter().flatten().filter(|ask| ask.home != loan.home);
+                    asks.map(|ask| ask.ticket).chain([line.oldest(name)]).min()
+                }
+            };
+            let ticket = waiting.map_or(for_all, |ticket| ticket.min(for_all));
+            if ticket < loan.recalled || repeats && now >= loan.recalled_at + old {
+                (loan.recalled, loan.recalled_at) = (loan.recalled.min(ticket), now);
+                let recall = LoanRecall { loan: Some(loan.name(name)), ticket: ticket.encode() };
+                outbox.at_once.push((loan.home, Body::Recall(recall)));
+            }
+        }
+    }
+
+    /// Forgets the asks that were not repeated. Returns the returns that the removal of their homes stands for.
+    pub fn tick(&mut self, directory: &Directory, now: Instant) -> Vec<(GroupId, Body)> {
+        let lasts = ASK_LASTS + 2 * allowance(self.asks.len());
+        self.asks.retain(|_, waiting| {
+            waiting.retain(|ask| now < ask.heard_at + lasts);
+            !waiting.is_empty()
+        });
+        let orphans = self.loans.iter().filter(|(_, loan)| directory.is_removed(loan.home));
+        let given_back = |(name, loan): (&Bytes, &Loan)| {
+            (loan.home, Body::GiveBack(LoanReturn { loans: vec![loan.name(name)], ..LoanReturn::default() }))
+        };
+        orphans.map(given_back).collect()
+    }
+}

@@ -1,0 +1,296 @@
+//! The line: the runs that wait for keys, oldest first, and the keys that they claim.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    ops::Bound::{Excluded, Included, Unbounded},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Ticket, allowance, changed::Changed, group_named_by};
+use crate::group::queues::Incoming;
+
+/// The most runs in the line, and the most bytes of their commands.
+const RUNS_MAX: usize = 100_000;
+const BYTES_MAX: usize = 256 << 20;
+/// The first and the longest time that a run waits before it steps aside and is tried again.
+const PATIENCE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3200));
+
+/// The work of a run.
+pub enum Work {
+    Batch(Box<Incoming>),
+    /// The commands that are blocked on the key with this head record are tried again.
+    Wake(Bytes),
+}
+
+/// The identity of a run's work, of which the line has at most one.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Identity {
+    Session(u64),
+    Wake(Bytes),
+}
+
+impl Work {
+    fn identity(&self) -> Identity {
+        match self {
+            Self::Batch(incoming) => Identity::Session(incoming.batch.session),
+            Self::Wake(head) => Identity::Wake(head.clone()),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Batch(incoming) => incoming.batch.commands.len(),
+            Self::Wake(head) => head.len(),
+        }
+    }
+}
+
+/// One run in the line.
+pub struct Run {
+    /// The work; `None` while it is being executed.
+    pub work: Option<Work>,
+    identity: Identity,
+    bytes: usize,
+    claims: BTreeSet<Bytes>,
+    /// The claims that the run has dropped, while it stands aside.
+    dropped: Option<BTreeSet<Bytes>>,
+    /// The claim that was last found missing.
+    pub missing: Bytes,
+    pub entered_at: Instant,
+    pub deadline: Option<Instant>,
+    /// The time of the run's last progress, and the time after that for which it keeps all its claims.
+    progressed_at: Instant,
+    patience: Duration,
+    /// True if the run is not tried before the next tick.
+    pub is_resting: bool,
+    /// The number of attempts that have found further keys, and the number of times that the run was scouted.
+    pub discoveries: u32,
+    pub scoutings: u32,
+    /// The reply to TIME that the run's script gets from its third attempt on.
+    pub kept_time: Option<Duration>,
+}
+
+impl Run {
+    pub fn claims(&self) -> impl Iterator<Item = &Bytes> {
+        self.claims.iter()
+    }
+
+    /// Returns the claims in the order that finds a missing one soonest.
+    pub fn claims_from_missing(&self) -> impl Iterator<Item = &Bytes> {
+        let missing = &self.missing[..];
+        let later = self.claims.range::<[u8], _>((Included(missing), Unbounded));
+        later.chain(self.claims.iter().take_while(move |name| &name[..] < missing))
+    }
+
+    pub fn is_aside(&self) -> bool {
+        self.dropped.is_some()
+    }
+
+    /// Returns true if the run claims all keys of some group.
+    pub fn claims_groups(&self) -> bool {
+        let last = self.claims.last().into_iter().chain(self.dropped.iter().filter_map(BTreeSet::last));
+        last.into_iter().any(|name| group_named_by(name).is_some())
+    }
+
+    /// Returns true if even the commands of ordinary batches wait for this run. Others could keep changing the values
+    /// from which it derives its keys, or take the element for which a client is blocked.
+    fn is_firm(&self) -> bool {
+        self.discoveries > 2 || matches!(self.identity, Identity::Wake(_))
+    }
+
+    pub fn note_progress(&mut self, now: Instant) {
+        self.progressed_at = now;
+    }
+
+    /// Returns the time before which the run's keys may simply be too many to have come.
+    pub fn expected_by(&self) -> Instant {
+        self.progressed_at + allowance(self.claims.len())
+    }
+
+    /// Returns true, and doubles its patience, if the run has waited for too long without progress.
+    pub fn loses_patience(&mut self, now: Instant) -> bool {
+        let is_lost = now >= self.expected_by() + self.patience;
+        if is_lost {
+            (self.progressed_at, self.patience) = (now, PATIENCE.1.min(2 * self.patience));
+        }
+        is_lost
+    }
+}
+
+/// The runs that wait at one leader.
+#[derive(Default)]
+pub struct Line {
+    runs: BTreeMap<Ticket, Run>,
+    by_identity: HashMap<Identity, Ticket>,
+    /// The tickets of the runs that claim each key. No set is empty.
+    claims: BTreeMap<Bytes, BTreeSet<Ticket>>,
+    pub(super) changed: Changed,
+    bytes: usize,
+}
+
+impl Line {
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.runs.len()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.runs.len() >= RUNS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Adds work under the `new` ticket, unless the same work has a run, which then keeps its place. Returns the run's ticket.
+    pub fn add(&mut self, work: Work, new: Ticket, now: Instant) -> Ticket {
+        let (identity, bytes) = (work.identity(), work.bytes());
+        let ticket = *self.by_identity.entry(identity.clone()).or_insert(new);
+        let run = self.runs.entry(ticket).or_insert_with(|| Run {
+            work: None,
+            identity,
+            bytes: 0,
+            claims: BTreeSet::new(),
+            dropped: None,
+            missing: Bytes::new(),
+            entered_at: now,
+            deadline: None,
+            progressed_at: now,
+            patience: PATIENCE.0,
+            is_resting: false,
+            discoveries: 0,
+            scoutings: 0,
+            kept_time: None,
+        });
+        self.bytes = self.bytes + bytes - std::mem::replace(&mut run.bytes, bytes);
+        run.work = Some(work);
+        ticket
+    }
+
+    pub fn has(&self, ticket: Ticket) -> bool {
+        self.runs.contains_key(&ticket)
+    }
+
+    /// Returns a run of the line.
+    ///
+    /// # Panics
+    /// Panics if the line has no such run.
+    pub fn run(&self, ticket: Ticket) -> &Run {
+        &self.runs[&ticket]
+    }
+
+    pub fn run_mut(&mut self, ticket: Ticket) -> &mut Run {
+        self.runs.get_mut(&ticket).expect("the run is in the line")
+    }
+
+    pub fn runs(&self) -> impl Iterator<Item = (Ticket, &Run)> {
+        self.runs.iter().map(|(ticket, run)| (*ticket, run))
+    }
+
+    /// Returns the ticket of the oldest run, or of the oldest one that is younger than `after`.
+    pub fn next(&self, after: Option<Ticket>) -> Option<Ticket> {
+        self.runs.range((after.map_or(Unbounded, Excluded), Unbounded)).next().map(|(ticket, _)| *ticket)
+    }
+
+    pub fn remove(&mut self, ticket: Ticket) -> Option<Work> {
+        self.drop_claims(ticket, |_| true);
+        let run = self.runs.remove(&ticket)?;
+        self.by_identity.remove(&run.identity);
+        self.bytes -= run.bytes;
+        run.work
+    }
+
+    /// Removes the run of a session without a reply. Returns true if there was one.
+    pub fn remove_session(&mut self, session: u64) -> bool {
+        let ticket = self.by_identity.get(&Identity::Session(session)).copied();
+        ticket.map(|ticket| self.remove(ticket)).is_some()
+    }
+
+    pub fn batches(&self) -> impl Iterator<Item = &Incoming> {
+        self.runs.values().filter_map(|run| match run.work.as_ref()? {
+            Work::Batch(incoming) => Some(&**incoming),
+            Work::Wake(_) => None,
+        })
+    }
+
+    /// Removes all runs but the one that is being executed, and returns their batches.
+    pub fn drain(&mut self) -> Vec<Incoming> {
+        let waiting =
+            Vec::from_iter(self.runs().filter(|(_, run)| run.work.is_some()).map(|(ticket, _)| ticket));
+        let batch = |work| if let Work::Batch(incoming) = work { Some(*incoming) } else { None };
+        waiting.into_iter().filter_map(|ticket| batch(self.remove(ticket)?)).collect()
+    }
+
+    pub fn claimed(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.claims.keys()
+    }
+
+    /// Returns the ticket of the oldest run that claims a key.
+    pub fn oldest(&self, name: &[u8]) -> Ticket {
+        self.claims.get(name).and_then(BTreeSet::first).copied().unwrap_or(Ticket::YOUNGEST)
+    }
+
+    /// Returns the ticket of the oldest run that does not stand aside.
+    pub fn oldest_of_all(&self) -> Ticket {
+        self.runs().find(|(_, run)| !run.is_aside()).map_or(Ticket::YOUNGEST, |(ticket, _)| ticket)
+    }
+
+    pub fn is_firmly_claimed(&self, name: &[u8]) -> bool {
+        self.claims.get(name).is_some_and(|tickets| tickets.iter().any(|ticket| self.runs[ticket].is_firm()))
+    }
+
+    /// Makes a run claim a key. Returns true if it has neither claimed nor dropped that key before.
+    pub fn claim(&mut self, ticket: Ticket, name: Bytes) -> bool {
+        let run = self.run_mut(ticket);
+        let is_new = run.dropped.as_ref().is_none_or(|dropped| !dropped.contains(&name))
+            && run.claims.insert(name.clone());
+        if is_new {
+            self.changed.note(&name);
+            self.claims.entry(name).or_default().insert(ticket);
+        }
+        is_new
+    }
+
+    /// Makes a run forget all its claims, which its next attempt finds again.
+    pub fn forget_claims(&mut self, ticket: Ticket) {
+        self.drop_claims(ticket, |_| true);
+        self.run_mut(ticket).dropped = None;
+    }
+
+    /// Makes all runs forget their claims, so that each is tried again.
+    pub fn forget_all_claims(&mut self) {
+        Vec::from_iter(self.runs.keys().copied()).into_iter().for_each(|ticket| self.forget_claims(ticket));
+    }
+
+    /// Makes a run drop all claims but the `kept` ones, until it has come back.
+    pub fn step_aside(&mut self, ticket: Ticket, kept: &BTreeSet<Bytes>) {
+        let dropped = self.drop_claims(ticket, |name| !kept.contains(name));
+        self.run_mut(ticket).dropped.get_or_insert_default().extend(dropped);
+    }
+
+    /// Gives a run the claims back that it has dropped.
+    pub fn come_back(&mut self, ticket: Ticket) {
+        for name in self.run_mut(ticket).dropped.take().into_iter().flatten() {
+            self.claim(ticket, name);
+        }
+    }
+
+    pub fn end_rests(&mut self) {
+        self.runs.values_mut().for_each(|run| run.is_resting = false);
+    }
+
+    fn drop_claims(&mut self, ticket: Ticket, is_dropped: impl Fn(&Bytes) -> bool) -> Vec<Bytes> {
+        let Some(run) = self.runs.get_mut(&ticket) else { return Vec::new() };
+        let dropped: Vec<Bytes> = run.claims.extract_if(.., |name| is_dropped(name)).collect();
+        for name in &dropped {
+            self.changed.note(name);
+            if self.claims.get_mut(name).is_some_and(|tickets| tickets.remove(&ticket) && tickets.is_empty())
+            {
+                self.claims.remove(name);
+            }
+        }
+        dropped
+    }
+}

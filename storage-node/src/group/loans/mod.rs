@@ -1,0 +1,233 @@
+//! Loans of keys between groups, by which one group executes a command on any keys (ADR 76).
+//!
+//! The group that executes the command is its *home*. Its commands wait in the [`line`] while [`home`] borrows the keys that
+//! they lack from the [`lender`] of another group. This module decides, and the evaluator logs and sends. Invariants:
+//!
+//! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home.
+//! - A loan ends only by a return with its id, and never by a timeout.
+//! - A closed ask never reopens, and a home uses a key only while its ask is open.
+//! - A command's effects, reply and stored returns are in one entry.
+//! - The oldest run loses no key unless it steps aside, so there is no deadlock and no starvation.
+
+mod attempt;
+mod changed;
+pub mod changes;
+mod fetched;
+mod home;
+mod lender;
+mod line;
+mod tally;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use datatypes::{System, key};
+use planted::Planted;
+use proto::v1::{LoanTicket, letter::Body};
+use tokio::time::Instant;
+use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
+
+pub use self::{
+    attempt::{Access, Breadth, Misses},
+    home::Home,
+    lender::Lender,
+    line::{Line, Work},
+    tally::Tally,
+    turns::{Step, Turn},
+};
+
+/// The time after which a letter that has had no effect is sent again.
+const REPEAT_AFTER: Duration = Duration::from_millis(100);
+/// The time for which a move or a moment stops the lending or the line.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The age from which a loan or a stored return counts as stuck, so that nothing pauses for its sake.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns the time that is allowed for handling this many keys, on top of any timeout. Without it, the repeated letters
+/// of a very large command would keep its groups too busy to finish it.
+fn allowance(keys: usize) -> Duration {
+    Duration::from_micros(100 * keys as u64)
+}
+
+/// The age of a run. A key goes to the run with the lowest ticket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket {
+    time_ms: u64,
+    id: u64,
+}
+
+impl Ticket {
+    const OLDEST: Self = Self { time_ms: 0, id: 0 };
+    const YOUNGEST: Self = Self { time_ms: u64::MAX, id: u64::MAX };
+
+    /// Returns the random seed of all attempts of the run.
+    pub fn seed(self) -> u64 {
+        self.id
+    }
+
+    fn decode(ticket: Option<LoanTicket>) -> Self {
+        ticket.map_or(Self::YOUNGEST, |LoanTicket { time_ms, id }| Self { time_ms, id })
+    }
+
+    fn encode(self) -> Option<LoanTicket> {
+        Some(LoanTicket { time_ms: self.time_ms, id: self.id })
+    }
+}
+
+/// Returns the name that stands for all keys of a group. It sorts after the names of single keys.
+pub fn all_keys_of(group: GroupId) -> Bytes {
+    [&[System::MARK][..], &group.0.to_be_bytes()].concat().into()
+}
+
+/// Returns the group if the name stands for all its keys.
+pub fn group_named_by(name: &[u8]) -> Option<GroupId> {
+    let id = name.strip_prefix(&[System::MARK])?.try_into().ok()?;
+    Some(GroupId(u64::from_be_bytes(id)))
+}
+
+/// The source of the ids of asks, loans, tickets and returns. It starts at random, so no two evaluators share an id.
+#[derive(Default)]
+pub struct Ids(u64);
+
+impl Ids {
+    fn next(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+/// The letters that the evaluator has yet to send.
+#[derive(Default)]
+pub struct Outbox {
+    /// The letters that may leave at once.
+    pub at_once: Vec<(GroupId, Body)>,
+    /// The letters that must wait until all that was evaluated before them is applied.
+    pub when_applied: Vec<(GroupId, Body)>,
+}
+
+/// The groups of the cluster, as meta last described them.
+#[derive(Debug, Default)]
+pub struct Directory {
+    pub groups: Vec<(GroupId, SlotSet)>,
+    pub started_moves: Vec<topology::moves::Move>,
+    /// The id from which on meta has not made any group.
+    pub next_id: u64,
+}
+
+impl Directory {
+    /// Returns the group that meta names for a slot.
+    pub fn owner(&self, slot: Slot) -> Option<GroupId> {
+        self.groups.iter().find(|(_, slots)| slots.contains(slot)).map(|(group, _)| *group)
+    }
+
+    /// Returns the groups other than `own` that may serve a slot: two if it is moving.
+    fn candidates(&self, slot: Slot, own: GroupId) -> impl Iterator<Item = GroupId> {
+        let moving = self.handing_over().find(|listed| listed.slots.contains(slot));
+        self.owner(slot)
+            .into_iter()
+            .chain(moving.map(|listed| listed.target))
+            .filter(move |group| *group != own)
+    }
+
+    fn handing_over(&self) -> impl Iterator<Item = &topology::moves::Move> {
+        self.started_moves.iter().filter(|listed| listed.phase == MovePhase::Started)
+    }
+
+    /// Returns true if meta has removed the group. It then had neither lent keys nor stored returns.
+    fn is_removed(&self, group: GroupId) -> bool {
+        group.0 < self.next_id && self.groups.iter().all(|(known, _)| *known != group)
+    }
+}
+
+/// A leader's part in all loans. Only the lender's loans and the home's stored returns outlast the leadership.
+#[derive(Default)]
+pub struct Loans {
+    group: GroupId,
+    /// The slots that the group serves at the end of its log.
+    served: SlotSet,
+    pub line: Line,
+    pub home: Home,
+    pub lender: Lender,
+    pub ids: Ids,
+    pub outbox: Outbox,
+    /// The run that is being executed.
+    pub turn: Option<Turn>,
+    /// The keys that the current command may use, and those that it has missed.
+    pub access: Access,
+    pub misses: Misses,
+    /// True if a run may have become executable, or a letter may have to be sent.
+    pub is_due: bool,
+    /// The number of runs that have left the line since it was last taken, and the sum of their times there.
+    pub ended: (u64, Duration),
+    /// The time until which no run that writes is executed.
+    line_paused_until: Option<Instant>,
+    /// The time before which no letters are repeated.
+    repeats_at: Option<Instant>,
+    planted: Planted,
+}
+
+impl Loans {
+    pub fn new(group: GroupId, seed: u64, planted: Planted) -> Self {
+        Self { group, ids: Ids(seed >> 1), planted, ..Self::default() }
+    }
+
+    pub fn served(&self) -> &SlotSet {
+        &self.served
+    }
+
+    #[inline]
+    pub fn follow_slots(&mut self, served: &SlotSet) {
+        if self.served != *served {
+            self.served.clone_from(served);
+            self.line.changed.is_all = true;
+        }
+    }
+
+    /// Returns true if this pass may repeat letters, and then lets it look at all keys. The more there are, the rarer that is.
+    pub fn begin_repeats(&mut self, now: Instant) -> bool {
+        let is_due = self.repeats_at.is_none_or(|at| now >= at);
+        if is_due {
+            self.repeats_at =
+                Some(now + allowance(self.line.claimed().len() + self.lender.loans().len()) / 8);
+            self.line.changed.is_all = true;
+        }
+        is_due
+    }
+
+    /// Returns true if the group takes part in no loan, and no run waits.
+    pub fn is_idle(&self) -> bool {
+        self.line.is_empty() && self.home.is_idle() && self.lender.is_idle()
+    }
+
+    /// Returns true if the name is that of one of the group's own keys, or of all.
+    fn is_own(&self, name: &[u8]) -> bool {
+        match key::slot_of_stored(name) {
+            Some(slot) => self.served.contains(slot),
+            None => group_named_by(name) == Some(self.group),
+        }
+    }
+
+    /// Stops for a moment the `lending`, so that all keys come back, or the `line`, so that the stored returns end.
+    pub fn pause(&mut self, lending: bool, line: bool, now: Instant) {
+        if lending {
+            self.lender.pause_until(now + PAUSE);
+            self.is_due = true;
+        }
+        if line && !self.home.has_stuck_return(now) {
+            self.line_paused_until = Some(now + PAUSE);
+        }
+    }
+
+    /// Makes each run find out again what it needs, because the group's slots or namespace rules have changed.
+    pub fn retry_all(&mut self) {
+        self.line.forget_all_claims();
+        self.is_due |= !self.line.is_empty();
+    }
+
+    pub fn resume_line(&mut self) {
+        self.is_due |= self.line_paused_until.take().is_some() && !self.line.is_empty();
+    }
+}

@@ -1,0 +1,55 @@
+//! Tests who gets a key, without groups around the state machines.
+
+use proto::v1::{LoanLend, LoanName, LoanRecall};
+
+use super::*;
+
+const LENDER: GroupId = GroupId(2);
+
+/// Returns a home whose runs, with the ages 20 and 30, both claim one key of another group, and the loan that it asks for.
+fn home() -> (Loans, Directory, [Ticket; 2], LoanName) {
+    let (mut loans, key, now) =
+        (Loans::new(GroupId(1), 0, Planted::default()), key::head(0, b"a"), Instant::now());
+    let directory = Directory { groups: vec![(LENDER, SlotSet::all())], ..Directory::default() };
+    let tickets =
+        [20, 30].map(|time_ms| loans.line.add(Work::Wake(time_ms.to_string().into()), ticket(time_ms), now));
+    tickets.iter().for_each(|ticket| _ = loans.line.claim(*ticket, key.clone()));
+    loans.borrow(&directory, now);
+    let Some((LENDER, Body::Ask(ask))) = loans.outbox.at_once.pop() else { panic!("nothing is asked") };
+    (loans, directory, tickets, LoanName { key, ask: ask.id, id: 7 })
+}
+
+fn ticket(time_ms: u64) -> Ticket {
+    Ticket { time_ms, id: 1 }
+}
+
+fn lend(loans: &mut Loans, loan: &LoanName) {
+    loans.home.lent(LENDER, LoanLend { loan: Some(loan.clone()), ..LoanLend::default() }, &mut loans.outbox);
+}
+
+/// Recalls the loan for a run of this age. Returns true if the home gives it back.
+fn gives_back(loans: &mut Loans, directory: &Directory, loan: &LoanName, time_ms: u64) -> bool {
+    let recall = LoanRecall { loan: Some(loan.clone()), ticket: ticket(time_ms).encode() };
+    loans.home.recalled(LENDER, recall, &mut loans.outbox);
+    loans.borrow(directory, Instant::now());
+    matches!(loans.outbox.when_applied.pop(), Some((LENDER, Body::GiveBack(_))))
+}
+
+#[test]
+fn a_held_key_is_for_the_oldest_run_and_goes_back_only_for_an_older_one() {
+    let (mut loans, directory, tickets, loan) = home();
+    lend(&mut loans, &loan);
+    assert_eq!(tickets.map(|ticket| loans.is_at_hand(&loan.key, ticket)), [true, false]);
+    assert_eq!([25, 15].map(|time_ms| gives_back(&mut loans, &directory, &loan, time_ms)), [false, true]);
+    assert!(!loans.is_at_hand(&loan.key, tickets[0]));
+}
+
+#[test]
+fn a_recall_that_overtakes_its_loan_is_answered_after_it() {
+    let (mut loans, directory, tickets, loan) = home();
+    assert!(!gives_back(&mut loans, &directory, &loan, 15));
+    lend(&mut loans, &loan);
+    assert!(gives_back(&mut loans, &directory, &loan, 25));
+    lend(&mut loans, &loan);
+    assert!(!loans.is_at_hand(&loan.key, tickets[0]), "a closed ask never reopens");
+}

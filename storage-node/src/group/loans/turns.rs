@@ -1,0 +1,295 @@
+//! The way of a run through the line: its claims, the decision when it is tried, and the letters that it needs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use commands::{CommandError, wire};
+use datatypes::key;
+use proto::v1::{LoanName, LoanRange};
+use resp::Reply;
+use tokio::time::Instant;
+use topology::GroupId;
+
+use super::{Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, changed::Changed, group_named_by};
+use crate::group::{queues::Incoming, store::effects::EffectsBuilder};
+
+/// The least and the most bytes that one request for further records asks for.
+const READ_BYTES: (usize, usize) = (16 << 10, 16 << 20);
+/// The bytes that a request asks for on account of each gap.
+const GAP_BYTES: usize = 64;
+
+/// The decision about a run in one pass over the line.
+pub enum Step {
+    Wait,
+    Try,
+    /// All commands of the run get this error.
+    Fail(Reply),
+}
+
+/// The attempt of a run that is being executed.
+pub struct Turn {
+    pub ticket: Ticket,
+    /// The error with which the run fails instead of being executed.
+    pub failure: Option<Reply>,
+    /// The random seed, which is the same in all attempts, and the reply to TIME if that is too.
+    pub seed: u64,
+    pub kept_time: Option<Duration>,
+    /// True if the lender of a claimed key has no room for writes.
+    pub is_out_of_memory: bool,
+    pub is_disk_full: bool,
+}
+
+impl Loans {
+    fn add(&mut self, work: Work, time_ms: u64, now: Instant) -> Ticket {
+        self.is_due = true;
+        self.line.add(work, Ticket { time_ms, id: self.ids.next() }, now)
+    }
+
+    /// Puts a batch into the line, or back after its attempt. It claims the keys that it names or has missed. A blocking
+    /// command claims only the latter, because it may wait without touching the others.
+    pub fn enter(&mut self, incoming: Incoming, directory: &Directory, time_ms: u64, now: Instant) {
+        let (commands, wait_ms) = (incoming.batch.commands.clone(), incoming.batch.line_wait_ms);
+        let ticket = self.add(Work::Batch(Box::new(incoming)), time_ms, now);
+        if self.turn.is_none() {
+            let run = self.line.run_mut(ticket);
+            run.deadline = now.checked_add(Duration::from_millis(wait_ms)).filter(|_| wait_ms > 0);
+            let mut named = Vec::new();
+            let blocks = |id| commands::by_id(id).is_some_and(|spec| spec.timeout.is_some());
+            for command in wire::commands(&commands).map_while(Result::ok).filter(|it| !blocks(it.id)) {
+                command.each_key(&mut |db, name| named.push(key::head(db, name)));
+            }
+            self.claim_keys(ticket, named);
+        }
+        if self.misses.any() {
+            let misses = std::mem::take(&mut self.misses);
+            self.claim_missed(ticket, misses, directory, now);
+        }
+    }
+
+    /// Lets the line retry the commands that are blocked on a key, once it has what their last attempt has missed.
+    pub fn wake(&mut self, head: Bytes, misses: Misses, directory: &Directory, time_ms: u64) {
+        let now = Instant::now();
+        let ticket = self.add(Work::Wake(head.clone()), time_ms, now);
+        self.line.claim(ticket, head);
+        if misses.any() {
+            self.claim_missed(ticket, misses, directory, now);
+        }
+    }
+
+    /// Returns true if the run has come to claim further keys.
+    fn claim_keys(&mut self, ticket: Ticket, names: Vec<Bytes>) -> bool {
+        // A lender could otherwise grant the single key, which would keep it from lending all.
+        let claims_others =
+            self.line.run(ticket).claims().any(|it| group_named_by(it).is_some_and(|it| it != self.group));
+        !claims_others && names.into_iter().filter(|name| self.line.claim(ticket, name.clone())).count() > 0
+    }
+
+    /// Makes a run claim the keys that its scouting has used.
+    pub fn claim_scouted(&mut self, ticket: Ticket) {
+        let Misses { keys, .. } = std::mem::take(&mut self.misses);
+        self.claim_keys(ticket, keys);
+        self.line.run_mut(ticket).scoutings += 1;
+    }
+
+    /// Returns true if the run has come to claim further groups. It adds the targets of moves only if the others do not suffice.
+    fn claim_groups(&mut self, ticket: Ticket, directory: &Directory) -> bool {
+        let has_begun =
+            self.line.run(ticket).claims().any(|it| group_named_by(it).is_some_and(|it| it != self.group));
+        if !has_begun && !self.line.run(ticket).is_aside() {
+            self.line.forget_claims(ticket);
+        }
+        let serving = directory.groups.iter().filter(|(_, slots)| !slots.is_empty()).map(|(group, _)| *group);
+        let needs_targets = has_begun && self.has_all_claims(ticket);
+        let targets = directory.handing_over().map(|listed| listed.target).filter(|_| needs_targets);
+        let groups = Vec::from_iter(serving.chain(targets).chain([self.group]));
+        groups.into_iter().filter(|group| self.line.claim(ticket, all_keys_of(*group))).count() > 0
+    }
+
+    fn claim_missed(&mut self, ticket: Ticket, misses: Misses, directory: &Directory, now: Instant) {
+        let Misses { keys, gaps, gap_count, breadth, read_bytes, .. } = misses;
+        let has_new_claims = match breadth.get() {
+            Breadth::AllGroups => self.claim_groups(ticket, directory),
+            Breadth::OwnGroup => self.line.claim(ticket, self.own_name()) | self.claim_keys(ticket, keys),
+            Breadth::None => self.claim_keys(ticket, keys),
+        };
+        let mut by_loan = BTreeMap::<Bytes, Vec<LoanRange>>::new();
+        gaps.into_iter().for_each(|gap| by_loan.entry(gap.loan).or_default().push(gap.range));
+        let reads = !by_loan.is_empty();
+        // An attempt gets as much again as it has read, so that all attempts together cost a multiple of the last.
+        let bytes = read_bytes.max(gap_count * GAP_BYTES).clamp(READ_BYTES.0, READ_BYTES.1) as u64;
+        for (loan, ranges) in by_loan {
+            self.home.read(&loan, (ranges, bytes), &mut self.outbox, now);
+            self.line.claim(ticket, loan);
+        }
+        let run = self.line.run_mut(ticket);
+        run.discoveries += u32::from(has_new_claims);
+        if has_new_claims || reads {
+            run.note_progress(now);
+        } else if self.has_all_claims(ticket) {
+            // The run has all that it knows to ask for, as while a slot is between the two groups of a move.
+            self.line.forget_claims(ticket);
+            self.line.run_mut(ticket).is_resting = true;
+        }
+    }
+
+    fn is_ready(&self, name: &[u8], ticket: Ticket) -> bool {
+        self.is_at_hand(name, ticket)
+            && self.home.loan_of(name).is_none_or(|loan| !self.home.is_reading(loan))
+    }
+
+    fn has_all_claims(&mut self, ticket: Ticket) -> bool {
+        let missing = self.line.run(ticket).claims_from_missing().find(|name| !self.is_ready(name, ticket));
+        let Some(missing) = missing.cloned() else { return true };
+        self.line.run_mut(ticket).missing = missing;
+        false
+    }
+
+    /// Returns true if the run is in the line, and has borrowed more than the first records of its keys.
+    pub fn has_borrowed(&self, ticket: Ticket) -> bool {
+        self.line.has(ticket)
+            && self.line.run(ticket).claims().any(|name| self.home.bytes_of(name) > 2 * READ_BYTES.0)
+    }
+
+    /// Returns the other group for which a claim waits, if any: the home of an own key, or the lender of another.
+    fn waits_for(&self, name: &[u8], directory: &Directory) -> Option<GroupId> {
+        match self.is_own(name) {
+            true => self.lender.home_of(name),
+            false if self.home.loan_of(name).is_some_and(|loan| !self.home.is_reading(loan)) => None,
+            false => self.home.lender(name, (self.group, directory)),
+        }
+    }
+
+    /// Decides about a run. One that has waited for long, or for a `silent` group, steps aside so that it ties up no other key.
+    /// `bytes_max` limits the memory of borrowed records.
+    pub fn step(
+        &mut self,
+        ticket: Ticket,
+        (directory, silent): (&Directory, &[GroupId]),
+        bytes_max: u64,
+        now: Instant,
+    ) -> Step {
+        if self.line.run(ticket).is_aside() && self.has_all_claims(ticket) {
+            self.line.come_back(ticket);
+            self.line.run_mut(ticket).note_progress(now);
+        }
+        let run = self.line.run(ticket);
+        let writes = !matches!(&run.work, Some(Work::Batch(incoming)) if incoming.batch.seq == 0);
+        let is_paused = run.is_resting || writes && self.line_paused_until.is_some_and(|until| now < until);
+        let (is_late, is_aside) = (run.deadline.is_some_and(|deadline| now >= deadline), run.is_aside());
+        let borrowed = || run.claims().map(|name| self.home.bytes_of(name) as u64).sum::<u64>();
+        if self.home.bytes() as u64 > bytes_max && borrowed() > bytes_max {
+            return Step::Fail(CommandError::OverMemoryLimit(bytes_max).into());
+        }
+        if !is_paused && self.has_all_claims(ticket) {
+            return Step::Try;
+        }
+        let is_impatient = !is_paused && self.line.run_mut(ticket).loses_patience(now);
+        let may_be_hopeless = !silent.is_empty() && now >= self.line.run(ticket).expected_by();
+        if !is_late && !is_aside && !is_impatient && !may_be_hopeless {
+            return Step::Wait;
+        }
+        let missing = self.line.run(ticket).claims().filter(|name| !self.is_ready(name, ticket));
+        let is_silent =
+            |name: &Bytes| self.waits_for(name, directory).is_some_and(|group| silent.contains(&group));
+        let (hopeless, others): (BTreeSet<Bytes>, BTreeSet<Bytes>) = missing.cloned().partition(is_silent);
+        if is_late {
+            return Step::Fail(self.failure(hopeless.iter().chain(&others), directory));
+        }
+        if !hopeless.is_empty() {
+            self.line.step_aside(ticket, &hopeless);
+        } else if is_aside || is_impatient {
+            self.line.step_aside(ticket, &others);
+        }
+        // The first commands of a pipeline may have their keys, and blocked commands may have been cancelled.
+        if is_impatient { Step::Try } else { Step::Wait }
+    }
+
+    /// Returns the error of a run whose deadline has passed without these keys.
+    fn failure<'a>(&self, mut missing: impl Iterator<Item = &'a Bytes>, directory: &Directory) -> Reply {
+        let cause = missing.find_map(|name| Some((self.is_own(name), self.waits_for(name, directory)?)));
+        Reply::error(match cause {
+            Some((true, home)) => {
+                format!(
+                    "CLUSTERDOWN Group {home} has not returned a key of the command in time: see `miraft doctor`"
+                )
+            }
+            Some((false, lender)) => {
+                format!(
+                    "CLUSTERDOWN Group {lender} has not lent a key of the command in time: see `miraft doctor`"
+                )
+            }
+            None => "TRYAGAIN Earlier commands have kept the keys of this one until its deadline: try again"
+                .to_owned(),
+        })
+    }
+
+    /// Begins the attempt of a run, and returns its work. `time` is the present reply to TIME.
+    pub fn begin_turn(&mut self, ticket: Ticket, failure: Option<Reply>, time: Duration) -> Option<Work> {
+        let room = self.line.run(ticket).claims().map(|name| self.home.lacks_room(name));
+        let (is_out_of_memory, is_disk_full) = room.fold((false, false), |a, b| (a.0 || b.0, a.1 || b.1));
+        self.misses = Misses::default();
+        let run = self.line.run_mut(ticket);
+        if run.discoveries >= 2 {
+            run.kept_time.get_or_insert(time + Duration::from_micros(ticket.id % 1000));
+        }
+        let (seed, kept_time) = (ticket.seed(), run.kept_time);
+        self.turn = Some(Turn { ticket, failure, seed, kept_time, is_out_of_memory, is_disk_full });
+        run.work.take()
+    }
+
+    /// Ends the attempt of a run, which leaves the line unless its work was put back.
+    pub fn end_turn(&mut self) {
+        if let Some(Turn { ticket, .. }) = self.turn.take()
+            && self.line.run(ticket).work.is_none()
+        {
+            self.ended = (self.ended.0 + 1, self.ended.1 + self.line.run(ticket).entered_at.elapsed());
+            self.line.remove(ticket);
+        }
+    }
+
+    /// Gives up the keys that are no longer needed, and asks for those that are.
+    pub fn borrow(&mut self, directory: &Directory, now: Instant) {
+        let Changed { names, is_all } = std::mem::take(&mut self.line.changed);
+        self.home.changed.is_all |= is_all;
+        self.lender.changed.is_all |= is_all;
+        for name in names {
+            match self.is_own(&name) {
+                true if self.lender.is_idle() => {}
+                true => self.lender.changed.note(&name),
+                false => self.home.changed.note(&name),
+            }
+        }
+        let (group, served) = (self.group, &self.served);
+        let lacks = |name: &[u8]| match key::slot_of_stored(name) {
+            Some(slot) => !served.contains(slot),
+            None => group_named_by(name) != Some(group),
+        };
+        let names = self.home.take_changed(&self.line);
+        let changed = (&names[..], &self.line, lacks);
+        self.home.release(changed, &mut self.outbox);
+        self.home.ask(changed, (group, directory), (&mut self.ids, &mut self.outbox), now);
+    }
+
+    /// Declines the keys that the group cannot lend, lends those that are free if it `has_room` for the records, and recalls
+    /// those that are wanted. Returns the new loans with their homes. It follows `borrow`, which sorts the changed claims.
+    pub fn lend(
+        &mut self,
+        effects: &mut EffectsBuilder,
+        (can_lend, has_room): (impl Fn(&[u8]) -> bool, bool),
+        repeats: bool,
+        now: Instant,
+    ) -> Vec<(GroupId, LoanName)> {
+        let names = self.lender.take_changed(self.group, &self.line, now);
+        self.lender.decline(names.iter().filter(|name| !can_lend(name)), &mut self.outbox);
+        let lent = if has_room {
+            self.lender.lend(&names, (self.group, &self.line, &mut self.ids), effects, now)
+        } else {
+            Vec::new()
+        };
+        self.lender.recall(&names, (self.group, &self.line), repeats, &mut self.outbox, now);
+        lent
+    }
+}

@@ -1,0 +1,96 @@
+//! The letters about loans on their way between the leaders of groups (ADR 76). Any letter may be dropped.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use proto::v1::Letter;
+use tokio::{sync::Notify, time::Instant};
+use topology::GroupId;
+
+/// The bytes of letters from which on a mailbox takes no more.
+const BYTES_MAX: usize = 64 << 20;
+/// The time for which no delivery has succeeded when a group counts as silent.
+const SILENT_AFTER: Duration = Duration::from_millis(200);
+
+/// A bounded queue of letters.
+#[derive(Default)]
+pub struct Mailbox(Mutex<(Vec<Letter>, usize)>);
+
+impl Mailbox {
+    pub fn push(&self, letters: impl IntoIterator<Item = Letter>) {
+        let (queued, bytes) = &mut *self.0.lock();
+        for letter in letters {
+            if *bytes < BYTES_MAX {
+                *bytes += letter.encoded_len();
+                queued.push(letter);
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().0.is_empty()
+    }
+
+    /// Takes all letters, and returns them with their size in bytes.
+    pub fn take(&self) -> (Vec<Letter>, usize) {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
+/// The letters of this node's leaders for one group, and what is known about the way there.
+#[derive(Default)]
+pub struct Destination {
+    pub letters: Mailbox,
+    /// Notified when letters are queued, or the group is removed.
+    pub changed: Notify,
+    /// The store ids and addresses of the group's replicas; `None` once the group is removed.
+    pub nodes: Mutex<Option<Vec<(u64, String)>>>,
+    /// The beginning of the first delivery since the last one that has succeeded.
+    pub trying_since: Mutex<Option<Instant>>,
+}
+
+/// The outgoing letters of all leaders of a node.
+#[derive(Default)]
+pub struct Post(Mutex<BTreeMap<GroupId, Arc<Destination>>>);
+
+impl Post {
+    /// Replaces the groups and their replicas. Returns the new destinations, each of which needs a courier.
+    pub fn set_groups(
+        &self,
+        mut groups: BTreeMap<GroupId, Vec<(u64, String)>>,
+    ) -> Vec<(GroupId, Arc<Destination>)> {
+        let mut destinations = self.0.lock();
+        destinations.retain(|group, destination| {
+            let mut nodes = destination.nodes.lock();
+            *nodes = groups.remove(group);
+            destination.changed.notify_one();
+            nodes.is_some()
+        });
+        let destination =
+            |nodes| Arc::new(Destination { nodes: Mutex::new(Some(nodes)), ..Destination::default() });
+        let new = Vec::from_iter(groups.into_iter().map(|(group, nodes)| (group, destination(nodes))));
+        destinations.extend(new.iter().cloned());
+        new
+    }
+
+    /// Queues letters, or drops them if the group is not known.
+    pub fn send(&self, to: GroupId, letters: impl IntoIterator<Item = Letter>) {
+        if let Some(destination) = self.0.lock().get(&to) {
+            destination.letters.push(letters);
+            destination.changed.notify_one();
+        }
+    }
+
+    /// Returns the groups whose leaders have recently taken no letters.
+    pub fn silent(&self, now: Instant) -> Vec<GroupId> {
+        let is_silent =
+            |it: &Destination| it.trying_since.lock().is_some_and(|since| now >= since + SILENT_AFTER);
+        self.0
+            .lock()
+            .iter()
+            .filter(|(_, destination)| is_silent(destination))
+            .map(|(group, _)| *group)
+            .collect()
+    }
+}
