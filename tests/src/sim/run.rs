@@ -8,6 +8,7 @@ use std::{
 
 use planted::Planted;
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
 use turmoil::Sim;
 
 use super::{
@@ -15,8 +16,10 @@ use super::{
     cluster::{Cluster, Layout, Role},
     determinism,
     in_memory::InMemory,
+    keyspace, mover,
     nemesis::{LATENCY_MAX, Menu, Nemesis},
     trace::Trace,
+    twins,
 };
 
 const CLIENTS: u32 = 6;
@@ -112,6 +115,27 @@ pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
     })
 }
 
+/// Runs all clients to their end. They share a host, because the cost of a step grows with the cube of the number of hosts.
+async fn run_clients(shared: Rc<Shared>, moves: bool) -> turmoil::Result {
+    let mut clients = JoinSet::new();
+    clients.spawn_local(client::warden(shared.clone()));
+    for id in 1..=CLIENTS {
+        clients.spawn_local(client::storm(id, shared.clone()));
+    }
+    clients.spawn_local(client::locker(CLIENTS + 1, shared.clone()));
+    if moves {
+        clients.spawn_local(mover::run(shared.clone()));
+        clients.spawn_local(keyspace::run(CLIENTS + 3, shared.clone()));
+    }
+    for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
+        clients.spawn_local(twins::run(id, shared.clone()));
+    }
+    while let Some(ended) = clients.join_next().await {
+        ended??;
+    }
+    Ok(())
+}
+
 struct World<'a> {
     storm_ms: u64,
     sim: Sim<'a>,
@@ -132,18 +156,7 @@ impl World<'_> {
             .build();
         let cluster = Cluster::start(&mut sim, plan.seed, plan.layout, plan.planted, &trace, root);
         let shared = Shared::new(plan.seed, &cluster, trace.clone());
-        sim.client("client-0", client::warden(shared.clone()));
-        for id in 1..=CLIENTS {
-            sim.client(format!("client-{id}"), client::storm(id, shared.clone()));
-        }
-        sim.client(format!("client-{}", CLIENTS + 1), client::locker(CLIENTS + 1, shared.clone()));
-        if plan.moves {
-            sim.client(format!("client-{}", CLIENTS + 2), super::mover::run(shared.clone()));
-            sim.client(format!("client-{}", CLIENTS + 3), super::keyspace::run(CLIENTS + 3, shared.clone()));
-        }
-        for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
-            sim.client(format!("client-{id}"), super::twins::run(id, shared.clone()));
-        }
+        sim.client("clients", run_clients(shared.clone(), plan.moves));
         let nemesis = Nemesis::new(plan.seed, plan.menu, trace);
         Self { storm_ms: plan.storm_ms, sim, cluster, nemesis, shared }
     }
