@@ -4,7 +4,7 @@
 //! ids of messages ascend along the window. The subscriptions that a leader has acknowledged are sent to a
 //! new leader before anything else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::v1::{EventItem, EventQuestion, Turn, event_item};
@@ -127,7 +127,8 @@ pub struct Lane<W> {
     group: GroupId,
     pub leader: LeaderTracker,
     pub window: Window<Item<W>>,
-    /// The number of the current attempt. After refusing one item, a leader refuses the rest of that attempt.
+    /// The number of the current attempt. After refusing one item, a leader refuses the rest of that attempt, and all with
+    /// lower numbers. So the numbers ascend over all lanes that the group has had.
     attempt: u64,
     /// The subscriber count that was last queued for each topic.
     pub queued_counts: BTreeMap<Topic, u64>,
@@ -137,7 +138,7 @@ pub struct Lane<W> {
 
 impl<W> Lane<W> {
     /// Creates a lane that first sends to `reported_leader` if that is a replica, else to the first replica.
-    pub fn new(group: &RoutedGroup, reported_leader: Option<StoreId>) -> Self {
+    pub fn new(group: &RoutedGroup, reported_leader: Option<StoreId>, attempt: u64) -> Self {
         let mut leader = LeaderTracker::new(RETRY_DELAYS);
         leader.set_replicas(&group.replicas);
         leader.redirect(reported_leader.filter(|store| group.replicas.contains(store)));
@@ -145,7 +146,7 @@ impl<W> Lane<W> {
             group: group.id,
             leader,
             window: Window::default(),
-            attempt: 1,
+            attempt,
             queued_counts: BTreeMap::new(),
             acknowledged_counts: BTreeMap::new(),
         }
@@ -190,7 +191,7 @@ impl<W> Lane<W> {
     pub fn answered(&mut self, executed: bool) -> Option<Item<W>> {
         let item = self.window.remove(0)?.into_message();
         self.leader.succeeded();
-        if let (Action::Subscribers(count), true) = (&item.action, executed) {
+        if let (Action::Subscribers(count), true) = (&item.action, executed && !item.drop_on_restart) {
             set_count(&mut self.acknowledged_counts, &item.topic, *count);
         }
         Some(item)
@@ -201,7 +202,8 @@ impl<W> Lane<W> {
     pub fn restart(&mut self, now_ms: u64, retry: Retry, last_id: &mut u64) {
         self.window.mark_all_lost();
         self.window.drop_unsent(|item| item.drop_on_restart || item.is_abandoned(), Item::weight);
-        self.attempt += 1;
+        *last_id += 1;
+        self.attempt = *last_id;
         for (topic, &count) in self.acknowledged_counts.iter().rev() {
             *last_id += 1;
             let item = Item::new(topic.clone(), Action::Subscribers(count), None);
@@ -242,6 +244,12 @@ impl<W> Lane<W> {
             }
         }
         extracted
+    }
+
+    /// Returns the topics for which the lane may yet send a subscriber, also if their last one has already left.
+    pub fn subscribed_topics(&self) -> BTreeSet<Topic> {
+        let pending = self.window.iter().filter(|item| item.has_subscribers()).map(|item| &item.topic);
+        pending.chain(self.acknowledged_counts.keys()).chain(self.queued_counts.keys()).cloned().collect()
     }
 
     /// Removes the subscription to a topic that has moved to another group. Returns the waiters of its

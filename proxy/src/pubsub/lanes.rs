@@ -198,7 +198,7 @@ impl<W> Lanes<W> {
                 Some(Contact::Led { leader, .. }) => Some(*leader),
                 _ => self.leaders.get(&group).map(|hint| StoreId(hint.store_id)),
             };
-            self.lanes.insert(group, Lane::new(routed, leader));
+            self.lanes.insert(group, Lane::new(routed, leader, self.last_id));
         }
         let Some(lane) = self.lanes.get_mut(&group) else { return };
         self.bytes += item.weight();
@@ -386,15 +386,13 @@ impl<W> Lanes<W> {
     }
 
     /// Unsubscribes each topic from the groups that it has left, and subscribes it at the groups that it now
-    /// belongs to.
+    /// belongs to. A group refuses subscribers of a channel that has left it, which would hold up its lane for good.
     fn move_topics(&mut self, now_ms: u64) {
         let topics = self.topics.clone();
         let mut waiting = Vec::new();
         let lanes: Vec<GroupId> = self.lanes.keys().copied().collect();
         for group in lanes {
-            let Some(lane) = self.lanes.get_mut(&group) else { continue };
-            let known: Vec<Topic> = lane.queued_counts.keys().cloned().collect();
-            for topic in known {
+            for topic in self.lanes[&group].subscribed_topics() {
                 if self.groups_of(&topic).is_ok_and(|groups| groups.contains(&group)) {
                     continue;
                 }

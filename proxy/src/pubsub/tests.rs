@@ -49,6 +49,8 @@ pub struct Node {
     elsewhere: Option<u64>,
     /// True if the node acts as an older version that does not support queries.
     answers_nothing: bool,
+    /// The routes by which the node refuses subscribers of other groups' channels.
+    routes: Option<Arc<Routes>>,
     refused: BTreeMap<u64, u64>,
     topics: BTreeMap<(u64, TopicKind, Bytes), u64>,
     /// The events that have not been sent to the hub yet.
@@ -64,6 +66,11 @@ impl Node {
             self.refused.insert(group, attempt);
             answer.refusal = Refusal::NotLeader.into();
             answer.leader_hint = self.elsewhere.unwrap_or(0);
+        } else if matches!(item.action, Some(Action::Subscribers(1..)))
+            && self.routes.as_ref().is_some_and(|it| it.group_of(slot_of(&item.name)) != Some(GroupId(group)))
+        {
+            self.refused.insert(group, attempt);
+            answer.refusal = Refusal::WrongGroup.into();
         } else {
             let (kind, name) = (item.kind(), item.name);
             match item.action {
@@ -459,6 +466,43 @@ fn topics_and_messages_follow_their_slots() {
         world.nodes[0].topics.get(&(1, TopicKind::Channel, Bytes::copy_from_slice(name.as_bytes())))
             == Some(&2)
     }));
+}
+
+/// The channel `a` moves to the third group, and `b` stays in the first.
+#[test]
+fn a_subscription_that_ends_while_its_channel_moves_holds_up_no_message() {
+    for stage in ["queued", "in flight", "acknowledged"] {
+        let (mut world, one) = (World::new(1), subscriber(1));
+        let _ = world.subscribe(&one, Kind::Channel, &["a"]);
+        match stage {
+            "in flight" => hand_over(&world.hub, world.now_ms, 1, &mut world.nodes[0]),
+            "acknowledged" => world.run(),
+            _ => {}
+        }
+        world.hub.leave(world.now_ms, &one);
+        world.nodes[0].elsewhere = (stage != "queued").then_some(1);
+        world.nodes[0].routes = Some(routes(2, 3));
+        world.adopt(routes(2, 3));
+        exchange(&world.hub, world.now_ms, 1, &mut world.nodes[0]);
+        world.nodes[0].elsewhere = None;
+        let mut outcome = world.publish("b", "text");
+        world.run();
+        assert_eq!(outcome.try_recv(), Ok(Ok(0)), "{stage}");
+    }
+}
+
+#[test]
+fn the_refusals_of_an_earlier_lane_do_not_hold_up_the_next_one_of_its_group() {
+    let mut world = World::new(3);
+    world.nodes.iter_mut().for_each(|node| node.elsewhere = Some(1));
+    let _ = world.subscribe(&subscriber(1), Kind::Pattern, &["*"]);
+    (0..20).for_each(|_| world.run());
+    world.nodes[0].elsewhere = None;
+    world.adopt(routes(2, 1));
+    world.adopt(routes(3, 3));
+    let mut outcome = world.publish("a", "text");
+    world.run();
+    assert_eq!(outcome.try_recv(), Ok(Ok(1)));
 }
 
 #[test]
