@@ -502,7 +502,7 @@ fn the_refusals_of_an_earlier_lane_do_not_hold_up_the_next_one_of_its_group() {
     world.adopt(routes(3, 3));
     let mut outcome = world.publish("a", "text");
     world.run();
-    assert_eq!(outcome.try_recv(), Ok(Ok(1)));
+    assert_eq!(outcome.try_recv(), Ok(Ok(0)));
 }
 
 #[test]

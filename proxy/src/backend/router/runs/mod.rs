@@ -68,6 +68,10 @@ struct Client<S> {
     /// The number of the first command after the current double read, and how often that read has failed.
     read_end: u64,
     failed_reads: u8,
+    /// The number of the first command after the last double read that was given up.
+    failed_read_end: u64,
+    /// The number of commands that follow the first one of the client's run in a line.
+    piped_in_line: usize,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
     answered_at_ms: u64,
     is_due: bool,
@@ -83,6 +87,8 @@ impl<S> Default for Client<S> {
             adopted: 0,
             read_end: 0,
             failed_reads: 0,
+            failed_read_end: 0,
+            piped_in_line: 0,
             answered_at_ms: 0,
             is_due: false,
         }
@@ -96,6 +102,8 @@ pub struct Sequencer<S> {
     due: Vec<ClientId>,
     stalled: Vec<ClientId>,
     heat: Heat,
+    /// The sum of the clients' `piped_in_line`.
+    piped_in_lines: usize,
     pub counts: RunCounts,
     spare_replies: Replies<Numbered<S>>,
 }
@@ -107,6 +115,7 @@ impl<S> Default for Sequencer<S> {
             due: Vec::new(),
             stalled: Vec::new(),
             heat: Heat::default(),
+            piped_in_lines: 0,
             counts: RunCounts::default(),
             spare_replies: Vec::new(),
         }
@@ -219,8 +228,8 @@ impl<S: Recipient> Sequencer<S> {
         for id in self.due.drain(..) {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             client.is_due = false;
-            let (heat, counts) = (&mut self.heat, &mut self.counts);
-            if (Planner { id, client, router, heat, counts, now_ms }).plan().is_err() {
+            let (heat, counts, piped_in_lines) = (&mut self.heat, &mut self.counts, &mut self.piped_in_lines);
+            if (Planner { id, client, router, heat, counts, piped_in_lines, now_ms }).plan().is_err() {
                 self.stalled.push(id);
             }
             if client.commands.is_empty() {

@@ -30,8 +30,12 @@ const LONG_PIECE: usize = 32;
 /// The most pieces, each of one route, in which a pipeline is faster than in a line, and than in a double read.
 const WRITE_PIECES_MAX: usize = 3;
 const READ_PIECES_MAX: usize = 2;
-/// The number of failed double reads after which the reads go to a line.
+/// The number of failed double reads after which the reads go piece by piece. Only a divided one then goes to a line, whose
+/// loans would make other double reads fail.
 const FAILED_READS_MAX: u8 = 2;
+/// The number of piped commands in lines from which on further pipelines go piece by piece. A line saves a few clients their
+/// round trips, but many would wait for each other's keys there.
+const PIPED_IN_LINES_MAX: usize = 128;
 
 /// The error for a client that must wait until the router releases it or a carrier.
 pub struct Stalled;
@@ -54,11 +58,15 @@ pub struct Planner<'a, S> {
     pub router: &'a mut Router<S>,
     pub heat: &'a mut Heat,
     pub counts: &'a mut RunCounts,
+    pub piped_in_lines: &'a mut usize,
     pub now_ms: u64,
 }
 
 impl<S: Recipient> Planner<'_, S> {
     pub fn plan(mut self) -> Result<(), Stalled> {
+        if self.client.in_flight == 0 {
+            *self.piped_in_lines -= std::mem::take(&mut self.client.piped_in_line);
+        }
         loop {
             self.drop_answered();
             let client = &*self.client;
@@ -143,13 +151,16 @@ impl<S: Recipient> Planner<'_, S> {
         self.router.across_groups != Some(AcrossGroups::Fast)
     }
 
+    fn is_divided(&self, at: usize) -> bool {
+        self.client.commands.range(at..).take(2).any(|command| command.is_joined)
+    }
+
     fn is_exclusive(&self, at: usize, queue: Option<usize>) -> bool {
-        let Command { class, stage, is_joined, .. } = &self.client.commands[at];
-        let is_divided = *is_joined || self.client.commands.get(at + 1).is_some_and(|next| next.is_joined);
+        let Command { class, stage, .. } = &self.client.commands[at];
         match class {
             _ if matches!(stage, Stage::PutOff) => true,
             Class::Pinned => false,
-            Class::Read | Class::Keyed => self.is_strict() || queue.is_none() || is_divided,
+            Class::Read | Class::Keyed => self.is_strict() || queue.is_none() || self.is_divided(at),
             Class::Wide => true,
         }
     }
@@ -236,10 +247,14 @@ impl<S: Recipient> Planner<'_, S> {
             }
         }
         self.client.is_exclusive = true;
-        if matches!(self.client.commands[0].stage, Stage::PutOff)
-            || self.client.failed_reads >= FAILED_READS_MAX
-        {
-            return self.send_to_line(&window);
+        let has_failed_read = self.client.first < self.client.failed_read_end;
+        let spares_line = has_failed_read || *self.piped_in_lines >= PIPED_IN_LINES_MAX;
+        let needs_line = |&&(at, queue): &&Placed| {
+            queue.is_none() || matches!(self.client.commands[at].stage, Stage::PutOff) || self.is_divided(at)
+        };
+        let for_line = if spares_line { window.iter().take_while(needs_line).count() } else { window.len() };
+        if matches!(self.client.commands[0].stage, Stage::PutOff) {
+            return self.send_to_line(&window[..for_line]);
         }
         let is_read =
             |(at, queue): &&Placed| queue.is_some() && self.client.commands[*at].class == Class::Read;
@@ -248,20 +263,23 @@ impl<S: Recipient> Planner<'_, S> {
         let piece =
             self.whole_reads(&window, window.iter().take_while(|placed| placed.1 == window[0].1).count());
         let pieces = window[..window.len().min(LINE_MAX)].chunk_by(|one, next| one.1 == next.1).count();
+        let reads_twice = reads.len() > piece.len() && !has_failed_read;
         match piece.first() {
-            Some(&(_, Some(queue))) if pieces <= pieces_max || piece.len() >= LONG_PIECE => {
+            Some(&(_, Some(queue)))
+                if pieces <= pieces_max || piece.len() >= LONG_PIECE || spares_line && !reads_twice =>
+            {
                 let length = self.ordinary_length(queue, piece);
                 self.counts.piped_across_groups += if pieces > 1 { length as u64 } else { 0 };
                 self.send(queue, &piece[..length], Form::Whole);
             }
-            _ if reads.len() > piece.len() => {
+            _ if reads_twice => {
                 let reads = &reads[..self.fitting(reads, self.router.limits.batch_bytes_max)];
                 self.counts.piped_across_groups +=
                     reads.iter().filter(|(at, _)| !self.client.commands[*at].is_joined).count() as u64;
                 self.client.read_end = self.client.first + reads[reads.len() - 1].0 as u64 + 1;
                 self.each_route(reads.into(), |this, queue, run| this.send(queue, run, Form::FirstHalf));
             }
-            _ => return self.send_to_line(&window),
+            _ => return self.send_to_line(&window[..for_line]),
         }
         Ok(())
     }
@@ -289,7 +307,11 @@ impl<S: Recipient> Planner<'_, S> {
         let unanswered =
             self.client.commands.range_mut(..length).filter(|command| command.entry.sink.is_some());
         unanswered.for_each(|command| command.stage = Stage::Ready);
-        (self.client.read_end, self.client.failed_reads) = (0, self.client.failed_reads + failures);
+        let read_end = std::mem::take(&mut self.client.read_end);
+        self.client.failed_reads += failures;
+        if self.client.failed_reads >= FAILED_READS_MAX {
+            (self.client.failed_read_end, self.client.failed_reads) = (read_end, 0);
+        }
     }
 
     /// Sends the first commands to the line of their home.
@@ -321,7 +343,8 @@ impl<S: Recipient> Planner<'_, S> {
         if commands[0].class != Class::Pinned {
             self.heat.record(&slots);
         }
-        self.client.failed_reads = 0;
+        self.client.piped_in_line = run.iter().skip(1).filter(|(at, _)| !commands[*at].is_joined).count();
+        *self.piped_in_lines += self.client.piped_in_line;
         self.send(carrier, run, Form::Whole);
         Ok(())
     }

@@ -5,7 +5,10 @@ use proto::v1::{Batch, BatchReply, Refusal};
 use topology::{AcrossGroups, FORMAT, slot_of};
 
 use super::*;
-use crate::backend::router::{Numbered, Sequencer};
+use crate::{
+    backend::router::{Numbered, Sequencer},
+    backend_api::ClientId,
+};
 
 const DEADLINE_MS: u64 = 1000;
 const PUT_OFF: &[u8] = b"\x04";
@@ -16,6 +19,8 @@ struct Worker {
     router: BatchRouter<Numbered<Tag>>,
     sequencer: Sequencer<Tag>,
     now_ms: u64,
+    /// The client that submits the next commands.
+    origin: ClientId,
     submitted: u64,
     answers: Vec<(u64, Result<Bytes, RouteError>)>,
 }
@@ -23,8 +28,14 @@ struct Worker {
 impl Worker {
     fn new(format: u32, promise: AcrossGroups) -> Self {
         let router = BatchRouter::new(Limits { deadline_ms: DEADLINE_MS, ..Limits::default() }, 1);
-        let mut worker =
-            Self { router, sequencer: Sequencer::default(), now_ms: 0, submitted: 0, answers: Vec::new() };
+        let mut worker = Self {
+            router,
+            sequencer: Sequencer::default(),
+            now_ms: 0,
+            origin: 1,
+            submitted: 0,
+            answers: Vec::new(),
+        };
         worker.switch_to(1, format, promise);
         worker
     }
@@ -60,7 +71,7 @@ impl Worker {
                 &mut self.router,
                 self.now_ms,
                 &command,
-                Tag { origin: 1, number: self.submitted },
+                Tag { origin: self.origin, number: self.submitted },
             );
         }
     }
@@ -146,7 +157,7 @@ fn under_fast_only_a_command_over_groups_waits_for_the_other_group() {
 }
 
 #[test]
-fn reads_are_answered_once_they_are_confirmed_and_go_to_a_line_after_two_failures() {
+fn reads_are_answered_once_they_are_confirmed_and_go_piece_by_piece_after_two_failures() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     let halves = ["1: b,f", "2: a"];
     worker.submit(Id::Get, "b,a,f");
@@ -161,7 +172,39 @@ fn reads_are_answered_once_they_are_confirmed_and_go_to_a_line_after_two_failure
         worker.exchange(&halves, &[OK, PUT_OFF]);
     }
     assert_eq!(worker.answers, [1, 2, 3].map(|number| (number, Ok(Bytes::from_static(b":1\r\n")))));
-    worker.exchange(&["1 line: b,a,f"], &[OK]);
+    worker.exchange(&["1: b"], &[OK]);
+    worker.exchange(&["2: a"], &[PUT_OFF]);
+    worker.exchange(&["2 line: a"], &[OK]);
+    worker.submit(Id::Get, "a,b");
+    worker.exchange(&["1: f"], &[OK]);
+    worker.exchange(&["2: a"], &[OK]);
+    worker.exchange(&["1: b"], &[OK]);
+    worker.submit(Id::Get, "b,a,f");
+    worker.exchange(&halves, &[STAMPED]);
+    worker.exchange(&halves, &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn while_the_lines_have_many_piped_commands_only_those_with_keys_of_several_groups_join_them() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    let (long, mut crowd) = (["b,a"; 64].join(","), Vec::new());
+    for (origin, keys) in [(2, &long[..]), (3, "b,a,b,a")] {
+        worker.origin = origin;
+        worker.submit(Id::Incr, keys);
+        crowd.extend(worker.sends(&[&format!("1 line: {keys}")]));
+    }
+    worker.origin = 1;
+    worker.submit(Id::Del, "b,a,a b,b a,f,d,b,a");
+    worker.exchange(&["1: b"], &[OK]);
+    worker.exchange(&["2: a"], &[OK]);
+    worker.exchange(&["1 line: a b,b a"], &[OK]);
+    worker.answer(&crowd[0], &[OK]);
+    worker.answer(&crowd[1], &[OK]);
+    let rest = worker.sends(&["1: f"]);
+    worker.answer(&rest[0], &[OK]);
+    worker.submit(Id::Del, "f");
+    worker.exchange(&["1 line: d,b,a,f"], &[OK]);
     worker.has_answered_all();
 }
 
