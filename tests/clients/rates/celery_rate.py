@@ -2,15 +2,22 @@
 
 import os
 import time
+import warnings
 from multiprocessing import Process
 
 from celery import Celery
+from celery.exceptions import SecurityWarning
 
 app = Celery("rate", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
-measure = app.task(name="measure")(lambda text: len(text))
+
+
+@app.task(name="measure")
+def measure(text: str) -> int:
+    return len(text)
 
 
 def main() -> None:
+    warnings.simplefilter("ignore", SecurityWarning)
     options = "--quiet worker --pool solo --without-mingle --without-gossip --loglevel ERROR"
     worker = Process(target=app.start, args=(options.split(),))
     worker.start()
