@@ -185,9 +185,10 @@ fn is_routed_by_slot(item: &EventItem) -> bool {
     match (item.kind(), &item.action) {
         (_, Some(Action::Question(question))) => question.about() == About::Subscribers,
         (Kind::Pattern | Kind::Prefix, _) => false,
-        (Kind::Channel, Some(Action::Subscribers(_))) => !notifications::announces_events(&item.name),
         // Unsubscribing is allowed even after the group has given the slot away.
-        (Kind::Channel | Kind::Shard, _) => item.action != Some(Action::Subscribers(0)),
+        (_, Some(Action::Subscribers(0))) => false,
+        (Kind::Channel, Some(Action::Subscribers(_))) => !notifications::announces_events(&item.name),
+        (Kind::Channel | Kind::Shard, _) => true,
     }
 }
 
