@@ -252,6 +252,7 @@ async fn waiting_clients_scripts_and_expiry_follow_their_slots() {
         .await;
     assert_eq!(flat(&blocked.read().await.unwrap()), format!("{queue} job"));
     assert_eq!(flat(&subscriber.read().await.unwrap()), format!("message {channel} news"));
+    play(&mut client, &format!("PUBLISH {} news => 0", key("channel", false))).await;
     assert!(caching.read().await.unwrap().to_string().contains("invalidate"));
     play(&mut watching, &format!("MULTI => OK\nSET {watched} 2 => QUEUED")).await;
     assert!(watching.run("EXEC").await.unwrap().items().is_empty());
