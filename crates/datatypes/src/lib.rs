@@ -64,7 +64,7 @@ pub mod types;
 pub mod varint;
 pub mod view;
 
-pub use collection::sorted::{Boundary, Scored, SortedEdit, SortedSet};
+pub use collection::sorted::{Boundary, Run, Scored, SortedEdit, SortedSet};
 pub use collection::{Edit, Element, Elements, Field};
 pub use database_map::DatabaseMap;
 pub use event::Event;

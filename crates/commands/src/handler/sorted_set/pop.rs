@@ -1,7 +1,7 @@
 //! The handlers of ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use datatypes::number::parse_i64;
-use datatypes::{Event, Scored, WriteView};
+use datatypes::{Event, Run, Scored, WriteView};
 use resp::{Protocol, Reply};
 
 use super::super::Outcome;
@@ -142,7 +142,7 @@ fn pop(
     };
     let mut popped = set.slice(kv, ranks)?;
     let event = Event::sorted_set(if end == End::Min { "zpopmin" } else { "zpopmax" });
-    remove_run(kv, key, &popped, event, cx)?;
+    remove_run(kv, key, &Run::Listed(popped[..].into()), event, cx)?;
     if end == End::Max {
         popped.reverse();
     }

@@ -1,6 +1,6 @@
 //! The handlers of ZREM and the ZREMRANGEBY… commands.
 
-use datatypes::{Event, Scored, WriteView};
+use datatypes::{Event, Run, WriteView};
 
 use super::super::{Outcome, count, elements, keyspace};
 use super::span::{LexRange, RankRange, ScoreRange};
@@ -18,7 +18,7 @@ pub fn zrem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn zremrangebyrank(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = RankRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
-    let run = set.slice(kv, range.of(set.len()?))?;
+    let run = set.run(kv, range.of(set.len()?))?;
     remove(kv, args.at(0)?, &run, "zremrangebyrank", cx)
 }
 
@@ -26,7 +26,7 @@ pub fn zremrangebyrank(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outc
 pub fn zremrangebyscore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = ScoreRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
-    let run = set.between(kv, &range.places())?;
+    let run = set.run_between(kv, &range.places())?;
     remove(kv, args.at(0)?, &run, "zremrangebyscore", cx)
 }
 
@@ -35,20 +35,20 @@ pub fn zremrangebylex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outco
     let range = LexRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
     let places = range.places(kv, &set)?;
-    let run = set.between(kv, &places)?;
+    let run = set.run_between(kv, &places)?;
     remove(kv, args.at(0)?, &run, "zremrangebylex", cx)
 }
 
-fn remove(kv: &mut dyn WriteView, key: &[u8], run: &[Scored], name: &'static str, cx: &Cx) -> Outcome {
+fn remove(kv: &mut dyn WriteView, key: &[u8], run: &Run<'_>, name: &'static str, cx: &Cx) -> Outcome {
     remove_run(kv, key, run, Event::sorted_set(name), cx)?;
-    Ok(count(run.len()))
+    Ok(count(run.len() as usize))
 }
 
-/// Removes `run`, a sequence of adjacent existing elements, from the sorted set at `key` and emits `event`.
+/// Removes a run from the sorted set at `key` and emits `event`.
 pub(super) fn remove_run(
     kv: &mut dyn WriteView,
     key: &[u8],
-    run: &[Scored],
+    run: &Run<'_>,
     event: Event,
     cx: &Cx,
 ) -> Result<(), CommandError> {

@@ -5,7 +5,7 @@ use topology::Feature;
 
 use super::paged::{self, Conversion};
 use super::read::index_of;
-use super::{Boundary, Scored, index_value, score, weigh};
+use super::{Boundary, Run, Scored, index_value, score, weigh};
 use crate::collection::edit::{Contents, save};
 use crate::collection::limits::ListpackLimits;
 use crate::collection::rank_index::RankIndex;
@@ -13,7 +13,7 @@ use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
 use crate::layout::tree::{Pages, Tree};
 use crate::layout::{Large, Small, member_key};
-use crate::record::Type;
+use crate::record::{Type, corrupt};
 
 /// The minimum number of consecutive elements that are deleted from the index with a range delete.
 const RUN_MIN: usize = 32;
@@ -196,22 +196,29 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(old.is_some())
     }
 
-    /// Deletes a run of existing elements that are consecutive in the set's order.
-    pub fn remove_run(&mut self, run: &[Scored]) -> Result<(), StoreError> {
-        let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+    /// Deletes a run that was read from this set.
+    pub fn remove_run(&mut self, run: &Run<'_>) -> Result<(), StoreError> {
+        if run.is_empty() {
+            return Ok(());
+        }
         self.begin_change()?;
-        if run.len() as u64 >= self.len() {
+        if run.len() >= self.len() {
             self.clear();
             return Ok(());
         }
         let kv = &mut *self.keyspace.kv;
-        match &mut self.body {
-            Body::Paged(_, pages, len) => {
-                *len -= run.len() as u64;
-                paged::remove_run(pages, kv, run)
+        match (&mut self.body, run) {
+            (Body::Paged(_, pages, len), _) => {
+                *len -= run.len();
+                match run {
+                    Run::Listed(run) => paged::remove_run(pages, kv, run),
+                    Run::Ranks(ranks) => paged::sweep(pages, kv, ranks.clone()),
+                }
             }
-            Body::Indexed(large, index, conversion) if run.len() >= RUN_MIN => {
-                for Scored { member, score } in run {
+            (_, Run::Ranks(_)) => Err(corrupt()),
+            (Body::Indexed(large, index, conversion), Run::Listed(run)) if run.len() >= RUN_MIN => {
+                let (first, last) = (&run[0], &run[run.len() - 1]);
+                for Scored { member, score } in run.iter() {
                     large.remove_existing(kv, member);
                     conversion.iter_mut().try_for_each(|it| it.repeat(kv, member, Some(*score), None))?;
                 }
@@ -219,7 +226,9 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                 let to = Boundary::after(last.score, &last.member);
                 index.remove_range(kv, from.key(), to.key())
             }
-            _ => run.iter().try_for_each(|element| self.set(&element.member, Some(element.score), None)),
+            (_, Run::Listed(run)) => {
+                run.iter().try_for_each(|element| self.set(&element.member, Some(element.score), None))
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub use edit::SortedEdit;
 pub use read::{SortedSet, VisitAll, VisitScored, collect};
 pub use score::decode as decode_score;
 
+use std::{borrow::Cow, ops::Range};
+
 use bytes::Bytes;
 
 /// A sorted set member with its score.
@@ -45,6 +47,27 @@ impl Scored {
     /// Compares two elements in sorted set order: by score, then by member bytes.
     pub fn compare(&self, other: &Self) -> std::cmp::Ordering {
         score::order(self.score).cmp(&score::order(other.score)).then_with(|| self.member.cmp(&other.member))
+    }
+}
+
+/// Consecutive elements of a sorted set that are about to be removed.
+#[derive(Debug, Clone)]
+pub enum Run<'a> {
+    Listed(Cow<'a, [Scored]>),
+    /// The ranks of all elements, or of so many that they are in most of the set's pages.
+    Ranks(Range<u64>),
+}
+
+impl Run<'_> {
+    pub fn len(&self) -> u64 {
+        match self {
+            Self::Listed(elements) => elements.len() as u64,
+            Self::Ranks(ranks) => ranks.end - ranks.start,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 }
 

@@ -1,13 +1,13 @@
 //! Keeps the two trees of a sorted set in step, and converts a set that has a rank index in slices.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use topology::Feature;
 
-use super::{Scored, score};
+use super::{Boundary, Scored, score};
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::layout::tree::{Change, Key, NUMBER_BYTES, Pages, Tree};
+use crate::layout::tree::{Change, Edit, Key, NUMBER_BYTES, Pages, Start, Tree};
 use crate::layout::{Large, member_key, position};
 use crate::record::corrupt;
 
@@ -28,14 +28,18 @@ pub(super) fn set(
     new: Option<f64>,
 ) -> Result<(), StoreError> {
     let encoded = new.map(score::encode);
-    pages.apply(kv, Tree::Members, &[(member_key(member), encoded.as_ref().map(|it| &it[..]))])?;
+    pages.apply(
+        kv,
+        Tree::Members,
+        Edit::Changes(&[(member_key(member), encoded.as_ref().map(|it| &it[..]))]),
+    )?;
     let mark = [u8::from(encoded == Some(score::encode(-0.0)))];
     let removal: Option<Change<'_>> = old.map(|score| (order_key(member, score), None));
     match (removal, new.map(|score| (order_key(member, score), Some(&mark[..])))) {
         (Some(old), Some(new)) if old.0 != new.0 => {
-            pages.apply(kv, Tree::Order, &[old.min(new), old.max(new)])
+            pages.apply(kv, Tree::Order, Edit::Changes(&[old.min(new), old.max(new)]))
         }
-        (old, new) => pages.apply(kv, Tree::Order, new.or(old).as_slice()),
+        (old, new) => pages.apply(kv, Tree::Order, Edit::Changes(new.or(old).as_slice())),
     }
 }
 
@@ -43,10 +47,29 @@ pub(super) fn set(
 pub(super) fn remove_run(pages: &mut Pages, kv: &mut dyn Kv, run: &[Scored]) -> Result<(), StoreError> {
     crate::memory::check_for::<Change<'_>>(run.len())?;
     let mut changes: Vec<Change<'_>> = run.iter().map(|it| (order_key(&it.member, it.score), None)).collect();
-    pages.apply(kv, Tree::Order, &changes)?;
+    pages.apply(kv, Tree::Order, Edit::Changes(&changes))?;
     changes.iter_mut().for_each(|(key, _)| *key = member_key(key.name));
     changes.sort_unstable_by_key(|(key, _)| *key);
-    pages.apply(kv, Tree::Members, &changes)
+    pages.apply(kv, Tree::Members, Edit::Changes(&changes))
+}
+
+/// Removes the elements with these ranks in one pass over the pages, without listing them.
+pub(super) fn sweep(pages: &mut Pages, kv: &mut dyn Kv, ranks: Range<u64>) -> Result<(), StoreError> {
+    let mut before = |rank| {
+        let mut found = Boundary::end();
+        let scanned = pages.scan(kv, Tree::Order, Start::Rank(rank), &mut |key, _| {
+            found = Boundary::of_key(&[&key.number.to_be_bytes(), key.name].concat());
+            ControlFlow::Break(())
+        });
+        scanned.map(|()| found)
+    };
+    let (from, to) = (before(ranks.start)?, before(ranks.end)?);
+    let keys = from.tree_key()..to.tree_key();
+    let is_deleted = |member: Key<'_>, score: &[u8]| {
+        score::decode(score).is_ok_and(|score| keys.contains(&order_key(member.name, score)))
+    };
+    pages.apply(kv, Tree::Order, Edit::DeleteRanks(ranks.start, ranks.end))?;
+    pages.apply(kv, Tree::Members, Edit::DeleteIf(&is_deleted))
 }
 
 /// The pages that are being built for a set with a rank index. They have exactly the members before a position.

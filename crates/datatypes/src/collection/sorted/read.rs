@@ -6,13 +6,16 @@ use bytes::Bytes;
 
 use super::paged::Conversion;
 use super::score::{self, BYTES};
-use super::{Boundary, Scored, weigh};
+use super::{Boundary, Run, Scored, weigh};
 use crate::collection::Elements;
 use crate::collection::rank_index::RankIndex;
 use crate::kv::{Kv, StoreError};
 use crate::layout::tree::{Pages, Start, Tree};
 use crate::layout::{Cursor, Large};
 use crate::record::{Record, corrupt};
+
+/// The divisor of a set's length that gives the shortest run which is not listed. A leaf has about so many members.
+const UNLISTED_DIVISOR: u64 = if cfg!(test) { 4 } else { 32 };
 
 /// The callback of a sorted set scan, called with each member and score. Returns `Break` to stop the scan.
 pub type VisitScored<'a> = dyn FnMut(&[u8], f64) -> ControlFlow<()> + 'a;
@@ -115,6 +118,29 @@ impl SortedSet {
     /// Returns the elements in a range of ranks. Ranks past the end of the set are ignored.
     pub fn slice(&self, kv: &mut dyn Kv, ranks: Range<u64>) -> Result<Vec<Scored>, StoreError> {
         collect(|visit| self.visit_slice(kv, ranks, visit))
+    }
+
+    /// Returns the run with these ranks. Ranks past the end of the set are ignored.
+    pub fn run(&self, kv: &mut dyn Kv, ranks: Range<u64>) -> Result<Run<'static>, StoreError> {
+        let len = self.len()?;
+        let count = ranks.end.min(len).saturating_sub(ranks.start);
+        if count == len || matches!(self.order, Order::Paged(_)) && count > len / UNLISTED_DIVISOR {
+            return Ok(Run::Ranks(ranks.start..ranks.start + count));
+        }
+        self.slice(kv, ranks).map(|run| Run::Listed(run.into()))
+    }
+
+    /// Returns the run between two boundaries.
+    pub fn run_between(
+        &self,
+        kv: &mut dyn Kv,
+        boundaries: &Range<Boundary>,
+    ) -> Result<Run<'static>, StoreError> {
+        if !matches!(self.order, Order::Paged(_)) {
+            return self.between(kv, boundaries).map(|run| Run::Listed(run.into()));
+        }
+        let ranks = self.rank(kv, &boundaries.start)?..self.rank(kv, &boundaries.end)?;
+        self.run(kv, ranks)
     }
 
     /// Visits the elements between two boundaries, skipping the first `skip` and stopping after `take`.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Boundary, Scored, SortedSet};
+use super::{Boundary, Run, Scored, SortedSet};
 use crate::check::check_invariants;
 use crate::collection::ListpackLimits;
+use crate::counting::Counting;
 use crate::keyspace::{Keyspace, Reader};
 use crate::mem::MemKv;
 use crate::record::{Record, Type};
@@ -63,8 +64,8 @@ impl World {
         let ordered = self.ordered();
         let set = self.set(KEYS[0]);
         let run = match *step {
-            Step::RemoveRun(from, to) => set.slice(&mut self.kv, from..to).unwrap(),
-            _ => Vec::new(),
+            Step::RemoveRun(from, to) => set.run(&mut self.kv, from..to).unwrap(),
+            _ => Run::Ranks(0..0),
         };
         let mut model = std::mem::take(&mut self.model);
         let mut keyspace = self.keyspace();
@@ -99,11 +100,11 @@ impl World {
                 edit.save();
             }
             Step::RemoveRun(from, to) => {
-                let expected = ordered.iter().take(*to as usize).skip(*from as usize);
-                assert!(run.iter().eq(expected), "{run:?}");
+                let removed = ordered.iter().take(*to as usize).skip(*from as usize);
+                assert_eq!(run.len(), removed.len() as u64);
+                removed.for_each(|element| _ = model.remove(&element.member[..]));
                 let mut edit = keyspace.edit_sorted(entry, LIMITS).unwrap();
                 edit.remove_run(&run).unwrap();
-                model.retain(|member, _| !run.iter().any(|element| element.member == member[..]));
                 edit.save();
             }
         }
@@ -187,4 +188,29 @@ fn writes_convert_an_indexed_set_in_slices() {
         world.check();
     }
     assert!(is_paged(world.set(KEYS[0])));
+}
+
+#[test]
+fn a_long_run_is_removed_without_reading_its_members() {
+    let mut store = Counting::default();
+    let mut keyspace = Keyspace::new(&mut store, 0, 1, 1);
+    let entry = keyspace.entry(b"k").unwrap();
+    let mut edit = keyspace.edit_sorted(entry, LIMITS).unwrap();
+    (0..5000u16).for_each(|number| assert!(edit.put(&number.to_be_bytes(), number.into()).unwrap()));
+    edit.save();
+    let record = Reader::new(&mut store, 0, 1).lookup(b"k").unwrap().unwrap();
+    let (set, pages) = (SortedSet::of(&record, 0, b"k").unwrap(), store.kv.len());
+
+    (store.reads, store.writes) = (0, 0);
+    let run =
+        set.run_between(&mut store, &(Boundary::before_score(7.0)..Boundary::after_score(4990.0))).unwrap();
+    assert!(matches!(&run, Run::Ranks(ranks) if *ranks == (7..4991)) && store.reads < 30);
+    let mut keyspace = Keyspace::new(&mut store, 0, 1, 2);
+    let entry = keyspace.entry(b"k").unwrap();
+    let mut edit = keyspace.edit_sorted(entry, LIMITS).unwrap();
+    edit.remove_run(&run).unwrap();
+    edit.save();
+    // The leaves of the order are a third of the pages, and are not read.
+    assert!(store.reads < pages * 3 / 4 && store.writes <= pages, "{} reads of {pages} pages", store.reads);
+    check_invariants(&store.kv);
 }

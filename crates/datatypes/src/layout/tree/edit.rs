@@ -1,7 +1,8 @@
-//! Applies sorted changes to a tree, visiting each affected page once.
+//! Edits a tree, visiting each affected page once.
 
 use super::page::{
-    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, child_for, entries, entry_at, level,
+    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, child_for, entries, entries_from, entry_at,
+    level,
 };
 use super::{Pages, Tree};
 use crate::kv::{Kv, StoreError};
@@ -12,15 +13,53 @@ const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
 /// A key with its new value, or with `None` if it is deleted.
 pub type Change<'a> = (Key<'a>, Option<&'a [u8]>);
 
+/// The edit of a page and of those below it.
+#[derive(Clone, Copy)]
+pub enum Edit<'a> {
+    /// Applies changes whose keys are distinct and ascending.
+    Changes(&'a [Change<'a>]),
+    /// Deletes the entries of [`Tree::Order`] from the first rank to before the second. Whole leaves are dropped unread.
+    DeleteRanks(u64, u64),
+    /// Deletes the entries with whose key and value the function returns true.
+    DeleteIf(&'a dyn Fn(Key<'_>, &[u8]) -> bool),
+}
+
+impl Edit<'_> {
+    /// Returns the next entry of an inner page, from the offset `start` on, whose child is affected, and the child's part of
+    /// the edit. The rest is kept for the later entries.
+    fn take_child<'p>(
+        &mut self,
+        page: &'p [u8],
+        start: usize,
+    ) -> Result<Option<(Entry<'p>, Self)>, StoreError> {
+        match self {
+            Self::Changes(changes) => {
+                let Some(&(key, _)) = changes.first() else { return Ok(None) };
+                let entry = child_for(page, start, key)?;
+                let end = entry_at(page, entry.end)
+                    .map_or(changes.len(), |next| changes.partition_point(|(key, _)| *key < next.key));
+                let own;
+                (own, *changes) = changes.split_at(end);
+                Ok(Some((entry, Self::Changes(own))))
+            }
+            Self::DeleteRanks(from, to) => Ok(entries_from(page, start).find_map(|entry| {
+                let (first, end) = (*from, entry.count().min(*to));
+                (*from, *to) = (from.saturating_sub(entry.count()), *to - end);
+                (first < end).then_some((entry, Self::DeleteRanks(first, end)))
+            })),
+            Self::DeleteIf(_) => Ok(entry_at(page, start).map(|entry| (entry, *self))),
+        }
+    }
+}
+
 /// A changed page, which may be empty or overfull, and the number of leaf entries that it has gained.
 type Edited = (Vec<u8>, i64);
 
 impl Pages {
-    /// Applies changes whose keys are distinct and ascending.
-    pub fn apply(&mut self, kv: &mut dyn Kv, tree: Tree, changes: &[Change<'_>]) -> Result<(), StoreError> {
+    pub fn apply(&mut self, kv: &mut dyn Kv, tree: Tree, edit: Edit<'_>) -> Result<(), StoreError> {
         crate::memory::check(BYTES_MAX)?;
         let root = self.read(kv, tree as u64)?;
-        let Some((mut root, _)) = self.edit(kv, tree, &root, changes)? else { return Ok(()) };
+        let Some((mut root, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
         while page::middle(&root).is_some() {
             let (mut above, id) =
                 (page::inner_header(level(&root).saturating_add(1)).to_vec(), self.new_id());
@@ -41,24 +80,30 @@ impl Pages {
         Ok(())
     }
 
-    /// Applies changes below a page. Returns `None` if the page itself stays the same.
+    /// Edits a page and those below it. Returns `None` if the page itself stays the same.
     fn edit(
         &mut self,
         kv: &mut dyn Kv,
         tree: Tree,
         old: &[u8],
-        mut changes: &[Change<'_>],
+        mut edit: Edit<'_>,
     ) -> Result<Option<Edited>, StoreError> {
         if level(old) == 0 {
-            return Ok(Some(edit_leaf(old, changes)));
+            return Ok(match edit {
+                Edit::Changes(changes) => Some(edit_leaf(old, changes)),
+                Edit::DeleteRanks(from, to) => thin_leaf(old, |rank, _| (from..to).contains(&rank)),
+                Edit::DeleteIf(is_deleted) => thin_leaf(old, |_, entry| is_deleted(entry.key, entry.value)),
+            });
         }
         let (mut new, mut copied, mut searched, mut growth) = (Vec::new(), 0, HEADER_BYTES, 0);
-        while let Some(&(key, _)) = changes.first() {
-            let entry = child_for(old, searched, key)?;
-            let end = entry_at(old, entry.end)
-                .map_or(changes.len(), |next| changes.partition_point(|(key, _)| *key < next.key));
-            let own;
-            ((own, changes), searched) = (changes.split_at(end), entry.end);
+        while let Some((entry, own)) = edit.take_child(old, searched)? {
+            searched = entry.end;
+            if level(old) == 1 && matches!(own, Edit::DeleteRanks(0, end) if end == entry.count()) {
+                new.extend_from_slice(&old[copied..entry.start]);
+                (copied, growth) = (entry.end, growth - entry.count() as i64);
+                self.changed.insert(entry.child(), None);
+                continue;
+            }
             let before = self.below(kv, old, entry.child())?;
             let Some((child, gained)) = self.edit(kv, tree, &before, own)? else { continue };
             let gained = if tree == Tree::Order { gained } else { 0 };
@@ -161,4 +206,14 @@ fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
     }
     new.extend_from_slice(&old[copied..]);
     (new, growth)
+}
+
+/// Deletes the entries of a leaf with whose index `is_deleted` returns true. Returns `None` if there are none.
+fn thin_leaf(old: &[u8], is_deleted: impl Fn(u64, Entry<'_>) -> bool) -> Option<Edited> {
+    let (mut new, mut copied, mut growth) = (Vec::new(), 0, 0);
+    for (_, entry) in (0..).zip(entries(old)).filter(|&(at, entry)| is_deleted(at, entry)) {
+        new.extend_from_slice(&old[copied..entry.start]);
+        (copied, growth) = (entry.end, growth - 1);
+    }
+    (growth < 0).then(|| ([&new, &old[copied..]].concat(), growth))
 }

@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-pub use self::edit::Change;
+pub use self::edit::{Change, Edit};
 use self::page::{HEADER_BYTES, child_for, corrupt, entries, entries_from, level};
 pub use self::page::{Key, NUMBER_BYTES};
 use super::OTHER_PARTS;
