@@ -306,6 +306,31 @@ async fn by_real_clients(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_reader_sees_a_part_of_a_write_to_several_shards() {
+    let cluster = start().await;
+    namespaces(&cluster, "add users").unwrap();
+    let write = async |number: usize| {
+        let mut client = cluster.connect().await;
+        for value in (number..90).step_by(3) {
+            let (command, count) = match value % 10 {
+                9 => ("DEL users {b}other".to_owned(), "1"),
+                _ => (format!("HSET users {{a}} {value} {{b}} {value} {{c}} {value}"), "3"),
+            };
+            let reply = run(&mut client, &command).await;
+            assert!(reply == "0" || reply == count, "{command}: {reply}");
+        }
+    };
+    let read = async {
+        let mut client = cluster.connect().await;
+        for _ in 0..200 {
+            let values = client.run("HMGET users {a} {b} {c}").await.unwrap();
+            assert!(matches!(values.items(), [a, b, c] if a == b && b == c), "{values}");
+        }
+    };
+    tokio::join!(write(0), write(1), write(2), read);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tracking_clients_get_invalidations_for_namespaces() {
     let cluster = start().await;
     namespaces(&cluster, "add users").unwrap();

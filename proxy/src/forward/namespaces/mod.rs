@@ -1,28 +1,29 @@
 //! Routes commands on namespaces: hashes whose fields are spread over shards in all groups. A command on
 //! fields goes to the shards of those fields; a command on the whole hash goes to all groups.
 
+mod atomic;
 mod whole;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, rc::Rc};
 
 use bytes::Bytes;
 use commands::{
-    CommandError, Merge, Spec,
+    CommandError, Id, Merge, Spec,
     args::cursor,
     error::NamespaceError,
     namespace::{Spread, TASK, counted_fields, disturbs_change, encode_shards, sets_aside},
-    wire::FLAG_SHARD,
+    wire::{FLAG_JOINED, FLAG_SHARD},
 };
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{
     Namespaces, Slot,
-    namespace::{CONVERTER, Phase, shard_key, shard_of, shards_between},
+    namespace::{CONVERTER, Phase, shard_key, shard_of, shards, shards_between},
 };
 
 use super::{fan_out, send_with_flags};
 use crate::{
-    backend_api::{RouteError, Sink, Target},
+    backend_api::{ReplyTarget, RouteError, Sink, Target},
     connection::ClientContext,
     requests::{
         args::ArgVec,
@@ -110,6 +111,9 @@ pub fn in_transaction(
 fn execute(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Call) {
     match call.spec.spread {
         None => {}
+        Some(_) if matches!(call.spec.id, Id::Del | Id::Unlink) && atomic::is_required(ctx) => {
+            delete(ctx, rules, args, call)
+        }
         Some(Spread::AllShards(join)) => whole::run(ctx, rules, args, call, join),
         Some(Spread::Scan) => scan_shards(ctx, args, call),
         Some(spread) => {
@@ -118,16 +122,13 @@ fn execute(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Ca
                 ([part], _) => {
                     let token = ctx.reserve_reply(call);
                     if let Some(sink) = ctx.conn.sink(token) {
-                        send_part(ctx, args[0], part, call.spec, sink);
+                        part.with_args(args[0], |args| {
+                            send_with_flags(ctx, Target::Slot(part.slot), args, call.spec, FLAG_SHARD, sink)
+                        });
                     }
                 }
                 (_, None) => ctx.reply(&CommandError::CrossSlot.into()),
-                (parts, Some(merge)) => {
-                    let sinks = fan_out(ctx, call, merge, parts.iter().map(|part| part.positions.clone()));
-                    for (part, sink) in parts.iter().zip(sinks) {
-                        send_part(ctx, args[0], part, call.spec, sink);
-                    }
-                }
+                (parts, Some(merge)) => send_parts(ctx, args[0], parts, call, merge),
             }
         }
     }
@@ -141,16 +142,51 @@ fn merge(spread: Spread) -> Option<Merge> {
     }
 }
 
-fn send_part(ctx: &ClientContext, name: &[u8], part: &ShardPart<'_>, spec: &Spec, sink: Sink) {
-    let key = shard_key(part.slot, name);
-    let count = part.positions.len().to_string();
-    let mut args: ArgVec<'_> = SmallVec::from_slice(&[&key[..]]);
-    args.extend_from_slice(part.before);
-    if part.counted {
-        args.extend_from_slice(&[b"FIELDS", count.as_bytes()]);
+fn send_parts(ctx: &ClientContext, name: &[u8], parts: &[ShardPart<'_>], call: Call, merge: Merge) {
+    let sinks = fan_out(ctx, call, merge, parts.iter().map(|part| part.positions.clone()));
+    // No other client sees a namespace while it is being converted.
+    let is_atomic = atomic::is_required(ctx) && !is_converter(ctx);
+    let mut together = (is_atomic && call.spec.is_write()).then(atomic::Parts::default);
+    for (at, (part, sink)) in parts.iter().zip(sinks).enumerate() {
+        let joined = if is_atomic && at > 0 { FLAG_JOINED } else { 0 };
+        part.with_args(name, |args| match &mut together {
+            Some(together) => together.add(ctx, args, call.spec, FLAG_SHARD, sink),
+            None => send_with_flags(ctx, Target::Slot(part.slot), args, call.spec, FLAG_SHARD | joined, sink),
+        });
     }
-    args.extend_from_slice(&part.fields);
-    send_with_flags(ctx, Target::Slot(part.slot), &args, spec, FLAG_SHARD, sink);
+    together.into_iter().for_each(|together| together.send(ctx));
+}
+
+/// Deletes namespaces and ordinary keys at one instant.
+fn delete(ctx: &ClientContext, rules: &Namespaces, names: &[&[u8]], call: Call) {
+    let (mut together, mut keys) = (atomic::Parts::default(), Vec::new());
+    let sinks = fan_out(ctx, call, Merge::Sum, names.iter().map(|_| Positions::new()));
+    for (name, sink) in names.iter().zip(sinks) {
+        if rules.phase_of(name).is_none() {
+            together.add(ctx, &[name], call.spec, 0, sink);
+            continue;
+        }
+        keys.splice(.., shards().map(|slot| shard_key(slot, name)));
+        let sink = Sink { origin: sink.origin, token: 0, to: Rc::new(AnyShard(sink)) };
+        together.add(ctx, &Vec::from_iter(keys.iter().map(Vec::as_slice)), call.spec, FLAG_SHARD, sink);
+    }
+    together.send(ctx);
+}
+
+/// A reply target that turns a number of shards into the number of namespaces.
+struct AnyShard(Sink);
+
+impl ReplyTarget for AnyShard {
+    fn reply(&self, _: u64, result: Result<Bytes, RouteError>) -> bool {
+        let is_count = |reply: &Bytes| reply.starts_with(b":") && !reply.starts_with(b":0");
+        self.0
+            .to
+            .reply(self.0.token, result.map(|reply| if is_count(&reply) { ":1\r\n".into() } else { reply }))
+    }
+
+    fn flush(self: Rc<Self>) {
+        self.0.to.clone().flush();
+    }
 }
 
 /// The part of a command on fields that goes to one shard.
@@ -164,6 +200,20 @@ struct ShardPart<'a> {
     fields: ArgVec<'a>,
     /// The indexes of this part's fields among all fields of the command.
     positions: Positions,
+}
+
+impl ShardPart<'_> {
+    /// Calls `send` with the arguments of this part of a command on the namespace `name`.
+    fn with_args(&self, name: &[u8], send: impl FnOnce(&[&[u8]])) {
+        let (key, count) = (shard_key(self.slot, name), self.positions.len().to_string());
+        let mut args: ArgVec<'_> = SmallVec::from_slice(&[&key[..]]);
+        args.extend_from_slice(self.before);
+        if self.counted {
+            args.extend_from_slice(&[b"FIELDS", count.as_bytes()]);
+        }
+        args.extend_from_slice(&self.fields);
+        send(&args);
+    }
 }
 
 /// Splits a command's fields into one part per shard. Malformed arguments go unchanged to one shard, which

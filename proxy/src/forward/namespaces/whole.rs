@@ -1,4 +1,4 @@
-//! Runs commands on a whole namespace, such as HGETALL. Each group executes the command on its own shards. A
+//! Runs commands on a whole namespace, such as HGETALL, group by group. Each group executes the command on its own shards. A
 //! group that has lost some of them declines, and its shards are retried with a newer topology. So
 //! each shard is processed exactly once, but the command is not atomic across groups.
 
