@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from clusters import SECONDS, SET, Cluster, cluster, lone_sets, p99
-from servers import TIMEOUT_S, encode, print_header, print_row
+from servers import TIMEOUT_S, encode, print_header, print_row, wait_until
 
 # The time in which hot slots have gathered.
 GATHERING_S = 20
@@ -78,7 +78,7 @@ def p99_without_home(args: argparse.Namespace) -> tuple[float, float]:
         client, before = three.bench.connect(three.servers[0]), measure()
         client.run("SET", lent, 1)
         client.socket.sendall(encode("EVAL", f"if redis.call('GET', '{lent}') then while true do end end", 1, own))
-        time.sleep(0.5)
+        wait_until("the key is lent", lambda: three.metric("miraft_storage_group_lent_keys") > 0)
         three.servers[at].process.send_signal(signal.SIGSTOP)
         three.bench.connect(three.servers[0]).socket.sendall(encode("INCR", lent))
         return measure(), before

@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import http.client
 import json
 import random
 import statistics
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from servers import Bench, Server, open_bench
+from servers import Bench, Server, open_bench, wait_until
 
 SECONDS = 3
 # A key in the upper half of the slots, which a split moves.
@@ -36,6 +37,20 @@ class Cluster:
         command = [self.bench.miraft, *words.split(), "--json", "--meta", self.meta()]
         answer: dict[str, Any] = json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))
         return answer
+
+    def has_spread_leaders(self) -> bool:
+        leaders = [group["leader"] for group in self.ask("cluster groups")["groups"]]
+        return all(leaders) and len(set(leaders)) == min(len(leaders), len(self.servers))
+
+    def metric(self, name: str) -> float:
+        """Returns the sum of a metric over all servers and labels."""
+        total = 0.0
+        for server in self.servers:
+            with contextlib.closing(http.client.HTTPConnection(server.address[0], 8080)) as connection:
+                connection.request("GET", "/metrics")
+                lines = connection.getresponse().read().decode().splitlines()
+            total += sum(float(line.split()[-1]) for line in lines if line.startswith(name))
+        return total
 
     def load(self, server: Server, words: str) -> list[str]:
         """Returns the command line of a redis-benchmark."""
@@ -91,10 +106,10 @@ def cluster(args: argparse.Namespace, count: int, **options: object) -> Iterator
             servers.append(bench.start((host, 6379), command, variables))
         for server in servers:
             server.wait_for("DBSIZE", "0")
-        if count > 1 and "meta_groups" in options:
-            # Meta spreads the leaders meanwhile.
-            time.sleep(SECONDS)
-        yield Cluster(bench, servers, args.redis.absolute().with_name("redis-benchmark"))
+        started = Cluster(bench, servers, args.redis.absolute().with_name("redis-benchmark"))
+        if "meta_groups" in options:
+            wait_until("the leaders have spread", started.has_spread_leaders)
+        yield started
 
 
 def medians(rounds: int, measure: Callable[[], Sequence[float]]) -> list[float]:

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from across import measure_across, measure_jobs
 from clusters import GET, SECONDS, SET, Cluster, cluster, lone_sets, medians, p99
-from servers import Bench, Server, argument_parser, open_bench, print_header, print_row
+from servers import Bench, Server, argument_parser, open_bench, print_header, print_row, wait_until
 
 PERIOD_US = 20_000
 
@@ -59,9 +59,14 @@ def measure_servers(args: argparse.Namespace) -> None:
             limit_cpu(six.bench, server, cores)
         columns = [medians(args.rounds, lambda: list(starmap(six.rate, loads.values())))]
         six.ask("cluster grow --yes")
-        for promise in ("fast", "strict"):
+        wait_until("the leaders have spread", six.has_spread_leaders)
+
+        def under(promise: str, test: str, depth: int) -> float:
             six.bench.connect(six.servers[0]).run("CONFIG", "SET", "across-groups", promise)
-            columns.append(medians(args.rounds, lambda: list(starmap(six.rate, loads.values()))))
+            return six.rate(test, depth)
+
+        both = medians(args.rounds, lambda: [under(promise, *load) for load in loads.values() for promise in ("fast", "strict")])
+        columns += [both[::2], both[1::2]]
     for name, one, *grown in zip(loads, *columns, strict=True):
         print_row(name, f"{one:,.0f}", *(cell for rate in grown for cell in (f"{rate:,.0f}", f"{rate / one:.2f}")))
 

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -116,6 +116,14 @@ class Bench:
 
     def connect(self, server: Server) -> Client:
         return self.stack.enter_context(contextlib.closing(Client(server.address)))
+
+
+def wait_until(description: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"gave up waiting until {description}")
+        time.sleep(0.05)
 
 
 def free_port() -> int:
