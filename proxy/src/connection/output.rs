@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - `queue` is empty or starts with a reply that has not arrived, so everything that may be written is in
-//!   `buffer`. `queue[i]` belongs to token `first + i`.
+//!   `shared` and `buffer`. `queue[i]` belongs to token `first + i`.
 //! - A message is written after every reply that arrived before it, so a client never reads an invalidation
 //!   and then the old value. It overtakes commands without a reply (one may block forever), except those that
 //!   hold messages because part of their reply may have arrived.
@@ -16,7 +16,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
@@ -29,6 +29,8 @@ use crate::{
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
 const BUFFER_BYTES_KEPT: usize = 4 * 1024;
+/// The size in bytes from which on a reply is written from the buffer in which it has arrived.
+const SHARED_BYTES_MIN: usize = 64 * 1024;
 /// The capacity in entries up to which an empty reply queue stays allocated.
 const ENTRIES_KEPT: usize = 64;
 
@@ -79,6 +81,8 @@ pub struct Output {
     queue: VecDeque<Entry>,
     /// The token of `queue[0]`.
     first: u64,
+    /// The pieces that are written before `buffer`. They keep whole batches in memory, so they stay only until the next write.
+    shared: VecDeque<Bytes>,
     buffer: Vec<u8>,
     /// The number of bytes of `buffer` that have been written to the socket.
     written: usize,
@@ -119,12 +123,16 @@ impl Output {
 
     /// Returns the number of reply and message bytes not yet written to the socket.
     pub fn bytes(&self) -> usize {
-        self.buffer.len() - self.written + self.held
+        self.shared_bytes() + self.buffer.len() - self.written + self.held
+    }
+
+    fn shared_bytes(&self) -> usize {
+        self.shared.iter().map(Bytes::len).sum()
     }
 
     /// Returns the bytes of memory that the unwritten replies and messages take.
     pub fn memory(&self) -> usize {
-        if self.is_written() { self.held } else { self.buffer.capacity() + self.held }
+        if self.is_written() { self.held } else { self.shared_bytes() + self.buffer.capacity() + self.held }
     }
 
     /// Returns true if no reply is pending and everything has been written.
@@ -133,7 +141,7 @@ impl Output {
     }
 
     fn is_written(&self) -> bool {
-        self.written == self.buffer.len()
+        self.written == self.buffer.len() && self.shared.is_empty()
     }
 
     /// Reserves the next place in the queue for a reply that arrives later, and returns its token.
@@ -253,19 +261,23 @@ impl Output {
             self.queue[(token - self.first) as usize] = Entry::Ready(bytes);
             return Some(completed);
         }
-        self.buffer.extend_from_slice(&bytes);
-        self.pop();
-        while let Some(Entry::Ready(reply)) = self.queue.front() {
+        self.pop(bytes);
+        while let Some(Entry::Ready(reply)) = self.queue.front_mut() {
+            let reply = std::mem::take(reply);
             self.held -= reply.len();
-            self.buffer.extend_from_slice(reply);
-            self.pop();
+            self.pop(reply);
         }
         Some(completed)
     }
 
-    /// Removes the first place after its reply was copied to the buffer, and appends the messages that follow
-    /// that reply.
-    fn pop(&mut self) {
+    /// Removes the first place, and makes its reply and the messages that follow it ready to be written.
+    fn pop(&mut self, reply: Bytes) {
+        if reply.len() >= SHARED_BYTES_MIN && self.socket == Socket::Writable {
+            self.shared.extend((!self.buffer.is_empty()).then(|| std::mem::take(&mut self.buffer).into()));
+            self.shared.push_back(reply);
+        } else {
+            self.buffer.extend_from_slice(&reply);
+        }
         self.queue.pop_front();
         let first = self.first;
         self.first += 1;
@@ -306,14 +318,19 @@ impl Output {
     /// Writes and flushes the whole buffer, or returns `Pending` when the socket is full.
     pub fn poll_write(&mut self, io: &mut BoxIo, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.flush_requested = false;
-        if self.buffer.is_empty() && self.socket != Socket::Full {
+        if self.is_written() && self.socket != Socket::Full {
             return Poll::Ready(Ok(()));
         }
         while !self.is_written() {
-            match Pin::new(&mut *io).poll_write(cx, &self.buffer[self.written..]) {
+            let unwritten = self.shared.front().map_or(&self.buffer[self.written..], |piece| &piece[..]);
+            match Pin::new(&mut *io).poll_write(cx, unwritten) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(count)) => {
-                    self.written += count;
+                    match self.shared.front_mut() {
+                        Some(piece) if count < piece.len() => piece.advance(count),
+                        Some(_) => _ = self.shared.pop_front(),
+                        None => self.written += count,
+                    }
                     self.uncounted += count as u64;
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -339,9 +356,12 @@ impl Output {
         std::mem::take(&mut self.uncounted)
     }
 
-    /// Removes the written bytes from the buffer once they make up more than half of it.
+    /// Copies the shared pieces into the buffer, and removes its written bytes once they make up more than half of it.
     fn compact(&mut self) {
-        if self.written > BUFFER_BYTES_KEPT && self.written * 2 > self.buffer.len() {
+        if !self.shared.is_empty() {
+            self.shared.push_back(std::mem::take(&mut self.buffer).into());
+            self.buffer = std::mem::take(&mut self.shared).make_contiguous().concat();
+        } else if self.written > BUFFER_BYTES_KEPT && self.written * 2 > self.buffer.len() {
             self.buffer.drain(..self.written);
             self.written = 0;
         }
