@@ -20,7 +20,7 @@ use topology::GroupId;
 use crate::{
     group::{Incoming, ReplyQueue, Thread},
     replicas::Replicas,
-    services::proxy_stream::{ProxyStream, StreamHandler},
+    services::duplex::{Duplex, StreamHandler},
 };
 
 /// The gRPC service that passes batches of commands from proxies to the replicas of this node.
@@ -37,7 +37,7 @@ impl DataService {
 
 #[tonic::async_trait]
 impl Data for DataService {
-    type StreamStream = ProxyStream<DataHandler>;
+    type StreamStream = Duplex<DataHandler>;
 
     async fn stream(
         &self,
@@ -45,7 +45,7 @@ impl Data for DataService {
     ) -> Result<Response<Self::StreamStream>, Status> {
         let caller = self.cluster.admit(&request)?;
         let handler = DataHandler::new(&self.replicas, Thread::Node);
-        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), handler)))
+        Ok(Response::new(Duplex::new(caller, request.into_inner(), handler)))
     }
 }
 

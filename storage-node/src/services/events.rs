@@ -20,7 +20,7 @@ use topology::{GroupId, notifications};
 use crate::{
     events::{Hub, Kind, Origin, Outbox, Turns},
     replicas::Replicas,
-    services::proxy_stream::{ProxyStream, StreamHandler},
+    services::duplex::{Duplex, StreamHandler},
 };
 
 /// The interval between checks that this node still leads the groups that have subscriptions here.
@@ -41,7 +41,7 @@ impl EventsService {
 
 #[tonic::async_trait]
 impl Events for EventsService {
-    type StreamStream = ProxyStream<EventsHandler>;
+    type StreamStream = Duplex<EventsHandler>;
 
     async fn stream(
         &self,
@@ -51,7 +51,7 @@ impl Events for EventsService {
         let (number, outbox) = self.hub.join();
         let (replicas, hub) = (self.replicas.clone(), self.hub.clone());
         let handler = EventsHandler { replicas, hub, number, outbox, refused: BTreeMap::new() };
-        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), handler)))
+        Ok(Response::new(Duplex::new(caller, request.into_inner(), handler)))
     }
 }
 

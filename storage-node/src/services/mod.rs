@@ -2,11 +2,11 @@
 
 mod backup;
 mod data;
+mod duplex;
 mod events;
 mod export;
 mod loans;
 mod moves;
-mod proxy_stream;
 mod restore;
 
 pub use self::{

@@ -218,6 +218,8 @@ pub(super) struct Attempt {
     pub answered: usize,
     /// The tracked keys that were reported for commands whose replies have not arrived yet.
     pub tracked_reads: Bytes,
+    /// True if the read batch is executed, and some of its replies wait for a commit. It then holds up no further batch.
+    pub awaits_commit: bool,
 }
 
 /// A batch that accepts no further commands, and whose reply has not fully arrived yet.

@@ -251,7 +251,9 @@ impl<S: Recipient> Queue<S> {
             BatchKind::Reads => (limits.read_batches_in_flight_max, false),
             BatchKind::Writes => (limits.write_batches_in_flight_max, true),
         };
-        let same_kind = || self.unanswered.iter().filter(|b| b.is_in_flight() && (b.seq > 0) == are_writes);
+        let occupies_leader = |b: &&Pending<ClosedBatch<S>>| b.is_in_flight() && !b.attempt.awaits_commit;
+        let same_kind =
+            || self.unanswered.iter().filter(occupies_leader).filter(|b| (b.seq > 0) == are_writes);
         let has_room = |bytes_max| !are_writes || same_kind().map(|b| b.weight()).sum::<usize>() < bytes_max;
         (self.unanswered.in_flight() < max || same_kind().count() < max)
             && self.write_bytes_max.is_none_or(has_room)
@@ -369,6 +371,7 @@ impl<S: Recipient> Queue<S> {
             in_doubt_ms: if is_in_doubt { age_ms } else { 0 },
             is_only_attempt: !is_in_doubt,
             follows,
+            takes_early_replies: true,
             line_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
             ..Batch::default()
@@ -391,12 +394,17 @@ impl<S: Recipient> Queue<S> {
         self.unanswered.iter().position(|b| b.is_in_flight() && b.attempt.id == id)
     }
 
+    /// Returns true if a write batch before the position `at` must be resent. A client that got UNKNOWN for it may be reading
+    /// to learn its outcome.
+    pub fn follows_open_write(&self, at: usize) -> bool {
+        self.unanswered.iter().take(at).any(|batch| batch.seq > 0 && batch.needs_sending())
+    }
+
     /// Handles a successful reply to the batch at position `at`. Returns true if the reply contains the
     /// results for the batch's clients; otherwise the batch stays queued, to be resent or rerouted.
     pub fn accept_reply(&mut self, now_ms: u64, at: usize, is_empty: bool) -> bool {
         let batch = &self.unanswered[at];
-        if batch.seq == 0 && self.unanswered.iter().take(at).any(|b| b.seq > 0 && b.needs_sending()) {
-            // An earlier write is still open. A client that got UNKNOWN for it may be reading to learn its outcome.
+        if batch.seq == 0 && self.follows_open_write(at) {
             self.unanswered.mark_refused(at);
             return false;
         }

@@ -5,7 +5,8 @@ use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use commands::wire;
-use proto::v1::{BatchReply, CallCount, DeniedCall, Refusal};
+use foldhash::HashSet;
+use proto::v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal};
 
 use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
 use crate::{backend_api::Delay, routing::RouteError};
@@ -17,7 +18,9 @@ impl<S: Recipient> BatchRouter<S> {
         let Some(queue) = self.queues.get_mut(at) else { return };
         // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = queue.position(reply.id) else { return };
-        if reply.is_unlogged && queue.follows_write(position) {
+        if reply.early.is_some() {
+            self.executed_early(now_ms, at, position, reply);
+        } else if reply.is_unlogged && queue.follows_write(position) {
             // The next leader could execute the earlier batch anew, and so after this one.
             queue.resend_to_be_logged(now_ms, position, &mut self.rng);
             self.effects.reset_timer = true;
@@ -58,17 +61,9 @@ impl<S: Recipient> BatchRouter<S> {
             let to = if more { all.min(from + count(&replies)) } else { all };
             attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
         }
-        if let Some(mut side_effects) = aside {
-            let denied = std::mem::take(&mut side_effects.denied);
-            let with_client = |call: DeniedCall| Some((commands.client_of(call.command as usize)?, call));
-            self.effects.denied.extend(denied.into_iter().filter_map(with_client));
-            let of_client =
-                |count: &CallCount| Some((commands.client_of(count.command as usize)?, count.calls));
-            self.effects.call_counts.extend(side_effects.call_counts.iter().filter_map(of_client));
-            self.effects.side_effects.push(side_effects);
-        }
+        self.report_side_effects(&commands, aside);
         if self.is_slow(now_ms, commands.deadline_min_ms) {
-            let led_for_us = (self.queues[at].activity.led_for_ms(now_ms) + 1) * 1000;
+            let led_for_us = self.led_for_us(now_ms, at);
             let delay = Delay::Answered { times: times.unwrap_or_default(), led_for_us };
             self.report_delay(&commands, from, delay);
             self.report_slow(now_ms, &commands, from);
@@ -90,6 +85,62 @@ impl<S: Recipient> BatchRouter<S> {
             unanswered.remove(position);
             self.queued_bytes -= commands.weight();
         }
+    }
+
+    /// Delivers the early replies of a read batch to the clients none of whose commands in it still waits.
+    fn executed_early(&mut self, now_ms: u64, at: usize, position: usize, reply: BatchReply) {
+        let BatchReply { replies, reads, aside, more, times, early, .. } = reply;
+        if self.queues[at].follows_open_write(position) {
+            return;
+        }
+        let batch = &mut self.queues[at].unanswered[position];
+        batch.attempt.awaits_commit = !more;
+        let mut commands = std::mem::take(&mut batch.commands);
+        self.report_side_effects(&commands, aside);
+        let (mut ready, mut rest) = (vec![None; commands.entries.len()], &replies[..]);
+        for index in early.unwrap_or_default().commands {
+            let reply = wire::take_bytes(&mut rest).ok();
+            ready.get_mut(index as usize).into_iter().for_each(|place| *place = reply);
+        }
+        let is_waiting =
+            |&index: &usize| ready[index].is_none() || reads.is_none() && commands.is_tracked(index);
+        let waiting: HashSet<_> =
+            (0..ready.len()).filter(is_waiting).filter_map(|index| commands.client_of(index)).collect();
+        let served = |index| commands.client_of(index).filter(|client| !waiting.contains(client));
+        for reads in reads.iter() {
+            let read = |(index, key)| Some((served(index)?, reads.slice_ref(key)));
+            self.effects.tracked_reads.extend(wire::reads(reads).filter_map(read));
+        }
+        let (earlier, led_for_us) = (self.effects.replies.len(), self.led_for_us(now_ms, at));
+        for (index, reply) in ready.iter().enumerate().filter_map(|(index, reply)| Some((index, (*reply)?))) {
+            let entry = &mut commands.entries[index];
+            let is_slow = self.is_slow(now_ms, entry.deadline_ms);
+            let Some(sink) = entry.sink.take_if(|sink| !waiting.contains(&sink.client())) else { continue };
+            if is_slow {
+                let delay = Delay::Answered { times: times.unwrap_or_default(), led_for_us };
+                self.effects.delays.push((sink.client(), delay));
+            }
+            if is_slow || sink.is_large(reply.len()) {
+                sink.report_slow(commands.encoded(index));
+            }
+            self.effects.replies.push((sink, Ok(replies.slice_ref(reply))));
+        }
+        self.queues[at].unanswered[position].commands = commands;
+        self.queues[at].backlog.answered(&self.effects.replies[earlier..]);
+    }
+
+    fn led_for_us(&self, now_ms: u64, at: usize) -> u64 {
+        (self.queues[at].activity.led_for_ms(now_ms) + 1) * 1000
+    }
+
+    fn report_side_effects(&mut self, commands: &ClosedCommands<S>, aside: Option<Aside>) {
+        let Some(mut side_effects) = aside else { return };
+        let denied = std::mem::take(&mut side_effects.denied);
+        let with_client = |call: DeniedCall| Some((commands.client_of(call.command as usize)?, call));
+        self.effects.denied.extend(denied.into_iter().filter_map(with_client));
+        let of_client = |count: &CallCount| Some((commands.client_of(count.command as usize)?, count.calls));
+        self.effects.call_counts.extend(side_effects.call_counts.iter().filter_map(of_client));
+        self.effects.side_effects.push(side_effects);
     }
 
     /// Reports the keys that the storage node tracks for the commands in `answered`. Returns the keys of

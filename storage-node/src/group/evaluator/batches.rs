@@ -139,12 +139,31 @@ impl Evaluator {
             // The batch withdraws an earlier attempt, or has done its work.
             loans.is_due |= loans.line.remove_session(incoming.batch.session);
         }
-        let (replies, seen, commands, reads, side_effects, more, memory_use) = match executed {
+        let (replies, seen, waits, commands, reads, side_effects, more, memory_use) = match executed {
             Executed::Missed => return self.wait_in_line(incoming),
-            Executed::Done { replies, seen, commands, reads, side_effects, more, slowest, memory_use } => {
+            Executed::Done {
+                replies,
+                seen,
+                waits,
+                commands,
+                reads,
+                side_effects,
+                more,
+                slowest,
+                memory_use,
+            } => {
                 self.measure_execution(&mut incoming, slowest);
                 let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
-                (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more, memory_use)
+                (
+                    Bytes::from(replies),
+                    seen,
+                    waits,
+                    commands,
+                    reads.map(Bytes::from),
+                    side_effects,
+                    more,
+                    memory_use,
+                )
             }
             Executed::Waits(reason) => {
                 // A blocked batch uses up its sequence number only when it is served.
@@ -154,7 +173,7 @@ impl Evaluator {
             Executed::Refused(refusal) => return self.refuse_admitted(state, &incoming, refusal),
             Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
         };
-        let Incoming { batch, sink, due, stopwatch, .. } = incoming;
+        let Incoming { batch, sink, done, due, stopwatch } = incoming;
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
         let is_unlogged = may_skip_log
@@ -196,7 +215,7 @@ impl Evaluator {
         self.hold_served();
         let (id, session, seq) = (batch.id, batch.session, if is_unlogged { 0 } else { batch.seq });
         let uses_disk = self.parked.is_disk_used();
-        let reply = HeldReply {
+        let mut reply = HeldReply {
             sink: Some(sink.clone()),
             id,
             session,
@@ -209,7 +228,11 @@ impl Evaluator {
             is_unlogged,
             memory_use,
             stopwatch: Some(stopwatch),
+            early: None,
         };
+        if batch.seq == 0 && batch.takes_early_replies && !is_in_line {
+            self.proposals.send_early(&mut reply, due, done, &waits);
+        }
         if more {
             self.backlog.push_front(Incoming { batch, sink, done: commands, due, stopwatch });
         }

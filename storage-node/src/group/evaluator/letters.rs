@@ -9,11 +9,12 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::atomic::Ordering::Relaxed,
+    time::Duration,
 };
 
 use datatypes::{StoreError, database, key};
 use planted::Bug;
-use proto::v1::{Letter, LoanAsk, LoanName, letter::Body};
+use proto::v1::{Letter, LoanAsk, LoanLend, LoanName, letter::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -26,6 +27,9 @@ use crate::{
         store::state::GroupState,
     },
 };
+
+/// The time for which an entry with only returns waits for the next ask, which a lone client causes right after its reply.
+const LINGER: Duration = Duration::from_millis(2);
 
 /// An evaluator's progress in joining the exchange of letters.
 #[derive(Default, Clone, Copy)]
@@ -45,6 +49,13 @@ pub(super) struct Letters {
     held: VecDeque<(EntrySeq, GroupId, Body)>,
     /// True if the next pass repeats the letters that have had no effect.
     pub is_repeat_due: bool,
+    /// The last entry that began with a return, and the time until which it waits for more.
+    lingering: Option<(EntrySeq, Instant)>,
+}
+
+/// Returns the ask that a loan answers.
+fn ask_of(LoanName { key, ask, .. }: LoanName) -> LoanAsk {
+    LoanAsk { key, id: ask, ticket: None }
 }
 
 impl Evaluator {
@@ -111,12 +122,13 @@ impl Evaluator {
                     self.answer(from, records.map(Body::Records));
                 }
                 loan => {
-                    let declined =
-                        loan.map(|LoanName { key, ask, .. }| LoanAsk { key, id: ask, ticket: None });
-                    loans.outbox.at_once.extend(declined.map(|ask| (from, Body::Decline(ask))));
+                    loans.outbox.at_once.extend(loan.map(|loan| (from, Body::Decline(ask_of(loan)))));
                 }
             },
             Some(Body::GiveBack(returned)) => {
+                if self.pending.is_empty() {
+                    self.letters.lingering = Some((self.pending.entry_seq(), now + LINGER));
+                }
                 let taken = self.without_batch(state, |mut execution| execution.take_back(&returned));
                 if returned.number != 0 {
                     self.answer(from, taken.map(|()| Body::Done(returned.number)));
@@ -132,12 +144,8 @@ impl Evaluator {
                 }
             }
             // The lender sets a wrong time back by itself. Until then its keys are not used.
-            Some(Body::Lend(lend)) if !is_timely => {
-                let declined =
-                    lend.loan.map(|LoanName { key, ask, .. }| LoanAsk { key, id: ask, ticket: None });
-                declined.iter().for_each(|ask| {
-                    loans.home.declined(ask, groups, (&mut loans.ids, &mut loans.outbox), now)
-                });
+            Some(Body::Lend(LoanLend { loan: Some(loan), .. })) if !is_timely => {
+                loans.home.declined(&ask_of(loan), groups, (&mut loans.ids, &mut loans.outbox), now)
             }
             Some(Body::Lend(lend)) => loans.home.lent(from, lend, &mut loans.outbox),
             Some(Body::Decline(ask)) => {
@@ -230,10 +238,18 @@ impl Evaluator {
         }
     }
 
-    /// Returns true if another group waits for the pending entry, whose clients the commit delay would wait for in vain.
+    /// Returns true if a command of another group waits for the pending entry, whose clients the commit delay would wait for in vain.
     pub(super) fn is_awaited_by_others(&mut self) -> bool {
-        self.pending.loans().home.has_changes()
-            || self.letters.held.back().is_some_and(|(due, ..)| *due == self.pending.entry_seq())
+        let entry_seq = self.pending.entry_seq();
+        let mut held = self.letters.held.iter().rev().take_while(|(due, ..)| *due == entry_seq);
+        self.pending.loans().home.has_changes() || held.any(|(.., body)| !matches!(body, Body::Done(_)))
+    }
+
+    /// Returns the time until which the pending entry is not proposed, if it has returns and nothing waits for it.
+    pub(super) fn lingers_until(&self) -> Option<Instant> {
+        let (entry_seq, until) = self.letters.lingering?;
+        let lingers = entry_seq == self.pending.entry_seq() && !self.proposals.has_held();
+        (lingers && Instant::now() < until).then_some(until)
     }
 
     /// Sends the letters that may leave, and holds the others back.

@@ -202,13 +202,21 @@ impl Evaluator {
     }
 
     /// Resolves when the work in progress can go on. An idle evaluator has none.
-    async fn progress(&mut self, delay_timer: Pin<&mut Sleep>) -> Event {
+    async fn progress(&mut self, mut delay_timer: Pin<&mut Sleep>) -> Event {
+        let (lingers_until, commit_delay) = (self.lingers_until(), &self.shared.node.commit_delay);
+        let may_propose = async {
+            if let Some(until) = lingers_until {
+                delay_timer.as_mut().reset(until);
+                delay_timer.as_mut().await;
+            }
+            commit_delay.opened(delay_timer).await;
+        };
         tokio::select! {
             biased;
             outcome = self.proposals.first_outcome(), if !self.is_held() => Event::Proposal(outcome),
             release = hold::ended(&mut self.hold) => Event::HoldEnded(release),
             () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => Event::Applied,
-            () = self.shared.node.commit_delay.opened(delay_timer), if self.has_entry() => Event::Work,
+            () = may_propose, if self.has_entry() => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
             () = throttle(), if self.is_throttled => Event::Work,
             () = yield_between_slices(), if self.is_between_slices() => Event::Work,
@@ -237,7 +245,8 @@ impl Evaluator {
         self.advance_line().await;
         self.send_letters();
         if self.has_entry()
-            && (self.is_awaited_by_others() || self.shared.node.commit_delay.is_open(Instant::now()))
+            && (self.is_awaited_by_others()
+                || self.lingers_until().is_none() && self.shared.node.commit_delay.is_open(Instant::now()))
         {
             // Yield first, so that batches about to arrive join this entry and replies are sent before the
             // disk gets busy.

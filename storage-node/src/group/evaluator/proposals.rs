@@ -1,11 +1,16 @@
 //! The entries that are on their way through Raft, and the replies that are held back until those entries are
 //! settled.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
+use commands::wire;
 use futures::future::BoxFuture;
-use proto::v1::{Aside, BatchReply, MemoryUse, Refusal};
+use proto::v1::{Aside, BatchReply, EarlyReplies, MemoryUse, Refusal};
 use raft_rocks::{CommittedLeaderId, Payload, Raft};
 use tokio::time::Instant;
 
@@ -23,6 +28,8 @@ use crate::group::{
 /// The pause before a proposal is retried that lacked the lease or room.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const LARGE_BYTES: usize = 1 << 20;
+/// The most bytes of replies that are sent ahead of their batch's whole reply.
+const EARLY_BYTES_MAX: usize = 1 << 20;
 
 /// The result of a proposal: the time at which the now applied entry was proposed, or `None` if this replica
 /// cannot know whether the entry will be committed.
@@ -50,11 +57,13 @@ pub struct HeldReply {
     pub memory_use: Option<MemoryUse>,
     /// The times of the batch; `None` if it was blocked.
     pub stopwatch: Option<Stopwatch>,
+    /// The commands that `replies` is for, if the batch's whole reply follows.
+    pub early: Option<EarlyReplies>,
 }
 
 impl HeldReply {
     pub fn send(self) {
-        let Self { id, replies, reads, more, uses_disk, is_unlogged, memory_use, .. } = self;
+        let Self { id, replies, reads, more, uses_disk, is_unlogged, memory_use, early, .. } = self;
         if let Some(sink) = self.sink {
             let aside = self.side_effects.map(|side_effects| *side_effects);
             let times = self.stopwatch.map(Stopwatch::stop);
@@ -68,6 +77,7 @@ impl HeldReply {
                 is_unlogged,
                 times,
                 memory_use,
+                early,
                 ..BatchReply::default()
             });
         }
@@ -148,6 +158,41 @@ impl Proposals {
             Some(entry) => entry.held.push(reply),
             None => self.held.push(reply),
         }
+    }
+
+    /// Sends the replies of a read batch whose entries are settled before `due`, so that no read waits for the writes to
+    /// another's keys. `first` is the index of the first command of `whole`, and `waits` has those that wait for any entry.
+    pub fn send_early(
+        &mut self,
+        whole: &mut HeldReply,
+        due: EntrySeq,
+        first: u64,
+        waits: &[(u64, EntrySeq)],
+    ) {
+        if self.is_settled(due) {
+            return;
+        }
+        let later = waits.iter().map(|&(_, entry)| entry).filter(|&entry| !self.is_settled(entry));
+        for entry in BTreeSet::from_iter(later.chain([self.settled]).filter(|&entry| entry < due)) {
+            let (mut replies, mut commands, mut rest) = (Vec::new(), Vec::new(), &whole.replies[..]);
+            for (at, reply) in (first..).zip(std::iter::from_fn(|| wire::take_bytes(&mut rest).ok())) {
+                let awaited =
+                    waits.binary_search_by_key(&at, |&(at, _)| at).map_or(0, |found| waits[found].1);
+                if awaited <= entry && replies.len() + reply.len() <= EARLY_BYTES_MAX {
+                    wire::put_bytes(&mut replies, reply);
+                    commands.push(at as u32);
+                }
+            }
+            // The proxy attributes denied calls to clients that still wait, so those come first.
+            let side_effects = whole.side_effects.take_if(|aside| aside.published.is_empty());
+            let (replies, early) = (replies.into(), Some(EarlyReplies { commands }));
+            self.send_after(entry, HeldReply { replies, early, side_effects, ..whole.clone() });
+        }
+    }
+
+    /// Returns true if a reply waits for the pending entry.
+    pub fn has_held(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Holds a reply back until the pending entry is settled.

@@ -6,6 +6,7 @@ use commands::{
 };
 use planted::Bug;
 use proto::v1::{Aside, CallCount, MemoryUse, Refusal};
+use resp::Reply;
 use tokio::time::Instant;
 
 use super::{
@@ -43,6 +44,8 @@ pub enum Executed {
         replies: Vec<u8>,
         /// The latest unsettled entry that the replies depend on; 0 if there is none.
         seen: EntrySeq,
+        /// The index of each command of a read batch that depends on an unsettled entry, with that entry.
+        waits: Vec<(u64, EntrySeq)>,
         /// The number of commands answered so far.
         commands: u64,
         /// The encoded keys that were read for tracking clients.
@@ -69,6 +72,7 @@ pub enum Executed {
 struct Progress {
     replies: Vec<u8>,
     seen: EntrySeq,
+    waits: Vec<(u64, EntrySeq)>,
     commands: u64,
     /// The index of the command that ran when the last time slice ended.
     slowest: Option<u64>,
@@ -81,6 +85,24 @@ struct Progress {
 }
 
 impl Progress {
+    /// Appends the result of a command, behind the beginning that is in `scratch`. A string is copied only once.
+    #[inline]
+    fn put(&mut self, command: &WireCommand<'_>, result: Result<Reply, Outcome>, scratch: &mut Vec<u8>) {
+        match result {
+            Ok(Reply::Bulk(text)) => {
+                resp::encode::put_head(scratch, b'$', text.len());
+                let parts = [&scratch[..], &text, b"\r\n"];
+                let bytes = parts.iter().map(|part| part.len()).sum();
+                wire::put_varint(&mut self.replies, bytes);
+                self.replies.reserve(bytes);
+                return parts.iter().for_each(|part| self.replies.extend_from_slice(part));
+            }
+            Ok(reply) => resp::encode(&reply, protocol(command), scratch),
+            Err(outcome) => outcome.encode(command.flags, scratch),
+        }
+        wire::put_bytes(&mut self.replies, scratch);
+    }
+
     fn put_off(&mut self) {
         let mut outcome = Vec::new();
         Outcome::PutOff.encode(0, &mut outcome);
@@ -91,7 +113,7 @@ impl Progress {
 
 /// The result of one command's time slice, as the batch sees it.
 enum Ended {
-    With(Result<resp::Reply, Outcome>, EntrySeq),
+    With(Result<Reply, Outcome>, EntrySeq),
     Waits(Reason),
     Interrupted(Box<Interrupted>),
 }
@@ -272,6 +294,9 @@ impl Execution<'_> {
             };
             self.publish_script_messages();
             self.tracking.end_command();
+            if seen > 0 && batch.seq == 0 {
+                done.waits.push((done.commands, seen));
+            }
             done.commands += 1;
             done.seen = done.seen.max(seen);
             if command.blocks() {
@@ -283,20 +308,17 @@ impl Execution<'_> {
                 let stamp = self.pending.stamps().issue(self.random.next_u64());
                 Outcome::Stamped { stamp, reply: Default::default() }.encode(command.flags, &mut scratch);
             }
-            match result {
-                Ok(reply) => resp::encode(&reply, protocol(&command), &mut scratch),
-                Err(outcome) => outcome.encode(command.flags, &mut scratch),
-            }
-            wire::put_bytes(&mut done.replies, &scratch);
+            done.put(&command, result, &mut scratch);
             if self.pending.settings().observed {
                 self.notify_observers(before);
             }
         }
-        let Progress { replies, seen, commands, slowest, .. } = done;
+        let Progress { replies, seen, waits, commands, slowest, .. } = done;
         Executed::Done {
             memory_use: self.memory_use(),
             replies,
             seen,
+            waits,
             commands,
             reads: self.tracking.reads,
             side_effects: self.side_effects,

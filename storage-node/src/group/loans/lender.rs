@@ -37,6 +37,10 @@ struct Loan {
 }
 
 impl Loan {
+    fn new(home: GroupId, ask: u64, id: u64, now: Instant) -> Self {
+        Self { home, ask, id, since: now, recalled: Ticket::YOUNGEST, recalled_at: now }
+    }
+
     fn name(&self, key: &Bytes) -> LoanName {
         LoanName { key: key.clone(), ask: self.ask, id: self.id }
     }
@@ -75,14 +79,7 @@ impl Lender {
             &mut |stored, value| {
                 if let &[home, ask, id] = value.as_chunks().0 {
                     let [home, ask, id] = [home, ask, id].map(u64::from_le_bytes);
-                    let loan = Loan {
-                        home: GroupId(home),
-                        ask,
-                        id,
-                        since: now,
-                        recalled: Ticket::YOUNGEST,
-                        recalled_at: now,
-                    };
+                    let loan = Loan::new(GroupId(home), ask, id, now);
                     loans.insert(Bytes::copy_from_slice(&stored[range.from.len()..]), loan);
                 }
                 ControlFlow::Continue(())
@@ -211,14 +208,7 @@ impl Lender {
             if waiting.is_empty() {
                 self.asks.remove(name);
             }
-            let loan = Loan {
-                home: ask.home,
-                ask: ask.id,
-                id: ids.next(),
-                since: now,
-                recalled: Ticket::YOUNGEST,
-                recalled_at: now,
-            };
+            let loan = Loan::new(ask.home, ask.id, ids.next(), now);
             effects.put(
                 &record_key(name),
                 [loan.home.0, loan.ask, loan.id].map(u64::to_le_bytes).as_flattened(),

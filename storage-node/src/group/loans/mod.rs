@@ -88,6 +88,12 @@ pub fn group_named_by(name: &[u8]) -> Option<GroupId> {
     Some(GroupId(u64::from_be_bytes(id)))
 }
 
+/// Returns true if the name is that of one of the keys of a group with these slots, or of all its keys.
+fn is_of(name: &[u8], group: GroupId, served: &SlotSet) -> bool {
+    key::slot_of_stored(name)
+        .map_or_else(|| group_named_by(name) == Some(group), |slot| served.contains(slot))
+}
+
 /// The source of the ids of asks, loans, tickets and returns. It starts at random, so no two evaluators share an id.
 #[derive(Default)]
 pub struct Ids(u64);
@@ -202,12 +208,8 @@ impl Loans {
         self.line.is_empty() && self.home.is_idle() && self.lender.is_idle()
     }
 
-    /// Returns true if the name is that of one of the group's own keys, or of all.
     fn is_own(&self, name: &[u8]) -> bool {
-        match key::slot_of_stored(name) {
-            Some(slot) => self.served.contains(slot),
-            None => group_named_by(name) == Some(self.group),
-        }
+        is_of(name, self.group, &self.served)
     }
 
     /// Stops for a moment the `lending`, so that all keys come back, or the `line`, so that the stored returns end.

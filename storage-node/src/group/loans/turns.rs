@@ -13,7 +13,9 @@ use resp::Reply;
 use tokio::time::Instant;
 use topology::GroupId;
 
-use super::{Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, changed::Changed, group_named_by};
+use super::{
+    Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, changed::Changed, group_named_by, is_of,
+};
 use crate::group::{queues::Incoming, store::effects::EffectsBuilder};
 
 /// The least and the most bytes that one request for further records asks for.
@@ -79,12 +81,18 @@ impl Loans {
         }
     }
 
+    fn claims_other_groups(&self, ticket: Ticket) -> bool {
+        self.line
+            .run(ticket)
+            .claims()
+            .any(|name| group_named_by(name).is_some_and(|group| group != self.group))
+    }
+
     /// Returns true if the run has come to claim further keys.
     fn claim_keys(&mut self, ticket: Ticket, names: Vec<Bytes>) -> bool {
         // A lender could otherwise grant the single key, which would keep it from lending all.
-        let claims_others =
-            self.line.run(ticket).claims().any(|it| group_named_by(it).is_some_and(|it| it != self.group));
-        !claims_others && names.into_iter().filter(|name| self.line.claim(ticket, name.clone())).count() > 0
+        !self.claims_other_groups(ticket)
+            && names.into_iter().filter(|name| self.line.claim(ticket, name.clone())).count() > 0
     }
 
     /// Makes a run claim the keys that its scouting has used.
@@ -96,8 +104,7 @@ impl Loans {
 
     /// Returns true if the run has come to claim further groups. It adds the targets of moves only if the others do not suffice.
     fn claim_groups(&mut self, ticket: Ticket, directory: &Directory) -> bool {
-        let has_begun =
-            self.line.run(ticket).claims().any(|it| group_named_by(it).is_some_and(|it| it != self.group));
+        let has_begun = self.claims_other_groups(ticket);
         if !has_begun && !self.line.run(ticket).is_aside() {
             self.line.forget_claims(ticket);
         }
@@ -263,10 +270,7 @@ impl Loans {
             }
         }
         let (group, served) = (self.group, &self.served);
-        let lacks = |name: &[u8]| match key::slot_of_stored(name) {
-            Some(slot) => !served.contains(slot),
-            None => group_named_by(name) != Some(group),
-        };
+        let lacks = |name: &[u8]| !is_of(name, group, served);
         let names = self.home.take_changed(&self.line);
         let changed = (&names[..], &self.line, lacks);
         self.home.release(changed, &mut self.outbox);

@@ -82,8 +82,9 @@ impl ReplyQueue {
         if queues.bytes > replies_bytes_max() {
             queues.backlogged_at.get_or_insert_with(Instant::now);
         }
-        let is_part = queues.is_part(&reply);
-        match reply.replies.len() > CHUNK_BYTES {
+        let is_whole = reply.early.is_none();
+        let is_part = is_whole && queues.is_part(&reply);
+        match is_whole && reply.replies.len() > CHUNK_BYTES {
             true => queues.long.extend(chunks(reply)),
             false if is_part => queues.long.push_back(reply),
             false => queues.short.push_back(reply),

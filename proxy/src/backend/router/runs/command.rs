@@ -69,8 +69,7 @@ impl<S> Command<S> {
                     matches!(spec.kind, Kind::Read(_)) && spec.timeout.is_none() && spec.id != Id::SortRo;
                 needs_script |= spec.group_command() == Some(GroupCommand::Script(ScriptCommand::EvalSha));
             });
-            // A namespace exists to spread its load, which a line would gather.
-            let is_free = command.may_borrow() && command.flags & wire::FLAG_SHARD == 0;
+            let is_free = command.may_borrow();
             class = match entry.target {
                 Target::Slot(_) if is_free && is_wide => Class::Wide,
                 Target::Slot(_) if is_free && is_read && !entry.write => Class::Read,

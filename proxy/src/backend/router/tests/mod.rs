@@ -3,6 +3,7 @@
 
 mod chaos;
 mod contact;
+mod early;
 mod runs;
 mod scripted;
 mod unlogged;

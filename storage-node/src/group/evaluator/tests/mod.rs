@@ -223,6 +223,21 @@ async fn reads_that_are_answered_in_parts_are_answered_in_order() {
 }
 
 #[tokio::test]
+async fn a_read_does_not_wait_for_the_other_reads_of_its_batch() {
+    let leader = Leader::start().await;
+    leader.write(5, Id::Set, &["cold", "old"]).await;
+    let write = leader.send(6, 1, &[(Id::Set, 0, &["hot", "new"])]);
+    let commands = encoded(&[(Id::Get, 0, &["hot"]), (Id::Get, 0, &["cold"])]).into();
+    let read =
+        leader.submit_batch(Batch { group: 1, commands, takes_early_replies: true, ..Batch::default() });
+    let early = message(&read).await.replies.remove(0);
+    assert!(write.take().is_empty(), "the write is not committed yet");
+    assert_eq!(early.early.as_ref().unwrap().commands, [1]);
+    assert_eq!(text(early), "$3\r\nold\r\n");
+    assert_eq!(text(reply(&read).await), "$3\r\nnew\r\n");
+}
+
+#[tokio::test]
 async fn a_long_value_is_kept_though_the_next_batch_changes_it_and_is_lost() {
     let leader = Leader::start().await;
     let value = "x".repeat(2000);

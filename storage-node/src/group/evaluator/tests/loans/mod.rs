@@ -107,7 +107,7 @@ async fn a_leader_without_its_quorum_answers_no_letter() {
     groups.carry_a_while(NONE).await;
     let lend = groups.last(LENDS).unwrap();
     groups.leader(1).lose_quorum().await;
-    tokio::time::sleep(2 * groups.leader(1).replica.shared().settings.lease).await;
+    while reply(&groups.submit(1, get("b"))).await.refusal == i32::from(Refusal::None) {}
     groups.sent.clear();
     groups.deliver(&lend);
     groups.carry_a_while(NONE).await;

@@ -1,4 +1,4 @@
-//! The bidirectional gRPC stream between a proxy and this node, shared by the data and events services.
+//! The server side of a bidirectional gRPC stream, shared by the services for data, events and loans.
 
 use std::{
     pin::Pin,
@@ -9,7 +9,7 @@ use futures::{Stream, StreamExt};
 use proto::Caller;
 use tonic::{Status, Streaming};
 
-/// The service-specific part of a proxy's stream: handles its requests and produces its replies.
+/// The service-specific part of a stream: handles its requests and produces its replies.
 pub trait StreamHandler: Unpin {
     type Request;
     type Reply;
@@ -21,24 +21,24 @@ pub trait StreamHandler: Unpin {
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Self::Reply, Status>>;
 }
 
-/// The gRPC response stream to a proxy. Polling it also reads and handles the proxy's requests, so one task
+/// The gRPC response stream. Polling it also reads and handles the caller's requests, so one task
 /// serves both directions, and all replies queued between two polls are sent in one message.
-pub struct ProxyStream<H: StreamHandler> {
+pub struct Duplex<H: StreamHandler> {
     caller: Caller,
     requests: Streaming<H::Request>,
     handler: H,
-    /// True once no more requests are read: the proxy has disconnected, has turned out to belong to another
+    /// True once no more requests are read: the caller has disconnected, has turned out to belong to another
     /// cluster, or the handler has failed.
     ended: bool,
 }
 
-impl<H: StreamHandler> ProxyStream<H> {
+impl<H: StreamHandler> Duplex<H> {
     pub fn new(caller: Caller, requests: Streaming<H::Request>, handler: H) -> Self {
         Self { caller, requests, handler, ended: false }
     }
 }
 
-impl<H: StreamHandler> Stream for ProxyStream<H> {
+impl<H: StreamHandler> Stream for Duplex<H> {
     type Item = Result<H::Reply, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -55,7 +55,7 @@ impl<H: StreamHandler> Stream for ProxyStream<H> {
                 this.ended |= reply.is_err();
                 Poll::Ready(Some(reply))
             }
-            // The proxy has disconnected, so no client waits for the replies that are still in flight.
+            // The caller has disconnected, so no client waits for the replies that are still in flight.
             Poll::Pending if this.ended => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
