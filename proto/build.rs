@@ -1,8 +1,8 @@
 //! Compiles the protobuf definitions without `protoc`.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
-        "activity", "backup", "cluster", "data", "events", "export", "loans", "moves", "raft", "restore",
-        "meta", "seats",
+        "activity", "backup", "cluster", "data", "events", "export", "import", "loans", "moves", "raft",
+        "restore", "meta", "seats",
     ]
     .map(|name| format!("proto/miraft/v1/{name}.proto"));
     let descriptors = protox::compile(

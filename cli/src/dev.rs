@@ -72,6 +72,9 @@ pub struct Args {
     /// Place for backups: a directory, which is created, or s3://bucket/prefix.
     #[arg(long, value_name = "DIR|URL")]
     archive: Option<String>,
+    /// Allow `miraft import URL`, and keep what the origin sends in this directory.
+    #[arg(long, value_name = "DIR")]
+    spool_dir: Option<PathBuf>,
     /// Public keys for which backups are encrypted, separated by commas.
     #[arg(long, value_name = "KEYS", value_delimiter = ',', requires = "archive")]
     archive_recipients: Vec<String>,
@@ -152,6 +155,9 @@ fn config(args: &Args) -> anyhow::Result<Config> {
             .option(Role::Proxy, "tls_auth_clients", "optional");
     }
     config = config.option(Role::Storage, "durability", durability);
+    if let Some(dir) = &args.spool_dir {
+        config = config.option(Role::Proxy, "spool_dir", std::path::absolute(dir)?.display());
+    }
     if let Some(place) = &args.archive {
         Recipients::parse(&args.archive_recipients)
             .map_err(|problem| anyhow!("--archive-recipients {problem}"))?;

@@ -62,7 +62,7 @@ enum Command {
     /// Inspect the data directories of stopped nodes, and recover from them after a majority is permanently
     /// lost.
     Recover(recover::Args),
-    /// Load an RDB file or an append-only file of Redis, Valkey or KeyDB into a cluster.
+    /// Move the data of Redis, Valkey or KeyDB into a cluster: from a running server, or from its files.
     Import(import::Args),
     /// Make a certificate authority and the certificates for a cluster with TLS.
     Certs(certs::Args),

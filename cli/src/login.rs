@@ -10,17 +10,17 @@ use topology::Proxy;
 
 use crate::target::Target;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Login {
     /// The user to log in as [default: default].
     #[arg(long, requires = "password")]
-    user: Option<String>,
+    pub user: Option<String>,
     /// The password to log in with.
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
-    password: Option<String>,
+    pub password: Option<String>,
     /// Connect with TLS.
     #[arg(long, requires = "cacert")]
-    tls: bool,
+    pub tls: bool,
     /// The PEM file with the authority of the proxy's certificate.
     #[arg(long, requires = "tls", value_name = "FILE")]
     cacert: Option<PathBuf>,

@@ -196,6 +196,15 @@ daemon::server_options! {
         /// with an effect has been changed.
         #[advanced]
         pub settings_file: Option<String> = None,
+        /// Directory in which this proxy keeps what a Redis sends during a live import. If unset, this proxy connects to no
+        /// origin, and refuses REPLICAOF and `miraft import URL`.
+        pub spool_dir: Option<String> = None,
+        /// Maximum number of bytes in `spool_dir`.
+        #[advanced]
+        pub spool_bytes: u64 = 64 << 30,
+        /// Hosts or host:port addresses from which a live import may copy, as patterns such as `10.0.*`. Empty: any.
+        #[advanced]
+        pub import_from: Vec<String> = Vec::new(),
     }
 }
 

@@ -30,6 +30,15 @@ impl RealRedis {
         Some(Self::start_program(Command::new(named_program(variable)?), options).await)
     }
 
+    /// Starts a Sentinel with this configuration.
+    pub async fn start_sentinel(configuration: &str) -> Self {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, configuration).unwrap();
+        let mut command = tool("redis-server");
+        command.arg(file.path()).arg("--sentinel");
+        Self::start_program(command, &[]).await
+    }
+
     async fn start_program(mut command: Command, options: &[&str]) -> Self {
         let port = crate::free_port().to_string();
         let dir = tempfile::tempdir().unwrap();

@@ -26,4 +26,5 @@ pub use self::{
         ProxyHealth, ReplicaReport, RunningCopy, StoreHealth, best_view,
     },
 };
+pub use proto::v1::ImportPhase;
 pub use proto::v1::place_leaders_request::Place;

@@ -330,6 +330,8 @@ pub struct ReplicaReport {
     pub blank: bool,
     /// True if a restore has begun to fill the group and has not ended.
     pub loading: bool,
+    /// The live import that is under way, or whose way back is open.
+    pub import: Option<v1::ImportReport>,
     /// The slots that the group serves according to its log, if this replica leads and it has been in a move.
     pub moved_slots: Option<SlotSet>,
     /// The recent load of the thread on which a leader runs, in percent of a core.
@@ -486,6 +488,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             failed: report.failed,
             blank: report.blank,
             loading: report.loading,
+            import: report.import.clone(),
             thread_percent: report.thread_percent,
             stuck_loan: report.slots.as_ref().and_then(|slots| slots.stuck_loan),
             moved_slots: report

@@ -64,6 +64,10 @@ pub struct Element {
 
 /// The most arrays, strings and numbers in one reply.
 const ELEMENTS_MAX: usize = 1 << 20;
+/// The most elements of a reply that is read whole.
+const VALUES_MAX: usize = 16 << 20;
+/// The most arrays within each other.
+const DEPTH_MAX: usize = 16;
 
 /// A connection on which commands can be pipelined. After an error or a cancelled call it must be dropped.
 pub struct Connection {
@@ -133,6 +137,45 @@ impl Connection {
             elements.push(Element { depth, bytes });
         }
         Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too long, or not that of a Redis"))
+    }
+
+    /// Reads the next reply whole, with its arrays and nulls. An error reply is a reply like any other.
+    pub async fn value(&mut self) -> io::Result<resp::Reply> {
+        // Each open array has its elements so far, and its length.
+        let mut open = Vec::<(Vec<resp::Reply>, usize)>::new();
+        for _ in 0..VALUES_MAX {
+            let mut value = match self.reply().await? {
+                Reply::Status(text) => resp::Reply::Status(text.into()),
+                Reply::Error(text) => resp::Reply::Error(text.into()),
+                Reply::Int(number) => resp::Reply::Int(number),
+                Reply::Bulk(bytes) => resp::Reply::Bulk(bytes.into()),
+                Reply::Foreign(line) => match (line[0], parse_i64(line[1..].trim_ascii_end())) {
+                    // A master sends empty lines while its replica waits.
+                    (b'\n', _) => continue,
+                    (b'$' | b'*', Some(-1)) => resp::Reply::Null,
+                    (b'*', Some(0)) => resp::Reply::Array(Vec::new()),
+                    (b'*', Some(length @ 1..)) if open.len() < DEPTH_MAX => {
+                        open.push((Vec::new(), length as usize));
+                        continue;
+                    }
+                    _ => break,
+                },
+            };
+            while let Some((mut elements, _)) =
+                open.pop_if(|(elements, length)| elements.len() + 1 == *length)
+            {
+                elements.push(value);
+                value = resp::Reply::Array(elements);
+            }
+            let Some((elements, _)) = open.last_mut() else { return Ok(value) };
+            elements.push(value);
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too long, or not that of a Redis"))
+    }
+
+    /// Returns the stream, with the bytes that were received and not read.
+    pub fn into_stream(self) -> BufReader<BoxIo> {
+        self.io
     }
 
     /// Reads a bulk string that exceeds the limit, and returns as much as that allows.

@@ -75,3 +75,11 @@ pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
 pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
+
+/// Returns the index of the FIELDS keyword in `args`, or `None` unless `numfields` matches the fields that
+/// follow, each of which takes `step` arguments.
+pub fn counted_fields(args: &[&[u8]], step: usize) -> Option<usize> {
+    let word = args.iter().skip(1).position(|arg| arg.eq_ignore_ascii_case(b"FIELDS"))? + 1;
+    let count: usize = std::str::from_utf8(args.get(word + 1)?).ok()?.parse().ok()?;
+    (count > 0 && count.checked_mul(step)? == args.len() - word - 2).then_some(word)
+}

@@ -86,6 +86,12 @@ pub enum CommandError {
     TooMuchToSwap,
     /// The disk of the group's leader is nearly full.
     DiskFull,
+    /// An import has begun to fill the group, and does not follow its origin yet.
+    Importing,
+    /// The cluster follows another server.
+    ReadOnly,
+    /// The server to which the way back leads lacks this command, or has only one database.
+    NoWayBack(&'static str),
     /// A restore has begun to fill the group and has not ended.
     Loading,
     /// The stored data exceeds `maxmemory`, and no key can be evicted.
@@ -250,6 +256,9 @@ impl CommandError {
             self,
             Self::DiskFull
                 | Self::Loading
+                | Self::Importing
+                | Self::ReadOnly
+                | Self::NoWayBack(_)
                 | Self::Store(_)
                 | Self::TooMuchAtOnce
                 | Self::OverMemoryLimit(_)
@@ -358,6 +367,15 @@ impl CommandError {
             }
             Self::DiskFull => {
                 "MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
+            }
+            Self::Importing => {
+                "LOADING The cluster is loading the data of another server: see `miraft import status`"
+            }
+            Self::ReadOnly => "READONLY You can't write against a read only replica.",
+            Self::NoWayBack(name) => {
+                let advice =
+                    b"', so this write would end the way back to it: run `miraft import close` first";
+                return one_line([b"ERR The old server lacks '", name.as_bytes(), advice]);
             }
             Self::Loading => "LOADING The cluster is restoring a backup",
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",

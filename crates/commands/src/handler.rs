@@ -150,7 +150,7 @@ fn bulk_or_null(bytes: Option<Bytes>) -> Reply {
 }
 
 /// Formats a sorted-set score as Redis prints it.
-fn print_score(score: f64) -> Vec<u8> {
+pub(crate) fn print_score(score: f64) -> Vec<u8> {
     let mut text = Vec::new();
     resp::number::put_double(&mut text, score);
     text

@@ -491,9 +491,15 @@ pub enum Id {
     Hotkeys = 483,
     HotkeysHelp = 484,
     ScriptShow = 485,
+    MiraftImport = 486,
+    MiraftChanges = 487,
+    Marker = 488,
+    Journal = 489,
+    Rewrite = 490,
+    Xadopt = 491,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::ScriptShow as usize + 1;
+    pub const COUNT: usize = Self::Xadopt as usize + 1;
 }

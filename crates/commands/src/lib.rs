@@ -12,6 +12,8 @@
 //! options                     parses options that name keys, such as STORE
 //! memory                      the replies of MEMORY about the proxy process
 //! namespace                   runs commands on hashes that are distributed over groups
+//! journal                     records writes in a form that gives another server the same data
+//! replicated                  executes the commands that another server has recorded
 //! replication                 the conditions of WAIT and WAITAOF
 //! wire                        encodes commands and replies between proxy and storage node
 //! ```
@@ -30,12 +32,14 @@ pub mod handler;
 mod id;
 
 pub mod introspect;
+pub mod journal;
 pub mod keyspec;
 pub mod limits;
 pub mod lookup;
 pub mod memory;
 pub mod namespace;
 pub mod options;
+pub mod replicated;
 pub mod replication;
 pub mod spec;
 pub mod table;
@@ -53,6 +57,7 @@ pub use datatypes::{
     glob,
     hyperloglog::self_test as hyperloglog_self_test,
     rdb::export as rdb_export,
+    stream::StreamId,
 };
 
 /// The newest versions of Redis and of Valkey whose commands the table has.

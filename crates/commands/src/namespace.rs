@@ -14,6 +14,7 @@ use topology::{
     namespace::{SHARDS, is_aside_name, shard_key, shards_between},
 };
 
+pub use crate::args::counted_fields;
 use crate::{
     Args, CommandError, Cx, Handler, Id, Merge, Spec, by_id,
     error::NamespaceError,
@@ -136,7 +137,7 @@ impl<'a> Task<'a> {
         let args = Args::new(&args);
         match self.spec.handler() {
             Some(Handler::Read(read)) => read(kv, &args, cx),
-            Some(Handler::Write(write)) => write(kv, &args, cx),
+            Some(Handler::Write(write)) => crate::journal::write(self.spec, write, kv, &args, cx),
             None => Err(NamespaceError::Refused(self.spec.full_name).into()),
         }
     }
@@ -240,14 +241,6 @@ fn concatenated(replies: Vec<Reply>) -> Reply {
         (all, _) => all,
     };
     replies.into_iter().reduce(both).unwrap_or_else(|| Reply::Array(Vec::new()))
-}
-
-/// Returns the index of the FIELDS keyword in `args`, or `None` unless `numfields` matches the fields that
-/// follow, each of which takes `step` arguments.
-pub fn counted_fields(args: &[&[u8]], step: usize) -> Option<usize> {
-    let word = args.iter().skip(1).position(|arg| arg.eq_ignore_ascii_case(b"FIELDS"))? + 1;
-    let count: usize = std::str::from_utf8(args.get(word + 1)?).ok()?.parse().ok()?;
-    (count > 0 && count.checked_mul(step)? == args.len() - word - 2).then_some(word)
 }
 
 /// The id of the internal command that carries a [`Task`] to a storage node.

@@ -99,6 +99,10 @@ pub enum GroupCommand {
     /// keyspace misses; for each database the number of keys and of keys with an expiry; for each database an
     /// estimate of their remaining time to live in milliseconds.
     Stats,
+    /// Reads or changes the marker of a live import.
+    Marker,
+    /// Reads the journal, or changes for whom it is kept.
+    Journal,
 }
 
 /// A command about Lua scripts or functions that a group's evaluator executes.

@@ -58,6 +58,19 @@ pub fn active_expire(kv: &mut dyn WriteView, now_ms: u64, limit: usize) -> Resul
     Ok(round)
 }
 
+/// Deletes the key with this head record if it has expired, or else its expired fields. Returns the earliest time at which
+/// something of it will expire.
+pub fn expire_key(kv: &mut dyn WriteView, head: &[u8], now_ms: u64) -> Result<Option<u64>, StoreError> {
+    loop {
+        let next = kv.get(head)?.map(Record::decode).transpose()?.and_then(|record| record.next_expiry());
+        let Some(when_ms) = next.filter(|&when_ms| when_ms <= now_ms) else { return Ok(next) };
+        let entry = ExpiryKey { when_ms, db: key::place(head)[2], head: Bytes::copy_from_slice(head) };
+        if expire(kv, &entry, now_ms, usize::MAX)?.expired == 0 {
+            return Ok(next);
+        }
+    }
+}
+
 /// Returns the earliest time in the expiry index, or `None` if nothing is scheduled to expire.
 pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
     let mut next = None;

@@ -62,6 +62,10 @@ pub enum System {
     Loan = 15,
     /// `FF 10 number:u64be`: the changes to borrowed keys that their lender has not confirmed.
     Return = 16,
+    /// `FF 11 …`: the head and the records of the journal.
+    Journal = 17,
+    /// `FF 12`: the marker of a live import.
+    Import = 18,
 }
 
 impl System {

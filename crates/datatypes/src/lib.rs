@@ -78,4 +78,4 @@ pub use random::Random;
 pub use record::{Record, StringForm, Type};
 pub use string::{Text, TextEdit};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
-pub use view::{Observer, ReadView, ScanContext, TransactionView, Usage, WriteView};
+pub use view::{Observer, ReadView, ScanContext, TransactionView, Usage, WriteRules, WriteView};

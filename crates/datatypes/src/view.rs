@@ -26,6 +26,18 @@ pub enum Usage {
     Frequency(u8),
 }
 
+/// The conditions under which commands write.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct WriteRules {
+    pub is_read_only: bool,
+    /// True if the commands that change something are recorded in a journal.
+    pub has_journal: bool,
+    /// True if the journal is applied to a server by a client, so that this server expires keys by its own clock.
+    pub is_for_client: bool,
+    /// True if that server is a Redis Cluster.
+    pub is_for_cluster: bool,
+}
+
 /// The hooks through which a command reports how it uses keys: keyspace events, accesses, hits and misses,
 /// and modifications. By default every report is ignored.
 pub trait Observer {
@@ -79,6 +91,24 @@ pub trait Observer {
     /// Reports that a read found an expired key or field that is still stored. The reply then depends on the
     /// current time, so a replicated store must commit that time before it replies.
     fn record_expired_read(&mut self) {}
+
+    fn write_rules(&self) -> WriteRules {
+        WriteRules::default()
+    }
+
+    /// Returns a number that changes with each write of the current command.
+    fn write_count(&self) -> usize {
+        0
+    }
+
+    /// Appends a command, given as its id and its words, to the journal. The store itself appends those for the events
+    /// of expiry and eviction.
+    fn append_to_journal(&mut self, _db: u8, _id: u16, _words: &[&[u8]]) {}
+
+    /// Returns true if a server that must be able to apply the journal lacks the command with this id.
+    fn journal_refuses(&self, _id: u16) -> bool {
+        false
+    }
 }
 
 /// The context of commands that cover an entire database, such as SCAN, KEYS and FLUSHDB: the slots that they

@@ -7,6 +7,8 @@
 //! All records are read to their end and checked before the first write ([`Survey`]). The commands among them are
 //! executed in this process, so the cluster receives only RESTORE and FUNCTION LOAD, and an interrupted import can be
 //! repeated with `replace`. Every call blocks, and must not be made inside a runtime.
+//!
+//! [`live`] copies from a running server instead.
 
 mod action;
 mod data_dir;
@@ -17,6 +19,7 @@ mod foreign;
 #[cfg(test)]
 mod fuzz;
 mod input;
+pub mod live;
 mod manifest;
 pub mod merge;
 mod overlap;

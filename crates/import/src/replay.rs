@@ -1,14 +1,10 @@
 //! Executes the commands of an append-only file in memory, on the keys that those commands use.
-//!
-//! Sending the commands to the cluster would give wrong results. Their expiry times are absolute and often past:
-//! a key would expire in the middle of its history, so that a later PEXPIREAT finds nothing to extend and a later
-//! INCR creates a key that never expires. Redis turns expiry off while it loads; here commands run at time 0.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use commands::{Args, Cx, DATABASES_MAX, Handler, Id, Reach, Spec, doc::Group, handler::stream};
+use commands::{Cx, DATABASES_MAX, Id, Reach, Spec};
 use datatypes::{
     EncodingLimits, Kv as _,
     mem::MemKv,
@@ -84,10 +80,10 @@ impl Replay {
         for db in 0..DATABASES_MAX {
             let mut cursor = Bytes::from("0");
             loop {
-                let page = self.execute(Id::Scan.spec(), db, &[&cursor, b"16384", b"COUNT", b"1000"], 0)?;
+                let page = self.execute(Id::Scan.spec(), db, &[&cursor, b"16384", b"COUNT", b"1000"])?;
                 let (next, names) = scan_page(&page).context("SCAN in memory gave an unexpected reply")?;
                 for name in names {
-                    let Reply::Bulk(payload) = self.execute(Id::Dump.spec(), db, &[&name], 0)? else {
+                    let Reply::Bulk(payload) = self.execute(Id::Dump.spec(), db, &[&name])? else {
                         continue;
                     };
                     let expiry_ms = self
@@ -109,7 +105,7 @@ impl Replay {
             Record::Key(key) if self.holds(&key) => {
                 let expiry = key.expiry_ms.map_or(0, |ms| ms.max(RELATIVE_MS_MAX)).to_string();
                 let args: [&[u8]; 4] = [&key.name, expiry.as_bytes(), &key.payload, b"ABSTTL"];
-                self.execute(Id::Restore.spec(), database(key.db)?, &args, 0).map(drop)
+                self.execute(Id::Restore.spec(), database(key.db)?, &args).map(drop)
             }
             Record::Command { db, words } => {
                 let argv: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
@@ -124,22 +120,10 @@ impl Replay {
 
     fn command(&mut self, db: u8, argv: &[&[u8]]) -> anyhow::Result<()> {
         match action(argv) {
-            Action::Execute(spec) => {
-                let time_ms = self.time_for(spec, db, &argv[1..])?;
-                self.execute(spec, db, &argv[1..], time_ms).map(drop)
-            }
+            Action::Execute(spec) => self.execute(spec, db, &argv[1..]).map(drop),
             Action::ChangeLibraries => self.change_libraries(&argv[1..]),
             Action::Ignore | Action::Unsupported => Ok(()),
         }
-    }
-
-    /// Returns the time at which to execute a command. Stream commands record the time and limit delivery
-    /// times to it, so they get the present, or the last moment of their stream. All others get 0.
-    fn time_for(&mut self, spec: &Spec, db: u8, args: &[&[u8]]) -> anyhow::Result<u64> {
-        let Some(at) = spec.key_positions(args).next().filter(|_| spec.doc.group == Group::Stream) else {
-            return Ok(0);
-        };
-        Ok(self.expiry_ms(db, args[at])?.map_or(self.now_ms, |ms| self.now_ms.min(ms.saturating_sub(1))))
     }
 
     fn change_libraries(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
@@ -160,17 +144,17 @@ impl Replay {
     }
 
     fn expiry_ms(&mut self, db: u8, key: &[u8]) -> anyhow::Result<Option<u64>> {
-        Ok(match self.execute(Id::Pexpiretime.spec(), db, &[key], 0)? {
+        Ok(match self.execute(Id::Pexpiretime.spec(), db, &[key])? {
             Reply::Int(ms) => u64::try_from(ms).ok(),
             _ => None,
         })
     }
 
-    fn execute(&mut self, spec: &Spec, db: u8, args: &[&[u8]], now_ms: u64) -> anyhow::Result<Reply> {
+    fn execute(&mut self, spec: &Spec, db: u8, args: &[&[u8]]) -> anyhow::Result<Reply> {
         self.executed += 1;
         let (seed, protocol, limits) = (self.executed, Protocol::Resp2, EncodingLimits::DEFAULT);
         let cx = Cx {
-            now_ms,
+            now_ms: self.now_ms,
             db,
             databases: DATABASES_MAX,
             seed,
@@ -179,13 +163,7 @@ impl Replay {
             reach: Reach::All,
             limits,
         };
-        let outcome = match spec.handler() {
-            _ if spec.id == Id::Xadd => stream::xadd_of_file(&mut self.kv, &Args::new(args), &cx),
-            _ if spec.id == Id::Xtrim => stream::xtrim_of_file(&mut self.kv, &Args::new(args), &cx),
-            Some(Handler::Read(read)) => read(&mut self.kv, &Args::new(args), &cx),
-            Some(Handler::Write(write)) => write(&mut self.kv, &Args::new(args), &cx),
-            None => bail!("{} cannot be executed in memory", spec.full_name),
-        };
+        let outcome = commands::replicated::execute(spec, &mut self.kv, args, &cx);
         outcome.map_err(|error| anyhow!("{}", String::from_utf8_lossy(&error.text())))
     }
 }

@@ -44,6 +44,8 @@ pub enum Bug {
     FollowerNotPutOff,
     /// Makes a new leader forget the stored returns.
     ReturnOnlyInMemory,
+    /// Accepts the steps of a proxy whose import another has taken over.
+    ReplacedImporter,
 }
 
 /// The bug that a node runs with. By default there is none.

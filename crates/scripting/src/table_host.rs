@@ -374,7 +374,7 @@ impl<'a> TableHost<'a> {
         let cx = self.cx.for_store(self.kv);
         let result = match handler {
             Handler::Read(read) => read(self.kv, &args, &cx),
-            Handler::Write(write) => write(self.kv, &args, &cx),
+            Handler::Write(write) => commands::journal::write(spec, write, self.kv, &args, &cx),
         };
         match result {
             _ if self.kv.is_overfull() => {

@@ -46,6 +46,15 @@ pub struct SlotSet {
     ranges: Vec<(u16, u16)>,
 }
 
+/// Shows the ranges, as in `0-99,4711-4711`.
+impl std::fmt::Display for SlotSet {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(
+            &Vec::from_iter(self.ranges().iter().map(|(first, last)| format!("{first}-{last}"))).join(","),
+        )
+    }
+}
+
 impl SlotSet {
     /// Returns a hash by which two processes tell whether they mean the same slots (FNV-1a over the ranges' bounds).
     pub fn fingerprint(&self) -> u64 {

@@ -79,6 +79,7 @@ impl Tracker {
                     runs: slots.runs.as_chunks().0.to_vec(),
                     hot_slots: slots.hot_slots.iter().filter_map(hot_slot).collect(),
                     is_loading: report.loading,
+                    is_importing: report.import.is_some(),
                     load_percent: report.load_percent.unwrap_or(0),
                     thread_percent: report.thread_percent,
                     is_long_busy: self.loads.is_long_busy(group, now),

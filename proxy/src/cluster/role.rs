@@ -15,8 +15,15 @@ pub struct Role {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Position {
-    Master { replicas: Vec<Address> },
+    Master {
+        replicas: Vec<Address>,
+    },
     ReplicaOf(Address),
+    /// The cluster follows the origin of an import. It keeps up with it unless `is_up` is false.
+    Importing {
+        origin: Address,
+        is_up: bool,
+    },
 }
 
 type Address = (String, u16);
@@ -39,6 +46,15 @@ impl Role {
         Self { position: Position::Master { replicas: Vec::new() }, ..self }
     }
 
+    /// Returns the role of a replica of an import's origin, at this offset.
+    pub fn importing(self, origin: Address, is_up: bool, offset: u64) -> Self {
+        Self { position: Position::Importing { origin, is_up }, version: offset, ..self }
+    }
+
+    fn is_up(&self) -> bool {
+        !matches!(self.position, Position::Importing { is_up: false, .. })
+    }
+
     /// Returns the replication offset to show. As in Redis, it is 0 on a master without replicas.
     fn offset(&self) -> u64 {
         match &self.position {
@@ -58,13 +74,15 @@ impl Role {
                 let replicas = replicas.iter().map(replica).collect();
                 Reply::Array(vec![Reply::bulk("master"), offset, Reply::Array(replicas)])
             }
-            Position::ReplicaOf((host, port)) => Reply::Array(vec![
-                Reply::bulk("slave"),
-                text(host),
-                Reply::Int((*port).into()),
-                Reply::bulk("connected"),
-                offset,
-            ]),
+            Position::ReplicaOf((host, port)) | Position::Importing { origin: (host, port), .. } => {
+                Reply::Array(vec![
+                    Reply::bulk("slave"),
+                    text(host),
+                    Reply::Int((*port).into()),
+                    Reply::bulk(if self.is_up() { "connected" } else { "sync" }),
+                    offset,
+                ])
+            }
         }
     }
 
@@ -78,16 +96,20 @@ impl Role {
                 field("role", &"master");
                 &replicas[..]
             }
-            Position::ReplicaOf((host, port)) => {
+            Position::ReplicaOf((host, port)) | Position::Importing { origin: (host, port), .. } => {
                 field("role", &"slave");
                 field("master_host", host);
                 field("master_port", port);
-                field("master_link_status", &"up");
+                field("master_link_status", &if self.is_up() { "up" } else { "down" });
                 field("master_last_io_seconds_ago", &0);
-                field("master_sync_in_progress", &0);
+                field("master_sync_in_progress", &u8::from(!self.is_up()));
                 field("slave_read_repl_offset", offset);
                 field("slave_repl_offset", offset);
-                field("slave_priority", &100);
+                // Sentinel never promotes a replica of priority 0.
+                field(
+                    "slave_priority",
+                    &if matches!(self.position, Position::ReplicaOf(_)) { 100 } else { 0 },
+                );
                 field("slave_read_only", &1);
                 field("replica_announced", &1);
                 &[]

@@ -76,6 +76,9 @@ fn dispatch(ctx: &mut ClientContext, argv: &[&[u8]], call: Call) {
     }
     let args = &argv[1..];
     ctx.run_handler(call, args, |ctx| match call.spec.kind {
+        Kind::Read(_) if call.spec.id == Id::Xread && local::is_read_of_changes(call.spec, args) => {
+            local::read_changes(ctx, args, call)
+        }
         Kind::Read(_) | Kind::Write(_) => forward::forward_keyed(ctx, args, call),
         Kind::Group { .. } => forward::forward_group_command(ctx, args, call),
         Kind::Broadcast { merge: Merge::Scan, .. } => forward::forward_scan(ctx, args, call),

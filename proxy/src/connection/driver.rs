@@ -64,6 +64,10 @@ pub enum Transport {
     Tls {
         user: Option<String>,
     },
+    /// Memory, from a task of this proxy that acts for this ACL user.
+    Own {
+        user: String,
+    },
 }
 
 /// A client that no worker serves yet.
@@ -103,7 +107,7 @@ pub async fn serve(
         lingers: false,
         asked_in: 0,
     };
-    if is_new && let Transport::Tls { user: Some(name) } = &transport {
+    if is_new && let Transport::Tls { user: Some(name) } | Transport::Own { user: name } = &transport {
         driver.ctx.log_in_by_certificate(name);
     }
     if let Some(next) = poll_fn(|cx| driver.poll(cx)).await {
@@ -232,7 +236,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         if let Poll::Ready(Err(_)) = written {
             return Err(Closed);
         }
-        if conn.is_busy() && written.is_ready() {
+        if (conn.is_busy() || self.ctx.session.sync.is_replica) && written.is_ready() {
             conn.drained.notify_waiters();
         }
         if output.is_done() {

@@ -210,6 +210,17 @@ impl Connection {
         });
     }
 
+    /// Computes the reply of `token` in a background task, while the client's later commands are executed.
+    pub fn spawn_beside(&self, token: u64, work: impl Future<Output = Reply> + 'static) {
+        let Some(me) = self.me.upgrade() else { return };
+        self.spawn(async move {
+            let mut bytes = Vec::new();
+            encode(&work.await, Protocol::Resp2, &mut bytes);
+            me.reply(token, Ok(bytes.into()));
+            me.flush();
+        });
+    }
+
     /// Runs `work` in a background task, then its continuation on the connection's task, where it can use the
     /// session. The client's later commands wait until then.
     fn spawn_with_continuation(&self, token: u64, work: impl Future<Output = Continuation> + 'static) {

@@ -44,6 +44,10 @@ pub struct SyncOptions {
     pub rdb_only: bool,
     pub skips_keys: bool,
     pub skips_functions: bool,
+    /// True if the client is a Valkey that reads RDB version 80, and so no recent version of Redis.
+    pub is_recent_valkey: bool,
+    /// True once the client has asked to follow the cluster.
+    pub is_replica: bool,
 }
 
 /// The state of a connection that commands read and change.

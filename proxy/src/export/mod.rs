@@ -15,7 +15,8 @@ use daemon::env::Env;
 use futures::future::try_join_all;
 use moment::{GroupStream, Groups, Moment};
 use proto::v1::{
-    ExportNamespace, ExportPurpose, ExportSlots, ExportSurvey, export_reply::Answer, export_request::Step,
+    ExportNamespace, ExportPurpose, ExportSlots, ExportSurvey, ReplicationPosition, export_reply::Answer,
+    export_request::Step,
 };
 
 use topology::{SlotSet, slot_of};
@@ -48,6 +49,8 @@ pub struct Export {
     moment: Moment,
     version: Version,
     libraries: Vec<Bytes>,
+    /// The end of the journal at the moment, if the cluster has one group and that has a journal.
+    pub replication: Option<ReplicationPosition>,
 }
 
 impl Export {
@@ -59,6 +62,7 @@ impl Export {
         };
         let mut moment = Moment::take(env, groups, ExportPurpose::ForFile).await?;
         let searches = request.keys && Survey::searches(request.version);
+        let (position, is_one_group) = (std::cell::Cell::new(None), moment.groups.len() == 1);
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
                 Answer::Survey(survey) => {
@@ -68,7 +72,9 @@ impl Export {
                         has_field_expiry: field_expiry,
                         has_arrays: arrays,
                         has_recent_streams: recent_streams,
+                        replication,
                     } = survey;
+                    position.set(replication.filter(|_| is_one_group));
                     Ok(Survey {
                         libraries_version,
                         libraries,
@@ -80,7 +86,7 @@ impl Export {
         let joined = Survey::join(try_join_all(surveys).await?, request.version);
         let (version, libraries) = joined.map_err(ExportError::Unfit)?;
         let libraries = if request.functions { libraries } else { Vec::new() };
-        Ok(Self { request, moment, version, libraries })
+        Ok(Self { request, moment, version, libraries, replication: position.take() })
     }
 
     /// Returns the number of the file's RDB version.

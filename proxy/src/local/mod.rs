@@ -3,6 +3,7 @@
 
 mod acl;
 mod asynchronous;
+mod changes;
 mod client;
 mod client_filter;
 mod cluster;
@@ -10,11 +11,14 @@ pub mod config;
 mod connection;
 mod function;
 mod hot_keys;
+mod import;
 mod info;
+mod journal;
 mod latency;
 mod logs;
 mod migrate;
 mod pubsub;
+mod replicas;
 mod replication;
 mod save;
 mod script;
@@ -31,6 +35,7 @@ use commands::{CommandError, Spec, introspect};
 use resp::Reply;
 
 pub use self::{
+    changes::{is_read_of_changes, read_changes},
     table::{Handler, handler},
     transaction::{abort, queue},
 };

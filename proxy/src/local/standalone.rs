@@ -1,4 +1,4 @@
-//! Commands that administer a standalone Redis (REPLICAOF, MODULE, SHUTDOWN and others). Here they do
+//! Commands that administer a standalone Redis (MODULE, SHUTDOWN and others). Here they do
 //! nothing or are refused.
 
 use resp::Reply;
@@ -34,7 +34,7 @@ pub fn hyperloglog_self_test() -> Outcome {
     Ok(Reply::OK)
 }
 
-/// Executes REPLICAOF or SLAVEOF. Only NO ONE succeeds, on the plain listener, which is always a master.
+/// Executes REPLICAOF or SLAVEOF where it cannot begin or end an import. NO ONE succeeds if the cluster is one Redis.
 pub fn replica_of(name: &str, args: &[&[u8]], keyspace: Keyspace) -> Outcome {
     let stays_master = keyspace == Keyspace::Whole && is(args[0], "NO") && is(args[1], "ONE");
     if stays_master { Ok(Reply::OK) } else { Err(not_allowed(name)) }

@@ -1,5 +1,5 @@
-//! SYNC, PSYNC and REPLCONF, as far as `redis-cli --rdb` needs them: the client gets an RDB file of the keys
-//! that it sees, and no stream of commands after it.
+//! SYNC, PSYNC and REPLCONF. The client gets an RDB file of the keys that it sees. For `redis-cli --rdb` that is all, and
+//! [`replicas`](super::replicas) goes on for a replica.
 //!
 //! ```text
 //! "\n"*  ["+FULLRESYNC id 0\r\n"]  "$EOF:" mark "\r\n"  file  mark        mark: 40 random bytes
@@ -12,10 +12,11 @@ use std::{pin::pin, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use commands::{Id, rdb_export::Version};
+use proto::v1::ReplicationPosition;
 use resp::Reply;
 use tokio::time::{Instant, timeout};
 
-use super::{integer, is, syntax_error};
+use super::{integer, is, journal::Groups, replicas::Replica, syntax_error};
 use crate::{
     clients::{Keyspace, ListenerKind},
     connection::{ClientContext, Connection, SyncOptions},
@@ -27,10 +28,16 @@ use crate::{
 /// The interval between the newlines that show a waiting client, and the proxy, that the other is still there.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
+pub(super) const NO_END_MARK: &str =
+    "ERR the length of an export is not known in advance; send REPLCONF capa eof first, as redis-cli does";
+
 /// Executes REPLCONF.
 pub fn replconf(ctx: &mut ClientContext, args: &[&[u8]]) {
     // Redis never answers these.
     if args.len() > 1 && (is(args[0], "ack") || is(args[0], "getack")) {
+        if let Some((_, offset)) = ctx.worker.shared.replicas.lock().get_mut(&ctx.conn.info.id) {
+            *offset = integer(args[1]).ok().map(i64::cast_unsigned);
+        }
         return;
     }
     let outcome = match args.as_chunks() {
@@ -53,7 +60,11 @@ fn set_option(options: &mut SyncOptions, name: &[u8], value: &[u8]) -> Result<()
         b"rdb-filter-only" => {
             return Err(Reply::error(format!("ERR Unsupported rdb-filter-only option: {}", shown(value))));
         }
-        b"listening-port" | b"ip-address" => {}
+        b"version" => {
+            let major = value.split(|&byte| byte == b'.').next().and_then(resp::number::parse_i64);
+            options.is_recent_valkey = major >= Some(9);
+        }
+        b"listening-port" | b"ip-address" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
         _ => return Err(Reply::error(format!("ERR Unrecognized REPLCONF option: {}", shown(name)))),
     }
     Ok(())
@@ -66,15 +77,41 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
     let (settings, options) = (&ctx.worker.shared.settings, ctx.session.sync);
     let version = RDB_VERSIONS.get(settings.limit(Number::RdbVersion)).and_then(|word| word.parse().ok());
+    let version = if options.is_recent_valkey { Some(80) } else { version };
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
     let (keys, functions) = (!options.skips_keys, !options.skips_functions);
     let slots = (ctx.session.keyspace == Keyspace::Announced).then(|| ctx.scope(false).slots().clone());
     let request = Request { keys, slots, functions, version: version.and_then(Version::of), stall_timeout };
-    let client = Client { conn: ctx.conn.clone(), stall_timeout };
+    let client = Client { conn: ctx.conn.clone(), stall_timeout, reads_end_mark: options.reads_end_mark };
+    if !options.rdb_only && !is_cluster_backup(ctx, call) {
+        let groups = match Groups::of(ctx) {
+            Ok(groups) => groups,
+            Err(refusal) => return ctx.reject(&refusal),
+        };
+        // A replica names the next byte that it wants, counted from 1.
+        let offset =
+            args.get(1).and_then(|next| integer(next).ok()).unwrap_or(0).wrapping_sub(1).cast_unsigned();
+        let wanted =
+            args.first().map(|id| ReplicationPosition { id: String::from_utf8_lossy(id).into(), offset });
+        let request = Request { slots: None, keys: true, functions: true, ..request };
+        ctx.session.sync.is_replica = true;
+        return ctx
+            .conn
+            .spawn_beside(ctx.reserve_reply(call), Replica::new(client, groups).serve(request, wanted));
+    }
     ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
         ctx.session.closing |= refused.is_none();
         refused.map_or(Reply::Raw(Bytes::new()), |error| Reply::error(format!("ERR {error}")))
     });
+}
+
+/// Returns true for `redis-cli --cluster backup`, which sends SYNC without any REPLCONF and reads an end mark.
+fn is_cluster_backup(ctx: &ClientContext, call: Call) -> bool {
+    let SyncOptions { reads_end_mark, rdb_only, .. } = ctx.session.sync;
+    call.spec.id == Id::Sync
+        && ctx.conn.info.listener == ListenerKind::Cluster
+        && !reads_end_mark
+        && !rdb_only
 }
 
 /// Returns the error for a client that may not or cannot receive an export.
@@ -82,19 +119,12 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
     let session = &ctx.session;
     let gets_messages =
         ctx.conn.info.is_subscribed() || session.monitor.is_some() || session.tracking.is_some();
-    // `redis-cli --cluster backup` sends SYNC without any REPLCONF, and reads an end mark. Replicas announce theirs.
-    let is_cluster_backup = call.spec.id == Id::Sync
-        && ctx.conn.info.listener == ListenerKind::Cluster
-        && !session.sync.reads_end_mark
-        && !session.sync.rdb_only;
-    let [is_for_file, reads_end_mark] =
-        [session.sync.rdb_only, session.sync.reads_end_mark].map(|said| said || is_cluster_backup);
     Some(if !session.access.account().user.may_read_all_keys_with(session.db, call.spec, args) {
         "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
-    } else if !is_for_file {
-        "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"
-    } else if !reads_end_mark {
-        "ERR the length of an export is not known in advance; send REPLCONF capa eof first, as redis-cli does"
+    } else if args.len() > 2 {
+        "ERR the cluster takes over from a master only with `miraft import cutover`"
+    } else if session.sync.rdb_only && !session.sync.reads_end_mark {
+        NO_END_MARK
     } else if gets_messages || ctx.conn.has_pending_replies() {
         "ERR SYNC and PSYNC are invalid with pending output"
     } else {
@@ -103,8 +133,9 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
 }
 
 /// The connection that an export is written to.
-struct Client {
-    conn: Rc<Connection>,
+pub(super) struct Client {
+    pub conn: Rc<Connection>,
+    pub reads_end_mark: bool,
     /// The longest time for which the client may read nothing.
     stall_timeout: Duration,
 }
@@ -118,7 +149,10 @@ impl Client {
             Err(error) => return Some(error),
         };
         let (version, held_us) = (export.version(), export.held().as_micros() as u64);
-        match self.send(export, is_psync).await {
+        match self
+            .send(export, is_psync.then(|| ReplicationPosition { id: self.random_id(), offset: 0 }))
+            .await
+        {
             Ok(()) => {
                 let took_ms = started.elapsed().as_millis() as u64;
                 tracing::info!(%client, version, held_us, took_ms, "sent an RDB file");
@@ -131,7 +165,7 @@ impl Client {
         None
     }
 
-    async fn begin(&self, request: Request) -> Result<Export, ExportError> {
+    pub async fn begin(&self, request: Request) -> Result<Export, ExportError> {
         let worker = &self.conn.worker;
         let topologies = worker.cluster.topologies();
         let mut begun = pin!(Export::begin(&worker.shared.env, &topologies, request));
@@ -143,13 +177,20 @@ impl Client {
         }
     }
 
-    async fn send(&self, export: Export, is_psync: bool) -> Result<(), ExportError> {
-        let entropy = &self.conn.worker.shared.env.entropy;
-        let random = || (0..5).map(|_| format!("{:08x}", entropy.next_u64() as u32)).collect::<String>();
-        if is_psync {
-            self.write(format!("+FULLRESYNC {} 0\r\n", random()).as_bytes()).await?;
+    fn random_id(&self) -> String {
+        (0..5).map(|_| format!("{:08x}", self.conn.worker.shared.env.entropy.next_u64() as u32)).collect()
+    }
+
+    /// Sends the file, after its position if the client has sent PSYNC.
+    pub async fn send(
+        &self,
+        export: Export,
+        position: Option<ReplicationPosition>,
+    ) -> Result<(), ExportError> {
+        if let Some(ReplicationPosition { id, offset }) = position {
+            self.write(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await?;
         }
-        let mark = random();
+        let mark = self.random_id();
         self.write(format!("$EOF:{mark}\r\n").as_bytes()).await?;
         export.write(self).await?;
         self.write(mark.as_bytes()).await

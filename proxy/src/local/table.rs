@@ -10,8 +10,8 @@ use resp::Reply;
 use super::{
     Outcome, acl,
     asynchronous::{AsyncCall, AsyncContext},
-    client, cluster, config, connection, function, hot_keys, info, latency, logs, migrate, pubsub,
-    replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
+    changes, client, cluster, config, connection, function, hot_keys, import, info, latency, logs, migrate,
+    pubsub, replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
 };
 use crate::{connection::ClientContext, stats::slowlog::Log, worker::Call};
 
@@ -145,7 +145,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Ping => Immediate(connection::ping),
         Quit => Unqueued(|ctx, _, _| ctx.reply_and_close(&Reply::OK)),
         Reset => Immediate(|ctx, _| connection::reset(ctx)),
-        Role => Immediate(|ctx, _| Ok(connection::role_reply(ctx))),
+        Role => MayWait(import::role, |ctx, _| Ok(connection::role_reply(ctx))),
         Select => Immediate(connection::select),
         Sentinel => MayWait(sentinel::run_after_election, |ctx, args| sentinel::run(ctx, args)),
 
@@ -215,9 +215,15 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
             Immediate(|_, _| Err(Reply::error("ERR modules cannot be loaded here")))
         }
         Pfselftest => Immediate(|_, _| standalone::hyperloglog_self_test()),
-        Replicaof => Immediate(|ctx, args| standalone::replica_of("REPLICAOF", args, ctx.session.keyspace)),
+        MiraftChanges => Unqueued(changes::steer),
+        MiraftImport => Unqueued(import::run),
+        Replicaof => MayWait(import::replica_of, |ctx, args| {
+            standalone::replica_of("REPLICAOF", args, ctx.session.keyspace)
+        }),
         Shutdown => Immediate(|_, args| Err(standalone::shutdown(args))),
-        Slaveof => Immediate(|ctx, args| standalone::replica_of("SLAVEOF", args, ctx.session.keyspace)),
+        Slaveof => MayWait(import::replica_of, |ctx, args| {
+            standalone::replica_of("SLAVEOF", args, ctx.session.keyspace)
+        }),
 
         Discard => Immediate(|ctx, _| transaction::discard(ctx)),
         Exec => Unqueued(|ctx, _, call| transaction::exec(ctx, call)),

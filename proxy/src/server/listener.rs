@@ -28,6 +28,9 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of clients of one listener that wait for the verdict of protected mode, or to read it.
 const STRANGERS_MAX: usize = 1024;
 
+/// The bytes that may be under way in each direction between a task of this proxy and its connection.
+const OWN_BUFFER_BYTES: usize = 1 << 20;
+
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 const PROTECTED: &str = "-DENIED Miraft is running in protected mode because protected mode is enabled and no \
     password is set for the default user. In this mode connections are only accepted from the loopback interface. \
@@ -128,6 +131,17 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port
         });
     };
     shared.threads.send(worker, shared.threads.first_of(id), Box::new(begin));
+}
+
+/// Serves a task of this proxy as a client that is logged in as `user`, and returns the task's end of the connection.
+pub fn connect_own(worker: &Rc<Worker>, user: &str) -> Option<BoxIo> {
+    let (shared, (io, other_end)) = (&worker.shared, tokio::io::duplex(OWN_BUFFER_BYTES));
+    let (id, address) = (shared.clients.admit(usize::MAX)?, (std::net::Ipv4Addr::LOCALHOST, 0).into());
+    let info = Arc::new(ClientInfo::new(id, address, address, ListenerKind::Plain, shared.now_ms()));
+    shared.clients.insert(info.clone());
+    let client = Client::new(info, Box::new(io), Transport::Own { user: user.to_owned() });
+    serve(worker.clone(), client, Registration { shared: shared.clone(), id });
+    Some(Box::new(other_end))
 }
 
 fn serve(worker: Rc<Worker>, client: Client, registration: Registration) {

@@ -84,6 +84,7 @@ async fn run_until_stopped(
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     let shared = Arc::new(Shared::new(&options, env.clone()));
+    shared.connect_own.get_or_init(|| listener::connect_own);
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
         for name in shared.settings.overridden() {

@@ -90,6 +90,17 @@ pub enum SetError {
     Refused(String),
 }
 
+/// The settings of live imports.
+#[derive(Debug)]
+pub struct ImportSettings {
+    /// The directory for what an origin sends; `None` if this proxy may connect to none.
+    pub spool_dir: Option<String>,
+    pub spool_bytes: u64,
+    pub allowed: Vec<String>,
+    /// The value of `masterauth`.
+    pub password: Mutex<Bytes>,
+}
+
 /// The runtime settings of a proxy process.
 #[derive(Debug)]
 pub struct Settings {
@@ -132,6 +143,7 @@ pub struct Settings {
     /// True if Sentinel clients are told of cluster listeners as the replicas.
     pub sentinel_cluster_replicas: bool,
     pub renames: Renames,
+    pub imports: ImportSettings,
     sharing: shared::Sharing,
 }
 
@@ -161,6 +173,12 @@ impl Settings {
             sentinel_cluster_replicas: options.sentinel_cluster_replicas,
             // The check of the options has reported any refusal.
             renames: Renames::parse(&options.rename_commands).unwrap_or_default(),
+            imports: ImportSettings {
+                spool_dir: options.spool_dir.clone().filter(|dir| !dir.is_empty()),
+                spool_bytes: options.spool_bytes,
+                allowed: options.import_from.clone(),
+                password: Mutex::default(),
+            },
             sharing: shared::Sharing::default(),
         };
         for (number, value) in [
@@ -362,7 +380,7 @@ impl Settings {
                 self.store_ignored(parameter.name, number.to_string());
             }
             Kind::IgnoredText(_) => self.store_ignored(parameter.name, parse_line(value)?.to_owned()),
-            Kind::IgnoredSecret => {}
+            Kind::OriginPassword => *self.imports.password.lock() = Bytes::copy_from_slice(value),
             Kind::SavePoints if are_save_points(value) => {
                 self.store_ignored(parameter.name, parse_line(value)?.to_owned());
             }
@@ -401,7 +419,7 @@ impl Settings {
                 Bytes::from_static(words.get(at).copied().unwrap_or_default().as_bytes())
             }
             // The password is never shown, and the CONFIG command fills in the cluster's values.
-            Kind::Password | Kind::IgnoredSecret | Kind::ClusterWide => Bytes::new(),
+            Kind::Password | Kind::OriginPassword | Kind::ClusterWide => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
             Kind::Percentiles => self.percentiles.text().into(),
             Kind::Tls(parameter) => self.tls.value(parameter),

@@ -33,8 +33,8 @@ pub enum Kind {
     IgnoredNumber(&'static str, i64, i64, bool),
     /// A line of text that is stored but has no effect; holds the default.
     IgnoredText(&'static str),
-    /// A password that has no effect, and is not stored.
-    IgnoredSecret,
+    /// The password for REPLICAOF. It stays in the memory of this proxy, and is never shown.
+    OriginPassword,
     /// Redis's `save` schedule, which is stored but has no effect.
     SavePoints,
     /// The announced host name, which is registered with meta at start-up and cannot be changed.
@@ -56,7 +56,7 @@ impl Kind {
                 | Self::IgnoredEnum(..)
                 | Self::IgnoredNumber(..)
                 | Self::IgnoredText(_)
-                | Self::IgnoredSecret
+                | Self::OriginPassword
                 | Self::SavePoints
         )
     }
@@ -144,8 +144,10 @@ static PARAMETERS: &[Parameter] = &[
     parameter("repl-backlog-ttl", Kind::IgnoredNumber("3600", 0, i64::MAX, false)),
     parameter("repl-ping-replica-period", Kind::IgnoredNumber("10", 1, INT_MAX, false)),
     parameter("repl-diskless-sync", Kind::IgnoredFlag("yes")),
-    parameter("masterauth", Kind::IgnoredSecret),
-    parameter("primaryauth", Kind::IgnoredSecret),
+    // REPLICAOF reads these, and `masteruser`. They have no other effect.
+    parameter("tls-replication", Kind::IgnoredFlag("no")),
+    parameter("masterauth", Kind::OriginPassword),
+    parameter("primaryauth", Kind::OriginPassword),
     // Each write waits for a majority, which includes one follower. A stricter value would not be enforced.
     parameter("min-replicas-to-write", Kind::IgnoredNumber("0", 0, i64::MAX, false)),
     parameter("min-slaves-to-write", Kind::IgnoredNumber("0", 0, i64::MAX, false)),

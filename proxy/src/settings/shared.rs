@@ -32,7 +32,7 @@ struct Known {
 fn shared_as(name: &str) -> Option<Parameter> {
     let own = parameters().find(|parameter| parameter.name == name)?;
     match own.kind {
-        Kind::Flag(Number::ProtectedMode) => None,
+        Kind::Flag(Number::ProtectedMode) | Kind::OriginPassword => None,
         Kind::Number(number, ..) => {
             parameters().find(|first| matches!(first.kind, Kind::Number(other, ..) if other == number))
         }

@@ -21,6 +21,8 @@ fn secrets<'a>(argv: &'a [&'a [u8]]) -> impl Fn(usize) -> bool + 'a {
     let end = argv.len();
     let all_in = if is(0, "auth") {
         1..end
+    } else if is(0, "miraft.import") {
+        2..end
     } else if is(0, "hello") {
         (1..end).find(|&at| is(at, "auth")).map_or(end, |at| at + 1)..end
     } else if is(0, "acl") && (is(1, "setuser") || is(1, "dryrun")) {
@@ -59,6 +61,7 @@ mod tests {
             ("config SET timeout 5 RequirePass hush", "config SET timeout 5 RequirePass (redacted)"),
             ("config set timeout requirepass", "config set timeout requirepass"),
             ("acl setuser me >hush", "acl setuser (redacted) (redacted)"),
+            ("MIRAFT.IMPORT START hush", "MIRAFT.IMPORT START (redacted)"),
             ("set auth hello", "set auth hello"),
             ("migrate h 1 k 0 0 COPY AUTH hush REPLACE", "migrate h 1 k 0 0 COPY AUTH (redacted) REPLACE"),
             (

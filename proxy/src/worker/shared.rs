@@ -1,12 +1,19 @@
 //! The services that all workers of a proxy process share.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
 
 use bytes::Bytes;
-use daemon::{env::Env, memory::Budget};
+use daemon::{
+    env::{BoxIo, Env},
+    memory::Budget,
+};
 use parking_lot::Mutex;
 
-use super::{Threads, busy_scripts::BusyScripts};
+use super::{Threads, Worker, busy_scripts::BusyScripts};
 use crate::{
     clients::Clients,
     cluster::{MigrationHistory, health::Health},
@@ -19,6 +26,9 @@ use crate::{
     transport::Contacts,
     users::UserStore,
 };
+
+/// A function that connects a task of the proxy to the proxy itself, as a client of the plain listener with this user.
+pub type ConnectOwn = fn(&Rc<Worker>, &str) -> Option<BoxIo>;
 
 /// The services that all workers of a proxy process share. Each of them owns its state and its locks.
 pub struct Shared {
@@ -43,6 +53,9 @@ pub struct Shared {
     pub migrations: Mutex<MigrationHistory>,
     /// True once a client has sent the command SENTINEL.
     pub is_sentinel: AtomicBool,
+    /// The clients that follow the cluster as replicas, by id, each with its address and the offset that it has acknowledged.
+    pub replicas: Mutex<BTreeMap<u64, (String, Option<u64>)>>,
+    pub connect_own: OnceLock<ConnectOwn>,
 }
 
 impl Shared {
@@ -72,6 +85,8 @@ impl Shared {
             contacts: Contacts::default(),
             migrations: Mutex::default(),
             is_sentinel: AtomicBool::default(),
+            replicas: Mutex::default(),
+            connect_own: OnceLock::new(),
         }
     }
 

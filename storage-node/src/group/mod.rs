@@ -7,6 +7,7 @@
 //! - `store`: the replicated state, and the format of the log entries that change it.
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
 //! - `loans`: the keys that groups lend each other, and the line of the commands that wait for them.
+//! - `journal`, `marker`: the commands that have changed the data, and the state of a live import.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns.
 //! - `slot_states`: the slots that are loading, and so serve no commands.
@@ -20,8 +21,10 @@
 mod assignment;
 mod evaluator;
 mod execution;
+pub mod journal;
 mod loans;
 mod machine;
+pub mod marker;
 pub mod move_record;
 mod observers;
 mod queues;

@@ -7,6 +7,7 @@ use proto::v1::{Heartbeat, ReplicaReport, SlotsReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
+use crate::group::marker::Marker;
 use crate::group::{GroupState, Replica, ReplicaConfig, Shared, move_record::MoveRecord};
 
 /// The time without an answer after which a leader reports that it does not reach a member.
@@ -82,6 +83,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         libraries_version: summary.libraries_version,
         check: *shared.check.lock(),
         loading: summary.is_loading,
+        import: leads.then(|| shared.with_state(Marker::applied).ok()?.report(shared.clock_ms())).flatten(),
         failed: replica.has_failed(),
         namespaces_version: if leads { namespaces.version.0 } else { 0 },
         namespaces_in_use: namespaces.in_use.into_iter().collect(),

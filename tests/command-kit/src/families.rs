@@ -132,9 +132,11 @@ const IDS: [&str; 12] = [
     "18446744073709551615-18446744073709551615",
 ];
 
-struct Words<'a> {
+pub(crate) struct Words<'a> {
     random: Random,
-    keys: &'static [&'static str],
+    keys: &'a [&'a str],
+    /// True if keys may expire during the test, and commands may block for a moment.
+    is_hasty: bool,
     /// The server's COMMAND DOCS of the command. Options that they lack are left out.
     docs: &'a str,
     out: Vec<Vec<u8>>,
@@ -142,7 +144,22 @@ struct Words<'a> {
     times: Option<usize>,
 }
 
-impl Words<'_> {
+impl<'a> Words<'a> {
+    /// Returns a random command of this row.
+    pub(crate) fn of(
+        spec: &Spec,
+        docs: &'a str,
+        keys: &'a [&'a str],
+        is_hasty: bool,
+        seed: u64,
+    ) -> Vec<Vec<u8>> {
+        let mut words =
+            Self { random: Random::new(seed), keys, is_hasty, docs, out: Vec::new(), times: None };
+        spec.full_name.split('|').for_each(|name| words.push(name));
+        spec.doc.args.iter().for_each(|arg| words.argument(arg));
+        words.out
+    }
+
     fn below(&mut self, end: u64) -> u64 {
         self.random.below(end)
     }
@@ -198,12 +215,23 @@ impl Words<'_> {
                 let numkeys = if self.below(20) == 0 { keys + 1 } else { keys };
                 self.push(&numkeys.to_string());
             }
+            _ if self.is_hasty && (arg.name == "timeout" || arg.token == Some("BLOCK")) => {
+                self.push(if arg.token.is_some() { "1" } else { "0.002" });
+            }
+            ArgType::Integer if self.is_hasty && arg.name == "seconds" => self.any(&["1", "100000", "0"]),
+            ArgType::Integer if self.is_hasty && arg.name == "milliseconds" => {
+                self.any(&["3", "100000000", "40", "1", "-1"])
+            }
             ArgType::Integer if arg.name == "offset" || arg.name == "timeout" => self.any(&INTEGERS[..8]),
             // Use long or invalid expire times, so that no key expires during the test.
             ArgType::Integer if ["seconds", "milliseconds", "increment-ms"].contains(&arg.name) => {
                 self.any(&["100000", "50000", "-1", "0", "x", "9223372036854775807"]);
             }
             ArgType::Integer => self.any(&INTEGERS),
+            // Valkey takes later times for fields than Redis does.
+            ArgType::UnixTime if self.is_hasty && !arg.name.contains("milli") => {
+                self.any(&["9999999999", "1"])
+            }
             // Use times far in the future, long past or invalid, so that no key expires during the test.
             ArgType::UnixTime => self.any(&["99999999999", "9999999999999", "1", "-5", "x"]),
             ArgType::Double => self.any(&DOUBLES),
@@ -263,7 +291,7 @@ fn line(argv: &[Vec<u8>]) -> String {
     argv.iter().map(|word| format!("\"{}\"", word.escape_ascii())).collect::<Vec<_>>().join(" ")
 }
 
-fn number(name: &str, default: u64) -> u64 {
+pub(crate) fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
@@ -342,12 +370,12 @@ impl Candidate for Client {
     }
 }
 
-/// Returns the rows of the comparable commands that the real server knows, each with its COMMAND DOCS there.
-fn known(server: &mut Client) -> Vec<(&'static Spec, String)> {
+/// Returns those of the wanted rows that the real server knows, each with its COMMAND DOCS there.
+pub(crate) fn known(server: &mut Client, is_wanted: fn(&Spec) -> bool) -> Vec<(&'static Spec, String)> {
     let documented = |spec: &'static Spec| {
         (spec, show(&server.run(&[b"COMMAND", b"DOCS", spec.full_name.as_bytes()])).to_lowercase())
     };
-    table::all().filter(|spec| takes_part(spec)).map(documented).filter(|(_, docs)| docs != "[]").collect()
+    table::all().filter(|spec| is_wanted(spec)).map(documented).filter(|(_, docs)| docs != "[]").collect()
 }
 
 /// Sends `commands` random commands to `ours` and to Redis 8.8, or else to the installed redis-server, and compares
@@ -372,7 +400,7 @@ pub fn compare_with(
     commands: u64,
     is_alike: fn(&str, &str) -> bool,
 ) {
-    let theirs = known(&mut server);
+    let theirs = known(&mut server, takes_part);
     assert!(theirs.len() > 100, "{} commands", theirs.len());
     let seed = number("MIRAFT_FUZZ_SEED", 1);
     let mut random = Random::new(seed);
@@ -393,23 +421,15 @@ pub fn compare_with(
             server.speak(protocol);
         }
         let (spec, docs) = &theirs[random.below(theirs.len() as u64) as usize];
-        let mut words = Words {
-            random: Random::new(random.next_u64()),
-            keys: ours.keys(),
-            docs,
-            out: Vec::new(),
-            times: None,
-        };
-        spec.full_name.split('|').for_each(|name| words.push(name));
-        spec.doc.args.iter().for_each(|arg| words.argument(arg));
-        let argv: Vec<&[u8]> = words.out.iter().map(Vec::as_slice).collect();
+        let words = Words::of(spec, docs, ours.keys(), false, random.next_u64());
+        let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         if is_left_out(spec, &argv) {
             continue;
         }
         ours.set_time(server.now_ms());
         let our = shown(spec, &ours.run(&argv), protocol);
         let real = shown(spec, &server.run(&argv), protocol);
-        history.push_back(format!("{} => {our}", line(&words.out)));
+        history.push_back(format!("{} => {our}", line(&words)));
         if history.len() > SHOWN {
             history.pop_front();
         }
@@ -423,7 +443,7 @@ pub fn compare_with(
                 let history: Vec<_> = history.drain(..).collect();
                 differences.push(format!("seed {seed}, {protocol:?}, after\n{}", history.join("\n")));
             }
-            differences.push(format!("{}\n  ours {our}\n  real {real}", line(&words.out)));
+            differences.push(format!("{}\n  ours {our}\n  real {real}", line(&words)));
         }
         // The two stores may have diverged, so empty both.
         if !is_alike(&our, &real) || our.starts_with('-') != real.starts_with('-') {

@@ -6,3 +6,4 @@ pub mod script;
 pub mod server;
 pub mod shard;
 pub mod text;
+pub mod writes;

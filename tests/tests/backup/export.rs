@@ -165,7 +165,7 @@ async fn a_cluster_backup_has_every_key_in_one_file() {
     assert!(output.status.success(), "{output:?}");
     let replica = &mut Connection::open(&seed).await.unwrap();
     play(replica, "REPLCONF capa eof => OK").await;
-    assert!(run(replica, "SYNC").await.contains("cannot have a Redis replica"));
+    assert!(run(replica, "SYNC").await.contains("can have a Redis replica"));
     let expected = contents(client).await;
     play(client, "FLUSHALL => OK").await;
     let files: Vec<_> = fs::read_dir(&dir)
@@ -412,7 +412,6 @@ async fn only_a_reader_of_all_keys_on_the_plain_listener_gets_a_file() {
         }
     }
 
-    assert!(run(client, "PSYNC ? -1").await.contains("cannot have a Redis replica"));
     play(client, "REPLCONF listening-port 1 rdb-only 1 => OK\nREPLCONF capa => -ERR syntax error").await;
     assert!(run(client, "SYNC").await.contains("REPLCONF capa eof"));
     play(client, "REPLCONF capa eof capa psync2 => OK").await;

@@ -6,6 +6,7 @@ mod export;
 mod faults;
 mod gateway;
 mod import;
+mod live;
 mod moments;
 mod moves;
 mod power_cuts;

@@ -3,6 +3,7 @@
 
 mod example;
 mod jobs;
+mod moving;
 mod page;
 mod pauses;
 mod program;

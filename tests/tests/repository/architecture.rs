@@ -27,14 +27,14 @@ const MAY_USE: &[(&str, &str)] = &[
     ("admin", "daemon proto topology"),
     ("doctor", "admin client daemon topology"),
     ("web-console", "acl admin client commands daemon doctor topology"),
-    ("proxy", "acl client commands daemon moment proto resp topology"),
+    ("proxy", "acl client commands daemon import moment proto resp topology"),
     (
         "storage-node",
         "acl archive commands daemon datatypes moment planted proto raft-rocks resp scripting topology",
     ),
     ("meta", "acl admin daemon proto raft-rocks scripting topology"),
     ("restore", "admin archive client daemon proto storage-node topology"),
-    ("import", "client commands daemon datatypes resp"),
+    ("import", "client commands daemon datatypes proto resp topology"),
     ("server", "client commands daemon meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (

@@ -31,6 +31,7 @@ pub use group::*;
 pub use info::*;
 pub use nack::*;
 pub use pending::*;
+pub(crate) use producers::Producer;
 pub use producers::{xcfgset, xidmprecord};
 pub use range::*;
 pub use read::*;

@@ -2,9 +2,9 @@
 
 use crate::doc::integer;
 use crate::handler::keyspace;
-use crate::keyspec::key_flag::RO;
-use crate::keyspec::keys;
-use crate::spec::{at_least, exactly, group, read, script};
+use crate::keyspec::key_flag::{RO, RW, UPDATE};
+use crate::keyspec::{key, keys};
+use crate::spec::{at_least, exactly, group, read, script, write};
 use crate::{GroupCommand, Id, Kind, ScriptCommand, Spec};
 
 pub static ROWS: &[Spec] = &[
@@ -71,6 +71,32 @@ pub static ROWS: &[Spec] = &[
     )
     .doc("", "Depends on the command.", "Executes a command on shards of a namespace.")
     .internal(),
+    group(Id::Marker, "marker", exactly(2), &[], Kind::Group { command: GroupCommand::Marker, writes: true })
+        .doc("", "O(1)", "Reads or changes the marker of a live import.")
+        .internal(),
+    group(
+        Id::Journal,
+        "journal",
+        exactly(2),
+        &[],
+        Kind::Group { command: GroupCommand::Journal, writes: true },
+    )
+    .doc(
+        "",
+        "O(log N) where N is the number of records",
+        "Reads the journal, or changes for whom it is kept.",
+    )
+    .internal(),
+    write(Id::Rewrite, "rewrite", exactly(2), &[key(1, RW | UPDATE)], |_, _, _| Ok(resp::Reply::OK))
+        .doc("", "O(N) where N is the size of the value", "Appends the value of a key to the journal.")
+        .internal(),
+    write(Id::Xadopt, "xadopt", exactly(3), &[key(1, RW | UPDATE)], crate::handler::stream::xadopt)
+        .doc(
+            "",
+            "O(N) where N is the size of the payload",
+            "Gives a stream the groups and counters of a DUMP payload.",
+        )
+        .internal(),
     group(
         Id::StopWaiting,
         "stopwaiting",

@@ -105,8 +105,16 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     ),
     local(Id::Replicaof, "replicaof", exactly(3))
         .flags(STANDALONE_ADMIN | STALE)
-        .doc("5.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
+        .doc("5.0.0", "O(1)", "Makes the cluster follow a Redis, or ends that.")
         .args(&[MASTER]),
+    local(Id::MiraftImport, "miraft.import", at_least(2))
+        .flags(ADMIN | NOSCRIPT | NO_MULTI)
+        .needs_groups()
+        .doc("8.0.0", "Depends on the step.", "Executes a step of `miraft import`."),
+    local(Id::MiraftChanges, "miraft.changes", at_least(2))
+        .flags(ADMIN | NOSCRIPT | NO_MULTI)
+        .needs_groups()
+        .doc("8.0.0", "O(1)", "Turns the change stream on or off, or returns its cursor."),
     local(Id::Role, "role", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST)
         .acl(category::ADMIN | category::DANGEROUS)
@@ -127,7 +135,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     local(Id::Slaveof, "slaveof", exactly(3))
         .flags(STANDALONE_ADMIN | STALE)
-        .doc("1.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
+        .doc("1.0.0", "O(1)", "Makes the cluster follow a Redis, or ends that.")
         .deprecated("5.0.0", "`REPLICAOF`")
         .args(&[MASTER]),
     local(Id::Sync, "sync", exactly(1)).flags(STANDALONE_ADMIN | NO_MULTI).doc(

@@ -67,6 +67,10 @@ pub const FLAG_STAMP: Flags = 1 << 12;
 /// Flag bit 13: the command is the second half of a double read, and has the first half's stamp in the place of the writer.
 /// It is not executed, and ends with [`Outcome::PutOff`] if one of its keys may have changed since.
 pub const FLAG_CONFIRM: Flags = 1 << 13;
+/// Flag bit 14: the command belongs to a live import, and is not refused while that loads or follows. In a transaction
+/// with this flag, the commands are [replicated](crate::replicated) ones, and any error rolls all of them back.
+pub const FLAG_IMPORT: Flags = 1 << 14;
+
 /// The bit of the id that announces the second byte of flags.
 const WIDE: u16 = 1 << 15;
 
@@ -126,9 +130,10 @@ impl WireCommand<'_> {
 
     /// Returns true if the command may be executed by a group that has to borrow its keys.
     pub fn may_borrow(&self) -> bool {
-        use GroupCommand::{Replication, Spread, Stats, Watch};
-        let is_pinned =
-            |spec: &Spec| matches!(spec.group_command(), Some(Replication | Spread | Stats | Watch));
+        use GroupCommand::{Journal, Marker, Replication, Spread, Stats, Watch};
+        let is_pinned = |spec: &Spec| {
+            matches!(spec.group_command(), Some(Journal | Marker | Replication | Spread | Stats | Watch))
+        };
         (self.flags & FLAG_ANY_SLOTS != 0 || self.can_block())
             && self.slots.is_empty()
             && by_id(self.id).is_some_and(|spec| !is_pinned(spec))

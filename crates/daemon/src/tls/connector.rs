@@ -32,9 +32,25 @@ impl Connector {
     /// Creates a client that trusts the authorities in `ca`. `identity` has the paths of its own certificate
     /// and key; only the server checks whether that certificate is valid.
     pub fn new(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Self, LoadError> {
-        let builder = builder().with_root_certificates(Pem::read(ca)?.authorities()?);
+        let identity = identity.map(|(cert, key)| Ok::<_, LoadError>((Pem::read(cert)?, Pem::read(key)?)));
+        Self::of(&Pem::read(ca)?, identity.transpose()?)
+    }
+
+    /// Creates a client from the contents of such files. Without authorities, it trusts those of the system.
+    pub fn from_pem(ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Self, LoadError> {
+        const SYSTEM: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+        let pem = |name: &str, bytes: &[u8]| Pem { path: name.into(), bytes: bytes.to_vec() };
+        let system = || {
+            Pem::read(Path::new(SYSTEM[0])).or_else(|error| Pem::read(Path::new(SYSTEM[1])).or(Err(error)))
+        };
+        let ca = if ca.is_empty() { system()? } else { pem("the authorities", ca) };
+        Self::of(&ca, (!cert.is_empty()).then(|| (pem("the certificate", cert), pem("the key", key))))
+    }
+
+    fn of(ca: &Pem, identity: Option<(Pem, Pem)>) -> Result<Self, LoadError> {
+        let builder = builder().with_root_certificates(ca.authorities()?);
         let Some((cert, key)) = identity else { return Ok(Self(Arc::new(builder.with_no_client_auth()))) };
-        let (key, _) = pem::identity(&Pem::read(cert)?, &Pem::read(key)?)?;
+        let (key, _) = pem::identity(&cert, &key)?;
         Ok(Self(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))))))
     }
 

@@ -94,13 +94,13 @@ pub struct Origin {
 /// The state that the items of one RDB file share.
 #[derive(Debug)]
 pub struct Reader {
-    version: u16,
-    dialect: Dialect,
+    pub(super) version: u16,
+    pub(super) dialect: Dialect,
     /// The checksum of all bytes consumed so far.
-    crc: u64,
-    db: u64,
+    pub(super) crc: u64,
+    pub(super) db: u64,
     /// The expiry time of the next key.
-    expiry_ms: Option<u64>,
+    pub(super) expiry_ms: Option<u64>,
     last_key: Bytes,
     templates: Templates,
     origin: Origin,

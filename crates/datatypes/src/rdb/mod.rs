@@ -5,6 +5,7 @@
 
 pub mod export;
 pub mod file;
+pub mod pieces;
 #[cfg(test)]
 mod tests;
 mod unsupported;

@@ -198,9 +198,7 @@ fn put_consumer(out: &mut BytesMut, consumer: &ConsumerValue, form: u8) {
 pub(crate) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbError> {
     let mut leaves = Vec::new();
     for _ in 0..input.length()? {
-        let name = input.string()?;
-        let first = StreamId::from_bytes(name[..].try_into().map_err(|_| RdbError::Format)?);
-        leaves.push(read_leaf(first, input)?);
+        leaves.push(read_named_leaf(input)?);
     }
     // Drop leaves without live entries; Redis keeps a leaf even if all its entries were trimmed.
     leaves.retain(|leaf| !leaf.entries.is_empty());
@@ -224,6 +222,11 @@ pub(crate) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbEr
 }
 
 /// Decodes the settings and the message ids of idempotent producers.
+pub(crate) fn read_named_leaf(input: &mut Input<'_>) -> Result<LeafValue, RdbError> {
+    let name = input.string()?;
+    read_leaf(StreamId::from_bytes(name[..].try_into().map_err(|_| RdbError::Format)?), input)
+}
+
 fn read_producers(input: &mut Input<'_>, stream: &mut StreamValue) -> Result<(), RdbError> {
     let retention = Retention { seconds: input.length()?, messages: input.length()? };
     let max = Retention::MAX;

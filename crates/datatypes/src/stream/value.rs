@@ -158,6 +158,13 @@ impl Stream {
         for leaf in value.leaves.iter().filter(|leaf| !leaf.entries.is_empty()) {
             self.fill_leaf(kv, leaf);
         }
+        self.adopt(kv, value)
+    }
+
+    /// Gives a stream without groups everything that `value` has besides entries.
+    pub fn adopt(&mut self, kv: &mut dyn KvMut, value: &StreamValue) -> Result<(), StoreError> {
+        let State { last, max_deleted, added, producers, .. } = value.state();
+        self.state = State { last, max_deleted, added, producers, ..self.state };
         value.groups.iter().for_each(|group| self.fill_group(kv, group));
         value.messages.iter().try_for_each(|message| self.remember(kv, message))?;
         self.state.producers.added = value.producers.added;

@@ -8,6 +8,7 @@ mod certificates;
 mod distances;
 mod format;
 mod groups;
+mod import;
 mod integrity;
 mod loans;
 mod machines;
@@ -56,6 +57,7 @@ const CHECKS: &[Check] = &[
     check("loans", "no key waits for another group", loans::returned),
     check("machine-loss", "the cluster survives the loss of any one machine", survival::any_machine),
     check("restore", "no restore is unfinished", restore::finished),
+    check("import", "no import is under way", import::progressing),
     check("damage", "no damaged file is known", integrity::damage),
     check("verified", "no difference between replicas is known", integrity::verified),
     check("storage-heard", "every storage node is up and reachable", stores::up),
@@ -115,6 +117,7 @@ mod tests {
                 "loans",
                 "machine-loss",
                 "restore",
+                "import",
                 "damage",
                 "verified",
                 "storage-clones",

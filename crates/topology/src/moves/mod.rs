@@ -144,6 +144,10 @@ pub enum MoveRefused {
     #[error("a restore is under way; wait for it, or end it with `miraft backup restore --abort`")]
     Restoring,
     #[error(
+        "an import is under way, or its way back is open; see `miraft import status`, and end it with `miraft import close`"
+    )]
+    Importing,
+    #[error(
         "a rule for namespaces is being changed; wait until `miraft cluster namespaces list` shows it in force"
     )]
     RuleChanging,

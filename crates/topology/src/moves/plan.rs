@@ -49,6 +49,7 @@ pub struct GroupFacts {
     /// The slots of which another group borrows keys all the time.
     pub hot_slots: Vec<HotSlot>,
     pub is_loading: bool,
+    pub is_importing: bool,
     /// The load of the group, and that of its thread, in percent of a core.
     pub load_percent: u32,
     pub thread_percent: u32,
@@ -85,6 +86,9 @@ pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Re
     state.check_movable()?;
     if facts.groups.values().any(|group| group.is_loading) {
         return Err(MoveRefused::Restoring);
+    }
+    if facts.groups.values().any(|group| group.is_importing) {
+        return Err(MoveRefused::Importing);
     }
     let mut planner = Planner { state, facts, plan: Plan::default() };
     match wish {

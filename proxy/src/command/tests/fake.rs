@@ -149,6 +149,7 @@ impl FakeBackend {
                 let replicas = if command.target == Target::Group(LEFT) { 2 } else { 1 };
                 Reply::Array([7, replicas, 1, 1].map(Reply::Int).into())
             }
+            Id::Marker => Reply::bulk(""),
             Id::Scan => {
                 let Target::Slot(first) = command.target else { panic!("SCAN goes to a slot") };
                 let end: u16 = std::str::from_utf8(args[1]).unwrap().parse().unwrap();

@@ -27,7 +27,11 @@ fn replicaof_no_one_succeeds_on_the_plain_listener() {
     check(ListenerKind::Plain, &["REPLICAOF no one", "SLAVEOF NO ONE"], "+OK");
     check(ListenerKind::Cluster, &["REPLICAOF no one"], "-ERR REPLICAOF not allowed in cluster mode.");
     check(ListenerKind::Cluster, &["SLAVEOF NO ONE"], "-ERR SLAVEOF not allowed in cluster mode.");
-    check(ListenerKind::Plain, &["REPLICAOF 127.0.0.1 6379"], "-ERR REPLICAOF not allowed in cluster mode.");
+    check(
+        ListenerKind::Plain,
+        &["REPLICAOF 127.0.0.1 6379"],
+        "-ERR this proxy may not connect to other servers: set its option `spool_dir` to a directory with room for the origin's data",
+    );
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::{
 };
 
 use ::commands::{DATABASES_DEFAULT, Id, memory::Process};
+use ::import::live::Status;
 use futures::future::join;
 use resp::{Protocol, Reply};
 use tokio::time::{Duration, timeout};
@@ -21,7 +22,9 @@ use topology::GroupId;
 
 pub use self::process::process_cpu_seconds;
 use super::{
-    is, sentinel,
+    import, is,
+    journal::Groups,
+    sentinel,
     standalone::{MODULE_VERSION, MODULES},
 };
 use crate::{
@@ -66,18 +69,29 @@ pub struct InfoContext {
     worker: Rc<Worker>,
     client: Arc<ClientInfo>,
     caller: Caller,
+    /// The way to the state of an import, if this proxy shows one.
+    import: Option<Groups>,
 }
 
 impl InfoContext {
     pub fn of(ctx: &ClientContext) -> Self {
-        Self { worker: ctx.worker.clone(), client: ctx.conn.info.clone(), caller: ctx.caller() }
+        Self {
+            worker: ctx.worker.clone(),
+            client: ctx.conn.info.clone(),
+            caller: ctx.caller(),
+            import: import::shown_to(ctx),
+        }
     }
 
     /// Executes INFO for the sections named in `args`.
     pub async fn info(&self, args: &[&[u8]]) -> Reply {
         let wanted = wanted(args);
         let group_stats = self.group_stats(&wanted).await;
-        verbatim(self.text(&wanted, group_stats.as_ref()))
+        let import = match &self.import {
+            Some(groups) if wanted.contains("replication") => import::unfinished(groups).await,
+            _ => None,
+        };
+        verbatim(self.text(&wanted, group_stats.as_ref(), import.as_ref()))
     }
 
     /// Executes CONFIG RESETSTAT: resets the proxy's counters and records the groups' counters as the new
@@ -109,9 +123,17 @@ impl InfoContext {
         })
     }
 
-    fn text(&self, wanted: &BTreeSet<&str>, group_stats: Option<&GroupStats>) -> String {
+    fn text(
+        &self,
+        wanted: &BTreeSet<&str>,
+        group_stats: Option<&GroupStats>,
+        import: Option<&Status>,
+    ) -> String {
         let sections = SECTIONS.iter().filter(|(section, _)| wanted.contains(section));
-        sections.map(|(section, _)| self.render(section, group_stats)).collect::<Vec<_>>().join("\r\n")
+        sections
+            .map(|(section, _)| self.render(section, group_stats, import))
+            .collect::<Vec<_>>()
+            .join("\r\n")
     }
 
     /// Collects statistics from all groups. Returns `None` if no requested section needs them, or a group
@@ -161,7 +183,7 @@ impl InfoContext {
         .collect()
     }
 
-    fn render(&self, section: &str, group_stats: Option<&GroupStats>) -> String {
+    fn render(&self, section: &str, group_stats: Option<&GroupStats>, import: Option<&Status>) -> String {
         let shared = &self.worker.shared;
         let mut out = String::new();
         let title = section[..1].to_ascii_uppercase() + &section[1..];
@@ -172,7 +194,7 @@ impl InfoContext {
             "memory" => process::memory(&self.worker, group_stats),
             "persistence" => persistence::persistence(&self.worker),
             "stats" => traffic::stats(shared, group_stats),
-            "replication" => self.replication(),
+            "replication" => self.replication(import),
             "cpu" => process::cpu(),
             "commandstats" => commands::calls(shared),
             "errorstats" => commands::errors(shared),
@@ -197,8 +219,20 @@ impl InfoContext {
     }
 
     /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
-    fn replication(&self) -> Fields {
-        let mut shown = self.worker.cluster.role(self.client.listener).fields();
+    fn replication(&self, import: Option<&Status>) -> Fields {
+        let mut shown = import::role_in(&self.worker, self.client.listener, import).fields();
+        shown.extend(
+            import
+                .and_then(Status::problem)
+                .map(|problem| ("miraft_import_problem".to_owned(), problem.to_owned())),
+        );
+        // These are not in `connected_slaves`, because clients WAIT for that many replicas.
+        for (at, (address, offset)) in self.worker.shared.replicas.lock().values().enumerate() {
+            shown.push((
+                format!("miraft_replica{at}"),
+                format!("addr={address},offset={}", offset.unwrap_or(0)),
+            ));
+        }
         shown.push(("repl_backlog_size".to_owned(), setting(&self.worker.shared, "repl-backlog-size")));
         shown.extend(zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]));
         shown
@@ -210,7 +244,7 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let wanted = wanted(args);
     if ctx.conn.info.listener == ListenerKind::Sentinel {
         let own = ["server", "cpu"].into_iter().filter(|section| wanted.contains(section));
-        let mut sections: Vec<String> = own.map(|section| info.render(section, None)).collect();
+        let mut sections: Vec<String> = own.map(|section| info.render(section, None, None)).collect();
         // The section `sentinel` is a default section, as `server` is.
         if args.iter().any(|arg| is(arg, "sentinel"))
             || wanted.contains("server") && wanted.contains("keyspace")
@@ -219,8 +253,8 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         }
         return ctx.reply(&verbatim(sections.join("\r\n")));
     }
-    if !needs_groups(&wanted) {
-        return ctx.reply(&verbatim(info.text(&wanted, None)));
+    if !needs_groups(&wanted) && (info.import.is_none() || !wanted.contains("replication")) {
+        return ctx.reply(&verbatim(info.text(&wanted, None, None)));
     }
     let args = copy_args(args);
     ctx.reply_async(call, async move { info.info(&borrow_args(&args)).await });

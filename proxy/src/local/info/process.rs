@@ -47,6 +47,8 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("redis_git_dirty", "0".to_owned()),
         ("redis_build_id", format!("miraft-{}", env!("CARGO_PKG_VERSION"))),
         ("miraft_version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("miraft_cluster_id", info.worker.cluster.routes().state.cluster_id.clone()),
+        ("miraft_groups", info.worker.backend.groups().len().to_string()),
         ("valkey_version", ::commands::VALKEY_VERSION.to_owned()),
         ("redis_mode", info.client.listener.mode().to_owned()),
         ("os", system()),

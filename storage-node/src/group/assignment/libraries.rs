@@ -7,9 +7,9 @@
 //! ```
 
 use bytes::Bytes;
-use commands::wire;
+use commands::{Id, wire};
 use datatypes::{
-    System,
+    Observer, System,
     kv::{Kv, KvMut, StoreError},
 };
 use scripting::Library;
@@ -47,6 +47,22 @@ pub fn adopt(view: &mut dyn KvMut, assigned: &AssignedLibraries) -> Result<bool,
     view.put(Bytes::from_static(&VERSION_KEY), number);
     view.put(Bytes::from_static(&LIBRARIES_KEY), assigned.encoded.clone());
     Ok(true)
+}
+
+/// Appends the commands that give another server these libraries, if there is a journal.
+pub fn append_to_journal(view: &mut dyn Observer, assigned: &AssignedLibraries) {
+    if !view.write_rules().has_journal {
+        return;
+    }
+    view.append_to_journal(0, Id::FunctionFlush as u16, &[b"FUNCTION", b"FLUSH"]);
+    let mut rest = &assigned.encoded[..];
+    while let Ok(library) = wire::take_bytes(&mut rest).and_then(Library::decode) {
+        view.append_to_journal(
+            0,
+            Id::FunctionLoad as u16,
+            &[b"FUNCTION", b"LOAD", b"REPLACE", &library.code],
+        );
+    }
 }
 
 /// Returns the version of the libraries in the applied state, or 0 if it cannot be read.

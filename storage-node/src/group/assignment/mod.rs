@@ -81,6 +81,12 @@ impl Assignment {
         let entry_seq = pending.entry_seq();
         let mut view = pending.view(state);
         let wrote = libraries::adopt(&mut view, assigned);
+        // Every group adopts the libraries, and one journal has them.
+        if matches!(wrote, Ok(true))
+            && state.applied.slots.iter().next().is_some_and(|slot| slot.number() == 0)
+        {
+            libraries::append_to_journal(&mut view, assigned);
+        }
         if view.is_overfull() {
             view.discard();
             return Ok(false);

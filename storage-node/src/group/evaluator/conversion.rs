@@ -47,6 +47,7 @@ impl Evaluator {
         self.conversion.cursor.as_deref() != Some(END)
             && self.format().allows(Feature::SortedPages)
             && self.executor.slot_states.all_serve()
+            && !self.pending.is_read_only()
             && self.pending.hidden_slots().is_none()
             && !self.shared.meta.desired().has_moves
             && !self.shared.node.disk_space.is_used_up()

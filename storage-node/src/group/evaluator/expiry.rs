@@ -102,7 +102,9 @@ impl Evaluator {
     pub(super) fn expire(&mut self, state: &GroupState) {
         self.expiry.overdue = None;
         let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
-        if !self.executor.slot_states.all_serve() || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some()
+        if !self.executor.slot_states.all_serve()
+            || self.pending.is_read_only()
+            || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some()
         {
             return;
         }

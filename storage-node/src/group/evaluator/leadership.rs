@@ -9,7 +9,9 @@ use super::{Evaluator, Role, time::GroupTime};
 use crate::{
     group::{
         execution::Served,
+        journal::{Head, Journal},
         machine::{self, StateMachine, leader_hint},
+        marker::Marker,
         move_record::MoveRecord,
         queues::refused,
         shared::Shared,
@@ -70,6 +72,11 @@ impl Evaluator {
             // After a failed read, the next tick tries again.
             let Ok(slot_states) = SlotStates::applied(&state) else { return };
             let Ok(record) = MoveRecord::applied(&state) else { return state.note_disk_failure() };
+            let (Ok(marker), Ok(head)) = (Marker::applied(&state), Head::applied(&state)) else {
+                return state.note_disk_failure();
+            };
+            self.pending.settings().import = marker.phase;
+            *self.pending.journal() = Journal::new(shared.group, head);
             let leader = *leader;
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;

@@ -14,7 +14,7 @@ use std::{
 
 use datatypes::{StoreError, database, key};
 use planted::Bug;
-use proto::v1::{Letter, LoanAsk, LoanLend, LoanName, letter::Body};
+use proto::v1::{ImportPhase, Letter, LoanAsk, LoanLend, LoanName, letter::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -97,13 +97,16 @@ impl Evaluator {
         }
     }
 
-    pub(super) fn receive(&mut self, state: &GroupState, Letter { from, time_ms, body }: Letter) {
+    pub(super) fn receive(&mut self, state: &GroupState, Letter { from, time_ms, stamp, body }: Letter) {
         let (from, now) = (GroupId(from), Instant::now());
         let (desired, is_timely) =
             (self.shared.meta.desired_owned(), time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS);
         // A key that has expired in one group must not be alive in the other.
         if is_timely && matches!(body, Some(Body::Lend(_) | Body::GiveBack(_))) {
             self.time.raise_to(time_ms);
+        }
+        if matches!(body, Some(Body::Lend(_) | Body::GiveBack(_))) {
+            self.pending.journal().raise(stamp);
         }
         let (groups, loans) = ((self.shared.group, &*desired.directory), self.pending.loans());
         match body {
@@ -186,8 +189,9 @@ impl Evaluator {
             return;
         }
         let (group, has_room) = (self.shared.group, !self.measure_room().is_last);
-        let (in_force, all_serve) =
-            (self.assignment.in_force(&state.applied), self.executor.slot_states.all_serve());
+        let all_serve = self.executor.slot_states.all_serve()
+            && self.pending.settings().import != ImportPhase::ImportLoading;
+        let in_force = self.assignment.in_force(&state.applied);
         // The home may not know a new namespace rule yet, whose search for conflicting keys this group has finished.
         let can_lend = |name: &[u8]| match key::parse_head(name) {
             Some(head) => {
@@ -221,7 +225,7 @@ impl Evaluator {
             }
         }
         for (home, body) in loans.lender.tick(&desired.directory, now) {
-            self.receive(state, Letter { from: home.0, time_ms: 0, body: Some(body) });
+            self.receive(state, Letter { from: home.0, time_ms: 0, stamp: 0, body: Some(body) });
         }
     }
 
@@ -254,7 +258,8 @@ impl Evaluator {
 
     /// Sends the letters that may leave, and holds the others back.
     pub(super) fn send_letters(&mut self) {
-        let (due, loans) = (self.pending.latest_entry(), self.pending.loans());
+        let (stamp, due, loans) =
+            (self.pending.journal().head.clock, self.pending.latest_entry(), self.pending.loans());
         let (held, woken) = (&mut self.letters.held, &mut self.observers.awaited.woken);
         if held.is_empty()
             && woken.is_empty()
@@ -271,7 +276,7 @@ impl Evaluator {
         for (to, body) in
             settled.map(|(_, to, body)| (to, body)).chain(loans.outbox.at_once.drain(..)).chain(woken)
         {
-            by_group.entry(to).or_default().push(Letter { from, time_ms, body: Some(body) });
+            by_group.entry(to).or_default().push(Letter { from, time_ms, stamp, body: Some(body) });
         }
         by_group.into_iter().for_each(|(to, letters)| self.shared.node.post.send(to, letters));
     }

@@ -2,8 +2,10 @@
 //!
 //! Invariant: the states of the slots, and the hidden ones, are those that the records at the end of the log give.
 
+use commands::journal::cursor::stamp_at;
 use datatypes::kv::Savepoints as _;
 use planted::Bug;
+use proto::v1::ImportPhase;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -88,6 +90,8 @@ impl Evaluator {
         let loans = self.pending.loans();
         let (has_lent, has_returns) =
             (loans.lender.has_loans(), loans.home.has_returns() || loans.home.has_changes());
+        let is_importing = self.pending.settings().import != ImportPhase::NoImport;
+        let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
         let mut view = self.pending.view(&state);
         let listed = desired.started_move.as_ref().map(|started| &started.listed);
         let (slots, time_ms) = (before.clone(), self.time.now_ms());
@@ -101,9 +105,12 @@ impl Evaluator {
             room_bytes,
             search,
             loans: OpenLoans { has_lent, has_returns, ..OpenLoans::default() },
+            is_importing,
+            journal,
+            journal_event: None,
         };
         let answer = step(&mut target);
-        let LoadTarget { slots, time_ms, search, loans, .. } = target;
+        let LoadTarget { slots, time_ms, search, loans, journal_event, .. } = target;
         let records = match answer {
             _ if view.is_overfull() => {
                 Err(Status::invalid_argument("it has more than fits into a log entry"))
@@ -124,6 +131,16 @@ impl Evaluator {
         self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
         let (marker, record) = records?;
         self.executor.slot_states = SlotStates::marked(&marker);
+        let (journal, effects) = self.pending.journal_and_effects();
+        journal_event
+            .into_iter()
+            .for_each(|event| journal.follow(event, shared.node.entropy.next_u64(), effects));
+        if journal.head.is_on() && !self.executor.slot_states.all_serve() {
+            // The keys of a restore are not journalled.
+            journal.forget(stamp_at(time_ms).max(journal.head.clock + 1), effects);
+        } else if journal.head.is_on() && slots != before {
+            journal.edit().begin_history();
+        }
         self.time.raise_to(time_ms);
         if !before.is_subset(&slots) {
             self.leave_other_slots(&slots, desired.version);

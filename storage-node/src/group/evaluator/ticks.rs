@@ -45,6 +45,10 @@ impl Evaluator {
         self.claim_idle_entries();
         self.convert();
         let state = self.shared.state.lock();
+        let (journal, effects) = self.pending.journal_and_effects();
+        if let Err(error) = journal.trim(&state, self.time.now_ms(), effects) {
+            tracing::error!(group = self.shared.group.0, %error, "cannot trim the journal; retrying");
+        }
         self.pending.usage().reserve(state.applied.key_counts.sum());
         for session in self.idle_sessions.due(&state.sessions, self.time.now_ms()) {
             if self

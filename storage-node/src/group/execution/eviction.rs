@@ -79,7 +79,10 @@ impl Execution<'_> {
     /// Returns true if `maxmemory` refuses the command.
     #[inline]
     pub(super) fn lacks_memory(&self, spec: &Spec) -> bool {
-        self.is_out_of_memory && spec.flags.has(flag::DENYOOM) && spec.group_command().is_none()
+        self.is_out_of_memory
+            && spec.flags.has(flag::DENYOOM)
+            && spec.group_command().is_none()
+            && !self.pending.is_read_only()
     }
 
     /// Evicts what has been added since the last round, and finds out whether the group is out of memory.
@@ -105,7 +108,7 @@ impl Execution<'_> {
     }
 
     fn evict_down_to(&mut self, goal: u64, keys_max: usize) {
-        if self.used_bytes() > goal && self.slot_states.all_serve() {
+        if self.used_bytes() > goal && self.slot_states.all_serve() && !self.pending.is_read_only() {
             let before = self.pending.writes();
             if let Err(error) = self.evict(goal, keys_max) {
                 tracing::error!(group = self.shared.group.0, %error, "cannot evict keys; retrying");

@@ -5,6 +5,7 @@ mod blocking;
 mod disk_limit;
 mod eviction;
 mod footprint;
+mod importing;
 mod info;
 mod lending;
 mod messages;
@@ -29,7 +30,7 @@ use datatypes::{
     EncodingLimits, Random,
     database::{self, DATABASES_MAX},
 };
-use proto::v1::{Allowance, Aside, Publication};
+use proto::v1::{Allowance, Aside, ImportPhase, Publication};
 use raft_rocks::{QuorumRoom, Raft};
 use resp::{Protocol, Reply};
 use topology::Settings;
@@ -255,6 +256,12 @@ impl Execution<'_> {
         if !self.slot_states.all_serve() && routing::reaches_loading(self.slot_states, spec, command) {
             return Step::Done((Err(CommandError::Loading), 0));
         }
+        if self.pending.settings().import == ImportPhase::ImportLoading
+            && command.flags & wire::FLAG_IMPORT == 0
+            && routing::reaches_keys(spec)
+        {
+            return Step::Done((Err(CommandError::Importing), 0));
+        }
         if self.routing.violates_namespaces(spec, command) {
             return Step::Done((Err(NamespaceError::Changing.into()), 0));
         }
@@ -276,6 +283,8 @@ impl Execution<'_> {
             Some(GroupCommand::Replication) => self.replication(command),
             Some(GroupCommand::Spread) => return self.call_on_shards(command),
             Some(GroupCommand::Stats) => self.info_counters(command),
+            Some(GroupCommand::Marker) => self.mark(command),
+            Some(GroupCommand::Journal) => self.journal(command),
         })
     }
 
@@ -317,11 +326,13 @@ impl Execution<'_> {
             self.track_keys(spec, command);
         }
         let (cx, scope) = (self.context(command), self.routing.named_scope(command));
+        let is_imported = command.flags & wire::FLAG_IMPORT != 0 && self.pending.is_in_transaction();
         let (mut view, args) = (self.pending.view(self.state).with_scope(scope), Args::new(&command.args));
         let cx = cx.for_store(&view);
         let result = match spec.handler() {
+            _ if is_imported => commands::replicated::execute(spec, &mut view, &command.args, &cx),
             Some(Handler::Read(run)) => run(&mut view, &args, &cx),
-            Some(Handler::Write(run)) => run(&mut view, &args, &cx),
+            Some(Handler::Write(run)) => commands::journal::write(spec, run, &mut view, &args, &cx),
             None => Ok(Reply::error("ERR the command is not for storage nodes")),
         };
         match result {

@@ -18,13 +18,23 @@ use crate::group::{
     view::{Scope, reach},
 };
 
+/// Returns true if the command may access keys.
+pub fn reaches_keys(spec: &Spec) -> bool {
+    use {
+        GroupCommand::*,
+        ScriptCommand::{Call, Eval, EvalSha, Flush, Store},
+    };
+    match spec.group_command() {
+        Some(Stats | Replication | StopWaiting | Marker | Journal) => false,
+        Some(Script(what)) => matches!(what, Eval | EvalSha | Call | Store | Flush),
+        Some(Watch | Transaction | Spread) | None => true,
+    }
+}
+
 /// Returns true if the command may access a slot that is loading.
 pub fn reaches_loading(states: &SlotStates, spec: &Spec, command: &WireCommand<'_>) -> bool {
-    use ScriptCommand::{Call, Eval, EvalSha, Flush, Store};
     match spec.group_command() {
-        Some(GroupCommand::Stats | GroupCommand::Replication | GroupCommand::StopWaiting) => false,
-        Some(GroupCommand::Script(what)) => matches!(what, Eval | EvalSha | Call | Store | Flush),
-        Some(GroupCommand::Watch | GroupCommand::Transaction | GroupCommand::Spread) => true,
+        Some(command) => reaches_keys(spec) || command == GroupCommand::Marker,
         // The patterns of SORT name further keys.
         None if matches!(spec.id, Id::Sort | Id::SortRo) => true,
         None => {

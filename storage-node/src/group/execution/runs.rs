@@ -34,16 +34,19 @@ pub fn is_script(id: u16) -> bool {
     )
 }
 
-/// Returns true if the command samples keys for INFO, which may be lent.
-fn is_stats(id: u16) -> bool {
-    commands::by_id(id).is_some_and(|spec| spec.group_command() == Some(GroupCommand::Stats))
+/// Returns true if the command works on the group's own store, whichever keys are lent.
+fn ignores_loans(id: u16) -> bool {
+    matches!(
+        commands::by_id(id).and_then(Spec::group_command),
+        Some(GroupCommand::Stats | GroupCommand::Marker)
+    )
 }
 
 impl Execution<'_> {
     /// Returns the rules by which a command of the batch may use keys.
     #[inline]
     pub(super) fn access(&mut self, command: &WireCommand<'_>) -> Access {
-        if self.incoming.batch.follows.is_empty() || is_stats(command.id) {
+        if self.incoming.batch.follows.is_empty() || ignores_loans(command.id) {
             return Access::Unchecked;
         }
         self.pending.loans().turn.as_ref().map_or(Access::Ordinary, |turn| Access::Line(turn.ticket))

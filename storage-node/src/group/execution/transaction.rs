@@ -11,7 +11,8 @@ use resp::Reply;
 use tokio::time::Instant;
 
 use super::{
-    Evaluated, Execution, Interrupted, SLICE, Step, messages::message, reply_of, runs::VOID_MAX, scripts,
+    Evaluated, Execution, Interrupted, SLICE, Step, importing::REPEATED, messages::message, reply_of,
+    runs::VOID_MAX, scripts,
 };
 use crate::group::EntrySeq;
 
@@ -20,6 +21,8 @@ use crate::group::EntrySeq;
 pub struct TransactionProgress {
     replies: Vec<Reply>,
     latest: EntrySeq,
+    /// True if the transaction is a step of a live import, which any error rolls back.
+    is_imported: bool,
     /// The messages, each with the index of its reply if it is from a PUBLISH and not from a script.
     messages: Vec<(Publication, Option<usize>)>,
 }
@@ -97,7 +100,9 @@ impl Execution<'_> {
             }
         }
         self.pending.begin_transaction(self.state);
-        self.run_queued(commands, TransactionProgress::default(), None)
+        let is_imported =
+            command.flags & wire::FLAG_IMPORT != 0 && wire::first_id(commands) == Some(Id::Marker as u16);
+        self.run_queued(commands, TransactionProgress { is_imported, ..TransactionProgress::default() }, None)
     }
 
     /// Executes the remaining commands of a transaction, the first of which may be a paused script. Stops
@@ -120,7 +125,9 @@ impl Execution<'_> {
                 (None, None) if command.id == Id::Publish as u16 => {
                     self.queue_message(&command, &mut progress)
                 }
-                (None, Some(GroupCommand::Script(_)) | None) => self.run_one(0, &command),
+                (None, Some(GroupCommand::Script(_) | GroupCommand::Marker) | None) => {
+                    self.run_one(0, &command)
+                }
                 (None, Some(_)) => Step::Done((Err(CommandError::Syntax), 0)),
             };
             match step {
@@ -130,6 +137,16 @@ impl Execution<'_> {
                 }
                 Step::Done((Err(error), seen)) if error.is_refusal() => {
                     return self.abort_transaction(error.into(), progress.latest.max(seen));
+                }
+                Step::Done((result @ (Err(_) | Ok(Reply::Error(_))), seen)) if progress.is_imported => {
+                    let error = match (reply_of(result), progress.replies.len().checked_sub(1)) {
+                        (Reply::Error(text), None) if text == REPEATED => Reply::OK,
+                        (Reply::Error(text), Some(at)) => {
+                            Reply::Error([format!("FAILED {at} ").as_bytes(), &text].concat().into())
+                        }
+                        (refusal, _) => refusal,
+                    };
+                    return self.abort_transaction(error, progress.latest.max(seen));
                 }
                 Step::Aborted(reply, seen) => {
                     return self.abort_transaction(reply, progress.latest.max(seen));
@@ -163,7 +180,7 @@ impl Execution<'_> {
     }
 
     fn commit_transaction(&mut self, progress: TransactionProgress) -> Step {
-        let TransactionProgress { mut replies, latest, messages } = progress;
+        let TransactionProgress { mut replies, latest, is_imported, messages } = progress;
         self.pending.end_transaction(self.state).commit();
         for (message, reply) in messages {
             match reply {
@@ -171,7 +188,7 @@ impl Execution<'_> {
                 None => self.publish_for_script(message),
             }
         }
-        Step::Done((Ok(Reply::Array(replies)), latest))
+        Step::Done((Ok(if is_imported { Reply::OK } else { Reply::Array(replies) }), latest))
     }
 
     /// Rolls back all commands of the transaction, and makes `error` its reply.

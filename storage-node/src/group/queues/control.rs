@@ -61,6 +61,12 @@ pub struct LoadTarget<'a> {
     /// The search for renamed values that an earlier step has begun in this term and stage of a move.
     pub search: Option<datatypes::separation::Search>,
     pub loans: OpenLoans,
+    /// True if an import is under way, or its way back is open.
+    pub is_importing: bool,
+    /// The last stamp of the journal, and the bytes that its change stream keeps.
+    pub journal: (u64, u64),
+    /// The change of the journal that the step asks for.
+    pub journal_event: Option<crate::group::journal::MoveEvent>,
 }
 
 /// The group's part in loans, and what a step wants to end.

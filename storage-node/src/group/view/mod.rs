@@ -4,6 +4,7 @@
 mod borrowed;
 mod cursor_cache;
 mod dry_run;
+mod journaling;
 mod key_counts;
 mod memory_quota;
 mod overlay;
@@ -24,7 +25,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage, WideChange};
+use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage, WideChange, WriteRules};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
@@ -43,7 +44,7 @@ use self::{
     undo::{RollbackPoint, Undo},
 };
 use super::{
-    EntrySeq,
+    EntrySeq, marker,
     store::{
         Span,
         counts::index_of,
@@ -131,6 +132,7 @@ impl Paused {
         self.start.effects = self.start.effects.minus(&by.effects);
         self.start.keys -= by.keys;
         self.start.events -= by.events;
+        self.start.journal -= by.journal;
     }
 }
 
@@ -263,6 +265,7 @@ impl<'a> View<'a> {
                 self.overlay.counts.add(self.state, at, delta, self.entry_seq);
             }
             self.effects.release(&self.start.effects, 0);
+            self.overlay.journal.end_unit();
         }
         let wrote = self.effects.mark() != self.start.effects;
         self.overlay.reuse(self.undo);
@@ -302,6 +305,10 @@ impl<'a> View<'a> {
             }
         }
         self.effects.rewind(point.effects);
+        if self.overlay.journal.len() > point.journal {
+            self.overlay.journal.truncate(point.journal);
+            self.effects.journal_bytes = self.overlay.journal.bytes();
+        }
         self.written.keys.truncate(point.keys);
         self.written.modified.truncate(point.modified);
         self.written.notifications.events.truncate(point.events);
@@ -350,6 +357,16 @@ impl<'a> View<'a> {
 
     fn depend_on(&self, entry_seq: EntrySeq) {
         self.seen.set(self.seen.get().max(entry_seq));
+    }
+
+    #[inline]
+    fn announce(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
+        let classes = self.overlay.settings.event_classes;
+        if classes.announces() {
+            let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
+                .map(|event| event.with_fields(fields));
+            self.written.notifications.events.extend(event.map(Announcement::Event));
+        }
     }
 
     /// Exchanges the stored numbers of two databases, also during a move.
@@ -612,16 +629,33 @@ impl Observer for View<'_> {
     }
 
     fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
-        let classes = self.overlay.settings.event_classes;
-        if classes.announces() {
-            let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
-                .map(|event| event.with_fields(fields));
-            self.written.notifications.events.extend(event.map(Announcement::Event));
+        if !self.overlay.journal.head.is_on() {
+            return self.announce(db, key, event, fields);
         }
+        let fields = Vec::from_iter(fields);
+        self.append_event(db, key, event, &fields);
+        self.announce(db, key, event, &mut fields.into_iter());
     }
 
     fn wants_fields(&self) -> bool {
-        self.overlay.settings.event_classes.announces_fields()
+        self.overlay.settings.event_classes.announces_fields() || self.overlay.journal.head.is_on()
+    }
+
+    #[inline]
+    fn write_rules(&self) -> WriteRules {
+        self.overlay.journal.head.rules(marker::is_read_only(self.overlay.settings.import))
+    }
+
+    fn write_count(&self) -> usize {
+        self.undo.len()
+    }
+
+    fn append_to_journal(&mut self, db: u8, id: u16, words: &[&[u8]]) {
+        self.append(db, id, words);
+    }
+
+    fn journal_refuses(&self, id: u16) -> bool {
+        self.overlay.journal.head.refuses(id)
     }
 
     fn wants_events(&self) -> bool {
@@ -652,13 +686,16 @@ impl Observer for View<'_> {
     }
 
     fn record_write(&mut self, head: &[u8], now_ms: u64) {
-        if !self.overlay.settings.no_touch || self.overlay.usage.is_lrm() {
+        // An imported command runs at time 0.
+        if now_ms > 0 && (!self.overlay.settings.no_touch || self.overlay.usage.is_lrm()) {
             self.overlay.usage.record(head, now_ms);
         }
     }
 
     fn set_usage(&mut self, head: &[u8], now_ms: u64, usage: Usage) {
-        self.overlay.usage.set(head, now_ms, usage);
+        if now_ms > 0 {
+            self.overlay.usage.set(head, now_ms, usage);
+        }
     }
 
     fn frequency(&self, head: &[u8], now_ms: u64) -> Option<u8> {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::group::{
     EntrySeq,
+    journal::Journal,
     loans::Loans,
     store::{
         counts::{ByDatabase, database_at},
@@ -53,6 +54,8 @@ pub struct ViewSettings {
     pub is_moving: bool,
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
+    /// The phase of the live import at the end of the log.
+    pub import: proto::v1::ImportPhase,
     pub disk: DiskReads,
     /// The newest format that the cluster is known to write.
     pub format: Format,
@@ -106,6 +109,7 @@ pub struct Overlay {
     pub cursors: CursorCache,
     pub usage: UsageTable,
     pub loans: Loans,
+    pub journal: Journal,
     pub stamps: Stamps,
     pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.

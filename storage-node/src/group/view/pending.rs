@@ -8,6 +8,7 @@ use topology::{Feature, Format, SlotSet};
 use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, stamps::Stamps};
 use crate::group::{
     EntrySeq,
+    journal::Journal,
     loans::Loans,
     observers::{Changes, Notifications},
     store::{
@@ -53,6 +54,7 @@ pub struct Extent {
     pub keys: usize,
     pub(super) events: usize,
     pub(super) invalidations: usize,
+    pub(super) journal: usize,
 }
 
 /// The point in the pending entry at which a batch began.
@@ -157,7 +159,7 @@ impl Pending {
 
     /// Returns the size of the pending entry in bytes.
     pub fn len(&self) -> usize {
-        self.effects.len()
+        self.effects.len() + self.effects.journal_bytes
     }
 
     /// Returns the pending entry's effects, for adding records that are not writes of keys.
@@ -194,6 +196,19 @@ impl Pending {
 
     pub fn loans_and_effects(&mut self) -> (&mut Loans, &mut EffectsBuilder) {
         (&mut self.overlay.loans, &mut self.effects)
+    }
+
+    pub fn journal(&mut self) -> &mut Journal {
+        &mut self.overlay.journal
+    }
+
+    pub fn journal_and_effects(&mut self) -> (&mut Journal, &mut EffectsBuilder) {
+        (&mut self.overlay.journal, &mut self.effects)
+    }
+
+    /// Returns true if a live import keeps clients from writing, and the group from expiring and evicting.
+    pub fn is_read_only(&self) -> bool {
+        crate::group::marker::is_read_only(self.overlay.settings.import)
     }
 
     /// Returns true if the group takes part in no loan, and no run waits.
@@ -246,6 +261,7 @@ impl Pending {
             keys: self.written.keys.len(),
             events: self.written.notifications.events.len(),
             invalidations: self.written.notifications.invalidations.len(),
+            journal: self.overlay.journal.len(),
         };
         let start = BatchStart { entry_seq: self.entry_seq, extent, follows_effects: !self.is_empty() };
         self.entry_seq += u64::from(start.follows_effects);
@@ -262,6 +278,9 @@ impl Pending {
     pub fn seal(&mut self, header: &EntryHeader) -> SealedEntry {
         let entry_seq = self.entry_seq;
         self.entry_seq += 1;
+        let journal = &mut self.overlay.journal;
+        journal.seal(journal.len(), header.time_ms, &mut self.effects);
+        self.effects.journal_bytes = 0;
         let encoded = encode(&mut self.overlay, &mut self.effects, entry_seq, header);
         SealedEntry { entry_seq, encoded, written: std::mem::take(&mut self.written) }
     }
@@ -270,6 +289,8 @@ impl Pending {
     pub fn seal_before(&mut self, start: &BatchStart, header: &EntryHeader) -> SealedEntry {
         self.overlay.transaction.iter_mut().for_each(|transaction| transaction.shift(&start.extent));
         let mut effects = self.effects.split(&start.extent.effects);
+        self.overlay.journal.seal(start.extent.journal, header.time_ms, &mut effects);
+        self.effects.journal_bytes = self.overlay.journal.bytes();
         let encoded = encode(&mut self.overlay, &mut effects, start.entry_seq, header);
         SealedEntry { entry_seq: start.entry_seq, encoded, written: self.written.split(&start.extent) }
     }

@@ -27,6 +27,7 @@ pub(super) struct RollbackPoint {
     pub replies: usize,
     /// The number of the next write to a borrowed key.
     pub borrowed: u64,
+    pub journal: usize,
 }
 
 impl RollbackPoint {
@@ -40,6 +41,7 @@ impl RollbackPoint {
             flushed: written.flushed,
             replies: effects.reserved_bytes(),
             borrowed: overlay.loans.home.written.writes(),
+            journal: overlay.journal.len(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Sends the frozen state of one group as pieces of an RDB file. Everything here blocks its thread.
 
+use datatypes::Kv as _;
 use datatypes::rdb::export::{Exporter, Piece, Survey, Version};
 use proto::v1::{
     ExportNamespace, ExportReply, ExportSignal, ExportSurvey, export_reply::Answer, export_request::Step,
@@ -8,6 +9,7 @@ use tonic::Status;
 use topology::SlotSet;
 
 use super::out_of_order;
+use crate::group::journal::{HEAD_KEY, Head};
 use crate::{
     backup::Replies,
     transfer::closed::{Closed, ClosedGroup},
@@ -24,6 +26,8 @@ pub fn answer(
     let version = |number| Version::of(number).ok_or_else(|| Status::unimplemented("unknown RDB version"));
     let send = &mut |piece| send(replies, piece);
     let copied = |()| Answer::Copied(ExportSignal {});
+    let head = { store }.get(HEAD_KEY).and_then(|stored| Head::of(stored.as_deref()));
+    let replication = head.ok().and_then(|head| head.end());
     let surveyed = |Survey { libraries_version, libraries, needs }| {
         Answer::Survey(ExportSurvey {
             libraries_version,
@@ -31,6 +35,7 @@ pub fn answer(
             has_field_expiry: needs.field_expiry,
             has_arrays: needs.arrays,
             has_recent_streams: needs.recent_streams,
+            replication,
         })
     };
     let answer = match *step {

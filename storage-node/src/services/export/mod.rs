@@ -26,6 +26,7 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 use topology::GroupId;
 
+use crate::group::marker::Marker;
 use crate::{
     backup::{Backups, Replies, Upload, place_of},
     engine::Checkpoint,
@@ -240,9 +241,18 @@ async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
     timeout(STEP_TIMEOUT, step).await.map_err(|_| Status::aborted("a step took too long"))
 }
 
-/// Refuses a group that a restore is filling, because its keys are incomplete.
+/// Refuses a group that a restore or an import is filling, because its keys are incomplete.
 fn check_not_loading(replica: &Replica) -> Result<(), Status> {
     let refusal = "the cluster is restoring a backup; try again when `miraft backup restore` has finished";
+    if replica
+        .shared()
+        .with_state(Marker::applied)
+        .is_ok_and(|marker| marker.phase == proto::v1::ImportPhase::ImportLoading)
+    {
+        return Err(Status::failed_precondition(
+            "an import is loading; try again when `miraft import status` shows that it follows",
+        ));
+    }
     if replica.summary().is_loading { Err(Status::failed_precondition(refusal)) } else { Ok(()) }
 }
 

@@ -23,7 +23,7 @@ use super::{
 use crate::group::{
     HoldRequest, LoadTarget, Replica, ReplicaConfig, Request, Shared, StartedMove, stored_scripts,
 };
-use crate::transfer::link::Link;
+use crate::{group::journal::Head, transfer::link::Link};
 
 /// The pause after a step has failed, and between two pieces that have nothing to copy.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -299,6 +299,21 @@ impl Mover {
             };
             next = self.step(started, forget).await?;
         }
+        if !is_cleared && self.step(started, |group, _| Ok(group.slots.is_empty())).await? {
+            self.hand_over_journal(started).await?;
+        }
         self.step(started, source::clear).await
+    }
+
+    /// Sends the records of the change stream to the target, because a group without slots is removed.
+    async fn hand_over_journal(&mut self, started: &StartedMove) -> Result<(), Status> {
+        let (own, mut sent) = (self.shared.group.0, None);
+        loop {
+            let next =
+                self.shared.with_state(|state| Head::applied(state)?.part_after(state, own, sent.as_ref()));
+            let Some(part) = next.map_err(unusable)? else { return Ok(()) };
+            link::send(&mut self.link, started, Step::Journal(part.clone())).await?;
+            sent = Some(part);
+        }
     }
 }

@@ -33,6 +33,9 @@ pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake
                     "the source does not serve these slots; see `miraft doctor`",
                 ));
             }
+            if group.is_importing {
+                return Err(Status::invalid_argument("an import is under way; see `miraft import status`"));
+            }
             check_counted(group.kv)?;
             group.end_loans()?;
             // A group without slots may be removed, and is left out of moments.
@@ -59,6 +62,8 @@ pub(super) fn summarize(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Mov
     Ok(MoveTake {
         key_counts: key_counts(group.kv, &listed.slots).map_err(unusable)?,
         time_ms: group.time_ms,
+        stamp: group.journal.0,
+        change_stream_bytes: group.journal.1,
         libraries_version: stored_libraries::version(group.kv).map_err(unusable)?,
     })
 }

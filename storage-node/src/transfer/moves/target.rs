@@ -12,7 +12,9 @@ use tonic::Status;
 use topology::moves::MoveStage;
 
 use super::{END, check_counted, key_counts, unusable};
-use crate::group::{LoadTarget, move_record::MoveRecord, store_scripts, stored_libraries};
+use crate::group::{
+    LoadTarget, journal::MoveEvent, move_record::MoveRecord, store_scripts, stored_libraries,
+};
 
 /// Executes a step, unless it does not fit the group's record of the move. Returns the state afterwards.
 pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveState, Status> {
@@ -34,6 +36,10 @@ pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveStat
         }
         (Step::Abort(reason), MoveStage::None | MoveStage::Receiving) => {
             abort(group, before.clone().at(started, MoveStage::Aborted), reason)?
+        }
+        (Step::Journal(part), MoveStage::Taken) => {
+            group.journal_event = Some(MoveEvent::Inherited(part.clone()));
+            before.clone()
         }
         _ => before.clone(),
     };
@@ -132,6 +138,8 @@ fn take(group: &mut LoadTarget<'_>, record: MoveRecord, source: &MoveTake) -> Re
     }
     group.time_ms = group.time_ms.max(source.time_ms);
     group.slots = group.slots.union(&record.slots);
+    group.journal_event =
+        Some(MoveEvent::Taken { stamp: source.stamp, change_stream_bytes: source.change_stream_bytes });
     Ok(MoveRecord { stage: MoveStage::Taken, hidden: record.hidden.difference(&record.slots), ..record })
 }
 

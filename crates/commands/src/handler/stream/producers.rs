@@ -14,7 +14,7 @@ use crate::{Args, Cx};
 
 /// The producer that XADD names.
 #[derive(Clone, Copy)]
-pub(super) struct Producer<'a> {
+pub(crate) struct Producer<'a> {
     pub name: &'a [u8],
     /// The name of the message, or `None` if it derives from the fields.
     message: Option<&'a [u8]>,

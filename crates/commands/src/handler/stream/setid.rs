@@ -5,7 +5,7 @@ use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
-use super::{StreamError, edit, parse_id};
+use super::{StreamError, edit, entry, parse_id};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -50,4 +50,21 @@ fn parse_options(words: &[&[u8]], last: StreamId) -> Result<(Option<u64>, Option
     }
     let max_deleted = Some(max_deleted).filter(|&id| id != StreamId::MIN);
     if rest.is_empty() { Ok((added, max_deleted)) } else { Err(CommandError::Syntax) }
+}
+
+/// Executes the internal command `XADOPT key payload`, which completes a stream whose entries were imported one by one.
+pub fn xadopt(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let Ok(datatypes::rdb::Value::Stream(value)) = datatypes::rdb::restore(args.at(1)?) else {
+        return Err(CommandError::Syntax);
+    };
+    let mut keyspace = keyspace(kv, cx);
+    let entry = entry(&mut keyspace, args.at(0)?)?;
+    let mut edit = match entry.live() {
+        Some(_) => keyspace.stream(entry)?.ok_or(CommandError::WrongType)?,
+        None => keyspace.create_stream(entry, None)?,
+    };
+    let (stream, kv) = edit.split();
+    stream.adopt(kv, &value)?;
+    edit.save();
+    Ok(Reply::OK)
 }

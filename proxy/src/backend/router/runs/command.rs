@@ -48,14 +48,14 @@ pub struct Command<S> {
     pub class: Class,
     /// True if the command is a further part of the same divided read as the one before.
     pub is_joined: bool,
-    /// True if the command calls a script by its digest, which only the group of its target is known to store.
-    pub needs_script: bool,
+    /// True if the command needs what only the group of its target is known to store: a script, or the position of an import.
+    pub needs_target: bool,
     pub stage: Stage,
 }
 
 impl<S> Command<S> {
     pub fn new(entry: Entry<S>, encoded: Vec<u8>) -> Self {
-        let (mut slots, mut class, mut is_joined, mut needs_script) =
+        let (mut slots, mut class, mut is_joined, mut needs_target) =
             (SmallVec::new(), Class::Pinned, false, false);
         if let Some(Ok(command)) = wire::commands(&encoded).next() {
             command.each_key(&mut |_, name| slots.push(slot_of(name)));
@@ -67,7 +67,10 @@ impl<S> Command<S> {
                 is_wide |= matches!(spec.kind, Kind::Broadcast { .. });
                 is_read &=
                     matches!(spec.kind, Kind::Read(_)) && spec.timeout.is_none() && spec.id != Id::SortRo;
-                needs_script |= spec.group_command() == Some(GroupCommand::Script(ScriptCommand::EvalSha));
+                needs_target |= matches!(
+                    spec.group_command(),
+                    Some(GroupCommand::Script(ScriptCommand::EvalSha) | GroupCommand::Marker)
+                );
             });
             let is_free = command.may_borrow();
             class = match entry.target {
@@ -78,7 +81,7 @@ impl<S> Command<S> {
             };
             is_joined = command.flags & wire::FLAG_JOINED != 0;
         }
-        Self { entry, encoded, slots, class, is_joined, needs_script, stage: Stage::Ready }
+        Self { entry, encoded, slots, class, is_joined, needs_target, stage: Stage::Ready }
     }
 
     /// Returns the approximate memory use in bytes, which counts towards the queue limits.

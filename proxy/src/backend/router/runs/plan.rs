@@ -319,7 +319,7 @@ impl<S: Recipient> Planner<'_, S> {
         let (commands, router) = (&self.client.commands, &*self.router);
         let own_queue = |&(at, queue): &Placed| match &commands[at] {
             Command { class: Class::Pinned, .. } => queue,
-            Command { needs_script: true, entry, .. } => router.queue_for(entry.target, &[]).ok(),
+            Command { needs_target: true, entry, .. } => router.queue_for(entry.target, &[]).ok(),
             _ => None,
         };
         let is_in_run = |&&(at, _): &&Placed| at < LINE_MAX || commands[at].is_joined;

@@ -3,6 +3,7 @@
 mod databases;
 mod direct;
 mod hold;
+mod imports;
 mod loads;
 mod loans;
 mod moves;

@@ -37,7 +37,7 @@ pub fn listed() -> Move {
 }
 
 /// Asserts that the rule that `holds` checks is kept, and that `holds` finds `bug`.
-async fn assert_only_broken_by(bug: Bug, holds: impl AsyncFn(Leader) -> bool) {
+pub(super) async fn assert_only_broken_by(bug: Bug, holds: impl AsyncFn(Leader) -> bool) {
     let start = |planted| Leader::start_planted(FORMAT, Options::default(), planted);
     assert!(holds(start(Planted::default()).await).await, "the rule is broken");
     assert!(!holds(start(Planted::new(bug)).await).await, "{bug:?} is not found");

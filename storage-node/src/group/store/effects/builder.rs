@@ -86,6 +86,8 @@ pub struct EffectsBuilder {
     replies: usize,
     /// The bytes of the changes to borrowed keys, which are added when the entry is sealed.
     pub borrowed_bytes: usize,
+    /// The bytes of the journal's commands, which join the entry when it is sealed.
+    pub journal_bytes: usize,
     /// True if the entry sets group time back.
     sets_time: bool,
     /// True if the cluster writes format 0, so that the entry is encoded as version 1.
@@ -125,7 +127,9 @@ impl EffectsBuilder {
 
     /// Returns the size of the entry with the current batch's replies, the changes to borrowed keys and `bytes` more bytes.
     pub fn len_with(&self, bytes: usize) -> usize {
-        self.len().saturating_add(self.replies + self.borrowed_bytes).saturating_add(bytes)
+        self.len()
+            .saturating_add(self.replies + self.borrowed_bytes + self.journal_bytes)
+            .saturating_add(bytes)
     }
 
     #[cfg(not(test))]
@@ -324,6 +328,7 @@ impl EffectsBuilder {
             namespaces: std::mem::take(&mut self.namespaces),
             replies: 0,
             borrowed_bytes: 0,
+            journal_bytes: 0,
             sets_time: std::mem::take(&mut self.sets_time),
             in_first_format: self.in_first_format,
             omits_sizes: self.omits_sizes,

@@ -542,8 +542,13 @@ fn a_view_may_pause_while_an_entry_settles() {
         view.put(key(5), text(b"gathered"));
         view.add_key_count(slot(5), 0, 1);
         view.commit();
-        let extent =
-            Extent { effects: effects.mark(), keys: written.keys.len(), events: 0, invalidations: 0 };
+        let extent = Extent {
+            journal: 0,
+            effects: effects.mark(),
+            keys: written.keys.len(),
+            events: 0,
+            invalidations: 0,
+        };
         let mut view = View::new(&state, &mut overlay, &mut effects, &mut written, 3);
         view.put(key(1), text(b"mine"));
         if clears {

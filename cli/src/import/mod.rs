@@ -1,4 +1,7 @@
-//! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster.
+//! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster, or follows a running server.
+
+mod live;
+mod report;
 
 use std::path::PathBuf;
 
@@ -20,7 +23,8 @@ const SERVER: &str = "127.0.0.1:6380";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// An RDB or append-only file (plain or gzip), an `appendonlydir`, Redis's data directory, or `-` for
-    /// standard input. For a Redis Cluster, one of each master.
+    /// standard input. For a Redis Cluster, one of each master. Or the redis:// or rediss:// URL of a running server, which the
+    /// cluster then follows. Or a step of such an import: check URL, scan URL, status, compare, cutover, back, revert, close.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
@@ -31,10 +35,11 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
     #[command(flatten)]
     login: Login,
-    /// Read and check the files, and write nothing.
+    /// Check the files or the server, and write nothing.
     #[arg(long)]
     check: bool,
-    /// Import into databases that have keys, overwriting keys and function libraries of the same names.
+    /// Import into databases that have keys, overwriting keys and function libraries of the same names. With a
+    /// URL: let a server without keys replace the copy.
     #[arg(long)]
     replace: bool,
     /// Leave out the unsupported types and commands with these names, separated by commas.
@@ -43,6 +48,8 @@ pub(crate) struct Args {
     /// Directory in which the data from a pipe is kept until it is checked [default: $TMPDIR, else /tmp].
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
+    #[command(flatten)]
+    live: live::Args,
 }
 
 impl Args {
@@ -67,6 +74,9 @@ impl Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
+    if let Some(words) = live::words(&args.paths) {
+        return live::run(args, &words);
+    }
     let import = check(args).context("nothing was imported")?;
     if args.check {
         println!("the files can be imported");

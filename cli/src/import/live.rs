@@ -1,0 +1,249 @@
+//! `miraft import URL`, and the further steps of a live import.
+
+use std::{
+    ffi::OsString,
+    os::unix::{ffi::OsStringExt as _, process::CommandExt as _},
+    path::PathBuf,
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use daemon::{env::Env, process};
+use import::live::{
+    self, Address, Cluster, Cutover, ImportPhase, ImportPlan, LIMITS, Method, Origin, Status,
+};
+use tokio::time::sleep;
+
+use super::report::{self, Meter};
+use crate::{Outcome, confirm::confirmed, progress::Progress, target::parse_address};
+
+const PASSWORD: &str = "MIRAFT_ORIGIN_PASSWORD";
+const STEPS: [&str; 8] = ["check", "scan", "status", "compare", "cutover", "back", "revert", "close"];
+const POLL: Duration = Duration::from_millis(250);
+/// The bytes of commands that the cluster may lag behind when it counts as having caught up.
+const CAUGHT_UP_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, clap::Args)]
+#[group(id = "live")]
+#[command(next_help_heading = "Live import (the origin's password is read from MIRAFT_ORIGIN_PASSWORD)")]
+pub(super) struct Args {
+    /// Leave out the keys that match this pattern. May be given several times.
+    #[arg(long, value_name = "PATTERN")]
+    skip_keys: Vec<String>,
+    /// The PEM file with the authority of the origin's certificate [default: the authorities of the system].
+    #[arg(long, value_name = "FILE")]
+    origin_cacert: Option<PathBuf>,
+    /// The client certificate to present to the origin, in PEM format.
+    #[arg(long, requires = "origin_key", value_name = "FILE")]
+    origin_cert: Option<PathBuf>,
+    /// The private key of that certificate.
+    #[arg(long, requires = "origin_cert", value_name = "FILE")]
+    origin_key: Option<PathBuf>,
+    /// Let `compare` read only about this many keys of each database.
+    #[arg(long, value_name = "KEYS")]
+    sample: Option<u64>,
+    /// The host:port at which the origin reaches a proxy after `cutover` [default: that of --to].
+    #[arg(long, value_parser = parse_address, value_name = "ADDRESS")]
+    back_to: Option<String>,
+    /// Confirm to `cutover` that no application writes to the origin any more.
+    #[arg(long)]
+    writers_stopped: bool,
+    /// Let `check`, `status` and `compare` print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Let `close` proceed without asking.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Returns the arguments if they ask for a live import. A file of the same name as a step is a file.
+pub(super) fn words(paths: &[PathBuf]) -> Option<Vec<&str>> {
+    let words: Vec<&str> = paths.iter().map(|path| path.to_str()).collect::<Option<_>>()?;
+    let has_url = words.iter().zip(paths).any(|(word, path)| Address::is_url(word) && !path.exists());
+    (has_url || STEPS.contains(&words[0]) && !paths[0].exists()).then_some(words)
+}
+
+pub(super) fn run(args: &super::Args, words: &[&str]) -> anyhow::Result<Outcome> {
+    let (step, url) = match *words {
+        [url] if Address::is_url(url) => (if args.check { "check" } else { "follow" }, Some(url)),
+        [step] => (step, None),
+        [step, url] if STEPS.contains(&step) => (step, Some(url)),
+        _ => bail!(
+            "name one origin, as in `miraft import redis://HOST:PORT`: any node of a cluster stands for all"
+        ),
+    };
+    let address = url.map(Address::parse).transpose()?;
+    if let Some((url, address)) =
+        url.zip(address.as_ref()).filter(|(_, address)| !address.password.is_empty())
+    {
+        return Err(restart_without_password(url, address));
+    }
+    process::block_on(Box::pin(run_step(args, step, address)))?
+}
+
+/// Replaces this process by one that has the password in its environment, because every user can read a process's arguments.
+fn restart_without_password(url: &str, address: &Address) -> anyhow::Error {
+    let hidden = address.with_user();
+    let args = std::env::args_os().skip(1).map(|arg| if arg == url { OsString::from(&hidden) } else { arg });
+    let error = std::env::current_exe().map(|program| {
+        Command::new(program).args(args).env(PASSWORD, OsString::from_vec(address.password.clone())).exec()
+    });
+    anyhow::Error::new(error.unwrap_or_else(|error| error))
+        .context(format!("give the password in {PASSWORD}, and not in the URL"))
+}
+
+async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> anyhow::Result<Outcome> {
+    let (to, login, live) = (args.address()?, args.login.clone(), &args.live);
+    let proxy = to.clone();
+    let mut cluster = Cluster::new(move || {
+        let (to, login) = (proxy.clone(), login.clone());
+        Box::pin(async move {
+            let opened = login.open(&to, None, None, LIMITS).await;
+            opened.map_err(|error| {
+                anyhow::anyhow!(
+                    "cannot log in at {to} ({error}): check --to, --user, --password and the flags for TLS"
+                )
+            })
+        })
+    });
+    let status = cluster.status().await?;
+    match step {
+        "status" => return Ok(report::status(&status, live.json)),
+        "close" => return close(&mut cluster, &status, live.yes).await,
+        _ => {}
+    }
+    let plan = plan(args, step, address, &status)?;
+    let origin = Origin::new(Env::real(), plan.clone(), Vec::new())?;
+    match step {
+        "compare" => {
+            let progress = std::cell::RefCell::new(Progress::new(true));
+            let show = |keys: u64| {
+                progress.borrow_mut().show(keys as usize, 2 * status.0.keys as usize, &format!("{keys} keys"))
+            };
+            let found = live::compare(&origin, &mut cluster, live.sample, &show).await?;
+            drop(progress);
+            return Ok(report::comparison(&found, live.json));
+        }
+        "cutover" => {
+            let (user, password, uses_tls) =
+                (args.login.user.clone(), args.login.password.clone(), args.login.tls);
+            let back_to = live.back_to.clone().unwrap_or(to);
+            let settings =
+                Cutover { back_to, user, password, uses_tls, has_no_writers: live.writers_stopped };
+            let (paused, trouble) = live::cut_over(&origin, &mut cluster, &settings).await?;
+            println!("the cluster takes writes; they were paused for {} ms", paused.as_millis());
+            trouble.map_or(Ok(()), Err).context("the way back is not open yet")?;
+            println!(
+                "the origin follows the cluster: return with `miraft import revert`, or stay with `miraft import close`"
+            );
+        }
+        "revert" => {
+            live::revert(&origin, &mut cluster).await?;
+            println!(
+                "the origin has every write and takes new ones; the cluster refuses them until `miraft import close`"
+            );
+        }
+        "back" => {
+            cluster.start(&plan).await?;
+            println!("the origin follows the cluster");
+        }
+        _ => {
+            let checked = live::check(&origin, &mut cluster).await.context("nothing was imported")?;
+            report::checked(&checked, live.json);
+            if step != "check" {
+                cluster.start(&plan).await.context("nothing was imported")?;
+                watch(&mut cluster).await?;
+            }
+        }
+    }
+    Ok(Outcome::Fine)
+}
+
+/// Returns the plan for a step. The steps after the first take the origin and what is left out from the marker.
+fn plan(
+    args: &super::Args,
+    step: &str,
+    address: Option<Address>,
+    status: &Status,
+) -> anyhow::Result<ImportPlan> {
+    let is_first = ["follow", "scan", "check"].contains(&step);
+    let address = match address {
+        Some(address) => address,
+        None if is_first => bail!("name the origin, as in `miraft import {step} redis://HOST:PORT`"),
+        None => {
+            ensure!(
+                !status.origin().is_empty(),
+                "there is no import: begin one with `miraft import redis://HOST:PORT`"
+            );
+            Address { user: status.user().to_owned(), ..Address::parse(status.origin())? }
+        }
+    };
+    let read = |path: &Option<PathBuf>| match path {
+        Some(path) => std::fs::read(path).with_context(|| format!("cannot read {}", path.display())),
+        None => Ok(Vec::new()),
+    };
+    let (skipped, skipped_keys) =
+        if is_first { (args.skip.clone(), args.live.skip_keys.clone()) } else { status.skipped() };
+    let method = match step {
+        "scan" => Method::Scan,
+        "back" => Method::Back,
+        _ => Method::Follow,
+    };
+    Ok(ImportPlan {
+        method: method.into(),
+        origin: address.to_string(),
+        user: address.user,
+        password: std::env::var_os(PASSWORD).unwrap_or_default().into_vec().into(),
+        authorities: read(&args.live.origin_cacert)?.into(),
+        certificate: read(&args.live.origin_cert)?.into(),
+        key: read(&args.live.origin_key)?.into(),
+        skipped,
+        skipped_keys: skipped_keys.into_iter().map(Into::into).collect(),
+        accepts_empty: args.replace,
+    })
+}
+
+/// Shows the progress until the cluster has caught up. The proxy goes on if this is interrupted.
+async fn watch(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (mut progress, mut meter) = (Progress::new(false), Meter::default());
+    loop {
+        let status = cluster.status().await?;
+        ensure!(status.is_unfinished(), "another command has ended the import: see `miraft import status`");
+        match status.problem() {
+            Some(problem) if !status.is_alive() || status.is_too_fast() => bail!("{problem}"),
+            Some(problem) => progress.print_line(problem),
+            None if status.is_copied() && status.figure("behind") <= CAUGHT_UP_BYTES => {
+                drop(progress);
+                report::status(&status, false);
+                return Ok(());
+            }
+            None => meter.show(&status, &mut progress),
+        }
+        sleep(POLL).await;
+    }
+}
+
+async fn close(cluster: &mut Cluster, status: &Status, yes: bool) -> anyhow::Result<Outcome> {
+    let consequence = match status.phase() {
+        ImportPhase::NoImport => {
+            println!("there is no import");
+            return Ok(Outcome::Fine);
+        }
+        ImportPhase::ImportLoading => "the keys that were copied so far are deleted from the cluster",
+        ImportPhase::ImportFollowing => {
+            "the cluster keeps its copy and takes writes, and so does the origin: later writes there are not copied"
+        }
+        ImportPhase::ImportFinished => "`miraft import revert` is no longer possible",
+        ImportPhase::ImportReturning => {
+            "the cluster takes writes again, and lacks those that the origin has taken since the return"
+        }
+    };
+    println!("{consequence}");
+    if !confirmed(yes)? {
+        return Ok(Outcome::Findings);
+    }
+    live::close(cluster, status).await?;
+    println!("the import is closed");
+    Ok(Outcome::Fine)
+}

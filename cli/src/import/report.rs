@@ -1,0 +1,149 @@
+//! Prints the results and the progress of a live import.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use admin::names;
+use import::live::{Checked, Comparison, ImportPhase, Method, Name, Status};
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::{Outcome, progress::Progress};
+
+/// The most keys that a list names, and the interval between two lines of progress.
+const NAMES_MAX: usize = 50;
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) fn checked(checked: &Checked, as_json: bool) {
+    let Checked { server, masters, keys, bytes, warnings, .. } = checked;
+    let is_scan = checked.method == Method::Scan;
+    if as_json {
+        let method = if is_scan { "scan" } else { "follow" };
+        return println!(
+            "{:#}",
+            json!({"server": server, "masters": masters, "keys": keys, "bytes": bytes, "method": method, "warnings": warnings})
+        );
+    }
+    let of = if *masters > 1 { format!(" with {masters} masters") } else { String::new() };
+    println!(
+        "{server}{of} has {keys} keys; the spool and each replica need up to about {}",
+        names::bytes(*bytes)
+    );
+    if is_scan {
+        println!(
+            "it is copied by scanning: clients of the cluster get LOADING until the cut-over, for which its writers must stop"
+        );
+    }
+    warnings.iter().for_each(|warning| println!("note: {warning}"));
+}
+
+pub(super) fn status(status: &Status, as_json: bool) -> Outcome {
+    let (origin, figure) = (status.origin(), |name| status.figure(name));
+    let (phase, text) = match status.phase() {
+        ImportPhase::NoImport => ("none", "there is no import".to_owned()),
+        _ if status.is_copied() && status.is_scan() => (
+            "following",
+            format!(
+                "the cluster follows {origin} by scanning; the cut-over will pause writes for about {} ms",
+                figure("pause_ms")
+            ),
+        ),
+        ImportPhase::ImportLoading => (
+            "loading",
+            format!("the cluster loads {origin}: {} of about {} keys", figure("copied"), figure("expected")),
+        ),
+        ImportPhase::ImportFollowing => (
+            "following",
+            format!("the cluster follows {origin}, and is {} behind", names::bytes(figure("behind"))),
+        ),
+        ImportPhase::ImportFinished => {
+            ("finished", format!("the cluster takes writes, and the way back to {origin} is open"))
+        }
+        ImportPhase::ImportReturning => {
+            ("returning", format!("the cluster refuses writes, because it hands them back to {origin}"))
+        }
+    };
+    if as_json {
+        let mut all = json!({"phase": phase, "origin": origin, "scan": status.is_scan(), "keys": status.0.keys, "problem": status.problem()});
+        Status::FIGURES.into_iter().for_each(|name| all[name] = figure(name).into());
+        println!("{all:#}");
+    } else {
+        println!("{text}");
+        if figure("skipped") > 0 {
+            println!("{} keys and commands were left out, as asked", figure("skipped"));
+        }
+        match status.problem() {
+            Some(problem) => println!("problem: {problem}"),
+            None if status.is_copied() => {
+                println!("next: `miraft import compare`, and then `miraft import cutover`")
+            }
+            None => {}
+        }
+    }
+    if status.problem().is_some() { Outcome::Findings } else { Outcome::Fine }
+}
+
+pub(super) fn comparison(
+    Comparison { keys, is_complete, different, unchecked }: &Comparison,
+    as_json: bool,
+) -> Outcome {
+    let is_equal = different.is_empty() && unchecked.is_empty();
+    if as_json {
+        let list = |names: &BTreeSet<Name>| {
+            Vec::from_iter(
+                names.iter().map(|(db, key)| json!({"db": db, "key": key.escape_ascii().to_string()})),
+            )
+        };
+        println!(
+            "{:#}",
+            json!({"keys": keys, "complete": is_complete, "different": list(different), "unchecked": list(unchecked)})
+        );
+    } else {
+        for (names, what) in [(different, "differs"), (unchecked, "was never at rest")] {
+            names
+                .iter()
+                .take(NAMES_MAX)
+                .for_each(|(db, key)| println!("database {db}: \"{}\" {what}", key.escape_ascii()));
+        }
+        let of = if *is_complete { "all" } else { "a sample of" };
+        match is_equal {
+            true => println!("{of} {keys} keys are equal on both sides"),
+            false => println!(
+                "of {of} {keys} keys, {} differ and {} could not be checked",
+                different.len(),
+                unchecked.len()
+            ),
+        }
+    }
+    if different.is_empty() { Outcome::Fine } else { Outcome::Findings }
+}
+
+/// Estimates the time that is left, from the change of the remaining work between two lines.
+#[derive(Default)]
+pub(super) struct Meter(Option<(Instant, bool, u64)>);
+
+impl Meter {
+    pub fn show(&mut self, status: &Status, progress: &mut Progress) {
+        let (is_copied, copied, expected) =
+            (status.is_copied(), status.figure("copied"), status.figure("expected"));
+        let left = if is_copied { status.figure("behind") } else { expected.saturating_sub(copied) };
+        if self.0.is_some_and(|(at, ..)| at.elapsed() < LINE_INTERVAL) {
+            return;
+        }
+        let earlier = self
+            .0
+            .replace((Instant::now(), is_copied, left))
+            .filter(|&(_, was_copied, _)| was_copied == is_copied);
+        let seconds = earlier.and_then(|(at, _, before)| {
+            (left * at.elapsed().as_millis() as u64 / 1000).checked_div(before.saturating_sub(left))
+        });
+        let time = seconds.map_or_else(String::new, |seconds| {
+            if seconds < 120 { format!(", {seconds} s left") } else { format!(", {} min left", seconds / 60) }
+        });
+        let work = if is_copied {
+            format!("catching up, {} behind", names::bytes(left))
+        } else {
+            format!("copying, {copied} of about {expected} keys")
+        };
+        progress.show(copied as usize, expected.max(copied) as usize, &(work + &time));
+    }
+}

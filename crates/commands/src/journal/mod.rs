@@ -1,0 +1,155 @@
+//! Records each write that changes something in a form that gives another server the same data (ADR 77).
+//!
+//! That server does not expire keys, or not at the same moment. So the expired keys and fields of a command are deleted before it
+//! runs, and no recorded command depends on the time or on chance.
+
+pub mod cursor;
+mod forms;
+mod streams;
+mod values;
+
+use datatypes::{WriteRules, WriteView, database, expiry::expire_key, key, slot_of};
+use resp::{Protocol, Reply};
+use smallvec::SmallVec;
+
+use self::forms::Form;
+pub use self::values::{Emit, add_elements, add_entry};
+use crate::{Args, CommandError, Cx, Id, Spec, WriteFn, args::is, flags::flag, keyspec::key_flag};
+
+/// The time before an expiry from which on a server with its own clock gets a key's value instead of the command. A client
+/// that applies the journal later than this must have the keys rewritten.
+pub const NEAR_EXPIRY_MS: u64 = 60_000;
+
+/// A key of a command, with its stored database.
+#[derive(Clone, Copy)]
+struct Key<'a> {
+    db: u8,
+    name: &'a [u8],
+    is_written: bool,
+}
+
+/// Executes the write handler of a client's command under the rules of the store.
+#[inline]
+pub fn write(
+    spec: &Spec,
+    run: WriteFn,
+    kv: &mut dyn WriteView,
+    args: &Args<'_>,
+    cx: &Cx,
+) -> Result<Reply, CommandError> {
+    match kv.write_rules() {
+        WriteRules { is_read_only: false, has_journal: false, .. } => run(kv, args, cx),
+        WriteRules { is_read_only: true, .. } if spec.flags.has(flag::READONLY) => run(kv, args, cx),
+        WriteRules { is_read_only: true, .. } if spec.id != Id::Rewrite => Err(CommandError::ReadOnly),
+        _ => record(spec, run, kv, args, cx),
+    }
+}
+
+/// Executes a write handler, and records its changes if the store has a journal.
+pub fn record(
+    spec: &Spec,
+    run: WriteFn,
+    kv: &mut dyn WriteView,
+    args: &Args<'_>,
+    cx: &Cx,
+) -> Result<Reply, CommandError> {
+    let (rules, words) = (kv.write_rules(), args.from(0));
+    if !rules.has_journal {
+        return run(kv, args, cx);
+    }
+    let keys = keys_of(spec, kv, words, cx);
+    let mut is_by_value =
+        rules.is_for_cluster && keys.iter().any(|key| slot_of(key.name) != slot_of(keys[0].name));
+    for Key { db, name, .. } in &keys {
+        let next_ms = expire_key(kv, &key::head_buf(*db, name), cx.now_ms)?;
+        is_by_value |= rules.is_for_client && next_ms.is_some_and(|ms| ms < cx.now_ms + NEAR_EXPIRY_MS);
+    }
+    let form = Form::of(spec.id, words).filter(|_| !is_by_value).unwrap_or(Form::Values);
+    let before = streams::Before::of(form, kv, &keys, words, cx)?;
+    let count = kv.write_count();
+    let result = run(kv, args, cx);
+    let reply = match &result {
+        Ok(reply) => reply,
+        // XREADGROUP keeps the consumer that it has created.
+        Err(CommandError::WouldBlock(_)) => &Reply::Null,
+        Err(_) => return result,
+    };
+    if kv.write_count() != count || spec.is_database_wide() || spec.id == Id::Rewrite {
+        Recorder { kv, cx, rules }.command(form, spec, (words, &keys), reply, &before)?;
+    }
+    result
+}
+
+fn keys_of<'a>(spec: &Spec, kv: &dyn WriteView, args: &'a [&'a [u8]], cx: &Cx) -> SmallVec<[Key<'a>; 4]> {
+    let mut keys = SmallVec::<[Key<'a>; 4]>::new();
+    for of_spec in spec.keys {
+        let is_written = spec.key_flags(of_spec, args) & (key_flag::RW | key_flag::OW | key_flag::RM) != 0;
+        keys.extend(of_spec.indices(args).map(|at| Key { db: cx.db, name: args[at], is_written }));
+    }
+    if let Some((db, name)) = key_elsewhere(spec, args).filter(|&(db, _)| db < cx.databases) {
+        keys.truncate(1);
+        keys.push(Key { db: kv.databases().stored(db), name, is_written: true });
+    }
+    keys
+}
+
+/// Returns the database and the name of the key that MOVE or COPY writes, if the command names a database.
+pub fn key_elsewhere<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<(u8, &'a [u8])> {
+    let (db, name) = match (spec.id, args) {
+        (Id::Move, [name, db]) => (*db, *name),
+        (Id::Copy, [_, name, options @ ..]) => {
+            (options.windows(2).rfind(|pair| is(pair[0], "DB"))?[1], *name)
+        }
+        _ => return None,
+    };
+    Some((resp::number::parse_i64(db)?.try_into().ok()?, name))
+}
+
+/// Appends commands to the journal of a store.
+struct Recorder<'a> {
+    kv: &'a mut dyn WriteView,
+    cx: &'a Cx,
+    rules: WriteRules,
+}
+
+impl Recorder<'_> {
+    fn put(&mut self, id: Id, args: &[&[u8]]) -> Result<(), CommandError> {
+        self.put_in(self.cx.db, id, args)
+    }
+
+    /// Appends a command in the stored database `db`, unless the server at the end of the way back could not apply it.
+    fn put_in(&mut self, db: u8, id: Id, args: &[&[u8]]) -> Result<(), CommandError> {
+        let spec = id.spec();
+        if self.kv.journal_refuses(id as u16) {
+            return Err(CommandError::NoWayBack(spec.full_name));
+        }
+        let selected = self.kv.databases().selected(db);
+        let is_elsewhere = selected != 0 && selected != database::shards_of(0) && id != Id::Flushall;
+        if self.rules.is_for_cluster && (is_elsewhere || spec.check_one_database(args).is_err()) {
+            return Err(CommandError::NoWayBack(Id::Select.spec().full_name));
+        }
+        let name: SmallVec<[u8; 32]> =
+            spec.container().bytes().map(|byte| byte.to_ascii_uppercase()).collect();
+        let mut words = SmallVec::<[&[u8]; 8]>::with_capacity(1 + args.len());
+        words.push(&name);
+        words.extend_from_slice(args);
+        self.kv.append_to_journal(db, id as u16, &words);
+        Ok(())
+    }
+}
+
+/// Returns a reply as a client of RESP2 decodes it, in which all aggregates are arrays.
+fn plain(reply: &Reply) -> Reply {
+    let mut bytes = Vec::new();
+    resp::encode(reply, Protocol::Resp2, &mut bytes);
+    resp::parse(&bytes.into(), Protocol::Resp2).ok().flatten().map_or(Reply::Null, |(reply, _)| reply)
+}
+
+/// Returns the elements of an array, and any other reply as a single element.
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { std::slice::from_ref(reply) }
+}
+
+fn text(reply: &Reply) -> Option<&[u8]> {
+    if let Reply::Bulk(text) = reply { Some(text) } else { None }
+}

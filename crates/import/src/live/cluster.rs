@@ -1,0 +1,135 @@
+//! The cluster that is filled, as a client sees it: connections to a proxy, and the marker of the import.
+
+use std::{rc::Rc, time::Duration};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use client::Connection;
+use commands::StreamId;
+use futures::future::LocalBoxFuture;
+use prost::Message as _;
+use proto::v1::{
+    ImportPhase, ImportPlan, MarkerRequest, MarkerState, PhaseChange, WayBack, marker_request::Step,
+};
+use resp::Reply;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Status,
+    link::{Link, Refused, bytes, items, text},
+};
+
+pub(super) const IMPORT: &[u8] = b"MIRAFT.IMPORT";
+/// The time for which a request is repeated while the cluster has no leader, and the pause between its attempts.
+const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+type Open = dyn Fn() -> LocalBoxFuture<'static, anyhow::Result<Connection>>;
+
+/// A connection to a proxy, which is opened again after a failure. A clone has its own.
+pub struct Cluster {
+    open: Rc<Open>,
+    link: Option<Link>,
+}
+
+impl Clone for Cluster {
+    fn clone(&self) -> Self {
+        Self { open: self.open.clone(), link: None }
+    }
+}
+
+/// Returns the notes of a request.
+pub(super) fn notes<'a>(
+    notes: impl IntoIterator<Item = (&'a str, String)>,
+) -> std::collections::HashMap<String, Bytes> {
+    notes.into_iter().map(|(name, note)| (name.to_owned(), note.into())).collect()
+}
+
+impl Cluster {
+    /// Creates a client whose connections `open` makes, logged in as an administrator.
+    pub fn new(open: impl Fn() -> LocalBoxFuture<'static, anyhow::Result<Connection>> + 'static) -> Self {
+        Self { open: Rc::new(open), link: None }
+    }
+
+    pub(super) async fn open(&self) -> anyhow::Result<Link> {
+        Ok(Link::new("the cluster", (self.open)().await?))
+    }
+
+    pub(super) async fn link(&mut self) -> anyhow::Result<&mut Link> {
+        let link = match self.link.take() {
+            Some(link) => link,
+            None => self.open().await?,
+        };
+        Ok(self.link.insert(link))
+    }
+
+    /// Executes a command that may be repeated, and repeats it through a failover.
+    pub(super) async fn call(&mut self, words: &[&[u8]]) -> anyhow::Result<Reply> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            self.link().await?;
+            // A call that is cancelled leaves no connection with an unread reply behind.
+            let mut link = self.link.take().context("no connection")?;
+            let result = link.call(words).await;
+            let refusal = result.as_ref().err().and_then(|error| error.downcast_ref::<Refused>());
+            if result.is_ok() || refusal.is_some_and(|it| !it.is_passing()) {
+                self.link = Some(link);
+                return result;
+            }
+            if Instant::now() >= deadline {
+                return result;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Asks the proxy to do the work of a plan, unless one already does.
+    pub async fn start(&mut self, plan: &ImportPlan) -> anyhow::Result<()> {
+        self.call(&[IMPORT, b"START", &plan.encode_to_vec()]).await.map(drop)
+    }
+
+    pub(super) async fn mark(&mut self, request: MarkerRequest) -> anyhow::Result<Status> {
+        let reply = self.call(&[IMPORT, b"MARK", &request.encode_to_vec()]).await?;
+        Ok(Status(MarkerState::decode(bytes(&reply))?))
+    }
+
+    pub async fn status(&mut self) -> anyhow::Result<Status> {
+        self.mark(MarkerRequest::default()).await
+    }
+
+    pub(super) async fn note(&mut self, attempt: u64, name: &str, note: String) -> anyhow::Result<Status> {
+        self.mark(MarkerRequest { attempt, notes: notes([(name, note)]), ..MarkerRequest::default() }).await
+    }
+
+    pub(super) async fn change_phase(
+        &mut self,
+        attempt: u64,
+        from: ImportPhase,
+        to: ImportPhase,
+    ) -> anyhow::Result<Status> {
+        self.mark(phase_change(attempt, from, to, None)).await
+    }
+
+    pub(super) async fn setting(&mut self, name: &str) -> anyhow::Result<u64> {
+        let pair = items(self.call(&[b"CONFIG", b"GET", name.as_bytes()]).await?);
+        pair.get(1)
+            .and_then(|value| text(value).parse().ok())
+            .with_context(|| format!("the cluster does not show `{name}`"))
+    }
+
+    /// Returns the cursor after all changes so far.
+    pub(super) async fn cursor(&mut self) -> anyhow::Result<StreamId> {
+        StreamId::parse(&bytes(&self.call(&[b"MIRAFT.CHANGES", b"CURSOR"]).await?), 0)
+            .context("the cluster gave no cursor")
+    }
+}
+
+pub(super) fn phase_change(
+    attempt: u64,
+    from: ImportPhase,
+    to: ImportPhase,
+    way_back: Option<WayBack>,
+) -> MarkerRequest {
+    let change = PhaseChange { from: from.into(), to: to.into(), way_back };
+    MarkerRequest { attempt, step: Some(Step::Change(change)), ..MarkerRequest::default() }
+}

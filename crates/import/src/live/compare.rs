@@ -1,0 +1,279 @@
+//! Compares the keys of both sides while one of them takes writes, and waits for the other to catch up.
+//!
+//! A key differs only if it stayed the same on the leading side while the other caught up, and that twice.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use commands::StreamId;
+use proto::v1::ImportPhase;
+use tokio::time::{Instant, sleep};
+use topology::SlotSet;
+
+use super::{
+    Cluster, Origin, Status,
+    batch::OWN_KEYS,
+    cluster::IMPORT,
+    digest::{self, Content, Held},
+    link::{FIRST, Link, text},
+    origin::Layout,
+    servers::{Routed, Servers},
+    status,
+};
+
+const KEYS_AT_ONCE: usize = 100;
+/// The number of times that a key which seems to differ is read again, and of those in which it must rest and differ.
+const ROUNDS: usize = 8;
+const STRIKES: u8 = 2;
+/// The number of keys that seem to differ at which they are read again, and of differences at which the comparison ends.
+const SUSPECTS_MAX: usize = 50_000;
+const DIFFERENCES_MAX: usize = 1000;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(2);
+
+pub type Name = (u64, Bytes);
+
+/// The result of a comparison.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The number of keys that were looked at, and true if those were all.
+    pub keys: u64,
+    pub is_complete: bool,
+    pub different: BTreeSet<Name>,
+    /// The keys that were never at rest.
+    pub unchecked: BTreeSet<Name>,
+}
+
+/// Both sides of an import.
+pub(super) struct Sides<'a> {
+    pub origin: &'a Origin,
+    pub layout: Layout,
+    pub servers: Servers,
+    pub cluster: &'a mut Cluster,
+    pub status: Status,
+}
+
+impl<'a> Sides<'a> {
+    pub async fn open(origin: &'a Origin, cluster: &'a mut Cluster) -> anyhow::Result<Self> {
+        let status = cluster.status().await?;
+        if status.origin() == origin.address.to_string() {
+            origin.remember(status.note(status::MASTERS));
+        }
+        let layout = origin.discover().await?;
+        Ok(Self { origin, servers: Servers::of(origin, &layout).await?, layout, cluster, status })
+    }
+
+    /// Waits until the following side has everything that the leading one has now.
+    pub async fn catch_up(&mut self, patience: Duration) -> anyhow::Result<()> {
+        let (deadline, status) = (Instant::now() + patience, self.cluster.status().await?);
+        let infos = self.servers.infos("replication").await?;
+        let mut end = StreamId::MIN;
+        let request = status.figure(status::SYNC).max(status.figure(status::SYNCED)) + 1;
+        if status.is_unfinished() && status.is_scan() {
+            self.cluster.note(status.0.attempt, status::SYNC, request.to_string()).await?;
+        } else if status.has_client() {
+            end = self.cluster.cursor().await?;
+        }
+        loop {
+            let now = self.cluster.status().await?;
+            let has_caught_up = match (status.phase(), &status.0.replication) {
+                (ImportPhase::NoImport, _) => true,
+                _ if !status.note(status::RETURNED).is_empty() => true,
+                _ if status.is_unfinished() && status.is_scan() => {
+                    now.figure(status::SYNCED) >= request && now.is_copied()
+                }
+                _ if status.is_unfinished() => {
+                    let has_all = |(master, info): (&super::origin::Master, &super::link::Info)| {
+                        now.position(&master.name()).is_some_and(|(id, offset)| {
+                            [info.text("master_replid"), info.text("master_replid2")].contains(&id)
+                                && offset >= info.number("master_repl_offset")
+                        })
+                    };
+                    now.is_copied()
+                        && now.note(status::SLOTS) == self.layout.slots()
+                        && self.layout.masters.iter().zip(&infos).all(has_all)
+                }
+                _ if status.has_client() => {
+                    let is_clean = matches!(now.note(status::DIRTY), "" | "0");
+                    is_clean && StreamId::parse(now.note(status::CURSOR).as_bytes(), 0) >= Some(end)
+                }
+                (_, end) => {
+                    let (info, end) = (
+                        self.servers.infos("replication").await?.remove(0),
+                        end.as_ref().context("the cluster has no journal")?,
+                    );
+                    info.text("master_replid") == end.id && info.number("slave_repl_offset") >= end.offset
+                }
+            };
+            match now.problem() {
+                _ if has_caught_up => return Ok(()),
+                Some(problem) if !now.is_alive() || Instant::now() >= deadline => bail!("{problem}"),
+                _ => ensure!(
+                    Instant::now() < deadline,
+                    "the two sides have not met within {} s: see `miraft import status`",
+                    patience.as_secs()
+                ),
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns a connection that reads the cluster even while it loads.
+    async fn inspector(&self) -> anyhow::Result<Link> {
+        let mut link = self.cluster.open().await?;
+        link.call(&[IMPORT, b"INSPECT"]).await.map(|_| link)
+    }
+
+    /// Compares all keys, or about the first `limit` of each database on each server.
+    pub async fn compare(&mut self, limit: Option<u64>, show: &dyn Fn(u64)) -> anyhow::Result<Comparison> {
+        ensure!(
+            !self.status.is_unfinished() || self.status.is_copied(),
+            "the import has not copied all keys yet: wait for it with `miraft import status`"
+        );
+        let mut scans = Vec::from_iter(
+            Servers::of(self.origin, &self.layout).await?.0.into_iter().map(|(_, link)| (link, true)),
+        );
+        scans.push((self.inspector().await?, false));
+        let mut own = Servers(vec![(SlotSet::all(), self.inspector().await?)]);
+        let patterns = Vec::from_iter(self.status.note(status::SKIPPED_KEYS).lines().map(str::to_owned));
+        let is_copied = |name: &Bytes| {
+            !name.starts_with(OWN_KEYS.as_bytes())
+                && !patterns.iter().any(|it| commands::glob::matches(it.as_bytes(), name))
+        };
+        let (mut found, mut suspects) =
+            (Comparison { is_complete: true, ..Comparison::default() }, BTreeSet::new());
+        for (link, is_origin) in &mut scans {
+            for db in link.info("keyspace").await?.databases() {
+                let (mut cursor, mut seen) = (FIRST, 0);
+                while cursor.is_some()
+                    && limit.is_none_or(|limit| seen < limit)
+                    && found.different.len() < DIFFERENCES_MAX
+                {
+                    let names =
+                        Vec::from_iter(link.scan(db, &mut cursor).await?.into_iter().filter(is_copied));
+                    let are_equal = if *is_origin {
+                        self.are_equal(&mut own, db, &names).await?
+                    } else {
+                        self.exist_at_origin(db, &names).await?
+                    };
+                    (seen, found.keys) = (
+                        seen + names.len() as u64,
+                        found.keys + if *is_origin { names.len() as u64 } else { 0 },
+                    );
+                    suspects.extend(
+                        names
+                            .into_iter()
+                            .zip(are_equal)
+                            .filter(|(_, is_equal)| !is_equal)
+                            .map(|(name, _)| (db, name)),
+                    );
+                    if suspects.len() >= SUSPECTS_MAX {
+                        self.examine(&mut own, std::mem::take(&mut suspects), &mut found).await?;
+                    }
+                    show(found.keys);
+                }
+                found.is_complete &= cursor.is_none();
+            }
+        }
+        self.examine(&mut own, suspects, &mut found).await.map(|()| found)
+    }
+
+    async fn exist_at_origin(&mut self, db: u64, names: &[Bytes]) -> anyhow::Result<Vec<bool>> {
+        let replies = self
+            .servers
+            .run(&Vec::from_iter(names.iter().map(|name| Routed::new(db, "EXISTS", name, &[]))))
+            .await?;
+        Ok(replies.iter().map(|reply| text(reply) == "1").collect())
+    }
+
+    async fn are_equal(&mut self, own: &mut Servers, db: u64, names: &[Bytes]) -> anyhow::Result<Vec<bool>> {
+        let mut all = Vec::new();
+        for names in names.chunks(KEYS_AT_ONCE) {
+            let pairs = self.read(own, db, names).await?;
+            all.extend(
+                pairs.iter().map(|(ours, theirs)| ours.equals(theirs, self.origin.env.clock.now_ms())),
+            );
+        }
+        Ok(all)
+    }
+
+    /// Returns each key as the cluster has it and as the origin has it.
+    async fn read(
+        &mut self,
+        own: &mut Servers,
+        db: u64,
+        names: &[Bytes],
+    ) -> anyhow::Result<Vec<(Held, Held)>> {
+        let now_ms = self.origin.env.clock.now_ms();
+        let mut ours = digest::read(own, db, names, |_| false, now_ms).await?;
+        let are_large = Vec::from_iter(ours.iter().map(|held| held.content == Content::TooLarge));
+        if are_large.contains(&true) {
+            ours = digest::read(own, db, names, |at| are_large[at], now_ms).await?;
+        }
+        Ok(ours
+            .into_iter()
+            .zip(digest::read(&mut self.servers, db, names, |at| are_large[at], now_ms).await?)
+            .collect())
+    }
+
+    /// Sorts the keys that seemed to differ into equal, different and unchecked ones.
+    async fn examine(
+        &mut self,
+        own: &mut Servers,
+        suspects: BTreeSet<Name>,
+        found: &mut Comparison,
+    ) -> anyhow::Result<()> {
+        let origin_leads = self.status.is_unfinished();
+        let skipped = Vec::from_iter(self.status.note(status::SKIPPED_NAMES).lines().map(str::to_lowercase));
+        // Each key has its strikes, and its fingerprint on the leading side in the last round.
+        let mut open = BTreeMap::from_iter(suspects.into_iter().map(|name| (name, (0, None))));
+        for round in 0..=ROUNDS {
+            if open.is_empty() {
+                break;
+            } else if round > 0 {
+                self.catch_up(CATCH_UP_TIMEOUT).await?;
+            }
+            let all = Vec::from_iter(open.keys().cloned());
+            for chunk in
+                all.chunk_by(|one, next| one.0 == next.0).flat_map(|of_db| of_db.chunks(KEYS_AT_ONCE))
+            {
+                let (db, names) = (chunk[0].0, Vec::from_iter(chunk.iter().map(|(_, name)| name.clone())));
+                let kinds = self
+                    .servers
+                    .run(&Vec::from_iter(names.iter().map(|name| Routed::new(db, "TYPE", name, &[]))))
+                    .await?;
+                for ((name, (ours, theirs)), kind) in
+                    chunk.iter().zip(self.read(own, db, &names).await?).zip(kinds)
+                {
+                    let leading = Some(if origin_leads { &theirs } else { &ours }.fingerprint());
+                    let Some((strikes, earlier)) = open.remove(name) else { continue };
+                    let strikes = strikes + u8::from(earlier == leading);
+                    if ours.equals(&theirs, self.origin.env.clock.now_ms())
+                        || skipped.contains(&text(&kind).to_lowercase())
+                    {
+                    } else if strikes >= STRIKES {
+                        found.different.insert(name.clone());
+                    } else {
+                        open.insert(name.clone(), (strikes, leading));
+                    }
+                }
+            }
+        }
+        found.unchecked.extend(open.into_keys());
+        Ok(())
+    }
+}
+
+/// Compares all keys of both sides, or a sample. `show` gets the number of keys so far.
+pub async fn compare(
+    origin: &Origin,
+    cluster: &mut Cluster,
+    sample: Option<u64>,
+    show: &dyn Fn(u64),
+) -> anyhow::Result<Comparison> {
+    Sides::open(origin, cluster).await?.compare(sample, show).await
+}

@@ -1,0 +1,169 @@
+//! A connection to one server, with the replies in the forms that the other modules need.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use client::{Connection, Limits};
+use resp::Reply;
+
+/// The limits of a connection to either side. A DUMP payload may be as long as a value.
+pub const LIMITS: Limits =
+    Limits { line_bytes: 64 << 10, bulk_bytes: 1 << 30, timeout: Duration::from_secs(4) };
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An error reply.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.strip_prefix("ERR ").unwrap_or(.0))]
+pub(super) struct Refused(pub String);
+
+impl Refused {
+    pub fn of(text: &[u8]) -> Self {
+        Self(String::from_utf8_lossy(text).replace(char::is_control, " "))
+    }
+
+    pub fn code(&self) -> &str {
+        self.0.split(' ').next().unwrap_or_default()
+    }
+
+    /// Returns true if the same command may succeed a little later.
+    pub fn is_passing(&self) -> bool {
+        ["UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "OVERLOADED", "MISCONF", "LOADING"]
+            .contains(&self.code())
+    }
+}
+
+/// The fields of INFO.
+#[derive(Debug, Default)]
+pub(super) struct Info(pub BTreeMap<String, String>);
+
+impl Info {
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub fn number(&self, name: &str) -> u64 {
+        self.text(name).split('.').next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns what follows `prefix` in each name that has it, with the number after `field=` in its value.
+    pub fn rows(&self, prefix: &'static str, field: &'static str) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().filter_map(move |(name, value)| {
+            let number =
+                value.split(',').find_map(|pair| pair.strip_prefix(field)?.strip_prefix('=')?.parse().ok());
+            Some((name.strip_prefix(prefix)?, number?))
+        })
+    }
+
+    /// Returns the databases that have keys.
+    pub fn databases(&self) -> Vec<u64> {
+        self.rows("db", "keys").filter_map(|(db, _)| db.parse().ok()).collect()
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.rows("db", "keys").map(|(_, keys)| keys).sum()
+    }
+
+    pub fn lasting_keys(&self) -> u64 {
+        self.keys().saturating_sub(self.rows("db", "expires").map(|(_, keys)| keys).sum())
+    }
+}
+
+pub(super) fn items(reply: Reply) -> Vec<Reply> {
+    if let Reply::Array(items) = reply { items } else { Vec::new() }
+}
+
+pub(super) fn bytes(reply: &Reply) -> Bytes {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Status(bytes) => bytes.clone(),
+        Reply::Int(number) => number.to_string().into(),
+        _ => Bytes::new(),
+    }
+}
+
+pub(super) fn text(reply: &Reply) -> String {
+    String::from_utf8_lossy(&bytes(reply)).into()
+}
+
+/// Turns an error reply into an error.
+pub(super) fn accepted(reply: Reply) -> anyhow::Result<Reply> {
+    if let Reply::Error(text) = reply { Err(Refused::of(&text).into()) } else { Ok(reply) }
+}
+
+pub(super) struct Link {
+    pub name: String,
+    pub connection: Connection,
+    db: u64,
+}
+
+impl Link {
+    pub fn new(name: &str, mut connection: Connection) -> Self {
+        connection.set_timeout(REPLY_TIMEOUT);
+        Self { name: name.to_owned(), connection, db: 0 }
+    }
+
+    pub async fn send(&mut self) -> anyhow::Result<()> {
+        self.connection.send().await.with_context(|| format!("cannot send to {}", self.name))
+    }
+
+    /// Reads the next reply, which may be an error reply.
+    pub async fn reply(&mut self) -> anyhow::Result<Reply> {
+        self.connection.value().await.with_context(|| format!("no reply from {}", self.name))
+    }
+
+    /// Sends a command, and returns its reply, which may be an error reply.
+    pub async fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<Reply> {
+        self.connection.queue(words);
+        self.send().await?;
+        self.reply().await
+    }
+
+    pub async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<Reply> {
+        accepted(self.ask(words).await?)
+    }
+
+    /// Queues a SELECT unless the database is selected, and returns true if so. Its reply must be checked.
+    pub fn queue_select(&mut self, db: u64) -> bool {
+        let must_select = std::mem::replace(&mut self.db, db) != db;
+        if must_select {
+            self.connection.queue(&["SELECT", &db.to_string()]);
+        }
+        must_select
+    }
+
+    pub async fn select(&mut self, db: u64) -> anyhow::Result<()> {
+        if self.queue_select(db) {
+            self.send().await?;
+            accepted(self.reply().await?)?;
+        }
+        Ok(())
+    }
+
+    pub async fn info(&mut self, section: &str) -> anyhow::Result<Info> {
+        let reply = self
+            .call(&["INFO", section])
+            .await
+            .with_context(|| format!("{} does not answer INFO", self.name))?;
+        let lines = text(&reply);
+        Ok(Info(
+            lines
+                .lines()
+                .filter_map(|line| line.split_once(':'))
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        ))
+    }
+
+    /// Returns the next names of a SCAN of `db`, and moves its cursor on. That is `None` after the last.
+    pub async fn scan(&mut self, db: u64, cursor: &mut Option<Bytes>) -> anyhow::Result<Vec<Bytes>> {
+        self.select(db).await?;
+        let from = cursor.take().unwrap_or_default();
+        let mut page = items(self.call(&[&b"SCAN"[..], &from, b"COUNT", b"500"]).await?);
+        let names = items(page.pop().context("SCAN gave an unexpected reply")?);
+        *cursor = page.first().map(bytes).filter(|next| next != "0");
+        Ok(names.iter().map(bytes).collect())
+    }
+}
+
+/// The cursor with which a scan begins.
+pub(super) const FIRST: Option<Bytes> = Some(Bytes::from_static(b"0"));

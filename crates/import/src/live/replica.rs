@@ -1,0 +1,203 @@
+//! The link to one master, as its replica: puts its file and its commands into spools, and acknowledges what has taken effect.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow};
+use daemon::env::BoxIo;
+use resp::encode::{put_bulk, put_head};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    time::{Instant, interval, sleep, timeout},
+};
+
+use super::{
+    Halt,
+    cluster::RETRY_PAUSE,
+    job::Work,
+    link::{REPLY_TIMEOUT, text},
+    origin::Master,
+    spool::Spool,
+};
+
+const READ_BYTES: usize = 256 << 10;
+/// The length of the random text that ends a file of unknown length.
+const MARK_BYTES: usize = 40;
+/// The intervals at which a new offset is acknowledged, and at which an old one is.
+const ACK_EVERY: Duration = Duration::from_millis(20);
+const KEEPALIVE: Duration = Duration::from_millis(500);
+
+pub(super) type Stream = BufReader<BoxIo>;
+
+/// The data that has arrived from one master.
+pub(super) struct Replica {
+    pub master: Master,
+    /// The master's replication id, and the offset at which its commands begin.
+    pub id: RefCell<String>,
+    pub start: u64,
+    /// The RDB file that precedes the commands, unless the master continues.
+    pub file: Option<Spool>,
+    pub commands: Spool,
+    /// The offset up to which the commands are committed.
+    pub committed: Cell<u64>,
+}
+
+/// Asks a master for the commands after a position. Returns the stream, the master's id, and its offset if a file comes first.
+async fn psync(
+    work: &Work,
+    server: &str,
+    position: Option<(&str, u64)>,
+) -> anyhow::Result<(Stream, String, Option<u64>)> {
+    let mut link = work.origin.connect(server).await?;
+    // No port is announced, so that no Sentinel can promote the cluster. Valkey needs the version to send fields that expire.
+    link.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    link.ask(&["REPLCONF", "version", "9.0.0"]).await?;
+    let (id, offset) = position.map_or(("?", "-1".to_owned()), |(id, offset)| (id, (offset + 1).to_string()));
+    let answer = text(
+        &link
+            .call(&["PSYNC", id, &offset])
+            .await
+            .with_context(|| format!("{server} takes no replica now"))?,
+    );
+    let (id, offset) = match Vec::from_iter(answer.split(' '))[..] {
+        ["CONTINUE"] => (id, None),
+        ["CONTINUE", id] => (id, None),
+        ["FULLRESYNC", id, offset] => (id, Some(offset.parse()?)),
+        _ => return Err(anyhow!("{server} answers PSYNC with \"{}\"", crate::printable(answer.as_bytes()))),
+    };
+    Ok((link.connection.into_stream(), id.to_owned(), offset))
+}
+
+async fn read(stream: &mut Stream, buffer: &mut Vec<u8>, bytes_max: u64) -> anyhow::Result<()> {
+    buffer.reserve(READ_BYTES);
+    let read = timeout(REPLY_TIMEOUT, stream.take(bytes_max).read_buf(buffer)).await??;
+    if read > 0 { Ok(()) } else { Err(anyhow!("it has closed the connection")) }
+}
+
+impl Replica {
+    pub async fn connect(
+        work: &Work,
+        master: &Master,
+        position: Option<(&str, u64)>,
+    ) -> anyhow::Result<(Self, Stream)> {
+        let (stream, id, new_start) = psync(work, &master.address, position).await?;
+        let (start, spool) =
+            (new_start.or(position.map(|(_, offset)| offset)).unwrap_or(0), || Spool::new(work.room.clone()));
+        let (file, committed) =
+            (new_start.map(|_| spool()), Cell::new(if new_start.is_some() { 0 } else { start }));
+        Ok((
+            Self { master: master.clone(), id: id.into(), start, file, commands: spool(), committed },
+            stream,
+        ))
+    }
+
+    /// Fills the spools. After a break it continues at their end, and closes them if the master cannot.
+    pub async fn receive(&self, work: &Work, mut stream: Stream) -> Result<(), Halt> {
+        if let Some(file) = &self.file {
+            receive_file(&mut stream, file).await.map_err(|halt| match halt {
+                Halt::Retry(error) => {
+                    Halt::Retry(error.context(format!("{} has not sent its whole copy", self.master.address)))
+                }
+                halt => halt,
+            })?;
+        }
+        let mut offset = self.start;
+        loop {
+            let mut failure = self.receive_commands(&mut stream, &mut offset).await;
+            stream = loop {
+                let Halt::Retry(error) = failure else { return Err(failure) };
+                work.progress
+                    .hinder(format!("the link to the origin is down ({error:#}), and is tried again"));
+                sleep(RETRY_PAUSE).await;
+                match self.reconnect(work, offset).await {
+                    Ok(Some(stream)) => break stream,
+                    Ok(None) => {
+                        self.commands.close();
+                        return Ok(());
+                    }
+                    Err(error) => failure = error.into(),
+                }
+            };
+            work.progress.go_on();
+        }
+    }
+
+    async fn reconnect(&self, work: &Work, offset: u64) -> anyhow::Result<Option<Stream>> {
+        let layout = work.origin.discover().await?;
+        let Some(master) = layout.masters.iter().find(|master| master.slots == self.master.slots) else {
+            return Ok(None);
+        };
+        let known = self.id.borrow().clone();
+        let (stream, id, new_start) = psync(work, &master.address, Some((&known, offset))).await?;
+        work.progress.set_masters(&layout);
+        Ok(new_start.is_none().then(|| {
+            self.id.replace(id);
+            stream
+        }))
+    }
+
+    async fn receive_commands(&self, stream: &mut Stream, offset: &mut u64) -> Halt {
+        let (mut buffer, mut ticks) = (Vec::new(), interval(ACK_EVERY));
+        let (mut acknowledged, mut heard_at) = (None::<(u64, Instant)>, Instant::now());
+        loop {
+            let step = tokio::select! {
+                read = read(stream, &mut buffer, u64::MAX) => read.map_err(Halt::from).and_then(|()| {
+                    (*offset, heard_at) = (*offset + buffer.len() as u64, Instant::now());
+                    self.commands.push(&buffer).map(|()| buffer.clear())
+                }),
+                _ = ticks.tick() => match (self.committed.get(), acknowledged) {
+                    _ if heard_at.elapsed() > REPLY_TIMEOUT => Err(anyhow!("it has sent nothing for a minute").into()),
+                    (committed, Some((earlier, at))) if committed == earlier && at.elapsed() < KEEPALIVE => Ok(()),
+                    (committed, _) => {
+                        acknowledged = Some((committed, Instant::now()));
+                        acknowledge(stream, committed).await
+                    }
+                },
+            };
+            if let Err(halt) = step {
+                return halt;
+            }
+        }
+    }
+}
+
+async fn acknowledge(stream: &mut Stream, offset: u64) -> Result<(), Halt> {
+    let mut command = Vec::new();
+    put_head(&mut command, b'*', 3);
+    ["REPLCONF", "ACK", &offset.to_string()].iter().for_each(|word| put_bulk(&mut command, word.as_bytes()));
+    timeout(REPLY_TIMEOUT, async { stream.write_all(&command).await.and(stream.flush().await) }).await??;
+    Ok(())
+}
+
+/// Receives `$length` or `$EOF:mark`, and the file. Nothing follows a mark until the replica acknowledges.
+async fn receive_file(stream: &mut Stream, spool: &Spool) -> Result<(), Halt> {
+    let mut line = Vec::new();
+    while line.trim_ascii().is_empty() {
+        line.clear();
+        if timeout(REPLY_TIMEOUT, stream.take(2 * MARK_BYTES as u64).read_until(b'\n', &mut line)).await??
+            == 0
+        {
+            return Err(anyhow!("it has closed the connection").into());
+        }
+    }
+    let (mark, mut left) = match line.trim_ascii().strip_prefix(b"$") {
+        Some(header) if header.starts_with(b"EOF:") => (&header[4..], u64::MAX),
+        header => (
+            &[][..],
+            header.and_then(resp::number::parse_i64).context("it has sent no RDB file")?.cast_unsigned(),
+        ),
+    };
+    let mut buffer = Vec::new();
+    while left > 0 && (mark.is_empty() || buffer != mark) {
+        let held = buffer.len();
+        read(stream, &mut buffer, left).await?;
+        left -= (buffer.len() - held) as u64;
+        let passed = buffer.len().saturating_sub(mark.len());
+        spool.push(&buffer[..passed])?;
+        buffer.drain(..passed);
+    }
+    spool.close();
+    Ok(())
+}

@@ -1,0 +1,298 @@
+//! Copies an origin that takes no replica: scans its keys, and copies each again after it has changed.
+//!
+//! A name leaves the changed ones before its key is read. No notification shows a flush, a swap or the work of a consumer
+//! group. So the scan keeps a key of its own in each database, and copies all streams once more when it is asked to catch up.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    convert::Infallible,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use datatypes::rdb::{self, RdbError, Value, file::Key};
+use futures::future::try_join_all;
+use resp::Reply;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Halt,
+    batch::{Loader, skips_name},
+    job::Work,
+    link::{FIRST, Link, Refused, accepted, bytes, text},
+    notifications::{self, Changed, own_key},
+    origin::Master,
+    servers::Servers,
+};
+
+const KEYS_AT_ONCE: usize = 200;
+/// The size from which on a key waits before it is copied again, and the multiple of its last copy's time that it waits.
+const LARGE_BYTES: usize = 64 << 10;
+const WAIT_FACTOR: u32 = 20;
+const IDLE_PAUSE: Duration = Duration::from_millis(5);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The time after which the scan's own keys are written again, and that after which they expire.
+const OWN_KEYS_RENEWED: Duration = Duration::from_secs(600);
+const OWN_KEYS_LAST_S: &str = "3600";
+/// The time that a cut-over takes without anything to copy.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+
+type Name = (u64, Bytes);
+
+/// The figures that the scan of one master shares with the others.
+#[derive(Default)]
+struct Standing {
+    /// The time that catching up would take; `None` during the first scan.
+    pause: Cell<Option<Duration>>,
+    synced: Cell<u64>,
+}
+
+pub(super) async fn run(work: &Work) -> Result<Infallible, Halt> {
+    let layout = work.origin.discover().await?;
+    let mut servers = Servers::of(&work.origin, &layout).await?;
+    work.begin(&layout, servers.infos("keyspace").await?.iter().map(|info| info.keys()).sum()).await?;
+    work.progress.go_on();
+    let standings = Vec::from_iter(layout.masters.iter().map(|_| Standing::default()));
+    let scans = layout.masters.iter().zip(servers.0).zip(&standings).map(
+        async |((master, (_, mut link)), standing)| {
+            let (changed, subscription) = (
+                Changed::default(),
+                match work.progress.is_unnotified.get() {
+                    true => None,
+                    false => notifications::subscribe(work, master, &mut link).await?,
+                },
+            );
+            work.progress.is_unnotified.update(|known| known || subscription.is_none());
+            let scanner =
+                Scanner::new(work, master, link, subscription.is_some().then_some(&changed)).await?;
+            match subscription {
+                Some(link) => {
+                    tokio::try_join!(changed.collect(link, master), scanner.run(standing, &standings))
+                        .map(|(never, _)| never)
+                }
+                None => scanner.run(standing, &standings).await,
+            }
+        },
+    );
+    try_join_all(scans).await?;
+    Err(Halt::CopyAgain("the origin has no master"))
+}
+
+struct Scanner<'a> {
+    work: &'a Work,
+    master: &'a Master,
+    link: Link,
+    loader: Loader<'a>,
+    /// `None` if the master reports no changes.
+    changed: Option<&'a Changed>,
+    has_absolute_expiry: bool,
+    /// The databases that were scanned.
+    databases: BTreeSet<u64>,
+    /// The large keys, each with the time that its last copy took and the end of that copy, and those that have changed since.
+    large: HashMap<Name, (Duration, Instant)>,
+    waiting: BTreeSet<Name>,
+    streams: BTreeSet<Name>,
+    /// The number of small keys that were copied, and the time that this took.
+    effort: (u32, Duration),
+}
+
+impl<'a> Scanner<'a> {
+    async fn new(
+        work: &'a Work,
+        master: &'a Master,
+        mut link: Link,
+        changed: Option<&'a Changed>,
+    ) -> anyhow::Result<Self> {
+        let has_absolute_expiry =
+            matches!(link.ask(&["PEXPIRETIME", &own_key(master)]).await?, Reply::Int(_));
+        let (loader, (databases, large, waiting, streams, effort)) =
+            (Loader::new(work, &master.name()), Default::default());
+        Ok(Self {
+            work,
+            master,
+            link,
+            loader,
+            changed,
+            has_absolute_expiry,
+            databases,
+            large,
+            waiting,
+            streams,
+            effort,
+        })
+    }
+
+    async fn run(mut self, own: &Standing, all: &[Standing]) -> Result<Infallible, Halt> {
+        let (progress, began) = (&self.work.progress, Instant::now());
+        let asked_before = progress.sync.get();
+        self.scan_new_databases().await?;
+        self.copy_libraries().await?;
+        let (mut checked_at, mut renewed_at, scan_time) = (Instant::now(), Instant::now(), began.elapsed());
+        loop {
+            let asked = progress.sync.get();
+            match self.changed {
+                None if asked > asked_before => return Err(Halt::CopyAgain("the origin reports no changes")),
+                Some(changed) if asked > own.synced.get() => self.catch_up(changed).await?,
+                Some(changed) if checked_at.elapsed() >= CHECK_EVERY => {
+                    changed.await_earlier(&mut self.link, self.master).await?;
+                    let renews = renewed_at.elapsed() >= OWN_KEYS_RENEWED;
+                    self.check_databases(renews).await?;
+                    (checked_at, renewed_at) =
+                        (Instant::now(), if renews { Instant::now() } else { renewed_at });
+                }
+                _ => {
+                    if !self.copy_changed(false).await? {
+                        sleep(IDLE_PAUSE).await;
+                    }
+                }
+            }
+            own.synced.set(asked);
+            own.pause.set(Some(if self.changed.is_some() { self.time_to_catch_up() } else { scan_time }));
+            let pause = all.iter().map(|it| it.pause.get()).sum::<Option<Duration>>();
+            progress.pause_ms.set(pause.map_or(0, |pause| (PAUSE_MIN + pause).as_millis() as u64));
+            progress.synced.set(all.iter().map(|it| it.synced.get()).min().unwrap_or(0));
+        }
+    }
+
+    fn time_to_catch_up(&self) -> Duration {
+        let per_key = self.effort.1 / self.effort.0.max(1);
+        let changed = self.changed.map_or(0, |changed| changed.names.borrow().len() as u32);
+        let cost = |name| self.large.get(name).map_or(per_key, |(cost, _)| *cost);
+        per_key * changed + self.waiting.union(&self.streams).map(cost).sum::<Duration>()
+    }
+
+    /// Copies everything that was written before this call.
+    async fn catch_up(&mut self, changed: &Changed) -> Result<(), Halt> {
+        changed.await_earlier(&mut self.link, self.master).await?;
+        self.check_databases(false).await?;
+        self.waiting.extend(self.streams.iter().cloned());
+        self.copy_changed(true).await?;
+        self.copy_libraries().await
+    }
+
+    /// Makes sure that no database was flushed or swapped, and scans those that have got their first keys.
+    async fn check_databases(&mut self, renews: bool) -> Result<(), Halt> {
+        for db in self.databases.clone() {
+            self.link.select(db).await?;
+            if text(&self.link.call(&["GET", &own_key(self.master)]).await.map_err(moved)?) != db.to_string()
+            {
+                return Err(Halt::CopyAgain("a database of the origin was flushed or swapped"));
+            }
+            if renews {
+                self.link.call(&["EXPIRE", &own_key(self.master), OWN_KEYS_LAST_S]).await?;
+            }
+        }
+        self.scan_new_databases().await
+    }
+
+    async fn scan_new_databases(&mut self) -> Result<(), Halt> {
+        for db in self.link.info("keyspace").await?.databases() {
+            let mut cursor = FIRST.filter(|_| self.databases.insert(db));
+            if cursor.is_some() && self.changed.is_some() {
+                self.link.select(db).await?;
+                self.link
+                    .call(&["SET", &own_key(self.master), &db.to_string(), "EX", OWN_KEYS_LAST_S])
+                    .await?;
+            }
+            while cursor.is_some() {
+                let names = self.link.scan(db, &mut cursor).await?;
+                self.work.progress.copied.update(|keys| keys + names.len() as u64);
+                self.copy(db, names).await?;
+                self.copy_changed(false).await?;
+            }
+        }
+        self.loader.flush().await
+    }
+
+    async fn copy_libraries(&mut self) -> Result<(), Halt> {
+        match self.link.ask(&["FUNCTION", "DUMP"]).await? {
+            Reply::Bulk(payload)
+                if !skips_name(&self.work.origin.plan, "function")
+                    && rdb::restore_libraries(&payload).is_ok_and(|it| !it.is_empty()) =>
+            {
+                self.work.change_libraries(&[b"RESTORE", &payload]).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Copies the changed keys that are due, or `all`. Returns true if there were any.
+    async fn copy_changed(&mut self, all: bool) -> Result<bool, Halt> {
+        for (db, name) in self.changed.map(|changed| changed.names.take()).unwrap_or_default() {
+            let databases = self.databases.iter().filter(|known| db.is_none_or(|db| db == **known));
+            self.waiting.extend(databases.map(|&db| (db, name.clone())));
+        }
+        let is_due = |name: &Name| {
+            all || self.large.get(name).is_none_or(|(cost, at)| at.elapsed() >= *cost * WAIT_FACTOR)
+        };
+        let mut due = BTreeMap::<u64, Vec<Bytes>>::new();
+        self.waiting.extract_if(.., is_due).for_each(|(db, name)| due.entry(db).or_default().push(name));
+        let has_any = !due.is_empty();
+        for (db, names) in due {
+            self.copy(db, names).await?;
+        }
+        if has_any {
+            self.loader.flush().await?;
+        }
+        Ok(has_any)
+    }
+
+    async fn copy(&mut self, db: u64, mut names: Vec<Bytes>) -> Result<(), Halt> {
+        names.retain(|name| self.loader.takes(name));
+        self.link.select(db).await?;
+        for names in names.chunks(KEYS_AT_ONCE) {
+            for name in names {
+                self.link.connection.queue(&[&b"DUMP"[..], name]);
+                self.link
+                    .connection
+                    .queue(&[if self.has_absolute_expiry { &b"PEXPIRETIME"[..] } else { b"PTTL" }, name]);
+            }
+            self.link.send().await?;
+            let mut unsupported = Vec::new();
+            for name in names {
+                unsupported.extend((!self.copy_next((db, name.clone())).await?).then_some(name));
+            }
+            for name in unsupported {
+                self.loader.skip(&text(&self.link.call(&[&b"TYPE"[..], name]).await?), name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the replies about one key, and writes it. Returns false if Miraft lacks its type.
+    async fn copy_next(&mut self, name: Name) -> Result<bool, Halt> {
+        let (began, _, _) = (Instant::now(), self.large.remove(&name), self.streams.remove(&name));
+        let payload = bytes(&accepted(self.link.reply().await?).map_err(moved)?);
+        let expiry_ms = match accepted(self.link.reply().await?).map_err(moved)? {
+            Reply::Int(-1) if !payload.is_empty() => None,
+            Reply::Int(ms @ 0..) if !payload.is_empty() => Some(
+                ms.cast_unsigned()
+                    + if self.has_absolute_expiry { 0 } else { self.work.origin.env.clock.now_ms() },
+            ),
+            _ => return self.loader.delete(name.0, &name.1).await.map(|()| true),
+        };
+        match rdb::restore(&payload) {
+            Err(RdbError::Unsupported(_)) => return Ok(false),
+            Ok(Value::Stream(stream)) if !stream.groups.is_empty() => _ = self.streams.insert(name.clone()),
+            _ => {}
+        }
+        let is_large = payload.len() >= LARGE_BYTES;
+        self.loader.restore(&Key { db: name.0, name: name.1.clone(), expiry_ms, payload }).await?;
+        if is_large {
+            self.loader.flush().await?;
+            self.large.insert(name, (began.elapsed(), Instant::now()));
+        } else {
+            self.effort = (self.effort.0.saturating_add(1), self.effort.1 + began.elapsed());
+        }
+        Ok(true)
+    }
+}
+
+/// Begins the copy again if the error says that a key's slot has moved.
+fn moved(error: anyhow::Error) -> Halt {
+    match error.downcast_ref().map(Refused::code) {
+        Some("MOVED" | "ASK") => Halt::CopyAgain("the origin has moved slots"),
+        _ => error.into(),
+    }
+}

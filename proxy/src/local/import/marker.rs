@@ -1,0 +1,88 @@
+//! Reads and changes the markers of all groups as one. The group of slot 0 keeps the notes, and its phase is the import's.
+//!
+//! It begins an import first and takes every other step last. So after an interruption it never shows more progress than
+//! another group has made, and the step can be repeated.
+
+use futures::future::try_join_all;
+use import::live::Status;
+use proto::v1::{ImportPhase, MarkerRequest, MarkerState, PhaseChange, marker_request::Step};
+use resp::Reply;
+use topology::GroupId;
+
+use crate::local::{Outcome, journal::Groups};
+
+pub async fn mark(groups: &Groups, request: MarkerRequest) -> Result<MarkerState, Reply> {
+    let (ids, read) = (groups.ids()?, MarkerRequest::default());
+    let (home, others) = (ids[0], &ids[1..]);
+    if request.step.is_none() && request != read || others.is_empty() {
+        return groups.marker(home, &request).await;
+    }
+    let states = try_join_all(ids.iter().map(|&group| groups.marker(group, &read))).await?;
+    let whole =
+        Status(MarkerState { keys: states.iter().map(|state| state.keys).sum(), ..states[0].clone() });
+    let without_notes = MarkerRequest { notes: Default::default(), ..request.clone() };
+    let at_others =
+        async || try_join_all(others.iter().map(|&group| groups.marker(group, &without_notes))).await;
+    match &request.step {
+        None => return Ok(whole.0),
+        Some(Step::Begin(_)) if !whole.is_unfinished() && whole.0.keys > 0 => {
+            return Err(Reply::error(
+                "ERR the cluster has keys, which an import would delete: empty it with FLUSHALL, or use another cluster",
+            ));
+        }
+        Some(Step::Begin(_)) => {
+            let state = groups.marker(home, &request).await?;
+            return at_others().await.map(|_| state);
+        }
+        // The group of slot 0 refuses a change that is out of date, and the others do not get it.
+        Some(Step::Change(change))
+            if request.attempt != whole.0.attempt
+                || ![change.from(), change.to()].contains(&whole.phase()) => {}
+        Some(Step::Change(change)) if change.to() == ImportPhase::NoImport => {
+            try_join_all(
+                others
+                    .iter()
+                    .zip(&states[1..])
+                    .map(|(&group, state)| close(groups, group, state, change.from())),
+            )
+            .await?;
+        }
+        Some(_) => drop(at_others().await?),
+    }
+    groups.marker(home, &request).await
+}
+
+fn closing(attempt: u64, from: ImportPhase) -> MarkerRequest {
+    let change = PhaseChange { from: from.into(), to: ImportPhase::NoImport.into(), way_back: None };
+    MarkerRequest { attempt, step: Some(Step::Change(change)), ..MarkerRequest::default() }
+}
+
+/// Ends the import at a group, whose phase may differ from that of the whole. A part of a load is deleted.
+async fn close(
+    groups: &Groups,
+    group: GroupId,
+    state: &MarkerState,
+    whole: ImportPhase,
+) -> Result<MarkerState, Reply> {
+    let (attempt, mut phase) = (state.attempt, state.phase());
+    if (whole, phase) == (ImportPhase::ImportLoading, ImportPhase::ImportFollowing) {
+        phase = groups
+            .marker(
+                group,
+                &MarkerRequest { attempt, step: Some(Step::Begin(true)), ..MarkerRequest::default() },
+            )
+            .await?
+            .phase();
+    }
+    groups.marker(group, &closing(attempt, phase)).await
+}
+
+/// Executes REPLICAOF NO ONE, which ends an unfinished import unless the client gets a `refusal` for that.
+pub async fn end_import(groups: Groups, refusal: Option<Reply>) -> Outcome {
+    let status = Status(groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?);
+    if status.is_unfinished() {
+        refusal.map_or(Ok(()), Err)?;
+        mark(&groups, closing(status.0.attempt, status.phase())).await?;
+    }
+    Ok(Reply::OK)
+}

@@ -1,0 +1,214 @@
+//! MIRAFT.IMPORT and REPLICAOF: this proxy's part in a live import (ADR 77). The work itself is done by the crate `import`,
+//! as a client of this proxy.
+
+mod marker;
+mod steps;
+
+use std::{rc::Rc, time::Duration};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use commands::{Id, wire};
+use import::live::{Address, Cluster, Host, ImportPlan, Job, LIMITS, Status};
+use prost::Message as _;
+use proto::v1::MarkerRequest;
+use resp::Reply;
+use tokio::{task::spawn_local, time::timeout};
+
+use super::{Outcome, connection::role_reply, integer, is, journal::Groups, standalone, syntax_error};
+use crate::{
+    clients::{Keyspace, ListenerKind},
+    cluster::Role,
+    connection::ClientContext,
+    worker::{Call, Worker},
+};
+
+/// The longest time for which ROLE and INFO wait for the state of an import.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const NO_CONSENT: &str = "ERR this proxy may not connect to other servers: set its option `spool_dir` to a directory with room for the origin's data";
+
+/// Executes MIRAFT.IMPORT.
+pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if let Err(refusal) = try_run(ctx, args, call) {
+        ctx.reply(&refusal);
+    }
+}
+
+fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Reply> {
+    let groups = admit(ctx)?;
+    match args {
+        [word, request, commands] if is(word, "APPLY") => {
+            steps::apply(ctx, &groups, request, commands, call)?
+        }
+        [word, request, commands] if is(word, "LOAD") => steps::load(ctx, &groups, request, commands, call)?,
+        [word, key] if is(word, "REWRITE") => steps::rewrite(ctx, &groups, key, call),
+        [word, request] if is(word, "MARK") => {
+            let request = MarkerRequest::decode(*request).map_err(|_| syntax_error())?;
+            let marked =
+                async move { Ok(Reply::Bulk(marker::mark(&groups, request).await?.encode_to_vec().into())) };
+            reply_with(ctx, call, marked);
+        }
+        [word, plan] if is(word, "START") => {
+            start(ctx, ImportPlan::decode(*plan).map_err(|_| syntax_error())?, call)?
+        }
+        [word] if is(word, "INSPECT") => {
+            ctx.session.wire_flags |= wire::FLAG_IMPORT;
+            ctx.reply(&Reply::OK);
+        }
+        _ => return Err(Reply::error("ERR MIRAFT.IMPORT is for the program `miraft import`: run that")),
+    }
+    Ok(())
+}
+
+fn reply_with(ctx: &ClientContext, call: Call, work: impl Future<Output = Outcome> + 'static) {
+    ctx.reply_async(call, async move { work.await.unwrap_or_else(|refusal| refusal) });
+}
+
+/// Checks that the client may read, replace and delete every key.
+fn admit(ctx: &ClientContext) -> Result<Groups, Reply> {
+    let access = &ctx.session.access;
+    let may = |id: Id, args: &[&[u8]]| access.check(0, id.spec(), args).is_ok();
+    if access.is_restricted
+        && !(access.account().user.may_read(None, None) && may(Id::Flushall, &[]) && may(Id::Del, &[b""]))
+    {
+        return Err(Reply::error(
+            "NOPERM an import replaces every key, so its user needs the permissions ~* and +@all",
+        ));
+    }
+    Groups::of(ctx)
+}
+
+/// Returns a client of this proxy that acts for the user of `ctx`.
+fn own_client(ctx: &ClientContext) -> Cluster {
+    let (worker, user) =
+        (ctx.worker.clone(), String::from_utf8_lossy(&ctx.session.access.account().name).into_owned());
+    Cluster::new(move || {
+        let io = worker.shared.connect_own.get().and_then(|connect| connect(&worker, &user));
+        Box::pin(std::future::ready(
+            io.map(|io| client::Connection::new(io, LIMITS)).context("the proxy is stopping"),
+        ))
+    })
+}
+
+/// Checks a plan, replies, and then does its work on this worker for as long as that takes.
+fn start(ctx: &ClientContext, plan: ImportPlan, call: Call) -> Result<(), Reply> {
+    let (shared, conn) = (&ctx.worker.shared, ctx.conn.clone());
+    let imports = &shared.settings.imports;
+    let spool_dir = imports.spool_dir.as_ref().ok_or_else(|| Reply::error(NO_CONSENT))?.into();
+    if ctx.worker.backend.namespaces().is_some() {
+        return Err(Reply::error(
+            "ERR a cluster with namespaces cannot follow another server: remove their rules first",
+        ));
+    }
+    let (spool_bytes, allowed) = (imports.spool_bytes, imports.allowed.clone());
+    let host = Host { env: shared.env.clone(), cluster: own_client(ctx), spool_dir, spool_bytes, allowed };
+    reply_with(ctx, call, async move {
+        conn.confirm_permission(call.spec).await?;
+        if let Some(job) = Box::pin(Job::start(host, plan)).await.map_err(refusal)? {
+            spawn_local(job.run());
+        }
+        Ok(Reply::OK)
+    });
+    Ok(())
+}
+
+fn refusal(error: anyhow::Error) -> Reply {
+    Reply::error(format!("ERR {error}").replace(char::is_control, " "))
+}
+
+/// Executes REPLICAOF or SLAVEOF.
+pub fn replica_of(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let ends = is(args[0], "NO") && is(args[1], "ONE");
+    if ctx.session.keyspace == Keyspace::Announced || ends && Groups::of(ctx).is_err() {
+        let outcome = standalone::replica_of(&call.spec.full_name.to_uppercase(), args, ctx.session.keyspace);
+        return ctx.reply(&outcome.unwrap_or_else(|refusal| refusal));
+    }
+    let begun = match ends {
+        true => {
+            Groups::of(ctx).map(|groups| reply_with(ctx, call, marker::end_import(groups, admit(ctx).err())))
+        }
+        false if ctx.worker.shared.settings.imports.spool_dir.is_none() => Err(Reply::error(NO_CONSENT)),
+        false => admit(ctx).and_then(|_| start(ctx, plan_of(&ctx.worker, args)?, call)),
+    };
+    if let Err(refusal) = begun {
+        ctx.reply(&refusal);
+    }
+}
+
+/// Returns the plan for `REPLICAOF host port`, with the login and the certificates of Redis's parameters.
+fn plan_of(worker: &Worker, args: &[&[u8]]) -> Result<ImportPlan, Reply> {
+    let settings = &worker.shared.settings;
+    let text = |name: &str| {
+        settings
+            .get(|known| known == name)
+            .pop()
+            .map_or_else(String::new, |(_, value)| String::from_utf8_lossy(&value).into())
+    };
+    let uses_tls = text("tls-replication") == "yes";
+    let file = |name: &str| match text(name) {
+        path if path.is_empty() || !uses_tls => Ok(Bytes::new()),
+        path => std::fs::read(path)
+            .map(Bytes::from)
+            .map_err(|error| Reply::error(format!("ERR cannot read `{name}`: {error}"))),
+    };
+    let port = integer(args[1])
+        .ok()
+        .and_then(|port| u16::try_from(port).ok())
+        .ok_or_else(|| Reply::error("ERR Invalid master port"))?;
+    Ok(ImportPlan {
+        origin: format!(
+            "redis{}://{}",
+            if uses_tls { "s" } else { "" },
+            Address::join(&String::from_utf8_lossy(args[0]), port)
+        ),
+        user: [text("masteruser"), text("primaryuser")]
+            .into_iter()
+            .find(|user| !user.is_empty())
+            .unwrap_or_default(),
+        password: settings.imports.password.lock().clone(),
+        authorities: file("tls-ca-cert-file")?,
+        certificate: file("tls-cert-file")?,
+        key: file("tls-key-file")?,
+        ..ImportPlan::default()
+    })
+}
+
+/// Returns the way to the marker if the client's role depends on it. Only a proxy that may import shows an import.
+pub fn shown_to(ctx: &ClientContext) -> Option<Groups> {
+    let is_shown = ctx.worker.shared.settings.imports.spool_dir.is_some()
+        && ctx.conn.info.listener != ListenerKind::Sentinel;
+    is_shown.then(|| Groups::of(ctx).ok())?.filter(|_| ctx.session.keyspace == Keyspace::Whole)
+}
+
+/// Returns the state of the import while the cluster follows an origin.
+pub async fn unfinished(groups: &Groups) -> Option<Status> {
+    let (home, request) = (groups.ids().ok()?[0], MarkerRequest::default());
+    Some(Status(timeout(STATUS_TIMEOUT, groups.marker(home, &request)).await.ok()?.ok()?))
+        .filter(Status::is_unfinished)
+}
+
+/// Returns this proxy's role, which is that of a replica during an import.
+pub fn role_in(worker: &Rc<Worker>, listener: ListenerKind, import: Option<&Status>) -> Role {
+    let role = worker.cluster.role(listener);
+    let Some((status, origin)) =
+        import.and_then(|status| Some((status, Address::parse(status.origin()).ok()?)))
+    else {
+        return role;
+    };
+    let port = origin.server.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
+    let (is_up, offset) = (
+        status.is_copied() && status.problem().is_none(),
+        status.position("0").map_or(0, |(_, offset)| offset),
+    );
+    role.importing((topology::host_of(&origin.server).to_owned(), port), is_up, offset)
+}
+
+/// Executes ROLE.
+pub fn role(ctx: &mut ClientContext, _: &[&[u8]], call: Call) {
+    let (Some(groups), listener) = (shown_to(ctx), ctx.conn.info.listener) else {
+        return ctx.reply(&role_reply(ctx));
+    };
+    ctx.reply_async(call, async move {
+        role_in(&groups.worker, listener, unfinished(&groups).await.as_ref()).reply()
+    });
+}

@@ -1,0 +1,146 @@
+//! Lets a Redis or Valkey follow a cluster of one group: an export, or a continuation, and then the group's journal (ADR 77).
+
+use std::time::Duration;
+
+use proto::v1::{ImportPhase, JournalState, ReplicationPosition, journal_request::Step};
+use resp::Reply;
+use tokio::time::{Instant, sleep};
+use topology::GroupId;
+
+use super::{journal::Groups, sync::Client};
+use crate::{
+    export::{Destination as _, ExportError, Request},
+    transport::{Backoff, DelayRange},
+};
+
+const POLL_DELAY: DelayRange = DelayRange { first_ms: 1, max_ms: 20 };
+/// The interval at which the group is told to keep its journal, which also sends the replicas a PING.
+const KEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which a replica waits for an import to finish, because the origin connects just before that.
+const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+const ONE_GROUP: &str = "ERR only a cluster of one group and without namespaces can have a Redis replica: read the change stream, or copy the data with `redis-cli --rdb`";
+
+/// A client that follows the cluster. It is in the proxy's list of replicas until it is dropped.
+pub struct Replica {
+    client: Client,
+    groups: Groups,
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        self.groups.worker.shared.replicas.lock().remove(&self.client.conn.info.id);
+    }
+}
+
+impl Replica {
+    pub fn new(client: Client, groups: Groups) -> Self {
+        groups
+            .worker
+            .shared
+            .replicas
+            .lock()
+            .insert(client.conn.info.id, (client.conn.info.peer.to_string(), None));
+        Self { client, groups }
+    }
+
+    /// Serves the replica from the position that it has named, if it has sent PSYNC. Returns the error with which it is refused.
+    pub async fn serve(self, request: Request, wanted: Option<ReplicationPosition>) -> Reply {
+        let peer = self.client.conn.info.peer;
+        let ended = match self.begin(request, wanted).await {
+            Ok(Ok(position)) => self.stream(position).await,
+            Ok(Err(error)) => error.to_string(),
+            Err(refusal) => return refusal,
+        };
+        tracing::info!(replica = %peer, "a replica no longer follows: {ended}");
+        self.client.conn.info.kill();
+        Reply::Raw(bytes::Bytes::new())
+    }
+
+    async fn journal(&self, step: Step) -> Result<JournalState, Reply> {
+        self.groups.journal(self.group()?, Some(step)).await
+    }
+
+    fn group(&self) -> Result<GroupId, Reply> {
+        match (&self.groups.ids()?[..], self.groups.worker.backend.namespaces()) {
+            (&[group], None) => Ok(group),
+            _ => Err(Reply::error(ONE_GROUP)),
+        }
+    }
+
+    /// Brings the replica to a position of the journal. The outer error is a refusal, before anything was sent.
+    async fn begin(
+        &self,
+        request: Request,
+        wanted: Option<ReplicationPosition>,
+    ) -> Result<Result<ReplicationPosition, ExportError>, Reply> {
+        let (deadline, after) = (Instant::now() + CUT_OVER_TIMEOUT, wanted.clone().unwrap_or_default());
+        let state = loop {
+            let state = self.journal(Step::After(after.clone())).await?;
+            match state.phase() {
+                ImportPhase::ImportLoading | ImportPhase::ImportFollowing if Instant::now() >= deadline => {
+                    return Err(Reply::error(
+                        "NOMASTERLINK the cluster follows another server: finish that with `miraft import cutover`",
+                    ));
+                }
+                ImportPhase::ImportLoading | ImportPhase::ImportFollowing => {
+                    sleep(Duration::from_millis(5)).await
+                }
+                _ => break state,
+            }
+        };
+        if let Some(end) = state.end.filter(|_| state.bytes.is_some()) {
+            let continued = self.client.write(format!("+CONTINUE {}\r\n", end.id).as_bytes()).await;
+            return Ok(continued.map(|()| ReplicationPosition { id: end.id, ..after }));
+        }
+        if !self.client.reads_end_mark {
+            return Err(Reply::error(super::sync::NO_END_MARK));
+        }
+        self.journal(Step::KeepForReplicas(true)).await?;
+        let export =
+            self.client.begin(request).await.map_err(|error| Reply::error(format!("ERR {error}")))?;
+        let position = export.replication.clone().ok_or_else(|| Reply::error(ONE_GROUP))?;
+        let sent = async {
+            self.client.send(export, wanted.map(|_| position.clone())).await?;
+            tracing::info!(replica = %self.client.conn.info.peer, "sent a replica its copy");
+            self.await_acknowledgement().await
+        };
+        Ok(sent.await.map(|()| position))
+    }
+
+    /// Waits until the replica has loaded the file. It finds the file's end mark only if nothing follows it.
+    async fn await_acknowledgement(&self) -> Result<(), ExportError> {
+        let (conn, replicas) = (&self.client.conn, &self.groups.worker.shared.replicas);
+        while replicas.lock().get(&conn.info.id).is_some_and(|(_, offset)| offset.is_none()) {
+            if conn.is_disconnected() {
+                return Err(ExportError::Disconnected);
+            }
+            sleep(Duration::from_millis(POLL_DELAY.max_ms)).await;
+        }
+        Ok(())
+    }
+
+    /// Sends the journal from `position` on, and returns the reason why that has ended.
+    async fn stream(&self, mut position: ReplicationPosition) -> String {
+        let (mut backoff, mut keep_at) = (Backoff::new(POLL_DELAY), Instant::now());
+        while !self.client.conn.is_disconnected() {
+            if Instant::now() >= keep_at && self.journal(Step::KeepForReplicas(true)).await.is_ok() {
+                keep_at = Instant::now() + KEEP_INTERVAL;
+            }
+            match self.journal(Step::After(position.clone())).await.map(|state| state.bytes) {
+                Ok(None) => return "the journal does not have its position any more".to_owned(),
+                Ok(Some(bytes)) if !bytes.is_empty() => {
+                    if let Err(error) = self.client.write(&bytes).await {
+                        return error.to_string();
+                    }
+                    (position.offset, backoff) =
+                        (position.offset + bytes.len() as u64, Backoff::new(POLL_DELAY));
+                }
+                Err(_) if self.group().is_err() => {
+                    return "the cluster has several groups or namespaces".to_owned();
+                }
+                Ok(Some(_)) | Err(_) => sleep(backoff.next_delay()).await,
+            }
+        }
+        ExportError::Disconnected.to_string()
+    }
+}

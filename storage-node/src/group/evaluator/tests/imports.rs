@@ -1,0 +1,86 @@
+//! Tests of the steps of a live import.
+
+use std::sync::atomic::Ordering;
+
+use commands::{Id, wire};
+use planted::Bug;
+use prost::Message as _;
+use proto::v1::{ImportPhase, ImportStep, MarkerRequest, PhaseChange, marker_request::Step};
+
+use super::{Leader, encoded, moves::assert_only_broken_by, reply, text};
+
+fn marker(attempt: u64, step: Step) -> Vec<u8> {
+    let (request, mut command) =
+        (MarkerRequest { attempt, step: Some(step), ..MarkerRequest::default() }, Vec::new());
+    wire::put_command(&mut command, Id::Marker as u16, wire::FLAG_IMPORT, 0, &[&request.encode_to_vec()]);
+    command
+}
+
+impl Leader {
+    async fn mark(&self, session: u64, attempt: u64, step: Step) {
+        let replies = reply(&self.submit(session, 1, marker(attempt, step))).await.replies;
+        assert!(wire::take_bytes(&mut &replies[..]).unwrap().starts_with(b"$"));
+    }
+
+    /// Makes the group follow an origin, in attempt 1.
+    async fn follow(&self) {
+        let (from, to) = (ImportPhase::ImportLoading.into(), ImportPhase::ImportFollowing.into());
+        self.mark(1, 1, Step::Begin(true)).await;
+        self.mark(2, 1, Step::Change(PhaseChange { from, to, way_back: None })).await;
+    }
+
+    /// Sends the step of attempt 1 that begins at the position `from`.
+    async fn import_step(&self, session: u64, from: u64, commands: &[(Id, &[&str])]) -> String {
+        let opening = marker(1, Step::Advance(ImportStep { name: "stream".into(), from, to: from + 1 }));
+        let commands =
+            encoded(&Vec::from_iter(commands.iter().map(|&(id, args)| (id, wire::FLAG_IMPORT, args))));
+        let mut step = Vec::new();
+        wire::put_command(
+            &mut step,
+            Id::Transaction as u16,
+            wire::FLAG_IMPORT,
+            0,
+            &[b"", &[opening, commands].concat()],
+        );
+        text(reply(&self.submit(session, 1, step)).await)
+    }
+}
+
+const INCR: (Id, &[&str]) = (Id::Incr, &["n"]);
+
+#[tokio::test]
+async fn a_step_takes_effect_once_in_order_and_as_a_whole() {
+    let leader = Leader::start().await;
+    leader.follow().await;
+    assert!(leader.import_step(3, 1, &[INCR]).await.starts_with("-TRYAGAIN"));
+    for session in [4, 5] {
+        assert_eq!(leader.import_step(session, 0, &[INCR]).await, "+OK\r\n");
+    }
+    assert!(
+        leader.import_step(6, 1, &[INCR, (Id::Lpush, &["n", "a"])]).await.starts_with("-FAILED 1 WRONGTYPE")
+    );
+    assert_eq!(leader.import_step(7, 1, &[INCR]).await, "+OK\r\n");
+    assert_eq!(leader.read(Id::Get, &["n"]).await, "$1\r\n2\r\n");
+}
+
+#[tokio::test]
+async fn the_steps_of_a_replaced_proxy_are_refused() {
+    assert_only_broken_by(Bug::ReplacedImporter, async |leader| {
+        leader.follow().await;
+        leader.mark(3, 2, Step::Claim(true)).await;
+        leader.import_step(4, 0, &[INCR]).await.starts_with("-REPLACED")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_the_origin_deletes_an_expired_key() {
+    let leader = Leader::start().await;
+    leader.follow().await;
+    let soon = (leader.clock.0.load(Ordering::Relaxed) + 1000).to_string();
+    leader.import_step(3, 0, &[(Id::Set, &["n", "7", "PXAT", &soon])]).await;
+    leader.clock.0.fetch_add(2000, Ordering::Relaxed);
+    assert_eq!(leader.read(Id::Get, &["n"]).await, "$-1\r\n");
+    leader.import_step(4, 1, &[INCR, (Id::Persist, &["n"])]).await;
+    assert_eq!(leader.read(Id::Get, &["n"]).await, "$1\r\n8\r\n");
+}

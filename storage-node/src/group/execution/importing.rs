@@ -1,0 +1,203 @@
+//! The internal commands MARKER and JOURNAL, which steer a live import and read the journal (ADR 77).
+
+use bytes::Bytes;
+use commands::{Args, CommandError, Handler, Id, wire::WireCommand};
+use datatypes::{Kv as _, KvMut as _, database};
+use planted::Bug;
+use prost::Message as _;
+use proto::v1::{
+    ImportPhase::{self, ImportFinished, ImportFollowing, ImportLoading, ImportReturning, NoImport},
+    ImportStep, JournalRequest, JournalState, MarkerRequest, PhaseChange, journal_request,
+    marker_request::Step,
+};
+use resp::Reply;
+
+use super::{Evaluated, Execution};
+use crate::group::{
+    journal::Head,
+    marker::{self, Marker, is_unfinished},
+};
+
+const REPLACED: &str =
+    "REPLACED another proxy has taken over this import, or it has ended: see `miraft import status`";
+const HAS_KEYS: &str =
+    "ERR the cluster has keys, which an import would delete: empty it with FLUSHALL, or use another cluster";
+const IS_MOVING: &str = "ERR slots are moving: wait with `miraft cluster moves --wait`, and try again";
+/// The errors of a step that has taken effect before, and of one that has overtaken an earlier one.
+pub(super) const REPEATED: &str = "REPEATED the step has taken effect before";
+const EARLY: &str = "TRYAGAIN an earlier step of the import is missing";
+
+/// Changes the marker as a request asks. Returns true if the group's keys must be deleted.
+fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Result<bool, &'static str> {
+    let (attempt, phase) = (request.attempt, marker.phase);
+    match &request.step {
+        Some(Step::Begin(_))
+            if attempt < marker.attempt || attempt == marker.attempt && !is_unfinished(phase) =>
+        {
+            return Err(REPLACED);
+        }
+        Some(Step::Begin(_)) if !is_unfinished(phase) && !is_empty => return Err(HAS_KEYS),
+        Some(Step::Begin(_)) => {
+            *marker = Marker { attempt, phase: ImportLoading, ..Marker::default() };
+            return Ok(is_unfinished(phase));
+        }
+        Some(Step::Claim(_)) if attempt >= marker.attempt && phase != NoImport => marker.attempt = attempt,
+        // A group that was made during the import has no marker, and no slots.
+        Some(Step::Claim(_) | Step::Change(_)) if phase == NoImport && is_empty => {}
+        Some(Step::Change(change)) if change.to() == NoImport && phase == NoImport => {}
+        _ if attempt != marker.attempt || phase == NoImport => return Err(REPLACED),
+        Some(Step::Change(change)) if change.to() == phase => {}
+        Some(Step::Change(change)) if change.from() == phase && may_follow(phase, change.to()) => {
+            marker.phase = change.to();
+            if change.to() == NoImport {
+                *marker = Marker { attempt, ..Marker::default() };
+            }
+            return Ok(phase == ImportLoading && change.to() == NoImport);
+        }
+        Some(Step::Advance(ImportStep { name, from, to })) if is_unfinished(phase) => {
+            let position = marker.positions.entry(name.clone()).or_insert(0);
+            if *position != *from {
+                return Err(if *position >= *to { REPEATED } else { EARLY });
+            }
+            *position = *to;
+        }
+        Some(_) => return Err(REPLACED),
+        None => {}
+    }
+    Ok(false)
+}
+
+fn may_follow(from: ImportPhase, to: ImportPhase) -> bool {
+    matches!(
+        (from, to),
+        (ImportLoading, ImportFollowing)
+            | (ImportFollowing | ImportReturning, ImportFinished)
+            | (ImportFinished, ImportReturning)
+            | (_, NoImport)
+    )
+}
+
+impl Execution<'_> {
+    /// Executes MARKER, alone or as the first command of a step.
+    pub(super) fn mark(&mut self, command: &WireCommand<'_>) -> Evaluated {
+        let Some(Ok(request)) = command.args.first().map(|bytes| MarkerRequest::decode(*bytes)) else {
+            return (Err(CommandError::Syntax), 0);
+        };
+        let is_step = matches!(request.step, Some(Step::Advance(_)));
+        let is_read = request.step.is_none() && request.notes.is_empty() && !request.is_heartbeat;
+        if is_step != self.pending.is_in_transaction() || !is_read && self.incoming.batch.seq == 0 {
+            return (Err(CommandError::Syntax), 0);
+        }
+        if matches!(request.step, Some(Step::Begin(_))) && self.pending.settings().is_moving {
+            return (Ok(Reply::error(IS_MOVING)), 0);
+        }
+        let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
+        let (has_lent, replication) =
+            (self.pending.has_lent(), Head::applied(self.state).map(|head| head.end()));
+        let mut view = self.pending.view(self.state);
+        let mut marker = match view.get(marker::KEY).and_then(Marker::of) {
+            Ok(marker) => marker,
+            Err(error) => return (Err(error.into()), view.discard()),
+        };
+        let keys = if is_step { 0 } else { database::all().map(|db| view.key_count(db)).sum() };
+        let earlier = marker.phase;
+        if !is_read {
+            let attempt =
+                if is_step && planted.has(Bug::ReplacedImporter) { marker.attempt } else { request.attempt };
+            let request = MarkerRequest { attempt, ..request.clone() };
+            let flushed = match (
+                change(&mut marker, &request, keys == 0 && !has_lent),
+                Id::Flushall.spec().handler(),
+            ) {
+                (Err(refusal), _) => return (Ok(Reply::error(refusal)), view.discard()),
+                (Ok(true), Some(Handler::Write(flush))) => {
+                    commands::journal::record(Id::Flushall.spec(), flush, &mut view, &Args::new(&[]), &cx)
+                }
+                _ => Ok(Reply::OK),
+            };
+            if let Err(error) = flushed {
+                return (Err(error), view.discard());
+            }
+            marker.notes.extend(request.notes.into_iter().filter(|_| marker.phase != NoImport));
+            if request.is_heartbeat || is_step {
+                marker.heartbeat_ms = time_ms;
+            }
+            view.put(Bytes::from_static(marker::KEY), marker.encode());
+        }
+        let phase = marker.phase;
+        let state = || proto::v1::MarkerState {
+            keys,
+            replication: replication.ok().flatten(),
+            ..marker.state(time_ms)
+        };
+        let evaluated =
+            view.finish(Ok(if is_step { Reply::OK } else { Reply::Bulk(state().encode_to_vec().into()) }));
+        if evaluated.0.is_ok() && phase != earlier {
+            self.enter(phase, earlier, request.step);
+        }
+        evaluated
+    }
+
+    /// Makes the following commands and the journal follow a new phase.
+    fn enter(&mut self, phase: ImportPhase, earlier: ImportPhase, step: Option<Step>) {
+        self.pending.settings().import = phase;
+        let (seed, (journal, effects)) = (self.random.next_u64(), self.pending.journal_and_effects());
+        match step {
+            Some(Step::Change(PhaseChange { way_back, .. }))
+                if (earlier, phase) == (ImportFollowing, ImportFinished) =>
+            {
+                journal.set_way_back(way_back.as_ref(), seed, effects);
+            }
+            _ if matches!(phase, NoImport | ImportLoading) => journal.set_way_back(None, seed, effects),
+            _ => {}
+        }
+        self.shared.meta.request_report();
+    }
+
+    /// Executes JOURNAL. The reply has the committed state, without the change that the request makes.
+    pub(super) fn journal(&mut self, command: &WireCommand<'_>) -> Evaluated {
+        use journal_request::Step::{Advance, After, ChangeStream, FromStamp, KeepForReplicas};
+        let Some(Ok(JournalRequest { step })) =
+            command.args.first().map(|bytes| JournalRequest::decode(*bytes))
+        else {
+            return (Err(CommandError::Syntax), 0);
+        };
+        let (state, own, seed) = (self.state, self.shared.group.0, self.random.next_u64());
+        let (journal, effects) = self.pending.journal_and_effects();
+        match &step {
+            None | Some(FromStamp(_) | After(_)) => {}
+            _ if self.incoming.batch.seq == 0 => return (Err(CommandError::Syntax), 0),
+            Some(Advance(stamp)) => journal.raise(*stamp),
+            Some(KeepForReplicas(_)) => journal.keep_for_replicas(self.time_ms, seed, effects),
+            Some(ChangeStream(setting)) => journal.set_change_stream(*setting, seed, effects),
+        }
+        if self.incoming.batch.seq > 0 {
+            // The batch must be logged, although only the head of the journal may have changed.
+            effects.drop_session(0);
+        }
+        let read = || {
+            let head = Head::applied(state)?;
+            let (records, horizon) = match &step {
+                Some(FromStamp(from)) => head.records_from(state, own, *from)?,
+                _ => (Vec::new(), head.clock),
+            };
+            Ok(JournalState {
+                horizon,
+                clock: head.clock,
+                lost_through: head.lost_through,
+                change_stream_bytes: head.change_stream_bytes,
+                phase: Marker::applied(state)?.phase.into(),
+                slots: state.applied.slots.len() as u32,
+                version: state.applied.slots_version.max(self.shared.meta.desired().version),
+                end: head.end(),
+                records,
+                bytes: if let Some(After(position)) = &step {
+                    head.bytes_after(state, own, position)?
+                } else {
+                    None
+                },
+            })
+        };
+        (read().map(|state| Reply::Bulk(state.encode_to_vec().into())).map_err(CommandError::Store), 0)
+    }
+}

@@ -1,0 +1,207 @@
+//! The stored head of the journal, and the keys of its records. Numbers without a width are varints.
+//!
+//! ```text
+//! FF 11 00                             →  clock  lost_through  history  history_byte  shift  first_byte  end_byte
+//!                                         change_stream_bytes  replicas_until_ms  first  end  len previous_id
+//!                                         way_back  n × (group first end)
+//!   way_back                           := 0 | (1 + is_for_client + 2 × is_for_cluster)  n × command id
+//! FF 11 01 group:u64be number:u64be    →  stamp:u64be  first byte:u64be  commands in RESP
+//! ```
+
+use std::collections::BTreeMap;
+
+use commands::wire::{put_bytes, take_bytes};
+use datatypes::{StoreError, System, WriteRules, varint};
+use proto::v1::{self, ReplicationPosition};
+
+use crate::group::store::state::GroupState;
+
+pub const HEAD_KEY: &[u8] = &System::Journal.key(0);
+/// The bytes that are kept for replicas and for the way back.
+const REPLICATION_BYTES: u64 = 1 << 30;
+
+pub(super) fn record_key(group: u64, number: u64) -> Vec<u8> {
+    [&System::Journal.key(1)[..], &group.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+/// The numbers of the stored records of one group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Track {
+    pub first: u64,
+    pub end: u64,
+}
+
+/// The server to which the way back leads.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WayBack {
+    is_for_client: bool,
+    is_for_cluster: bool,
+    /// The ids of the commands that it lacks, ascending.
+    lacking: Vec<u16>,
+}
+
+impl From<&v1::WayBack> for WayBack {
+    fn from(way_back: &v1::WayBack) -> Self {
+        let mut lacking = Vec::from_iter(way_back.lacking.iter().map(|&id| id as u16));
+        lacking.sort_unstable();
+        Self {
+            is_for_client: way_back.replication_id.is_empty(),
+            is_for_cluster: way_back.is_cluster,
+            lacking,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Head {
+    /// The last stamp that a record has, or that was promised to a reader.
+    pub clock: u64,
+    /// The last stamp whose changes may be missing.
+    pub lost_through: u64,
+    /// The number from which the replication id is made, and the byte from which on that id holds.
+    pub(super) history: u64,
+    history_byte: u64,
+    /// The difference between a replication offset and the number of its byte.
+    pub(super) shift: u64,
+    /// The origin's replication id, which also holds at `history_byte`; empty if there is none.
+    pub(super) previous_id: String,
+    /// The bounds of the group's own records, in the bytes that it has ever written.
+    pub(super) first_byte: u64,
+    pub(super) end_byte: u64,
+    pub change_stream_bytes: u64,
+    pub(super) replicas_until_ms: u64,
+    pub(super) way_back: Option<WayBack>,
+    pub(super) own: Track,
+    /// The records of groups that were merged into this one.
+    pub(super) inherited: BTreeMap<u64, Track>,
+}
+
+impl Head {
+    pub fn applied(state: &GroupState) -> Result<Self, StoreError> {
+        Self::of(state.get(HEAD_KEY).map_err(|error| StoreError::Engine(Box::new(error)))?.as_deref())
+    }
+
+    /// Decodes the stored head. A group that has never had a journal has none.
+    pub fn of(stored: Option<&[u8]>) -> Result<Self, StoreError> {
+        stored.map_or(Some(Self::default()), Self::decode).ok_or(StoreError::Corrupt("head of the journal"))
+    }
+
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.change_stream_bytes > 0 || self.is_replicated()
+    }
+
+    #[inline]
+    fn is_replicated(&self) -> bool {
+        self.replicas_until_ms > 0 || self.way_back.is_some()
+    }
+
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.change_stream_bytes.max(if self.is_replicated() { REPLICATION_BYTES } else { 0 })
+    }
+
+    #[inline]
+    pub fn rules(&self, is_read_only: bool) -> WriteRules {
+        let (is_for_client, is_for_cluster) =
+            self.way_back.as_ref().map_or((false, false), |it| (it.is_for_client, it.is_for_cluster));
+        WriteRules { is_read_only, has_journal: self.is_on(), is_for_client, is_for_cluster }
+    }
+
+    /// Returns true if the server at the end of the way back lacks the command.
+    pub fn refuses(&self, id: u16) -> bool {
+        self.way_back.as_ref().is_some_and(|it| it.lacking.binary_search(&id).is_ok())
+    }
+
+    /// Changes the replication id, so that replicas begin with a new copy.
+    pub fn begin_history(&mut self) {
+        self.history = datatypes::Random::new(self.history ^ self.clock).next_u64();
+        (self.history_byte, self.previous_id) = (self.end_byte, String::new());
+    }
+
+    fn replication_id(&self) -> String {
+        format!("{:040x}", self.history)
+    }
+
+    /// Returns the end of the journal, if there is one.
+    pub fn end(&self) -> Option<ReplicationPosition> {
+        self.is_on().then(|| ReplicationPosition {
+            id: self.replication_id(),
+            offset: self.end_byte.wrapping_add(self.shift),
+        })
+    }
+
+    /// Returns the number of the byte after a replica's position, if the journal has everything from there on.
+    pub(super) fn byte_after(&self, ReplicationPosition { id, offset }: &ReplicationPosition) -> Option<u64> {
+        let byte = offset.wrapping_sub(self.shift);
+        let is_previous = !id.is_empty() && *id == self.previous_id && byte == self.history_byte;
+        let is_kept = (self.first_byte.max(self.history_byte)..=self.end_byte).contains(&byte);
+        (self.is_on() && is_kept && (is_previous || *id == self.replication_id())).then_some(byte)
+    }
+
+    fn numbers(&mut self) -> [&mut u64; 11] {
+        let Self { clock, lost_through, history, history_byte, shift, first_byte, end_byte, own, .. } = self;
+        let (bytes, until_ms) = (&mut self.change_stream_bytes, &mut self.replicas_until_ms);
+        [
+            clock,
+            lost_through,
+            history,
+            history_byte,
+            shift,
+            first_byte,
+            end_byte,
+            bytes,
+            until_ms,
+            &mut own.first,
+            &mut own.end,
+        ]
+    }
+
+    pub(super) fn encode(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.numbers().into_iter().for_each(|number| varint::put(&mut out, *number));
+        put_bytes(&mut out, self.previous_id.as_bytes());
+        let mut put = |number: u64| varint::put(&mut out, number);
+        put(self
+            .way_back
+            .as_ref()
+            .map_or(0, |it| 1 + u64::from(it.is_for_client) + 2 * u64::from(it.is_for_cluster)));
+        if let Some(WayBack { lacking, .. }) = &self.way_back {
+            put(lacking.len() as u64);
+            lacking.iter().for_each(|&id| put(id.into()));
+        }
+        self.inherited.iter().flat_map(|(&group, track)| [group, track.first, track.end]).for_each(put);
+        out
+    }
+
+    fn decode(mut rest: &[u8]) -> Option<Self> {
+        let mut head = Self::default();
+        head.numbers()
+            .into_iter()
+            .try_for_each(|number| varint::take(&mut rest).map(|taken| *number = taken))?;
+        head.previous_id = String::from_utf8(take_bytes(&mut rest).ok()?.to_vec()).ok()?;
+        let mut take = || varint::take(&mut rest);
+        if let Some(flags) = take()?.checked_sub(1) {
+            let lacking = (0..take()?).map(|_| take()?.try_into().ok()).collect::<Option<_>>()?;
+            head.way_back =
+                Some(WayBack { is_for_client: flags & 1 != 0, is_for_cluster: flags & 2 != 0, lacking });
+        }
+        while let Some(group) = take() {
+            head.inherited.insert(group, Track { first: take()?, end: take()? });
+        }
+        Some(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_head_survives_the_round_trip() {
+        let way_back = Some(WayBack { is_for_client: false, is_for_cluster: true, lacking: vec![7, 300] });
+        let inherited = [(9, Track { first: 3, end: 5 })].into();
+        let mut head = Head { previous_id: "ab".into(), way_back, inherited, ..Head::default() };
+        head.numbers().into_iter().zip(1..).for_each(|(number, value)| *number = u64::MAX / value);
+        assert_eq!(Head::decode(&head.encode()), Some(head));
+    }
+}

@@ -1,0 +1,278 @@
+//! The journal of a group: the commands that have changed its data, for replicas, the way back and the change stream (ADR 77).
+//!
+//! Each entry with such commands also stores them as one record. Miraft never executes them. Invariants:
+//! - A record is committed with its commands' effects, and readers see only committed records.
+//! - Stamps ascend. A group that gets a key from another, by a loan, a return or a move, goes on after that group's last stamp.
+//! - The bytes after a replication offset stay the same for as long as the replication id does.
+
+mod head;
+pub mod read;
+
+use bytes::Bytes;
+use commands::journal::cursor::stamp_at;
+use proto::v1::{ChangeStream, JournalPart, WayBack};
+use resp::encode::{put_bulk, put_head};
+use topology::GroupId;
+
+pub use self::head::{HEAD_KEY, Head};
+use self::head::{Track, record_key};
+use super::store::{effects::EffectsBuilder, state::GroupState};
+
+/// The bytes from which on the commands of an entry go on in a further record.
+const RECORD_BYTES: usize = 256 << 10;
+/// The time for which the journal is kept after the last sign of a replica.
+const REPLICAS_MS: u64 = 3_600_000;
+
+/// A command that is not in a record yet.
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    /// The end of its encoding.
+    end: usize,
+    db: u8,
+    /// True if it is the last of a script or transaction, or is in none.
+    is_last: bool,
+    /// True if it changes whole databases in only some slots, which no replica can repeat.
+    is_partial: bool,
+}
+
+/// The journal as of the end of the leader's log.
+#[derive(Default)]
+pub struct Journal {
+    group: GroupId,
+    pub head: Head,
+    /// True if the head differs from the stored one.
+    is_changed: bool,
+    /// The commands of the pending entry, in RESP.
+    commands: Vec<u8>,
+    marks: Vec<Mark>,
+}
+
+fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
+    put_head(out, b'*', words.len());
+    words.iter().for_each(|word| put_bulk(out, word));
+}
+
+impl Journal {
+    pub fn new(group: GroupId, head: Head) -> Self {
+        Self { group, head, ..Self::default() }
+    }
+
+    /// Returns the head for a change, which the next entry stores.
+    pub fn edit(&mut self) -> &mut Head {
+        self.is_changed = true;
+        &mut self.head
+    }
+
+    /// Returns the number of the pending commands.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.marks.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub fn push(&mut self, db: u8, words: &[&[u8]], is_partial: bool) {
+        put_command(&mut self.commands, words);
+        self.marks.push(Mark { end: self.commands.len(), db, is_last: false, is_partial });
+    }
+
+    /// Ends the commands that take effect together.
+    #[inline]
+    pub fn end_unit(&mut self) {
+        self.marks.last_mut().into_iter().for_each(|mark| mark.is_last = true);
+    }
+
+    /// Keeps only the first `len` pending commands.
+    pub fn truncate(&mut self, len: usize) {
+        self.marks.truncate(len);
+        self.commands.truncate(self.marks.last().map_or(0, |mark| mark.end));
+    }
+
+    /// Makes all further records follow a stamp of another group or of a reader.
+    pub fn raise(&mut self, stamp: u64) {
+        if stamp > self.head.clock {
+            self.edit().clock = stamp;
+        }
+    }
+
+    /// Adds the first `count` pending commands and the head to an entry that is being sealed.
+    pub fn seal(&mut self, count: usize, time_ms: u64, effects: &mut EffectsBuilder) {
+        if count == 0 && !self.is_changed {
+            return;
+        }
+        let marks = Vec::from_iter(self.marks.drain(..count));
+        let (mut record, mut selected, mut start) = (Vec::new(), None, 0);
+        let mut units = marks.split_inclusive(|mark| mark.is_last).peekable();
+        while let Some(unit) = units.next() {
+            for (at, mark) in unit.iter().enumerate() {
+                if selected.replace(mark.db) != Some(mark.db) {
+                    put_command(&mut record, &[b"SELECT", mark.db.to_string().as_bytes()]);
+                }
+                if at == 0 && unit.len() > 1 {
+                    put_command(&mut record, &[b"MULTI"]);
+                }
+                record.extend_from_slice(&self.commands[std::mem::replace(&mut start, mark.end)..mark.end]);
+            }
+            if unit.len() > 1 {
+                put_command(&mut record, &[b"EXEC"]);
+            }
+            if units.peek().is_none() || record.len() >= RECORD_BYTES {
+                self.store(&std::mem::take(&mut record), time_ms, effects);
+                selected = None;
+            }
+        }
+        if marks.iter().any(|mark| mark.is_partial) {
+            self.head.begin_history();
+        }
+        self.commands.drain(..start);
+        self.commands.shrink_to(2 * RECORD_BYTES);
+        self.marks.iter_mut().for_each(|mark| mark.end -= start);
+        effects.put(HEAD_KEY, &self.head.encode());
+        self.is_changed = false;
+    }
+
+    fn store(&mut self, commands: &[u8], time_ms: u64, effects: &mut EffectsBuilder) {
+        let head = &mut self.head;
+        if head.is_on() {
+            head.clock = (head.clock + 1).max(stamp_at(time_ms));
+            let record = [&head.clock.to_be_bytes()[..], &head.end_byte.to_be_bytes(), commands].concat();
+            effects.put_shared(&record_key(self.group.0, head.own.end), &Bytes::from(record));
+            (head.own.end, head.end_byte) = (head.own.end + 1, head.end_byte + commands.len() as u64);
+        }
+    }
+
+    /// Lets `change` decide for whom the journal is kept, and begins or deletes it accordingly. A new one begins after `since`.
+    fn keep(&mut self, since: u64, seed: u64, effects: &mut EffectsBuilder, change: impl FnOnce(&mut Head)) {
+        let was_on = self.head.is_on();
+        change(self.edit());
+        if was_on != self.head.is_on() {
+            self.head.history = seed;
+            self.forget(if was_on { self.head.clock + 1 } else { since }, effects);
+        }
+    }
+
+    /// Deletes all records, because changes up to the stamp `through` are missing from them.
+    pub fn forget(&mut self, through: u64, effects: &mut EffectsBuilder) {
+        self.truncate(0);
+        let head = self.edit();
+        if head.own.first < head.own.end || !head.inherited.is_empty() {
+            effects.delete_range(&record_key(0, 0), &record_key(u64::MAX, u64::MAX));
+        }
+        (head.own.first, head.first_byte, head.inherited) = (head.own.end, head.end_byte, Default::default());
+        (head.lost_through, head.clock) = (head.lost_through.max(through), head.clock.max(through));
+        head.begin_history();
+    }
+
+    pub fn set_change_stream(
+        &mut self,
+        ChangeStream { bytes_max, since }: ChangeStream,
+        seed: u64,
+        effects: &mut EffectsBuilder,
+    ) {
+        self.keep(since, seed, effects, |head| head.change_stream_bytes = bytes_max);
+    }
+
+    pub fn keep_for_replicas(&mut self, time_ms: u64, seed: u64, effects: &mut EffectsBuilder) {
+        self.keep(stamp_at(time_ms), seed, effects, |head| head.replicas_until_ms = time_ms + REPLICAS_MS);
+        self.push(0, &[b"PING"], false);
+        self.end_unit();
+    }
+
+    /// Opens or closes the way back. An origin that is a replica continues at the present end of the journal.
+    pub fn set_way_back(&mut self, way_back: Option<&WayBack>, seed: u64, effects: &mut EffectsBuilder) {
+        let since = way_back.map_or(0, |it| it.since);
+        self.keep(since, seed, effects, |head| head.way_back = way_back.map(Into::into));
+        self.raise(since);
+        if let Some(WayBack { replication_id, offset, .. }) =
+            way_back.filter(|it| !it.replication_id.is_empty())
+        {
+            self.head.begin_history();
+            (self.head.previous_id, self.head.shift) =
+                (replication_id.clone(), offset.wrapping_sub(self.head.end_byte));
+        }
+    }
+
+    /// Deletes the oldest records once there are an eighth too many, and all once nobody needs them.
+    pub fn trim(
+        &mut self,
+        state: &GroupState,
+        time_ms: u64,
+        effects: &mut EffectsBuilder,
+    ) -> Result<(), read::Error> {
+        if (1..time_ms).contains(&self.head.replicas_until_ms) {
+            self.keep(0, 0, effects, |head| head.replicas_until_ms = 0);
+            effects.drop_session(0);
+        }
+        let bytes_max = self.head.bytes_max();
+        if self.head.end_byte - self.head.first_byte <= bytes_max + bytes_max / 8 {
+            return Ok(());
+        }
+        let (group, stored) = (self.group.0, Head::applied(state)?);
+        let committed = Track { first: self.head.own.first, end: stored.own.end };
+        let kept_from = self.head.end_byte - bytes_max;
+        let first = read::search(state, group, committed, |record| {
+            record.start + record.commands.len() as u64 > kept_from
+        })?;
+        if first <= committed.first {
+            return Ok(());
+        }
+        let last = read::record(state, group, first - 1)?;
+        for (&of, track) in &mut self.head.inherited {
+            // A track that has just arrived is not applied yet.
+            let Some(&Track { end, .. }) = stored.inherited.get(&of) else { continue };
+            track.first =
+                read::search(state, of, Track { end, ..*track }, |record| record.stamp > last.stamp)?;
+            effects.delete_range(&record_key(of, 0), &record_key(of, track.first));
+        }
+        effects.delete_range(&record_key(group, 0), &record_key(group, first));
+        let head = self.edit();
+        head.inherited.retain(|_, track| track.first < track.end);
+        (head.own.first, head.first_byte) = (first, last.start + last.commands.len() as u64);
+        head.lost_through = head.lost_through.max(last.stamp);
+        Ok(())
+    }
+
+    /// Keeps the records of a group that is about to be removed, unless they are known.
+    pub fn inherit(&mut self, part: &JournalPart, effects: &mut EffectsBuilder) {
+        if !self.head.is_on() || part.group == self.group.0 {
+            return;
+        }
+        let head = self.edit();
+        head.lost_through = head.lost_through.max(part.lost_through);
+        let track = head.inherited.entry(part.group).or_default();
+        if part.first > track.end {
+            *track = Track { first: part.first, end: part.first };
+        }
+        for record in part.records.iter().skip((track.end - part.first) as usize) {
+            effects.put_shared(&record_key(part.group, track.end), record);
+            track.end += 1;
+        }
+        effects.drop_session(0);
+    }
+}
+
+/// A change of the journal that a step of a move asks for.
+pub enum MoveEvent {
+    /// The group has taken slots from one with this last stamp and this setting of the change stream.
+    Taken {
+        stamp: u64,
+        change_stream_bytes: u64,
+    },
+    Inherited(JournalPart),
+}
+
+impl Journal {
+    pub fn follow(&mut self, event: MoveEvent, seed: u64, effects: &mut EffectsBuilder) {
+        match event {
+            MoveEvent::Taken { stamp, change_stream_bytes: bytes_max } => {
+                if bytes_max > 0 || self.head.change_stream_bytes > 0 {
+                    self.set_change_stream(ChangeStream { bytes_max, since: 0 }, seed, effects);
+                }
+                self.raise(stamp);
+            }
+            MoveEvent::Inherited(part) => self.inherit(&part, effects),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads the committed records of a journal. It only looks up single records, because a scan would sort the leader's delta.
+
+use bytes::{Buf as _, Bytes};
+use datatypes::StoreError;
+use proto::v1::{JournalPart, JournalRecord, ReplicationPosition};
+
+use super::head::{Head, Track, record_key};
+use crate::group::store::state::GroupState;
+
+pub type Error = StoreError;
+
+/// The bytes after which a reply takes no further record of a track.
+const PAGE_BYTES: usize = 512 << 10;
+
+pub(super) struct Record {
+    pub stamp: u64,
+    /// The number of its first byte.
+    pub start: u64,
+    pub commands: Bytes,
+}
+
+fn stored(state: &GroupState, group: u64, number: u64) -> Result<Bytes, Error> {
+    let stored =
+        state.get(&record_key(group, number)).map_err(|error| StoreError::Engine(Box::new(error)))?;
+    stored.filter(|stored| stored.len() >= 16).ok_or(StoreError::Corrupt("record of the journal"))
+}
+
+pub(super) fn record(state: &GroupState, group: u64, number: u64) -> Result<Record, Error> {
+    let mut commands = stored(state, group, number)?;
+    Ok(Record { stamp: commands.get_u64(), start: commands.get_u64(), commands })
+}
+
+/// Returns the number of the first record from which on all are `is_wanted`. It searches from the end, where most readers are.
+pub(super) fn search(
+    state: &GroupState,
+    group: u64,
+    track: Track,
+    is_wanted: impl Fn(&Record) -> bool,
+) -> Result<u64, Error> {
+    let (mut low, mut high, mut stride) = (track.first, track.end, 1u64);
+    while low < high {
+        let middle = high.saturating_sub(stride).max(low.midpoint(high));
+        if is_wanted(&record(state, group, middle)?) {
+            high = middle
+        } else {
+            low = middle + 1
+        }
+        stride = stride.saturating_mul(2);
+    }
+    Ok(low)
+}
+
+impl Head {
+    fn tracks(&self, own: u64) -> impl Iterator<Item = (u64, Track)> {
+        self.inherited.iter().map(|(&group, &track)| (group, track)).chain([(own, self.own)])
+    }
+
+    /// Returns the first records with the stamp `from` or a later one, and the stamp up to which they are complete.
+    pub fn records_from(
+        &self,
+        state: &GroupState,
+        own: u64,
+        from: u64,
+    ) -> Result<(Vec<JournalRecord>, u64), Error> {
+        let (mut records, mut horizon) = (Vec::new(), self.clock);
+        for (group, track) in self.tracks(own) {
+            let mut bytes = 0;
+            for number in search(state, group, track, |record| record.stamp >= from)?..track.end {
+                let Record { stamp, commands, .. } = record(state, group, number)?;
+                // The reader may have all of the record at `from` already.
+                bytes += if stamp > from { commands.len() } else { 0 };
+                records.push(JournalRecord { group, stamp, commands });
+                if bytes >= PAGE_BYTES && number + 1 < track.end {
+                    horizon = horizon.min(stamp);
+                    break;
+                }
+            }
+        }
+        Ok((records, horizon))
+    }
+
+    /// Returns the first bytes after a replica's position, or `None` if the journal does not have that position.
+    pub fn bytes_after(
+        &self,
+        state: &GroupState,
+        own: u64,
+        position: &ReplicationPosition,
+    ) -> Result<Option<Bytes>, Error> {
+        let Some(byte) = self.byte_after(position) else { return Ok(None) };
+        let (mut bytes, is_wanted) =
+            (Vec::new(), |record: &Record| record.start + record.commands.len() as u64 > byte);
+        let mut numbers = search(state, own, self.own, is_wanted)?..self.own.end;
+        while let Some(number) = numbers.next().filter(|_| bytes.len() < PAGE_BYTES) {
+            let Record { start, commands, .. } = record(state, own, number)?;
+            bytes.extend_from_slice(&commands[byte.saturating_sub(start) as usize..]);
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    /// Returns the part of the records that follows `earlier`, for the group that takes over; `None` after the last.
+    pub fn part_after(
+        &self,
+        state: &GroupState,
+        own: u64,
+        earlier: Option<&JournalPart>,
+    ) -> Result<Option<JournalPart>, Error> {
+        let mut tracks =
+            self.tracks(own).skip_while(|(group, _)| earlier.is_some_and(|part| part.group != *group));
+        let unsent = tracks.find_map(|(group, track)| {
+            let sent =
+                earlier.filter(|part| part.group == group).map(|part| part.first + part.records.len() as u64);
+            let numbers = sent.unwrap_or(track.first)..track.end;
+            (!numbers.is_empty() || group == own && sent.is_none()).then_some((group, numbers))
+        });
+        let Some((group, mut numbers)) = unsent.filter(|_| self.change_stream_bytes > 0) else {
+            return Ok(None);
+        };
+        let (mut part, mut bytes) = (
+            JournalPart { group, first: numbers.start, records: Vec::new(), lost_through: self.lost_through },
+            0,
+        );
+        while let Some(number) = numbers.next().filter(|_| bytes < PAGE_BYTES) {
+            let record = stored(state, group, number)?;
+            bytes += record.len();
+            part.records.push(record);
+        }
+        Ok(Some(part))
+    }
+}

@@ -1,0 +1,42 @@
+//! Appends to the journal what a view's commands have changed, and what has expired or was evicted.
+
+use commands::Id;
+use datatypes::{Event, Kv as _, ScanContext as _, database, event};
+use topology::{SLOT_COUNT, namespace::name_of};
+
+use super::{Scope, View};
+
+impl View<'_> {
+    /// Appends a command in the stored database `db`. One on a shard gets the name of its namespace, and one on whole
+    /// databases the slots that it has covered, unless those are all.
+    pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {
+        let (db, is) =
+            (self.databases().selected(db), |ids: &[Id]| ids.iter().any(|known| *known as u16 == id));
+        if database::is_shards(db)
+            && let [command, shard, rest @ ..] = words
+        {
+            let rest = if is(&[Id::Del, Id::Unlink]) { &[] } else { rest };
+            let words = [&[command, name_of(shard).unwrap_or(shard)], rest].concat();
+            self.overlay.journal.push(db - database::shards_of(0), &words, false);
+        } else if is(&[Id::Flushall, Id::Flushdb, Id::Swapdb])
+            && !matches!(self.scope, Scope::Cluster)
+            && let slots = self.scope().intersection(self.overlay.loans.served())
+            && slots.len() < SLOT_COUNT.into()
+        {
+            self.overlay.journal.push(db, &[words, &[b"SLOTS", slots.to_string().as_bytes()]].concat(), true);
+        } else {
+            self.overlay.journal.push(db, words, false);
+        }
+        self.effects.journal_bytes = self.overlay.journal.bytes();
+        self.overfull |= !self.effects.has_room(0) || !self.batch_has_room(0);
+    }
+
+    /// Appends the deletion that an event stands for, if no command has asked for it.
+    pub(super) fn append_event(&mut self, db: u8, key: &[u8], event: Event, fields: &[&[u8]]) {
+        if event == event::EXPIRED || event == event::EVICTED {
+            self.append(db, Id::Del as u16, &[b"DEL", key]);
+        } else if event == event::HASH_EXPIRED && !fields.is_empty() {
+            self.append(db, Id::Hdel as u16, &[&[b"HDEL", key], fields].concat());
+        }
+    }
+}

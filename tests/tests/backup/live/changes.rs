@@ -1,0 +1,127 @@
+//! The change stream misses and repeats nothing, at any proxy, through failovers and moves.
+
+use std::{cell::Cell, time::Duration};
+
+use miraft_tests::{
+    cluster::{TestCluster, one_server, separate, three_groups},
+    resp::{Connection, Value, encode, play, run, send_all},
+    wait,
+};
+
+use super::{TIMEOUT, assert_same_contents, connect, origin, random::Writer, replace_leader};
+
+/// Returns the fields of the next entries, and moves the cursor on.
+async fn read(client: &mut Connection, cursor: &mut String) -> Vec<Vec<Value>> {
+    let reply = client.run(&format!("XREAD COUNT 700 STREAMS __miraft__:changes {cursor}")).await.unwrap();
+    assert_eq!(reply.error(), None);
+    let entries = reply.items().first().map_or(&[][..], |stream| stream.items()[1].items());
+    entries
+        .iter()
+        .inspect(|entry| *cursor = entry.items()[0].text())
+        .map(|entry| entry.items()[1].items().to_vec())
+        .collect()
+}
+
+async fn shown(client: &mut Connection, cursor: &mut String) -> Vec<String> {
+    read(client, cursor).await.into_iter().map(|fields| Value::Array(fields).to_string()).collect()
+}
+
+/// A Valkey that applies the stream ends with the cluster's data, which a missed, repeated or reordered command would spoil.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
+    let Some(redis) = origin("MIRAFT_VALKEY", &["--import-mode", "yes"]).await else { return };
+    let mut cluster = TestCluster::start_with(|config| three_groups(separate(config))).await;
+    let (proxies, client) = (cluster.plain_addresses(), &mut cluster.connect().await);
+    play(client, "MIRAFT.CHANGES ON => OK").await;
+    let (mut cursor, stage) = (run(client, "MIRAFT.CHANGES CURSOR").await, Cell::new(0));
+    let (mut writer, meta) = (Writer::new(&redis.address, false), cluster.meta_addresses().join(","));
+    writer.leave_out_unknown();
+    let writing = async {
+        let mut count = 0;
+        while stage.get() == 0 {
+            writer.write(&[&proxies[0]], 100).await;
+            count += 1;
+            send_all(
+                client,
+                ["a", "b", "c"]
+                    .map(|key| format!("RPUSH {key} {count}"))
+                    .into_iter()
+                    .chain(["LMOVE a b LEFT RIGHT".to_owned()]),
+            )
+            .await;
+        }
+        stage.set(2);
+    };
+    let operating = async {
+        replace_leader(&mut cluster).await;
+        for words in ["cluster shrink --yes", "cluster split 1 --yes"] {
+            let words = format!("{words} --meta {meta}");
+            wait::until(&words, TIMEOUT, async || {
+                let words = words.clone();
+                tokio::task::spawn_blocking(move || miraft_tests::miraft(words.split(' '))).await.unwrap()
+            })
+            .await;
+        }
+        stage.set(1);
+    };
+    let reading = async {
+        let copy = &mut connect(&redis.address).await;
+        play(copy, "CLIENT IMPORT-SOURCE ON => OK").await;
+        for proxy in proxies.iter().cycle() {
+            let is_last = stage.get() == 2;
+            let entries = read(&mut connect(proxy).await, &mut cursor).await;
+            let commands = entries.iter().flat_map(|fields| {
+                let mut values = fields
+                    .chunks(2)
+                    .filter(|pair| pair[0].text() != "more")
+                    .map(|pair| pair[1].bytes().unwrap());
+                [encode([b"SELECT", values.next().unwrap()]), encode(values)]
+            });
+            let commands = Vec::from_iter(commands);
+            for (command, reply) in commands.iter().zip(copy.pipeline(&commands).await.unwrap()) {
+                assert_eq!(reply.error(), None, "{}", command.escape_ascii());
+            }
+            match entries.is_empty() {
+                true if is_last => break,
+                true => tokio::time::sleep(Duration::from_millis(10)).await,
+                false => {}
+            }
+        }
+    };
+    tokio::join!(writing, operating, reading);
+    assert_same_contents(&proxies[0], &[&redis.address], 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_is_off_by_default_blocks_hides_keys_and_reports_a_loss() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let (client, reader) = (&mut cluster.connect().await, &mut cluster.connect().await);
+    assert!(run(client, "XREAD STREAMS __miraft__:changes 0").await.contains("MIRAFT.CHANGES ON"));
+    play(client, "SET before 1 => OK\nMIRAFT.CHANGES ON MAXBYTES 1048576 => OK\nACL SETUSER a on >a ~a* ~__miraft__:changes +@read => OK").await;
+    let first = run(client, "MIRAFT.CHANGES CURSOR").await;
+    play(client, "SET a 1 => OK\nSET a 2 NX => nil\nMULTI => OK\nINCR b => QUEUED\nINCRBYFLOAT a 0.5 => QUEUED\nEXEC => [1 1.5]").await;
+    let expected =
+        ["[db 0 command SET 1 a 2 1]", "[db 0 command INCR 1 b more 1]", "[db 0 command SET 1 a 2 1.5]"];
+    assert_eq!(shown(client, &mut "0".to_owned()).await, expected);
+    play(reader, "AUTH a a => OK").await;
+    assert_eq!(shown(reader, &mut first.clone()).await, [expected[0], expected[2]]);
+
+    let (woken, ()) = tokio::join!(run(reader, "XREAD BLOCK 0 STREAMS __miraft__:changes $"), async {
+        wait::until_true("it waits", TIMEOUT, async || {
+            run(client, "INFO clients").await.contains("blocked_clients:1")
+        })
+        .await;
+        play(client, "DEL b => 1\nDEL a => 1").await;
+    });
+    assert!(woken.ends_with("[db 0 command DEL 1 a]]]]]"), "{woken}");
+    play(reader, "XREAD BLOCK 5 STREAMS __miraft__:changes $ => nil").await;
+
+    send_all(client, (0..3000).map(|at| format!("SET filler {at:01000}"))).await;
+    let old = format!("XREAD STREAMS __miraft__:changes {first}");
+    wait::until_true("the first changes are gone", TIMEOUT, async || {
+        run(client, &old).await.starts_with("-LOST")
+    })
+    .await;
+    play(client, "MIRAFT.CHANGES OFF => OK").await;
+    assert!(run(client, &old).await.contains("is off"));
+}

@@ -1,0 +1,126 @@
+//! Bad input and missing permissions get one sentence, and change neither side.
+
+use local_cluster::Role;
+use miraft_tests::{
+    cluster::{TestCluster, info_field, one_server},
+    resp::{encode, play, run, send_all},
+    wait,
+};
+
+use super::{
+    TIMEOUT, assert_refused, await_problem, connect, import, import_with, importing, origin, status,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_names_the_next_step_and_leaves_the_origin_as_it_was() {
+    let redis = origin("", &["--requirepass", "hush"]).await.unwrap();
+    let cluster = TestCluster::start_with(|config| importing(one_server(config))).await;
+    let (proxy, url) = (cluster.plain(), format!("redis://{}", redis.address));
+    let (old, new) = (&mut connect(&redis.address).await, &mut connect(&proxy).await);
+    play(old, "AUTH hush => OK\nSET a 1 => OK").await;
+    assert_refused(import_with(&proxy, &url, "wrong").await, "MIRAFT_ORIGIN_PASSWORD");
+    assert_refused(import(&proxy, &format!("redis://{proxy}")).await, "is this cluster");
+    assert_refused(import(&proxy, "cutover").await, "there is no import");
+    play(new, "SET own 1 => OK").await;
+    assert_refused(import_with(&proxy, &url, "hush").await, "the cluster has 1 keys");
+    play(new, "DEL own => 1\nACL SETUSER app on >app ~* +@all -@admin => OK\nACL SETUSER half on >half ~a* +@all => OK").await;
+    for user in ["app", "half"] {
+        assert_refused(
+            import_with(&proxy, &format!("{url} --user {user} --password {user}"), "hush").await,
+            "NOPERM",
+        );
+    }
+    import_with(&proxy, &format!("check {url}"), "hush").await.unwrap();
+    assert_eq!(status(&proxy).await["phase"], "none");
+    assert_eq!(info_field(old, "INFO stats", "sync_full").await.unwrap(), "0");
+    play(old, "KEYS * => [a]").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_connects_only_where_its_configuration_allows_it() {
+    let redis = origin("", &[]).await.unwrap();
+    let follow = format!("REPLICAOF {}", redis.address.replace(':', " "));
+    let closed = TestCluster::start_with(one_server).await;
+    assert!(run(&mut closed.connect().await, &follow).await.contains("spool_dir"));
+    let narrow = TestCluster::start_with(|config| {
+        importing(one_server(config)).option(Role::Proxy, "import_from", "127.0.0.1:1")
+    })
+    .await;
+    assert!(run(&mut narrow.connect().await, &follow).await.contains("import_from"));
+    // The two connections are those of this test.
+    assert_eq!(
+        info_field(&mut connect(&redis.address).await, "INFO stats", "total_connections_received")
+            .await
+            .unwrap(),
+        "2"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_miraft_lacks_stops_the_import_until_it_is_skipped() {
+    let Some(redis) = origin("MIRAFT_RECENT_REDIS", &[]).await else { return };
+    let cluster = TestCluster::start_with(|config| importing(one_server(config))).await;
+    let (proxy, url) = (cluster.plain(), format!("redis://{}", redis.address));
+    let (old, new) = (&mut connect(&redis.address).await, &mut connect(&proxy).await);
+    play(old, "SET a 1 => OK\nVADD vectors VALUES 2 1 2 one => 1").await;
+    assert_refused(import(&proxy, &url).await, "--skip vectorset");
+    import(&proxy, &format!("{url} --skip vectorset")).await.unwrap();
+    play(old, "INCR a => 2\nVADD vectors VALUES 2 1 3 two => 1\nINCR a => 3").await;
+    await_problem(&proxy, "--skip").await;
+    play(new, "GET a => 2").await;
+    let report = import(&proxy, &format!("{url} --skip vectorset,vadd")).await.unwrap();
+    wait::until_true(&report, TIMEOUT, async || {
+        run(new, "GET a").await == "3" && status(&proxy).await["skipped"] == 2
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_spool_stops_the_import_and_a_closed_load_leaves_no_keys() {
+    let redis = origin("", &["--rdbcompression", "no"]).await.unwrap();
+    let cluster = TestCluster::start_with(|config| {
+        importing(one_server(config)).option(Role::Proxy, "spool_bytes", 20_000)
+    })
+    .await;
+    let (proxy, filler) = (cluster.plain(), "x".repeat(1000));
+    send_all(&mut connect(&redis.address).await, (0..20_000).map(|at| format!("SET {at} {filler}"))).await;
+    assert_refused(import(&proxy, &format!("redis://{}", redis.address)).await, "spool_bytes");
+    play(&mut connect(&proxy).await, "REPLICAOF NO ONE => OK\nDBSIZE => 0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_origin_that_writes_too_fast_is_reported() {
+    let (redis, cluster) = (
+        origin("", &[]).await.unwrap(),
+        TestCluster::start_with(|config| importing(one_server(config))).await,
+    );
+    let (proxy, old) = (cluster.plain(), &mut connect(&redis.address).await);
+    import(&proxy, &format!("redis://{}", redis.address)).await.unwrap();
+    let script = "for at = 1, 500 do redis.call('lpush', 'list', ARGV[1]) redis.call('rpop', 'list') end";
+    let writing = async {
+        loop {
+            old.pipeline(&vec![encode(["EVAL", script, "0", &"x".repeat(50)]); 20]).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = writing => {}
+        () = await_problem(&proxy, "writes faster than the cluster can follow") => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_origin_that_returns_empty_does_not_delete_the_copy() {
+    let (redis, cluster) = (
+        origin("", &[]).await.unwrap(),
+        TestCluster::start_with(|config| importing(one_server(config))).await,
+    );
+    let (proxy, empty) = (cluster.plain(), origin("", &[]).await.unwrap());
+    play(&mut connect(&redis.address).await, "SET a 1 => OK").await;
+    import(&proxy, &format!("redis://{}", redis.address)).await.unwrap();
+    let (url, new) = (format!("redis://{}", empty.address), &mut connect(&proxy).await);
+    let _it_may_return_before_the_copy_begins = import(&proxy, &url).await;
+    await_problem(&proxy, "--replace").await;
+    play(new, "GET a => 1").await;
+    import(&proxy, &format!("{url} --replace")).await.unwrap();
+    wait::until_true("the copy is replaced", TIMEOUT, async || run(new, "DBSIZE").await == "0").await;
+}

@@ -1,0 +1,77 @@
+//! A Redis or Valkey that has never been an origin follows the cluster as a replica.
+
+use miraft_tests::{
+    cluster::{TestCluster, info_field, separate, three_groups},
+    hosts::text,
+    resp::{play, run, send_all},
+    wait,
+};
+
+use super::{TIMEOUT, assert_same_contents, connect, origin, random::Writer, replace_leader};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_get_a_copy_and_continue_over_a_failover() {
+    let mut cluster = TestCluster::start_with(separate).await;
+    let (proxy, mut replicas) = (cluster.plain(), Vec::new());
+    for variable in ["", "MIRAFT_RECENT_REDIS", "MIRAFT_VALKEY"] {
+        replicas.extend(origin(variable, &[]).await);
+    }
+    let mut writer = Writer::new(&replicas[0].address, false);
+    // The oldest replica could not apply the commands that it lacks.
+    writer.leave_out_unknown();
+    writer.write(&[&proxy], 2000).await;
+    for replica in &replicas {
+        play(&mut connect(&replica.address).await, &format!("REPLICAOF {} => OK", proxy.replace(':', " ")))
+            .await;
+    }
+    writer.write(&[&proxy], 2000).await;
+    for replica in &replicas {
+        assert_same_contents(&proxy, &[&replica.address], 3).await;
+    }
+
+    replace_leader(&mut cluster).await;
+    let (other, client) = (cluster.plain_addresses()[1].replace(':', " "), &mut cluster.connect().await);
+    for replica in &replicas {
+        play(&mut connect(&replica.address).await, &format!("REPLICAOF {other} => OK")).await;
+    }
+    writer.write(&[&proxy], 2000).await;
+    // A served pop, an eviction and a script that is rolled back are not plain writes.
+    let waiter = &mut cluster.connect().await;
+    let (popped, ()) = tokio::join!(run(waiter, "BLPOP queue 0"), async {
+        wait::until_true("it waits", TIMEOUT, async || {
+            run(client, "INFO clients").await.contains("blocked_clients:1")
+        })
+        .await;
+        play(client, "RPUSH queue a b => 2").await;
+    });
+    assert_eq!(popped, "[queue a]");
+    let script = "redis.call('set','rolled','back') while true do end";
+    let (stopped, _) = tokio::join!(
+        waiter.call(["EVAL", script, "0"]),
+        wait::until_true("it is killed", TIMEOUT, async || run(client, "SCRIPT KILL").await == "OK")
+    );
+    assert!(stopped.unwrap().error().is_some());
+    play(client, "CONFIG SET maxmemory-policy allkeys-random maxmemory 300000 => OK").await;
+    send_all(client, (0..1000).map(|at| format!("SET filler{at} {at:01000}"))).await;
+    wait::until_true("keys are evicted", TIMEOUT, async || {
+        info_field(client, "INFO stats", "evicted_keys").await.unwrap() != "0"
+    })
+    .await;
+    for replica in &replicas {
+        assert_same_contents(&proxy, &[&replica.address], 3).await;
+        assert_eq!(
+            info_field(&mut connect(&replica.address).await, "INFO stats", "unexpected_error_replies")
+                .await
+                .unwrap(),
+            "0"
+        );
+    }
+    let logs = String::from_iter(cluster.processes().into_iter().map(|id| text(&cluster.log(id))));
+    assert_eq!(logs.matches("sent a replica its copy").count(), replicas.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_several_groups_has_no_replicas() {
+    let cluster = TestCluster::start_with(three_groups).await;
+    assert!(run(&mut cluster.connect().await, "PSYNC ? -1").await.contains("only a cluster of one group"));
+}
