@@ -42,6 +42,8 @@ fn every_row_is_executed_by_a_script() {
     // The first two are tested in tests/families/database.rs. COMMAND COUNT changes with each new command, so it
     // is tested against the table in this file.
     let mut executed = BTreeSet::from([Id::CountKeysInSlot, Id::GetKeysInSlot, Id::CommandCount]);
+    // No client can send these. The end-to-end tests of live imports execute them.
+    executed.extend([Id::Rewrite, Id::Xadopt]);
     for step in script::all().iter().flat_map(|scenario| &scenario.steps) {
         if let Step::Command { argv, expected, .. } = step
             && !expected.contains("wrong number of arguments")

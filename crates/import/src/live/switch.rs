@@ -8,8 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use commands::{Handler, journal::cursor};
 use proto::v1::{
     ImportPhase::{ImportFinished, ImportFollowing, ImportLoading, ImportReturning, NoImport},
-    ImportPlan, WayBack,
+    ImportPlan, MarkerRequest, WayBack,
     import_plan::Method,
+    marker_request::Step,
 };
 use resp::Reply;
 use tokio::time::Instant;
@@ -112,7 +113,9 @@ fn writes(infos: &[Info]) -> u64 {
 
 impl Sides<'_> {
     async fn check_ready(&mut self, has_fence: bool) -> anyhow::Result<()> {
-        if let Some(problem) = self.status.problem().filter(|_| !self.status.is_alive()) {
+        // An interrupted cut-over may have left nothing for a proxy to do.
+        let has_begun = master_of(&self.servers.infos("replication").await?[0]).is_some();
+        if let Some(problem) = self.status.problem().filter(|_| !self.status.is_alive() && !has_begun) {
             bail!("{problem}");
         }
         ensure!(
@@ -252,6 +255,10 @@ impl Sides<'_> {
             "the origin has moved slots: repeat the cut-over"
         );
         self.check_counts().await.context(UNCHANGED)?;
+        // The proxy may begin the copy again until it is replaced.
+        let (attempt, step) = (self.status.0.attempt + 1, Some(Step::Claim(true)));
+        self.status = self.cluster.mark(MarkerRequest { attempt, step, ..MarkerRequest::default() }).await?;
+        ensure!(self.status.is_copied(), "the copy has begun again: repeat `miraft import URL`");
         if self.status.phase() == ImportLoading {
             self.cluster.change_phase(self.status.0.attempt, ImportLoading, ImportFollowing).await?;
         }

@@ -93,6 +93,27 @@ async fn replicaof_follows_and_any_proxy_resumes_after_a_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_over_is_finished_after_its_proxy_has_died() {
+    let (redis, mut cluster) = (origin("", &[]).await.unwrap(), TestCluster::start_with(importing).await);
+    let (proxies, old) = (cluster.plain_addresses(), &mut connect(&redis.address).await);
+    play(old, "SET a 1 => OK").await;
+    import(&proxies[0], &format!("redis://{}", redis.address)).await.unwrap();
+    // This is the step after which neither side takes writes.
+    play(old, &format!("REPLICAOF {} => OK", proxies[0].replace(':', " "))).await;
+    let position = info_field(old, "INFO replication", "master_repl_offset").await.unwrap();
+    let new = &mut connect(&proxies[1]).await;
+    let has_all =
+        async || info_field(new, "INFO replication", "slave_repl_offset").await.unwrap() == position;
+    wait::until_true("the cluster has all commands", TIMEOUT, has_all).await;
+    let first = cluster.processes()[0];
+    cluster.kill(first).unwrap();
+    await_problem(&proxies[1], "no proxy works on the import").await;
+    import(&proxies[1], "cutover").await.unwrap();
+    play(new, "INCR a => 2").await;
+    wait::until_true("the write goes back", TIMEOUT, async || run(old, "GET a").await == "2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_values_arrive_in_pieces_and_compare_finds_each_difference() {
     let (redis, cluster) = (
         origin("", &[]).await.unwrap(),
