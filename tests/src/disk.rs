@@ -96,15 +96,7 @@ impl Disk {
         let status = unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &NO_LOG_FLUSH) };
         assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
         drop(root);
-        // A child process that is starting has a copy of `root`, which keeps the file system busy. A container that
-        // is starting has a copy of the mount, and a new mount then shares its stopped state.
-        let mount_anew = async || {
-            let unmounted = Command::new("umount").arg(&self.place).output()?;
-            anyhow::ensure!(unmounted.status.success(), "{unmounted:?}");
-            self.mount_file().unwrap();
-            Ok(tempfile::tempfile_in(&self.place)?)
-        };
-        wait::until("the file system works again", Duration::from_secs(60), mount_anew).await;
+        self.repair().await;
     }
 
     /// Makes this file system the data directory of a member of a cluster that has yet to start.
@@ -113,10 +105,17 @@ impl Disk {
         std::os::unix::fs::symlink(&self.place, config.dir.join(member.to_string())).unwrap();
     }
 
-    /// Remounts a failed file-backed file system, which must not be in use.
-    pub fn repair(&self) {
-        prepare(&["umount", &self.text()]).unwrap();
-        self.mount_file().unwrap();
+    /// Mounts a failed or stopped file-backed file system again. It must not be in use.
+    pub async fn repair(&self) {
+        // A child process that is starting has copies of our open files, which keep the file system busy. A container
+        // that is starting has a copy of the mount, and a new mount then shares its failed state.
+        let mount_anew = async || {
+            let unmounted = Command::new("umount").arg(&self.place).output()?;
+            anyhow::ensure!(unmounted.status.success(), "{unmounted:?}");
+            self.mount_file().unwrap();
+            Ok(tempfile::tempfile_in(&self.place)?)
+        };
+        wait::until("the file system works again", Duration::from_secs(60), mount_anew).await;
     }
 }
 

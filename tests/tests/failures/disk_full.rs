@@ -188,7 +188,7 @@ async fn a_leader_whose_disk_is_read_only_lets_another_lead() {
     if cluster.take_dead().is_empty() {
         cluster.kill(leader).unwrap();
     }
-    disk.repair();
+    disk.repair().await;
     cluster.restart(leader).unwrap();
     cluster.wait_replicated(TIMEOUT).await;
 }
