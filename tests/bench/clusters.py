@@ -1,4 +1,4 @@
-"""Starts clusters of servers for the benchmarks of groups, and puts them under load."""
+"""Starts clusters of servers for the benchmarks of groups and imports, and puts them under load."""
 
 import argparse
 import contextlib
@@ -7,8 +7,9 @@ import json
 import random
 import statistics
 import subprocess
+import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -90,9 +91,21 @@ class Cluster:
         return times
 
 
+def control_group(bench: Bench, controller: str, first: Mapping[str, object], second: Mapping[str, object]) -> Path:
+    """Creates a control group below this process's, with the limits for the `first` or the `second` version."""
+    lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
+    first_version = [controller + path for _, controllers, path in lines if controller in controllers.split(",")]
+    parent = Path("/sys/fs/cgroup", (*first_version, lines[-1][2][1:])[0])
+    group = Path(tempfile.mkdtemp(prefix="miraft-bench-", dir=parent))
+    bench.stack.callback(group.rmdir)
+    for name, value in (first if first_version else second).items():
+        (group / name).write_text(str(value))
+    return group
+
+
 @contextlib.contextmanager
-def cluster(args: argparse.Namespace, count: int, **options: object) -> Iterator[Cluster]:
-    """Runs `count` servers with `options` as variables."""
+def cluster(args: argparse.Namespace, count: int, memory_bytes: int = 0, /, **options: object) -> Iterator[Cluster]:
+    """Runs `count` servers with `options` as variables, and each within `memory_bytes` unless that is 0."""
     network = f"127.{random.randint(1, 250)}.{random.randint(0, 249)}"
     hosts = [f"{network}.{number + 1}" for number in range(count)]
     ports = {"META_LISTEN": 7300, "STORAGE_LISTEN": 7400, "PROXY_LISTEN": 6379, "PROXY_PLAIN_LISTEN": 6380}
@@ -103,6 +116,10 @@ def cluster(args: argparse.Namespace, count: int, **options: object) -> Iterator
             variables = {f"MIRAFT_{name}": f"{host}:{port}" for name, port in ports.items()}
             variables |= {f"MIRAFT_{name.upper()}": str(value) for name, value in options.items()}
             command = [bench.miraft, "server", "--join", ",".join(hosts[:3]), "--advertise", host]
+            if memory_bytes:
+                limits = {"memory.limit_in_bytes": memory_bytes}, {"memory.max": memory_bytes}
+                group = control_group(bench, "memory", *limits)
+                command = ["/bin/sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(group), *command]
             servers.append(bench.start((host, 6379), command, variables))
         for server in servers:
             server.wait_for("DBSIZE", "0")

@@ -21,25 +21,19 @@ from itertools import starmap
 from pathlib import Path
 
 from across import measure_across, measure_jobs
-from clusters import GET, SECONDS, SET, Cluster, cluster, lone_sets, medians, p99
+from clusters import GET, SECONDS, SET, Cluster, cluster, control_group, lone_sets, medians, p99
 from servers import Bench, Server, argument_parser, open_bench, print_header, print_row, wait_until
 
 PERIOD_US = 20_000
 
 
 def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
-    """Holds a server to a share of a core, in a control group below this process's."""
-    lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
-    first_version = [f"cpu{path}" for _, controllers, path in lines if "cpu" in controllers.split(",")]
-    group = Path("/sys/fs/cgroup", (*first_version, lines[-1][2][1:])[0], f"miraft-bench-{server.process.pid}")
-    group.mkdir()
-    bench.stack.callback(group.rmdir)
+    """Holds a server to a share of a core."""
+    quota = int(cores * PERIOD_US)
+    first_version = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota}
+    group = control_group(bench, "cpu", first_version, {"cpu.max": f"{quota} {PERIOD_US}"})
     bench.stack.callback(server.process.wait)
     bench.stack.callback(server.process.kill)
-    quota = int(cores * PERIOD_US)
-    limits = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota}
-    for name, value in (limits if first_version else {"cpu.max": f"{quota} {PERIOD_US}"}).items():
-        (group / name).write_text(str(value))
     (group / "cgroup.procs").write_text(str(server.process.pid))
 
 

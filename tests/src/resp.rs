@@ -177,7 +177,7 @@ impl Connection {
 }
 
 /// Reads one reply from `stream`, and leaves any bytes that follow it in `buffer`.
-pub(crate) async fn next(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Value> {
+pub async fn next(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Value> {
     loop {
         let mut cursor = Cursor { bytes: buffer, at: 0 };
         if let Some(value) = cursor.value()? {

@@ -129,8 +129,14 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
             let (user, password, uses_tls) =
                 (args.login.user.clone(), args.login.password.clone(), args.login.tls);
             let back_to = live.back_to.clone().unwrap_or(to);
-            let settings =
-                Cutover { back_to, user, password, uses_tls, has_no_writers: live.writers_stopped };
+            let settings = Cutover {
+                back_to,
+                user,
+                password,
+                uses_tls,
+                has_no_writers: live.writers_stopped,
+                ..Cutover::default()
+            };
             let (paused, trouble) = live::cut_over(&origin, &mut cluster, &settings).await?;
             println!("the cluster takes writes; they were paused for {} ms", paused.as_millis());
             trouble.map_or(Ok(()), Err).context("the way back is not open yet")?;

@@ -14,18 +14,18 @@ const NAMES_MAX: usize = 50;
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn checked(checked: &Checked, as_json: bool) {
-    let Checked { server, masters, keys, bytes, warnings, .. } = checked;
+    let Checked { server, masters, keys, bytes, writes_per_s, warnings, .. } = checked;
     let is_scan = checked.method == Method::Scan;
     if as_json {
         let method = if is_scan { "scan" } else { "follow" };
         return println!(
             "{:#}",
-            json!({"server": server, "masters": masters, "keys": keys, "bytes": bytes, "method": method, "warnings": warnings})
+            json!({"server": server, "masters": masters, "keys": keys, "bytes": bytes, "writes_per_s": writes_per_s, "method": method, "warnings": warnings})
         );
     }
     let of = if *masters > 1 { format!(" with {masters} masters") } else { String::new() };
     println!(
-        "{server}{of} has {keys} keys; the spool and each replica need up to about {}",
+        "{server}{of} has {keys} keys and takes {writes_per_s} writes a second; the spool and each replica need up to about {}",
         names::bytes(*bytes)
     );
     if is_scan {

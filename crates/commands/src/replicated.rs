@@ -9,8 +9,18 @@ use resp::Reply;
 
 use crate::{Args, CommandError, Cx, Handler, Id, Spec, WriteFn, doc::Group, handler::stream, journal};
 
+/// The error for an import into a cluster that has keys.
+pub const HAS_KEYS: &str =
+    "ERR the cluster has keys, which an import would delete: empty it with FLUSHALL, or use another cluster";
+
 /// Executes a command that has a handler. `cx` has the present time.
 pub fn execute(spec: &Spec, kv: &mut dyn WriteView, args: &[&[u8]], cx: &Cx) -> Result<Reply, CommandError> {
+    // Since Redis 7.2, LSET uses only the low 32 bits of its index, and is recorded with all of them.
+    if let (Id::Lset, &[key, index, element]) = (spec.id, args)
+        && let Some(index) = resp::number::parse_i64(index).filter(|&index| i32::try_from(index).is_err())
+    {
+        return execute(spec, kv, &[key, (index as i32).to_string().as_bytes(), element], cx);
+    }
     let (cx, args) = (Cx { now_ms: time_for(spec, kv, args, cx)?, ..*cx }, Args::new(args));
     let write: WriteFn = match spec.handler() {
         _ if spec.id == Id::Xadd => stream::xadd_of_file,

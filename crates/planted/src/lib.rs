@@ -1,9 +1,9 @@
 //! Deliberate bugs, which prove that the tests would catch real ones.
 //!
-//! Only a test that starts a node through the library can plant one. Without the cargo feature `planted-bugs`, as in
+//! Only a test that starts a node or an import through the library can plant one. Without the cargo feature `planted-bugs`, as in
 //! every program that ships, [`Planted::has`] is constantly false, and the compiler removes the bugs.
 
-/// A deliberate bug. Each one breaks one guarantee of the storage node, and has a test that finds it.
+/// A deliberate bug. Each one breaks one guarantee of the storage node or of a live import, and has a test that finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// Answers reads without checking that the replica still leads.
@@ -46,6 +46,30 @@ pub enum Bug {
     ReturnOnlyInMemory,
     /// Accepts the steps of a proxy whose import another has taken over.
     ReplacedImporter,
+    /// Stores the position of an import in a later step than its commands.
+    LatePosition,
+    /// Resumes an import in database 0, whichever the origin had selected.
+    PositionWithoutDatabase,
+    /// Acknowledges to the origin what has arrived, and not what is committed.
+    EarlyAcknowledgement,
+    /// Lets a group delete expired keys while it follows an origin.
+    ImportedKeyExpires,
+    /// Goes on after an imported command has failed.
+    SkippedFailure,
+    /// Finishes an import while the origin is only paused, and not yet a replica.
+    EarlyFinish,
+    /// Lets a scan catch up without copying the streams that have consumer groups.
+    UnscannedStreams,
+    /// Lets a scan forget the names that change while it copies.
+    ForgottenChange,
+    /// Leaves the deliveries of XREADGROUP out of the journal.
+    UnjournalledDelivery,
+    /// Leaves blocked commands out of the journal when they are served.
+    UnjournalledPop,
+    /// Leaves evictions out of the journal.
+    UnjournalledEviction,
+    /// Keeps the commands of a rolled-back script in the journal.
+    JournalledRollback,
 }
 
 /// The bug that a node runs with. By default there is none.

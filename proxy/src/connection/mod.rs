@@ -201,21 +201,19 @@ impl Connection {
     pub fn spawn_reply(&self, token: u64, protocol: Protocol, work: impl Future<Output = Reply> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
         self.background.replace(Background::Running);
-        self.spawn(async move {
-            let mut bytes = Vec::new();
-            encode(&work.await, protocol, &mut bytes);
+        self.spawn_beside(token, protocol, async move {
+            let reply = work.await;
             me.background.replace(Background::Idle);
-            me.reply(token, Ok(bytes.into()));
-            me.flush();
+            reply
         });
     }
 
     /// Computes the reply of `token` in a background task, while the client's later commands are executed.
-    pub fn spawn_beside(&self, token: u64, work: impl Future<Output = Reply> + 'static) {
+    pub fn spawn_beside(&self, token: u64, protocol: Protocol, work: impl Future<Output = Reply> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
         self.spawn(async move {
             let mut bytes = Vec::new();
-            encode(&work.await, Protocol::Resp2, &mut bytes);
+            encode(&work.await, protocol, &mut bytes);
             me.reply(token, Ok(bytes.into()));
             me.flush();
         });

@@ -502,6 +502,31 @@ mod tests {
     }
 
     #[test]
+    fn a_long_reply_is_written_from_its_own_buffer_until_the_socket_is_full() {
+        use tokio::io::{AsyncRead as _, ReadBuf};
+        let (mut client, socket) = tokio::io::duplex(1000);
+        let (mut io, mut output): (BoxIo, _) = (Box::new(socket), Output::default());
+        let long = Bytes::from_iter((0..SHARED_BYTES_MIN).map(|at| at as u8));
+        let replies = [Bytes::from("before"), long.clone(), Bytes::from("after")];
+        let expected = replies.concat();
+        for reply in replies {
+            let token = open(&mut output);
+            output.complete(token, reply);
+        }
+        assert_eq!((output.bytes(), long.is_unique()), (expected.len(), false));
+
+        let cx = &mut Context::from_waker(std::task::Waker::noop());
+        let mut received = vec![0; expected.len()];
+        let mut received = ReadBuf::new(&mut received);
+        while received.remaining() > 0 {
+            _ = output.poll_write(&mut io, cx);
+            assert!(long.is_unique(), "a slow client keeps a whole batch in memory");
+            assert!(Pin::new(&mut client).poll_read(cx, &mut received).is_ready());
+        }
+        assert!(received.filled() == expected && output.is_done());
+    }
+
+    #[test]
     fn nothing_is_kept_for_a_closed_connection() {
         let mut output = Output::default();
         let token = open(&mut output);

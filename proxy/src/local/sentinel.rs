@@ -10,7 +10,7 @@ use commands::{CommandError, Id, Spec, flags::flag};
 use resp::Reply;
 use tokio::time::timeout;
 
-use super::{Outcome, immediate, is, reply_at_once};
+use super::{Outcome, import, is, reply_at_once};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::{Cluster, Endpoint, SentinelView},
@@ -164,7 +164,7 @@ fn quorum(view: &SentinelView) -> usize {
 }
 
 /// Executes SENTINEL, after the election if a leader has just died. A client that is sent to the dead machine may pause
-/// for seconds before it asks again.
+/// for seconds before it asks again. No master is named while the origin of an import takes the writes.
 pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let contacts = ctx.worker.shared.contacts.clone();
     if let [word, name] = args
@@ -175,18 +175,31 @@ pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         ctx.reply_async(call, async move { cluster.fail_over(&contacts).await.err().unwrap_or(Reply::OK) });
         return;
     }
-    if !contacts.is_broken() {
+    let groups = import::markers(ctx);
+    if !contacts.is_broken() && groups.is_none() {
         return reply_at_once(ctx, args, call.spec);
     }
-    let (args, elected) =
-        (copy_args(args), async move { timeout(ELECTION_WAIT, contacts.until_unbroken()).await });
-    ctx.reply_after(call, elected, move |ctx, _| immediate(ctx, &borrow_args(&args), call.spec));
+    let is_origins_turn = async move {
+        let is_elected = timeout(ELECTION_WAIT, contacts.until_unbroken()).await.is_ok();
+        let Some(groups) = groups.filter(|_| is_elected) else { return false };
+        import::status(&groups).await.is_some_and(|status| status.refuses_writes())
+    };
+    let args = copy_args(args);
+    ctx.reply_after(call, is_origins_turn, move |ctx, is_origins_turn| {
+        let mut sentinel = Sentinel::of(ctx);
+        sentinel.view.take_if(|_| is_origins_turn);
+        answer(ctx, &sentinel, &borrow_args(&args)).unwrap_or_else(|error| error)
+    });
 }
 
-/// Executes SENTINEL. Valkey's names, with "primary", work too.
+/// Executes SENTINEL at once.
 pub fn run(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+    answer(ctx, &Sentinel::of(ctx), args)
+}
+
+/// Returns the reply to SENTINEL. Valkey's names, with "primary", work too.
+fn answer(ctx: &ClientContext, sentinel: &Sentinel<'_>, args: &[&[u8]]) -> Outcome {
     ctx.worker.shared.is_sentinel.store(true, Relaxed);
-    let sentinel = Sentinel::of(ctx);
     let subcommand = String::from_utf8_lossy(args[0]).to_lowercase();
     Ok(match (subcommand.as_str(), &args[1..]) {
         ("get-master-addr-by-name" | "get-primary-addr-by-name", [name]) => match sentinel.named(name) {
@@ -202,7 +215,7 @@ pub fn run(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
         ("replicas" | "slaves", [name]) => sentinel.replicas(sentinel.named(name)?),
         ("sentinels", [name]) => sentinel.sentinels(sentinel.named(name)?),
         ("ckquorum", [name]) => sentinel.check_quorum(sentinel.named(name)?)?,
-        ("myid", []) => Reply::bulk(sentinel.named(sentinel.name.as_bytes())?.myself.as_str()),
+        ("myid", []) => Reply::bulk(Sentinel::of(ctx).named(sentinel.name.as_bytes())?.myself.as_str()),
         ("help", []) => Reply::Array(HELP.map(Reply::Simple).into()),
         ("failover", [name]) => {
             sentinel.named(name)?;

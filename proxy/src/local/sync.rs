@@ -95,9 +95,11 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
             args.first().map(|id| ReplicationPosition { id: String::from_utf8_lossy(id).into(), offset });
         let request = Request { slots: None, keys: true, functions: true, ..request };
         ctx.session.sync.is_replica = true;
-        return ctx
-            .conn
-            .spawn_beside(ctx.reserve_reply(call), Replica::new(client, groups).serve(request, wanted));
+        return ctx.conn.spawn_beside(
+            ctx.reserve_reply(call),
+            resp::Protocol::Resp2,
+            Replica::new(client, groups).serve(request, wanted),
+        );
     }
     ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
         ctx.session.closing |= refused.is_none();

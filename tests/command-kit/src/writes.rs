@@ -16,7 +16,7 @@ pub type Command = Vec<Vec<u8>>;
 
 const ROUND: usize = 120;
 /// The commands that give a round's keys their types. A capital letter stands for a key.
-const FIRST: &str = "SET A 10;RPUSH B 3 1 2 5;SADD C a b c 1;ZADD D 1 a 2 b 3 c;HSET E a 1 b 2 c x;XADD F 1-1 a 1;XADD F 2-0 b 2;\
+const FIRST: &str = "JSON.SET J $ {\"a\":[1,2],\"n\":1,\"s\":\"x\",\"t\":true};SET A 10;RPUSH B 3 1 2 5;SADD C a b c 1;ZADD D 1 a 2 b 3 c;HSET E a 1 b 2 c x;XADD F 1-1 a 1;XADD F 2-0 b 2;\
     XGROUP CREATE F a 0;GEOADD G 13.3 38.1 a 15.0 37.5 b";
 /// The commands whose random forms seldom succeed.
 const RARE: &str = "XADD F * a 1;XADD F MAXLEN ~ 2 * b 2;XADD F MINID 2 * c 3;XREADGROUP GROUP a b COUNT 1 STREAMS F >;\
@@ -27,7 +27,10 @@ const RARE: &str = "XADD F * a 1;XADD F MAXLEN ~ 2 * b 2;XADD F MINID 2 * c 3;XR
     GEOSEARCHSTORE H G FROMLONLAT 15 37 BYRADIUS 200 km;GEORADIUS G 15 37 200 km STORE H;GEORADIUSBYMEMBER G a 300 km STOREDIST H;\
     GEOADD G 14 38 c;SORT B STORE H;SORT C ALPHA STORE H;BITFIELD H INCRBY u8 3 100;BITOP XOR H A H;PFADD I a b;PFMERGE I I;PFCOUNT I;PFDEBUG TODENSE I;\
     LSET B 0 x;LINSERT B BEFORE 1 y;LMOVE B B LEFT RIGHT;SPOP C;SPOP C 2;SMOVE C H a;ZREMRANGEBYLEX H - +;HINCRBYFLOAT E a 0.1;\
-    INCRBYFLOAT A 0.1;HPEXPIRE E 5 FIELDS 1 a;HEXPIRE E 1000 FIELDS 1 b;PEXPIRE B 4;PEXPIRE A 2;RENAMENX A H;COPY E H REPLACE";
+    INCRBYFLOAT A 0.1;HPEXPIRE E 5 FIELDS 1 a;HEXPIRE E 1000 FIELDS 1 b;PEXPIRE B 4;PEXPIRE A 2;RENAMENX A H;COPY E H REPLACE;\
+    JSON.ARRAPPEND J $.a 3;JSON.ARRINSERT J $.a 0 4;JSON.ARRPOP J $.a;JSON.ARRTRIM J $.a 0 0;JSON.CLEAR J $.n;JSON.DEL J $.a[0];\
+    JSON.FORGET J $.m;JSON.MERGE J $ {\"m\":1};JSON.MSET J $.u 1 J $.v 2;JSON.NUMINCRBY J $.n 0.1;JSON.NUMMULTBY J $.n 3;\
+    JSON.STRAPPEND J $.s \"y\";JSON.TOGGLE J $.t;BF.RESERVE K 0.01 2;BF.ADD K a;BF.MADD K b c;BF.INSERT K ITEMS d";
 const SCRIPT: &str = "redis.call('incr', KEYS[1]) redis.pcall('spop', KEYS[2]) redis.pcall('lpush', KEYS[3], math.random(9)) return redis.call('nothing')";
 
 /// A source of rounds of writes.
@@ -36,14 +39,33 @@ pub struct Writes {
     random: Random,
     /// True if the keys of a round share a slot, and only database 0 is used.
     is_for_cluster: bool,
+    /// True if rounds have only commands that the server knows.
+    is_only_known: bool,
     round: u64,
+}
+
+pub fn spec_of(command: &Command) -> Option<&'static Spec> {
+    commands::named(&Vec::from_iter(command.iter().map(Vec::as_slice)))
+}
+
+/// Returns true for a SORT whose result can depend on the internal order of a set, as it does on Redis's own replicas.
+fn may_store_ties(command: &Command) -> bool {
+    ["SORT", "BY", "ALPHA", "STORE"]
+        .iter()
+        .all(|word| command.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes())))
+}
+
+fn has_tagged_keys(command: &Command) -> bool {
+    let args = Vec::from_iter(command[1..].iter().map(Vec::as_slice));
+    spec_of(command).is_none_or(|spec| spec.key_positions(&args).all(|at| args[at].starts_with(b"{")))
 }
 
 fn is_write(spec: &Spec) -> bool {
     matches!(spec.kind, Kind::Write(_))
         && !spec.internal
         && !spec.is_database_wide()
-        && !spec.full_name.starts_with("restore")
+        // No random words make a valid payload.
+        && !["restore", "bf.loadchunk"].iter().any(|name| spec.full_name.starts_with(name))
 }
 
 impl Writes {
@@ -53,8 +75,20 @@ impl Writes {
             specs: known(server, is_write),
             random: Random::new(number("MIRAFT_FUZZ_SEED", 1)),
             is_for_cluster,
+            is_only_known: false,
             round: 0,
         }
+    }
+
+    /// Leaves out the commands and options that the server may lack, for rounds that go to another one first.
+    pub fn only_known(self) -> Self {
+        Self { is_only_known: true, ..self }
+    }
+
+    fn is_known(&self, command: &Command) -> bool {
+        let spec = spec_of(command).filter(|spec| matches!(spec.kind, Kind::Write(_)));
+        spec.is_none_or(|spec| self.specs.iter().any(|(known, _)| known.id == spec.id))
+            && !command.contains(&b"IDMP".to_vec())
     }
 
     /// Returns the number of commands that a test sends: `usual`, unless `MIRAFT_FUZZ_COMMANDS` is set.
@@ -76,9 +110,9 @@ impl Writes {
                 format!("{}{letter}", self.round)
             }
         };
-        let keys = Vec::from_iter(('A'..='I').map(name));
+        let keys = Vec::from_iter(('A'..='K').map(name));
         let word = |word: &str| match word.as_bytes() {
-            &[letter @ b'A'..=b'I'] => keys[usize::from(letter - b'A')].clone().into_bytes(),
+            &[letter @ b'A'..=b'K'] => keys[usize::from(letter - b'A')].clone().into_bytes(),
             word => word.to_vec(),
         };
         let command = |line: &str| Command::from_iter(line.split(' ').map(word));
@@ -107,6 +141,10 @@ impl Writes {
             }
             queued -= usize::from(queued > 0);
         }
+        commands.retain(|command| !self.is_only_known || self.is_known(command));
+        commands.retain(|command| !may_store_ties(command));
+        // MSETEX of Valkey 9.1 accepts a key of another master, which no client can then reach.
+        commands.retain(|command| !self.is_for_cluster || has_tagged_keys(command));
         (commands, keys[0].clone())
     }
 }

@@ -1,6 +1,7 @@
 //! Runs three real `miraft server`, each in a network namespace with its own disk and clock, and breaks one
 //! machine at a time.
 
+mod changes;
 mod chores;
 mod distances;
 mod failover_times;

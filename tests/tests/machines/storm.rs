@@ -13,7 +13,7 @@ use planted::{Bug, Planted};
 use storage_node::TestSwitches;
 
 use crate::{
-    chores, large_values,
+    changes, chores, large_values,
     machines::{
         ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, ask, connect, others,
     },
@@ -82,6 +82,7 @@ async fn the_guarantees_hold_with_everything_on() {
     };
     let Some(mut machines) = Machines::start(setup).await else { return };
     machines.operate("backup policy --moment-every 1s --yes").await;
+    changes::prepare().await;
     let (seed, rounds) = (seed(), test_kit::by_tier(1, 15));
     let mut rng = Rng::new(seed, "faults");
     let checked = storm(seed, async |workload| {
@@ -98,7 +99,7 @@ async fn the_guarantees_hold_with_everything_on() {
         };
         let clients =
             ALL.map(|host| large_values::client(workload, host, Rng::new(seed, &format!("large {host}"))));
-        let ((), seen) = tokio::join!(faults, join_all(clients));
+        let ((), (), seen) = tokio::join!(faults, changes::client(workload), join_all(clients));
         assert!(seen.iter().all(|seen| seen.renamed > 0 && seen.expired > 0), "{seen:?}");
     })
     .await;

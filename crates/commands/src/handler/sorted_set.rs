@@ -45,6 +45,12 @@ fn sorted_set_to_change(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<So
     sorted_set_of(reader(kv, cx).peek(key)?, key, cx)
 }
 
+/// Returns true if the sorted set at `key` has members with different scores.
+pub(crate) fn has_several_scores(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<bool, CommandError> {
+    let set = sorted_set_to_change(kv, key, cx)?;
+    Ok(span::outer_scores(kv, &set)?.is_some_and(|(lowest, highest)| lowest != highest))
+}
+
 fn sorted_set_of(record: Option<Record>, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
     match record {
         None => Ok(SortedSet::default()),

@@ -143,16 +143,13 @@ impl Recorder<'_> {
         let Some((value, expiry_ms)) = hash.field(self.kv, name)? else {
             return self.put(Id::Hdel, &[key, name]);
         };
-        if has_value {
+        // HPERSIST would come too late if the other server's clock had passed the field's earlier expiry time.
+        if has_value || expiry_ms.is_none() {
             self.put(Id::Hset, &[key, name, &value])?;
         }
-        match expiry_ms {
-            Some(when_ms) => {
-                self.put(Id::Hpexpireat, &[key, when_ms.to_string().as_bytes(), b"FIELDS", b"1", name])
-            }
-            None if has_value || self.kv.journal_refuses(Id::Hpersist as u16) => Ok(()),
-            None => self.put(Id::Hpersist, &[key, b"FIELDS", b"1", name]),
-        }
+        expiry_ms.map_or(Ok(()), |when_ms| {
+            self.put(Id::Hpexpireat, &[key, when_ms.to_string().as_bytes(), b"FIELDS", b"1", name])
+        })
     }
 }
 

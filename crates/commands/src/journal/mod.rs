@@ -14,7 +14,10 @@ use smallvec::SmallVec;
 
 use self::forms::Form;
 pub use self::values::{Emit, add_elements, add_entry};
-use crate::{Args, CommandError, Cx, Id, Spec, WriteFn, args::is, flags::flag, keyspec::key_flag};
+use crate::{
+    Args, CommandError, Cx, Id, Spec, WriteFn, args::is, flags::flag,
+    handler::sorted_set::has_several_scores, keyspec::key_flag,
+};
 
 /// The time before an expiry from which on a server with its own clock gets a key's value instead of the command. A client
 /// that applies the journal later than this must have the keys rewritten.
@@ -64,6 +67,13 @@ pub fn record(
         let next_ms = expire_key(kv, &key::head_buf(*db, name), cx.now_ms)?;
         is_by_value |= rules.is_for_client && next_ms.is_some_and(|ms| ms < cx.now_ms + NEAR_EXPIRY_MS);
     }
+    // Servers differ in the lexicographic ranges of members whose scores differ.
+    is_by_value |= match (spec.id, words) {
+        // The handler decides which of several errors a client gets.
+        (Id::Zremrangebylex, [key, ..]) => has_several_scores(kv, key, cx).unwrap_or(true),
+        (Id::Zrangestore, [_, _, _, _, options @ ..]) => options.iter().any(|word| is(word, "BYLEX")),
+        _ => false,
+    };
     let form = Form::of(spec.id, words).filter(|_| !is_by_value).unwrap_or(Form::Values);
     let before = streams::Before::of(form, kv, &keys, words, cx)?;
     let count = kv.write_count();

@@ -1,8 +1,11 @@
 //! Finds out, without changing either side, whether and how an origin can be imported.
 
+use std::time::Duration;
+
 use anyhow::{bail, ensure};
 use proto::v1::import_plan::Method;
 use resp::Reply;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     Cluster, Origin,
@@ -19,6 +22,11 @@ const TYPES: [&str; 10] =
     ["string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "MBbloom--", "none"];
 /// The seconds of writes that the origin's backlog should hold.
 const BACKLOG_S_MIN: u64 = 60;
+/// The shortest time for which the origin's writes are counted.
+const COUNTED_FOR: Duration = Duration::from_millis(200);
+/// The simple writes per second that a cluster follows on two cores (docs/PERFORMANCE.md). A check may not write, and so
+/// cannot measure this cluster's own rate.
+const FOLLOWED_PER_S: u64 = 100_000;
 
 /// The facts about an origin that can be imported.
 pub struct Checked {
@@ -30,6 +38,7 @@ pub struct Checked {
     pub keys: u64,
     /// The bytes of memory that its data takes, which is about what the spool and each replica may need.
     pub bytes: u64,
+    pub writes_per_s: u64,
     /// Sentences about what the operator should know.
     pub warnings: Vec<String>,
 }
@@ -64,7 +73,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     if let Some(db) = infos.iter().flat_map(Info::databases).find(|&db| db >= databases) {
         bail!("the origin uses database {db}, which the cluster lacks: raise `databases` with CONFIG SET");
     }
-    let mut warnings = Vec::new();
+    let (mut warnings, counted_since, writes_before) = (Vec::new(), Instant::now(), servers.writes().await?);
     for (link, info) in servers.links().zip(&infos) {
         check_types(origin, link, info).await?;
         warnings.extend(unknown_commands(origin, link, info).await?);
@@ -96,6 +105,14 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     warnings.extend((!lacking.is_empty()).then(|| {
         format!("the cluster lacks the users {}: create them with ACL SETUSER", lacking.join(", "))
     }));
+    sleep_until(counted_since + COUNTED_FOR).await;
+    let writes = servers.writes().await?.saturating_sub(writes_before);
+    let writes_per_s = writes * 1000 / counted_since.elapsed().as_millis() as u64;
+    if writes_per_s > FOLLOWED_PER_S {
+        warnings.push(format!(
+            "the origin executes more than the {FOLLOWED_PER_S} writes a second that small machines can follow: import while it writes less"
+        ));
+    }
     warnings.dedup();
     let server = match info.text("valkey_version") {
         "" => format!("Redis {}", info.text("redis_version")),
@@ -108,6 +125,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
         layout,
         keys: infos.iter().map(Info::keys).sum(),
         bytes: infos.iter().map(|info| info.number("used_memory")).sum(),
+        writes_per_s,
         warnings,
     })
 }

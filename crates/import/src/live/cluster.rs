@@ -124,7 +124,8 @@ impl Cluster {
     }
 }
 
-pub(super) fn phase_change(
+/// Returns the request that changes the phase of a marker.
+pub fn phase_change(
     attempt: u64,
     from: ImportPhase,
     to: ImportPhase,

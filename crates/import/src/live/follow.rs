@@ -12,6 +12,7 @@ use datatypes::rdb::{
     pieces::Pieces,
 };
 use futures::future::try_join_all;
+use planted::Bug;
 use proto::v1::{
     ImportPhase::{ImportFollowing, ImportLoading},
     MarkerRequest,
@@ -82,8 +83,9 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
             let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
             cluster.mark(MarkerRequest { notes: work.figure_notes(), ..change }).await?;
         }
+        let is_in_first_db = files > 0 || work.planted.has(Bug::PositionWithoutDatabase);
         let db_of = |replica: &Replica| {
-            if files > 0 { 0 } else { status.figure(&format!("db:{}", replica.master.name())) }
+            if is_in_first_db { 0 } else { status.figure(&format!("db:{}", replica.master.name())) }
         };
         try_join_all(replicas.iter().map(|replica| follow(work, replica, db_of(replica), layout.is_cluster)))
             .await
@@ -290,6 +292,9 @@ impl Follower<'_> {
             (&*format!("id:{name}"), self.replica.id.borrow().clone()),
             (&*format!("db:{name}"), db.to_string()),
         ]);
+        if self.work.planted.has(Bug::LatePosition) {
+            steps.send(std::mem::take(&mut self.batch), steps.position(), notes.clone()).await?;
+        }
         steps.send(std::mem::take(&mut self.batch), offset, notes).await
     }
 

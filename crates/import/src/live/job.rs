@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use daemon::env::Env;
+use planted::Planted;
 use proto::v1::{ImportPhase, ImportPlan, MarkerRequest, import_plan::Method, marker_request::Step};
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +40,7 @@ pub struct Host {
     pub spool_bytes: u64,
     /// The patterns of the addresses to which the job may connect; empty for all.
     pub allowed: Vec<String>,
+    pub planted: Planted,
 }
 
 /// The figures and the troubles of a job, which its heartbeats carry.
@@ -87,6 +89,7 @@ pub(super) struct Work {
     pub attempt: u64,
     pub room: Rc<Room>,
     pub progress: Progress,
+    pub planted: Planted,
     databases: u64,
 }
 
@@ -182,7 +185,7 @@ pub struct Job(Work);
 impl Job {
     /// Checks a plan and takes the import over. Returns `None` if a proxy already does that work.
     pub async fn start(host: Host, plan: ImportPlan) -> anyhow::Result<Option<Self>> {
-        let Host { env, mut cluster, spool_dir: dir, spool_bytes: bytes_max, allowed } = host;
+        let Host { env, mut cluster, spool_dir: dir, spool_bytes: bytes_max, allowed, planted } = host;
         let (status, databases) = (cluster.status().await?, cluster.setting("databases").await?);
         let attempt = (status.0.attempt + 1).max(env.clock.now_ms() << 16 | env.entropy.next_u64() >> 48);
         let (origin, room) =
@@ -193,6 +196,7 @@ impl Job {
             attempt,
             room,
             progress: Progress::default(),
+            planted,
             databases,
         };
         let mut claim = MarkerRequest {

@@ -34,7 +34,7 @@ pub use proto::v1::{ImportPhase, ImportPlan, import_plan::Method};
 pub use self::{
     address::Address,
     check::{Checked, check},
-    cluster::Cluster,
+    cluster::{Cluster, phase_change},
     compare::{Comparison, Name, compare},
     job::{Host, Job},
     link::LIMITS,

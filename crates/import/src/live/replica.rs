@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use daemon::env::BoxIo;
+use planted::Bug;
 use resp::encode::{put_bulk, put_head};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -105,7 +106,7 @@ impl Replica {
         }
         let mut offset = self.start;
         loop {
-            let mut failure = self.receive_commands(&mut stream, &mut offset).await;
+            let mut failure = self.receive_commands(work, &mut stream, &mut offset).await;
             stream = loop {
                 let Halt::Retry(error) = failure else { return Err(failure) };
                 work.progress
@@ -138,7 +139,7 @@ impl Replica {
         }))
     }
 
-    async fn receive_commands(&self, stream: &mut Stream, offset: &mut u64) -> Halt {
+    async fn receive_commands(&self, work: &Work, stream: &mut Stream, offset: &mut u64) -> Halt {
         let (mut buffer, mut ticks) = (Vec::new(), interval(ACK_EVERY));
         let (mut acknowledged, mut heard_at) = (None::<(u64, Instant)>, Instant::now());
         loop {
@@ -152,7 +153,7 @@ impl Replica {
                     (committed, Some((earlier, at))) if committed == earlier && at.elapsed() < KEEPALIVE => Ok(()),
                     (committed, _) => {
                         acknowledged = Some((committed, Instant::now()));
-                        acknowledge(stream, committed).await
+                        acknowledge(stream, if work.planted.has(Bug::EarlyAcknowledgement) { *offset } else { committed }).await
                     }
                 },
             };

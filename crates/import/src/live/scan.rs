@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use datatypes::rdb::{self, RdbError, Value, file::Key};
 use futures::future::try_join_all;
+use planted::Bug;
 use resp::Reply;
 use tokio::time::{Instant, sleep};
 
@@ -166,7 +167,9 @@ impl<'a> Scanner<'a> {
     async fn catch_up(&mut self, changed: &Changed) -> Result<(), Halt> {
         changed.await_earlier(&mut self.link, self.master).await?;
         self.check_databases(false).await?;
-        self.waiting.extend(self.streams.iter().cloned());
+        if !self.work.planted.has(Bug::UnscannedStreams) {
+            self.waiting.extend(self.streams.iter().cloned());
+        }
         self.copy_changed(true).await?;
         self.copy_libraries().await
     }
@@ -234,6 +237,10 @@ impl<'a> Scanner<'a> {
         }
         if has_any {
             self.loader.flush().await?;
+        }
+        if let Some(changed) = self.changed.filter(|_| has_any && self.work.planted.has(Bug::ForgottenChange))
+        {
+            changed.names.take();
         }
         Ok(has_any)
     }

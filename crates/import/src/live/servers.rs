@@ -48,6 +48,17 @@ impl Servers {
         try_join_all(self.links().map(|link| link.info(section))).await
     }
 
+    /// Returns the number of writing commands that the masters have executed.
+    pub async fn writes(&mut self) -> anyhow::Result<u64> {
+        let is_write = |name: &str| {
+            commands::named(&Vec::from_iter(name.split('|').map(str::as_bytes)))
+                .is_some_and(|spec| spec.flags.has(commands::flags::flag::WRITE))
+        };
+        let infos = self.infos("commandstats").await?;
+        let calls = infos.iter().flat_map(|info| info.rows("cmdstat_", "calls"));
+        Ok(calls.filter(|(name, _)| is_write(name)).map(|(_, calls)| calls).sum())
+    }
+
     pub async fn call_all(&mut self, words: &[&str]) -> anyhow::Result<Vec<Reply>> {
         try_join_all(self.links().map(|link| link.call(words))).await
     }

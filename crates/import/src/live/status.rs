@@ -74,6 +74,11 @@ impl Status {
         matches!(self.phase(), ImportPhase::ImportLoading | ImportPhase::ImportFollowing)
     }
 
+    /// Returns true if the origin takes the writes, or is about to.
+    pub fn refuses_writes(&self) -> bool {
+        self.is_unfinished() || self.phase() == ImportPhase::ImportReturning
+    }
+
     /// Returns true if the way back is open, and a client writes to the origin.
     pub fn has_client(&self) -> bool {
         !self.is_unfinished() && !self.note(CURSOR).is_empty() && self.note(RETURNED).is_empty()

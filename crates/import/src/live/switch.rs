@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use commands::{Handler, journal::cursor};
+use planted::{Bug, Planted};
 use proto::v1::{
     ImportPhase::{ImportFinished, ImportFollowing, ImportLoading, ImportReturning, NoImport},
     ImportPlan, MarkerRequest, WayBack,
@@ -35,6 +36,7 @@ const PAUSE_MS: &str = "15000";
 const SAMPLE: u64 = 500;
 
 /// The settings of a cut-over.
+#[derive(Default)]
 pub struct Cutover {
     /// The address at which the origin reaches the cluster, and its login there.
     pub back_to: String,
@@ -43,6 +45,7 @@ pub struct Cutover {
     pub uses_tls: bool,
     /// True if the operator has confirmed that no application writes to the origin.
     pub has_no_writers: bool,
+    pub planted: Planted,
 }
 
 /// Finishes the import, and opens the way back. Returns the time for which neither side took writes, and why the origin does
@@ -95,20 +98,6 @@ pub async fn cut_over(
         sides.become_replica(settings).await?;
     }
     Ok((paused, sides.open_way_back(is_replica).await.err()))
-}
-
-/// Returns the number of writing commands that the masters have executed.
-fn writes(infos: &[Info]) -> u64 {
-    let is_write = |name: &str| {
-        commands::named(&Vec::from_iter(name.split('|').map(str::as_bytes)))
-            .is_some_and(|spec| spec.flags.has(commands::flags::flag::WRITE))
-    };
-    infos
-        .iter()
-        .flat_map(|info| info.rows("cmdstat_", "calls"))
-        .filter(|(name, _)| is_write(name))
-        .map(|(_, calls)| calls)
-        .sum()
 }
 
 impl Sides<'_> {
@@ -214,7 +203,9 @@ impl Sides<'_> {
             self.catch_up(PAUSE).await.context(UNCHANGED)?;
             self.check_counts().await.context(UNCHANGED)?;
         }
-        self.become_replica(settings).await?;
+        if !settings.planted.has(Bug::EarlyFinish) {
+            self.become_replica(settings).await?;
+        }
         // The pause may have run out, so only the offset of the replica counts.
         if let Err(error) = self.catch_up(PAUSE).await {
             if master.is_some() {
@@ -237,7 +228,7 @@ impl Sides<'_> {
     /// Finishes the import of an origin whose writers have stopped, unless a write appears.
     async fn switch_without_writers(&mut self, way_back: WayBack) -> anyhow::Result<()> {
         const UNCHANGED: &str = "the cluster does not take writes yet";
-        let before = writes(&self.servers.infos("commandstats").await?);
+        let before = self.servers.writes().await?;
         if !self.status.is_scan() {
             // The pause keeps keys from expiring too.
             self.servers.call_all(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).await.context(UNCHANGED)?;
@@ -245,7 +236,7 @@ impl Sides<'_> {
         self.catch_up(PAUSE + 10 * Duration::from_millis(self.status.figure("pause_ms")))
             .await
             .context(UNCHANGED)?;
-        let written = writes(&self.servers.infos("commandstats").await?).abs_diff(before);
+        let written = self.servers.writes().await?.abs_diff(before);
         ensure!(
             written == 0,
             "the origin has executed {written} writes during the cut-over: stop its writers, and repeat it"

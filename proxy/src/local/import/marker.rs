@@ -4,8 +4,8 @@
 //! another group has made, and the step can be repeated.
 
 use futures::future::try_join_all;
-use import::live::Status;
-use proto::v1::{ImportPhase, MarkerRequest, MarkerState, PhaseChange, marker_request::Step};
+use import::live::{Status, phase_change};
+use proto::v1::{ImportPhase, MarkerRequest, MarkerState, marker_request::Step};
 use resp::Reply;
 use topology::GroupId;
 
@@ -26,9 +26,7 @@ pub async fn mark(groups: &Groups, request: MarkerRequest) -> Result<MarkerState
     match &request.step {
         None => return Ok(whole.0),
         Some(Step::Begin(_)) if !whole.is_unfinished() && whole.0.keys > 0 => {
-            return Err(Reply::error(
-                "ERR the cluster has keys, which an import would delete: empty it with FLUSHALL, or use another cluster",
-            ));
+            return Err(Reply::error(commands::replicated::HAS_KEYS));
         }
         Some(Step::Begin(_)) => {
             let state = groups.marker(home, &request).await?;
@@ -52,11 +50,6 @@ pub async fn mark(groups: &Groups, request: MarkerRequest) -> Result<MarkerState
     groups.marker(home, &request).await
 }
 
-fn closing(attempt: u64, from: ImportPhase) -> MarkerRequest {
-    let change = PhaseChange { from: from.into(), to: ImportPhase::NoImport.into(), way_back: None };
-    MarkerRequest { attempt, step: Some(Step::Change(change)), ..MarkerRequest::default() }
-}
-
 /// Ends the import at a group, whose phase may differ from that of the whole. A part of a load is deleted.
 async fn close(
     groups: &Groups,
@@ -74,7 +67,7 @@ async fn close(
             .await?
             .phase();
     }
-    groups.marker(group, &closing(attempt, phase)).await
+    groups.marker(group, &phase_change(attempt, phase, ImportPhase::NoImport, None)).await
 }
 
 /// Executes REPLICAOF NO ONE, which ends an unfinished import unless the client gets a `refusal` for that.
@@ -82,7 +75,7 @@ pub async fn end_import(groups: Groups, refusal: Option<Reply>) -> Outcome {
     let status = Status(groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?);
     if status.is_unfinished() {
         refusal.map_or(Ok(()), Err)?;
-        mark(&groups, closing(status.0.attempt, status.phase())).await?;
+        mark(&groups, phase_change(status.0.attempt, status.phase(), ImportPhase::NoImport, None)).await?;
     }
     Ok(Reply::OK)
 }

@@ -23,7 +23,7 @@ use crate::{
     worker::{Call, Worker},
 };
 
-/// The longest time for which ROLE and INFO wait for the state of an import.
+/// The longest time for which ROLE, INFO and SENTINEL wait for the state of an import.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const NO_CONSENT: &str = "ERR this proxy may not connect to other servers: set its option `spool_dir` to a directory with room for the origin's data";
 
@@ -101,7 +101,8 @@ fn start(ctx: &ClientContext, plan: ImportPlan, call: Call) -> Result<(), Reply>
         ));
     }
     let (spool_bytes, allowed) = (imports.spool_bytes, imports.allowed.clone());
-    let host = Host { env: shared.env.clone(), cluster: own_client(ctx), spool_dir, spool_bytes, allowed };
+    let (env, cluster) = (shared.env.clone(), own_client(ctx));
+    let host = Host { env, cluster, spool_dir, spool_bytes, allowed, planted: Default::default() };
     reply_with(ctx, call, async move {
         conn.confirm_permission(call.spec).await?;
         if let Some(job) = Box::pin(Job::start(host, plan)).await.map_err(refusal)? {
@@ -173,18 +174,27 @@ fn plan_of(worker: &Worker, args: &[&[u8]]) -> Result<ImportPlan, Reply> {
     })
 }
 
-/// Returns the way to the marker if the client's role depends on it. Only a proxy that may import shows an import.
+/// Returns the way to the markers if this proxy may import. Other proxies do not show an import.
+pub fn markers(ctx: &ClientContext) -> Option<Groups> {
+    ctx.worker.shared.settings.imports.spool_dir.as_ref().and_then(|_| Groups::of(ctx).ok())
+}
+
+/// Returns the way to the markers if the client's role depends on them.
 pub fn shown_to(ctx: &ClientContext) -> Option<Groups> {
-    let is_shown = ctx.worker.shared.settings.imports.spool_dir.is_some()
-        && ctx.conn.info.listener != ListenerKind::Sentinel;
-    is_shown.then(|| Groups::of(ctx).ok())?.filter(|_| ctx.session.keyspace == Keyspace::Whole)
+    markers(ctx).filter(|_| {
+        ctx.conn.info.listener != ListenerKind::Sentinel && ctx.session.keyspace == Keyspace::Whole
+    })
+}
+
+/// Returns the state of the import, if its group answers soon.
+pub async fn status(groups: &Groups) -> Option<Status> {
+    let (home, request) = (groups.ids().ok()?[0], MarkerRequest::default());
+    Some(Status(timeout(STATUS_TIMEOUT, groups.marker(home, &request)).await.ok()?.ok()?))
 }
 
 /// Returns the state of the import while the cluster follows an origin.
 pub async fn unfinished(groups: &Groups) -> Option<Status> {
-    let (home, request) = (groups.ids().ok()?[0], MarkerRequest::default());
-    Some(Status(timeout(STATUS_TIMEOUT, groups.marker(home, &request)).await.ok()?.ok()?))
-        .filter(Status::is_unfinished)
+    status(groups).await.filter(Status::is_unfinished)
 }
 
 /// Returns this proxy's role, which is that of a replica during an import.

@@ -103,7 +103,7 @@ impl Evaluator {
         self.expiry.overdue = None;
         let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
         if !self.executor.slot_states.all_serve()
-            || self.pending.is_read_only()
+            || self.pending.is_read_only() && !self.shared.settings.planted.has(Bug::ImportedKeyExpires)
             || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some()
         {
             return;

@@ -76,7 +76,7 @@ impl Evaluator {
                 return state.note_disk_failure();
             };
             self.pending.settings().import = marker.phase;
-            *self.pending.journal() = Journal::new(shared.group, head);
+            *self.pending.journal() = Journal::new(shared.group, head, shared.settings.planted);
             let leader = *leader;
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;

@@ -13,6 +13,7 @@ use commands::{
     wire::{self, WireCommand},
 };
 use datatypes::{key, kv::Kv, record};
+use planted::Bug;
 use proto::v1::Batch;
 use resp::Reply;
 
@@ -158,7 +159,11 @@ impl Execution<'_> {
         let Some(Ok(command)) = wire::commands(&encoded).next() else { return Attempt::StillBlocked };
         let Some(spec) = commands::by_id(command.id) else { return Attempt::StillBlocked };
         self.tracking.writer = command.writer;
+        let journalled = self.pending.journal().len();
         let (result, _) = self.call(spec, &command);
+        if self.shared.settings.planted.has(Bug::UnjournalledPop) {
+            self.pending.journal().truncate(journalled);
+        }
         if claims && let Some(at_ms) = self.next_claim_ms(&command) {
             self.observers.waiting.retry_at(position, at_ms);
         }

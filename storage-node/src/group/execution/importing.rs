@@ -1,7 +1,7 @@
 //! The internal commands MARKER and JOURNAL, which steer a live import and read the journal (ADR 77).
 
 use bytes::Bytes;
-use commands::{Args, CommandError, Handler, Id, wire::WireCommand};
+use commands::{Args, CommandError, Handler, Id, replicated::HAS_KEYS, wire::WireCommand};
 use datatypes::{Kv as _, KvMut as _, database};
 use planted::Bug;
 use prost::Message as _;
@@ -20,8 +20,6 @@ use crate::group::{
 
 const REPLACED: &str =
     "REPLACED another proxy has taken over this import, or it has ended: see `miraft import status`";
-const HAS_KEYS: &str =
-    "ERR the cluster has keys, which an import would delete: empty it with FLUSHALL, or use another cluster";
 const IS_MOVING: &str = "ERR slots are moving: wait with `miraft cluster moves --wait`, and try again";
 /// The errors of a step that has taken effect before, and of one that has overtaken an earlier one.
 pub(super) const REPEATED: &str = "REPEATED the step has taken effect before";

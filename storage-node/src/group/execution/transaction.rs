@@ -6,6 +6,7 @@ use commands::{
     wire::{self, WireCommand},
 };
 use datatypes::{Kv as _, Reader, key};
+use planted::Bug;
 use proto::v1::Publication;
 use resp::Reply;
 use tokio::time::Instant;
@@ -100,8 +101,9 @@ impl Execution<'_> {
             }
         }
         self.pending.begin_transaction(self.state);
-        let is_imported =
-            command.flags & wire::FLAG_IMPORT != 0 && wire::first_id(commands) == Some(Id::Marker as u16);
+        let is_imported = command.flags & wire::FLAG_IMPORT != 0
+            && wire::first_id(commands) == Some(Id::Marker as u16)
+            && !self.shared.settings.planted.has(Bug::SkippedFailure);
         self.run_queued(commands, TransactionProgress { is_imported, ..TransactionProgress::default() }, None)
     }
 

@@ -10,6 +10,7 @@ pub mod read;
 
 use bytes::Bytes;
 use commands::journal::cursor::stamp_at;
+use planted::Planted;
 use proto::v1::{ChangeStream, JournalPart, WayBack};
 use resp::encode::{put_bulk, put_head};
 use topology::GroupId;
@@ -45,6 +46,7 @@ pub struct Journal {
     /// The commands of the pending entry, in RESP.
     commands: Vec<u8>,
     marks: Vec<Mark>,
+    pub planted: Planted,
 }
 
 fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
@@ -53,8 +55,8 @@ fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
 }
 
 impl Journal {
-    pub fn new(group: GroupId, head: Head) -> Self {
-        Self { group, head, ..Self::default() }
+    pub fn new(group: GroupId, head: Head, planted: Planted) -> Self {
+        Self { group, head, planted, ..Self::default() }
     }
 
     /// Returns the head for a change, which the next entry stores.

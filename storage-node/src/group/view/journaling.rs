@@ -2,6 +2,7 @@
 
 use commands::Id;
 use datatypes::{Event, Kv as _, ScanContext as _, database, event};
+use planted::Bug;
 use topology::{SLOT_COUNT, namespace::name_of};
 
 use super::{Scope, View};
@@ -12,6 +13,9 @@ impl View<'_> {
     pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {
         let (db, is) =
             (self.databases().selected(db), |ids: &[Id]| ids.iter().any(|known| *known as u16 == id));
+        if self.overlay.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim]) {
+            return;
+        }
         if database::is_shards(db)
             && let [command, shard, rest @ ..] = words
         {
@@ -33,7 +37,9 @@ impl View<'_> {
 
     /// Appends the deletion that an event stands for, if no command has asked for it.
     pub(super) fn append_event(&mut self, db: u8, key: &[u8], event: Event, fields: &[&[u8]]) {
-        if event == event::EXPIRED || event == event::EVICTED {
+        if event == event::EXPIRED
+            || event == event::EVICTED && !self.overlay.journal.planted.has(Bug::UnjournalledEviction)
+        {
             self.append(db, Id::Del as u16, &[b"DEL", key]);
         } else if event == event::HASH_EXPIRED && !fields.is_empty() {
             self.append(db, Id::Hdel as u16, &[&[b"HDEL", key], fields].concat());

@@ -305,7 +305,9 @@ impl<'a> View<'a> {
             }
         }
         self.effects.rewind(point.effects);
-        if self.overlay.journal.len() > point.journal {
+        if self.overlay.journal.len() > point.journal
+            && !self.overlay.journal.planted.has(planted::Bug::JournalledRollback)
+        {
             self.overlay.journal.truncate(point.journal);
             self.effects.journal_bytes = self.overlay.journal.bytes();
         }

@@ -34,8 +34,7 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
     let (proxies, client) = (cluster.plain_addresses(), &mut cluster.connect().await);
     play(client, "MIRAFT.CHANGES ON => OK").await;
     let (mut cursor, stage) = (run(client, "MIRAFT.CHANGES CURSOR").await, Cell::new(0));
-    let (mut writer, meta) = (Writer::new(&redis.address, false), cluster.meta_addresses().join(","));
-    writer.leave_out_unknown();
+    let (mut writer, meta) = (Writer::for_follower(&redis.address), cluster.meta_addresses().join(","));
     let writing = async {
         let mut count = 0;
         while stage.get() == 0 {

@@ -2,6 +2,7 @@
 
 mod changes;
 mod origins;
+mod planted;
 mod random;
 mod refusals;
 mod replicas;
@@ -19,8 +20,8 @@ use miraft_tests::{
 use serde_json::Value as Json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The options with which an origin begins a copy at once, and keeps enough for a broken link.
-const ORIGIN: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"];
+/// The options with which an origin begins a copy at once, keeps enough for a broken link, and ends short waits in time.
+const ORIGIN: [&str; 6] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb", "--hz", "500"];
 
 /// Lets the proxies of a cluster import.
 fn importing(config: Config) -> Config {

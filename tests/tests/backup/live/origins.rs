@@ -283,10 +283,14 @@ async fn an_origin_under_sentinel_is_followed_through_its_failover() {
     let new = &mut connect(&proxy).await;
     wait::until_true("the write arrives", TIMEOUT, async || run(new, "MGET a b").await == "[1 2]").await;
 
+    // An application may list the Sentinels of both sides.
+    let ask_for_master = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
+    assert_eq!(run(new, ask_for_master).await, "nil");
     assert_refused(import(&proxy, "cutover").await, "SENTINEL REMOVE");
     play(watcher, "SENTINEL REMOVE jobs => OK").await;
     wait::until("the cut-over succeeds", TIMEOUT, async || import(&proxy, "cutover").await).await;
     play(new, "SET c 3 => OK").await;
+    assert!(run(new, ask_for_master).await.starts_with("[127."));
     wait::until_true("the write goes back", TIMEOUT, async || new_master("GET c").await == "3").await;
     assert_eq!(status(&proxy).await["phase"], "finished");
 }

@@ -2,38 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use command_kit::{server::Client, writes::Writes};
+use command_kit::{
+    server::Client,
+    writes::{Writes, spec_of},
+};
 use miraft_tests::{
-    cluster::{TestCluster, info_field, three_groups},
+    cluster::{TestCluster, info_field, one_server, three_groups},
     relay::{Link, Relay},
     resp::{encode, run},
 };
 
 use super::{assert_equal, connect, import, importing, origin, replace_leader};
 
-fn spec_of(command: &[Vec<u8>]) -> Option<&'static commands::Spec> {
-    commands::named(&Vec::from_iter(command.iter().map(Vec::as_slice)))
-}
-
 /// Sends rounds of random writes, and remembers the commands that have succeeded.
 pub(super) struct Writer {
     writes: Writes,
     succeeded: BTreeSet<&'static str>,
-    known: Option<BTreeSet<&'static str>>,
 }
 
 impl Writer {
     pub fn new(origin: &str, is_for_cluster: bool) -> Self {
-        Self {
-            writes: Writes::new(&mut Client::dial(origin), is_for_cluster),
-            succeeded: BTreeSet::new(),
-            known: None,
-        }
+        Self { writes: Writes::new(&mut Client::dial(origin), is_for_cluster), succeeded: BTreeSet::new() }
     }
 
-    /// Leaves out the commands that the origin does not know, which a cluster would execute.
-    pub fn leave_out_unknown(&mut self) {
-        self.known = Some(self.writes.names());
+    /// Returns a writer for a cluster whose changes go to this server.
+    pub fn for_follower(follower: &str) -> Self {
+        let all = Self::new(follower, false);
+        Self { writes: all.writes.only_known(), ..all }
     }
 
     /// Sends about `count` commands. Each round goes to every server, of which only the one with its slot takes it.
@@ -41,15 +36,7 @@ impl Writer {
         let mut clients = futures::future::join_all(servers.iter().map(|server| connect(server))).await;
         let mut sent = 0;
         while sent < count {
-            let (mut commands, key) = self.writes.round();
-            if let Some(known) = &self.known {
-                let is_unknown = |spec: &commands::Spec| {
-                    matches!(spec.kind, commands::Kind::Write(_)) && !known.contains(spec.full_name)
-                };
-                commands.retain(|command| {
-                    !spec_of(command).is_some_and(is_unknown) && !command.contains(&b"IDMP".to_vec())
-                });
-            }
+            let (commands, key) = self.writes.round();
             for client in &mut clients {
                 if run(client, &format!("EXISTS {key}")).await.starts_with("-MOVED") {
                     continue;
@@ -136,4 +123,19 @@ async fn random_writes_go_from_and_to_valkey() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_writes_go_between_one_redis_and_three_groups() {
     both_directions("MIRAFT_RECENT_REDIS", true).await;
+}
+
+/// No other server here knows all writing commands, with those of JSON and Bloom filters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_writes_go_from_one_cluster_to_another() {
+    let (from, to) = tokio::join!(
+        TestCluster::start_with(one_server),
+        TestCluster::start_with(|config| importing(one_server(config)))
+    );
+    let (old, new) = (from.plain(), to.plain());
+    import(&new, &format!("redis://{old}")).await.unwrap();
+    let mut writer = Writer::new(&old, false);
+    writer.write(&[&old], Writes::count(12_000)).await;
+    writer.assert_reached_all();
+    assert_equal(&new, &[&old], 3).await;
 }

@@ -10,6 +10,7 @@ use miraft_tests::{
 use super::{
     TIMEOUT, assert_refused, await_problem, connect, import, import_with, importing, origin, status,
 };
+use crate::support::{Setup, backup};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_names_the_next_step_and_leaves_the_origin_as_it_was() {
@@ -102,10 +103,40 @@ async fn an_origin_that_writes_too_fast_is_reported() {
             old.pipeline(&vec![encode(["EVAL", script, "0", &"x".repeat(50)]); 20]).await.unwrap();
         }
     };
+    let reported = async {
+        await_problem(&proxy, "writes faster than the cluster can follow").await;
+        let check = format!("check redis://{}", redis.address);
+        let warns = async || import(&proxy, &check).await.unwrap().contains("that small machines can follow");
+        wait::until_true("the check warns", TIMEOUT, warns).await;
+    };
     tokio::select! {
         () = writing => {}
-        () = await_problem(&proxy, "writes faster than the cluster can follow") => {}
+        () = reported => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_is_not_evicted_and_can_be_backed_up() {
+    let (redis, archive) = (origin("", &[]).await.unwrap(), tempfile::tempdir().unwrap());
+    let setup = Setup::directory(&archive).groups(2).option(Role::Storage, "command_memory_bytes", 8 << 20);
+    let cluster = TestCluster::start_with(|config| importing(setup.configure(config))).await;
+    let (proxy, old, new) =
+        (cluster.plain(), &mut connect(&redis.address).await, &mut cluster.connect().await);
+    play(new, "CONFIG SET maxmemory-policy allkeys-random maxmemory 300000 => OK").await;
+    send_all(old, (0..12_000).map(|at| format!("RPUSH large {at:01000}"))).await;
+    import(&proxy, &format!("redis://{}", redis.address)).await.unwrap();
+    send_all(old, (0..1000).map(|at| format!("SET {at} {at:01000}"))).await;
+    assert!(import(&proxy, "compare").await.unwrap().contains("all 1001 keys are equal"));
+    assert_refused(import(&proxy, "cutover --writers-stopped").await, "`maxmemory`");
+
+    play(new, "CONFIG SET maxmemory 0 => OK").await;
+    backup(&cluster, "now").await.ok();
+    let restored = Setup::without_archive().start().await;
+    backup(&restored, &format!("restore --archive {}", setup.archive())).await.ok();
+    play(&mut restored.connect().await, "DBSIZE => 1001\nRPUSH large last => 12001").await;
+
+    import(&proxy, "cutover --writers-stopped").await.unwrap();
+    play(new, "RPUSH large last => 12001").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,9 +16,8 @@ async fn replicas_get_a_copy_and_continue_over_a_failover() {
     for variable in ["", "MIRAFT_RECENT_REDIS", "MIRAFT_VALKEY"] {
         replicas.extend(origin(variable, &[]).await);
     }
-    let mut writer = Writer::new(&replicas[0].address, false);
-    // The oldest replica could not apply the commands that it lacks.
-    writer.leave_out_unknown();
+    // The first replica has the oldest version.
+    let mut writer = Writer::for_follower(&replicas[0].address);
     writer.write(&[&proxy], 2000).await;
     for replica in &replicas {
         play(&mut connect(&replica.address).await, &format!("REPLICAOF {} => OK", proxy.replace(':', " ")))
@@ -45,6 +44,10 @@ async fn replicas_get_a_copy_and_continue_over_a_failover() {
         play(client, "RPUSH queue a b => 2").await;
     });
     assert_eq!(popped, "[queue a]");
+    // Redis finds other members in these ranges.
+    let ranges = "ZADD mixed 1 a 2 c 3 b 4 0 => 4\nZRANGESTORE range mixed [a (c BYLEX => 1\nZREMRANGEBYLEX mixed [a (c => 1";
+    play(client, ranges).await;
+    assert_same_contents(&proxy, &[&replicas[0].address], 3).await;
     let script = "redis.call('set','rolled','back') while true do end";
     let (stopped, _) = tokio::join!(
         waiter.call(["EVAL", script, "0"]),

@@ -106,11 +106,9 @@ impl LexRange {
         if self.min == LexBound::Greatest || self.max == LexBound::Least {
             return Ok(nothing);
         }
-        let last = set.len()?.saturating_sub(1);
-        let ends = (set.slice(kv, 0..1)?.pop(), set.slice(kv, last..last.saturating_add(1))?.pop());
-        let (Some(first), Some(last)) = ends else { return Ok(nothing) };
-        if first.score == last.score {
-            return Ok(self.min.place(first.score, true)..self.max.place(first.score, false));
+        let Some((lowest, highest)) = outer_scores(kv, set)? else { return Ok(nothing) };
+        if lowest == highest {
+            return Ok(self.min.place(lowest, true)..self.max.place(lowest, false));
         }
         self.places_by_scan(kv, set)
     }
@@ -135,6 +133,13 @@ impl LexRange {
         let start = start.unwrap_or_else(Boundary::end);
         Ok(start..end.unwrap_or_else(Boundary::end))
     }
+}
+
+/// Returns the lowest and the highest score, unless the set is empty.
+pub fn outer_scores(kv: &mut dyn ReadView, set: &SortedSet) -> Result<Option<(f64, f64)>, CommandError> {
+    let last = set.len()?.saturating_sub(1);
+    let ends = set.slice(kv, 0..1)?.pop().zip(set.slice(kv, last..last.saturating_add(1))?.pop());
+    Ok(ends.map(|(first, last)| (first.score, last.score)))
 }
 
 impl LexBound {

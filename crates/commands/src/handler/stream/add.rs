@@ -7,7 +7,7 @@ use resp::Reply;
 
 use super::super::{Outcome, expect_recent, keyspace};
 use super::trim::{Options, TRIMMED};
-use super::{StreamError, create_stream, entry, show_id};
+use super::{StreamError, create_stream, edit, entry, show_id};
 use crate::{Args, CommandError, Cx};
 
 /// The maximum total size of a stream entry's fields and values, which is the capacity of a Redis listpack.
@@ -28,6 +28,14 @@ pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes XADD as an append-only file has it, where the message of a producer comes with the id that it got.
 pub fn xadd_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (options, fields_at) = Options::parse(args, true)?;
+    // A repeated message is recorded without an id. It adds nothing, even if its first entry is forgotten by now.
+    if options.producer.is_some() && options.id == Some(NewId::Auto) {
+        if let Some(mut edit) = edit(&mut keyspace(kv, cx), args.at(0)?)? {
+            edit.split().0.count_duplicate();
+            edit.save();
+        }
+        return Ok(Reply::Null);
+    }
     add(kv, args, cx, &options.of_file(), fields_at)
 }
 

@@ -49,16 +49,13 @@ impl Leader {
 const INCR: (Id, &[&str]) = (Id::Incr, &["n"]);
 
 #[tokio::test]
-async fn a_step_takes_effect_once_in_order_and_as_a_whole() {
+async fn a_step_takes_effect_once_and_in_order() {
     let leader = Leader::start().await;
     leader.follow().await;
     assert!(leader.import_step(3, 1, &[INCR]).await.starts_with("-TRYAGAIN"));
     for session in [4, 5] {
         assert_eq!(leader.import_step(session, 0, &[INCR]).await, "+OK\r\n");
     }
-    assert!(
-        leader.import_step(6, 1, &[INCR, (Id::Lpush, &["n", "a"])]).await.starts_with("-FAILED 1 WRONGTYPE")
-    );
     assert_eq!(leader.import_step(7, 1, &[INCR]).await, "+OK\r\n");
     assert_eq!(leader.read(Id::Get, &["n"]).await, "$1\r\n2\r\n");
 }
@@ -74,13 +71,46 @@ async fn the_steps_of_a_replaced_proxy_are_refused() {
 }
 
 #[tokio::test]
+async fn a_failing_command_rolls_its_step_back() {
+    assert_only_broken_by(Bug::SkippedFailure, async |leader| {
+        leader.follow().await;
+        let failed = leader.import_step(3, 0, &[INCR, (Id::Lpush, &["n", "a"])]).await;
+        leader.import_step(4, 0, &[(Id::Incrby, &["n", "5"])]).await;
+        failed.starts_with("-FAILED 1 WRONGTYPE") && leader.read(Id::Get, &["n"]).await == "$1\r\n5\r\n"
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn only_the_origin_deletes_an_expired_key() {
+    assert_only_broken_by(Bug::ImportedKeyExpires, async |leader| {
+        leader.follow().await;
+        let soon = (leader.clock.0.load(Ordering::Relaxed) + 100_000).to_string();
+        leader.import_step(3, 0, &[(Id::Set, &["n", "7", "PXAT", &soon])]).await;
+        leader.clock.0.fetch_add(200_000, Ordering::Relaxed);
+        assert_eq!(leader.read(Id::Get, &["n"]).await, "$-1\r\n");
+        leader.import_step(4, 1, &[INCR, (Id::Persist, &["n"])]).await;
+        leader.read(Id::Get, &["n"]).await == "$1\r\n8\r\n"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_imported_lset_uses_the_index_that_the_origin_has_used() {
     let leader = Leader::start().await;
     leader.follow().await;
-    let soon = (leader.clock.0.load(Ordering::Relaxed) + 1000).to_string();
-    leader.import_step(3, 0, &[(Id::Set, &["n", "7", "PXAT", &soon])]).await;
-    leader.clock.0.fetch_add(2000, Ordering::Relaxed);
-    assert_eq!(leader.read(Id::Get, &["n"]).await, "$-1\r\n");
-    leader.import_step(4, 1, &[INCR, (Id::Persist, &["n"])]).await;
-    assert_eq!(leader.read(Id::Get, &["n"]).await, "$1\r\n8\r\n");
+    let sets = [["k", "4294967296", "x"], ["k", "9223372036854775807", "z"]];
+    leader
+        .import_step(3, 0, &[(Id::Rpush, &["k", "a", "b"]), (Id::Lset, &sets[0]), (Id::Lset, &sets[1])])
+        .await;
+    assert_eq!(leader.read(Id::Lrange, &["k", "0", "-1"]).await, "*2\r\n$1\r\nx\r\n$1\r\nz\r\n");
+}
+
+#[tokio::test]
+async fn a_repeated_message_adds_nothing_however_late_it_is_imported() {
+    let leader = Leader::start().await;
+    leader.follow().await;
+    let adds = ["1-1", "*"].map(|id| ["k", "IDMP", "producer", "message", id, "a", "1"]);
+    assert_eq!(leader.import_step(3, 0, &[(Id::Xadd, &adds[0]), (Id::Xadd, &adds[1])]).await, "+OK\r\n");
+    assert_eq!(leader.read(Id::Xlen, &["k"]).await, ":1\r\n");
 }

@@ -4,6 +4,7 @@ mod databases;
 mod direct;
 mod hold;
 mod imports;
+mod journal;
 mod loads;
 mod loans;
 mod moves;

@@ -5,6 +5,7 @@ use std::process::Command;
 use miraft_tests::{
     hosts::Hosts,
     python::python,
+    real_redis::RealRedis,
     resp::{run, send_all},
     wait,
 };
@@ -89,4 +90,21 @@ async fn a_proxy_is_partly_ready_while_one_group_is_down() {
             && get(&hosts, 1, "/readyz?partly", &[]).await.status == 200
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_overview_shows_the_phase_of_an_import_and_its_stall() {
+    let (redis, mut hosts) = (RealRedis::start(&["--repl-diskless-sync-delay", "0"]).await, Hosts::new(1));
+    let mut server = hosts.server(1);
+    server
+        .args(["--http-listen", &address(&hosts, 1)])
+        .env("MIRAFT_PROXY_SPOOL_DIR", hosts.dir().join("spool"));
+    hosts.spawn(1, server);
+    let follow = format!("REPLICAOF {}", redis.address.replace(':', " "));
+    assert_eq!(run(&mut hosts.client(1).await, &follow).await, "OK");
+    let phase = format!("the cluster follows redis://{}", redis.address);
+    view_until(&hosts, 1, ("overview", &[]), |view| view.to_string().contains(&phase)).await;
+    drop(redis);
+    view_until(&hosts, 1, ("overview", &[]), |view| view.to_string().contains("has stalled")).await;
+    assert!(get(&hosts, 1, "/", &[]).await.body.contains("the link to the origin is down"));
 }
