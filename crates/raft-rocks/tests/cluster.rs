@@ -208,7 +208,7 @@ async fn a_slow_follower_does_not_keep_the_log() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(WAIT, purged).await.expect("purged in time");
+    assert!(tokio::time::timeout(WAIT, purged).await.is_ok(), "not purged in time: {}", metrics(raft));
     writers.iter().for_each(|writer| writer.abort());
     let has_all = || acknowledged().map(|last| last.index) == metrics(raft).last_log_index;
     until("all at the slow one", || has_all().then_some(())).await;
