@@ -25,7 +25,8 @@ from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
-from clusters import SECONDS, SET, Cluster, cluster, medians
+from clusters import SET, Cluster, cluster, medians
+from durable import miraft_leader
 from servers import Client, ReplyError, Server, argument_parser, print_header, print_row, wait_until
 
 ORIGIN = ("--repl-diskless-sync-delay", 0, "--client-output-buffer-limit", "replica 0 0 0")
@@ -80,8 +81,8 @@ class Sides:
 def both_sides(args: argparse.Namespace, memory_bytes: int = 0) -> Iterator[Sides]:
     with cluster(args, 3, memory_bytes, proxy_spool_dir="spool") as three:
         wait_until("the group has a leader", three.has_spread_leaders)
-        host = three.ask("cluster groups")["groups"][0]["leader"].split(":")[0]
-        leader = next(server for server in three.servers if server.address[0] == host)
+        address = miraft_leader(three.bench, three.servers).address
+        leader = next(server for server in three.servers if server.address == address)
         yield Sides(three, leader, three.bench.start_redis(*ORIGIN))
 
 
@@ -101,19 +102,19 @@ def load(args: argparse.Namespace) -> list[float]:
 
 def longest_pause_ms(clients: list[Client], event: Callable[[], object]) -> float:
     """Returns the longest time between two writes of a client during the event. It takes the next server on a refusal."""
-
-    def cause() -> None:
-        event()
-        time.sleep(0.2)
-
     with ThreadPoolExecutor() as pool:
-        times, ended, at = [time.perf_counter()], pool.submit(cause), 0
-        while not ended.done():
+        times, ended, at = [time.perf_counter()], pool.submit(event), 0
+        while True:
+            # The first write that begins after the event ends the last pause.
+            is_last = ended.done()
             try:
                 clients[at].run("INCR", "mark")
-                times.append(time.perf_counter())
             except ReplyError:
                 at = (at + 1) % len(clients)
+                continue
+            times.append(time.perf_counter())
+            if is_last:
+                break
             time.sleep(0.0005)
         ended.result()
     return max(later - earlier for earlier, later in pairwise(times)) * 1000
@@ -135,7 +136,12 @@ def follow(args: argparse.Namespace) -> list[float]:
         sides.run("close", "--yes")
         direct = WRITES / seconds(lambda: sides.send(sides.leader, WRITES, 64, SET))
         other = next(server for server in sides.three.servers if server != sides.leader)
-        return [followed, direct, cut_over, longest_pause_ms([sides.connect(other)], sides.leader.process.kill)]
+
+        def kill_leader() -> None:
+            sides.leader.process.kill()
+            sides.leader.process.wait()
+
+        return [followed, direct, cut_over, longest_pause_ms([sides.connect(other)], kill_leader)]
 
 
 def cpu_per_set_us(sides: Sides) -> float:
@@ -179,7 +185,6 @@ def scan(args: argparse.Namespace) -> list[float]:
         sides.send(sides.redis, 100_000, 64, f"XADD jobs * data {'x' * 100}")
         sides.connect(sides.redis).run("XGROUP", "CREATE", "jobs", "workers", 0)
         sides.run("scan", sides.url())
-        time.sleep(SECONDS)
         announced = json.loads(sides.run("status", "--json"))["pause_ms"]
         return [float(re.findall(r"paused for (\d+) ms", sides.run("cutover", "--writers-stopped"))[0]), announced]
 
