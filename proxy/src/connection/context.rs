@@ -18,11 +18,7 @@ use crate::{
     backend_api::Sink,
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
     requests::{internal::Caller, scope::Scope},
-    stats::{
-        error_of,
-        hot_keys::Sample,
-        slowlog::{Log, request_bytes},
-    },
+    stats::{error_of, hot_keys::Sample, slowlog::Log},
     worker::{Call, Worker},
 };
 
@@ -50,7 +46,8 @@ pub struct ClientContext {
     progress: Cell<Progress>,
     /// The keys of the current command for HOTKEYS, until it has a place in the reply queue.
     sample: Cell<Option<Box<Sample>>>,
-    /// The size in bytes of the current command's immediate reply.
+    /// The sizes in bytes of the current request, and of its immediate reply.
+    pub request_bytes: usize,
     reply_bytes: usize,
 }
 
@@ -63,6 +60,7 @@ impl ClientContext {
             last_command: None,
             progress: Cell::default(),
             sample: Cell::default(),
+            request_bytes: 0,
             reply_bytes: 0,
         }
     }
@@ -77,8 +75,7 @@ impl ClientContext {
         handler(self);
         self.session.wire_flags &= !wire::FLAG_TRACKED;
         self.record(None);
-        for (log, bytes) in
-            [(Log::LargeRequests, request_bytes(call.spec, args)), (Log::LargeReplies, self.reply_bytes)]
+        for (log, bytes) in [(Log::LargeRequests, self.request_bytes), (Log::LargeReplies, self.reply_bytes)]
         {
             if bytes > 0 && self.worker.recorder.is_large(log, bytes) {
                 self.worker.recorder.log(log, &self.conn.info, call, bytes as u64, || {

@@ -463,6 +463,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     break;
                 }
                 Ok(Decoded::Request { consumed }) => {
+                    self.ctx.request_bytes = consumed;
                     if let Execution::Paused { until_ms } = self.execute_request(&buf[at..], started_us) {
                         self.pause_until(until_ms);
                         break;

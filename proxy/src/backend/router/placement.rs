@@ -29,7 +29,14 @@ type Slots = SmallVec<[Slot; 8]>;
 
 impl<S: Recipient> BatchRouter<S> {
     /// Returns the index of the queue that a command must join, or the error with which it fails.
+    #[inline]
     pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Result<usize, RouteError> {
+        if let (Target::Slot(slot), Payload::Command(command)) = (target, payload)
+            && command.id != Id::Transaction as u16
+            && let Some(index) = self.routes.index_of(slot)
+        {
+            return Ok(self.by_route[index]);
+        }
         self.queue_for(target, &slots_to_check(payload))
     }
 

@@ -191,10 +191,9 @@ impl GroupState {
 
     /// Adds a value that was read from RocksDB to the record cache, and returns it.
     fn cache(&self, key: &[u8], value: Option<Bytes>) -> Option<Bytes> {
-        if let (Some(records), Some(value)) = (&self.records, &value) {
-            records.set(&key.into(), &value.clone().into());
-        }
-        value
+        let value = Value::from(value?);
+        self.records.iter().for_each(|records| records.set(&key.into(), &value));
+        value.into_bytes()
     }
 
     /// Returns the values that an entry patches and that are not in memory.

@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 /// The longest value, in bytes, that is stored inline. A [`Value`] is then no larger than [`Bytes`].
 const SHORT_MAX: usize = 23;
+/// The longest value, in bytes, whose clone is a copy. That costs less than the cache miss for a reference count.
+const COPIED_MAX: usize = 256;
 /// The length byte that marks a deleted key.
 const NONE: u8 = u8::MAX;
 
 /// The value of a key, or a marker that the key is deleted. Short values such as counters are stored inline.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub enum Value {
     Short { len: u8, bytes: [u8; SHORT_MAX] },
     Long(Bytes),
@@ -41,8 +43,8 @@ impl Value {
 
     pub fn to_bytes(&self) -> Option<Bytes> {
         match self {
-            Self::Long(bytes) => Some(bytes.clone()),
-            Self::Short { .. } => self.get().map(Bytes::copy_from_slice),
+            Self::Long(bytes) if bytes.len() > COPIED_MAX => Some(bytes.clone()),
+            _ => self.get().map(Bytes::copy_from_slice),
         }
     }
 
@@ -55,6 +57,15 @@ impl Value {
 
     pub fn len(&self) -> usize {
         self.get().map_or(0, <[u8]>::len)
+    }
+}
+
+impl Clone for Value {
+    fn clone(&self) -> Self {
+        match *self {
+            Self::Short { len, bytes } => Self::Short { len, bytes },
+            Self::Long(_) => self.to_bytes().into(),
+        }
     }
 }
 
