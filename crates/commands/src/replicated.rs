@@ -7,7 +7,12 @@
 use datatypes::{Reader, WriteView};
 use resp::Reply;
 
-use crate::{Args, CommandError, Cx, Handler, Id, Spec, WriteFn, doc::Group, handler::stream, journal};
+use crate::{
+    Args, CommandError, Cx, Handler, Id, Spec, WriteFn,
+    doc::Group,
+    handler::{sort, stream},
+    journal,
+};
 
 /// The error for an import into a cluster that has keys.
 pub const HAS_KEYS: &str =
@@ -21,10 +26,15 @@ pub fn execute(spec: &Spec, kv: &mut dyn WriteView, args: &[&[u8]], cx: &Cx) -> 
     {
         return execute(spec, kv, &[key, (index as i32).to_string().as_bytes(), element], cx);
     }
+    // Redis 7.0 accepts the lowest count, with which LREM removes every match.
+    if let (Id::Lrem, &[key, b"-9223372036854775808", element]) = (spec.id, args) {
+        return execute(spec, kv, &[key, b"0", element], cx);
+    }
     let (cx, args) = (Cx { now_ms: time_for(spec, kv, args, cx)?, ..*cx }, Args::new(args));
     let write: WriteFn = match spec.handler() {
         _ if spec.id == Id::Xadd => stream::xadd_of_file,
         _ if spec.id == Id::Xtrim => stream::xtrim_of_file,
+        _ if spec.id == Id::Sort => sort::recorded_sort,
         Some(Handler::Write(write)) => write,
         Some(Handler::Read(read)) => return read(kv, &args, &cx),
         None => return Err(CommandError::Syntax),

@@ -11,7 +11,7 @@ mod source;
 use std::ops::Range;
 
 use bytes::Bytes;
-use datatypes::{Event, Keyspace, ReadView, WriteView};
+use datatypes::{Event, Keyspace, ReadView, WriteView, number::parse_f64_like_c};
 use resp::Reply;
 
 use self::options::Options;
@@ -29,9 +29,18 @@ pub fn sort_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes SORT, which works like SORT_RO and can also STORE the result as a list.
 pub fn sort(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let options = Options::parse(args, true, cx.reach)?;
-    let Some(target) = options.store else { return sort_and_reply(kv, args.at(0)?, &options, cx) };
-    let found = sorted(kv, args.at(0)?, &options, cx)?;
+    sort_and_store(kv, args.at(0)?, &Options::parse(args, true, cx.reach)?, cx)
+}
+
+/// Executes a SORT that another server has recorded. Older servers accept more weights, such as an empty one for 0.
+pub fn recorded_sort(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let options = Options { parse_weight: parse_f64_like_c, ..Options::parse(args, true, cx.reach)? };
+    sort_and_store(kv, args.at(0)?, &options, cx)
+}
+
+fn sort_and_store(kv: &mut dyn WriteView, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcome {
+    let Some(target) = options.store else { return sort_and_reply(kv, key, options, cx) };
+    let found = sorted(kv, key, options, cx)?;
     let found: Vec<Bytes> = found.into_iter().map(Option::unwrap_or_default).collect();
     let mut keyspace = keyspace(kv, cx);
     store(&mut keyspace, target, &found, cx)?;

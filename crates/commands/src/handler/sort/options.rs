@@ -1,6 +1,6 @@
 //! Parses the options of SORT.
 
-use datatypes::slot_of;
+use datatypes::{number::parse_f64, slot_of};
 
 use super::Pattern;
 use crate::args::is;
@@ -18,6 +18,7 @@ pub struct Options<'a> {
     pub descending: bool,
     pub alpha: bool,
     pub store: Option<&'a [u8]>,
+    pub parse_weight: fn(&[u8]) -> Option<f64>,
 }
 
 impl<'a> Options<'a> {
@@ -34,7 +35,8 @@ impl<'a> Options<'a> {
         };
         let (by, get) = (None, Vec::new());
         let store = may_store.then(|| SORT.target(args.from(1))).flatten().map(|target| target.key);
-        let mut options = Self { by, get, limit: (0, -1), descending: false, alpha: false, store };
+        let mut options =
+            Self { by, get, limit: (0, -1), descending: false, alpha: false, store, parse_weight: parse_f64 };
         let mut rest = args.from(1);
         while let [word, tail @ ..] = rest {
             rest = match tail {

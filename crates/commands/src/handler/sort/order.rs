@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use datatypes::ReadView;
-use datatypes::number::parse_f64;
 
 use super::options::Options;
 use super::pattern::Pattern;
@@ -25,7 +24,8 @@ pub fn sort(
         // An element whose weight key is missing sorts before all others.
         return Ok(arrange(texts, options.descending, Ord::cmp));
     }
-    let numbers = weigh(kv, elements, by, cx, |text| text.map_or(Ok(0.0), |text| number(&text)))?;
+    let number = |text: Bytes| (options.parse_weight)(&text).ok_or(CommandError::Sort(SortError::NotNumbers));
+    let numbers = weigh(kv, elements, by, cx, |text| text.map_or(Ok(0.0), number))?;
     // Elements of equal weight are ordered lexicographically.
     Ok(arrange(numbers, options.descending, |(a, left), (b, right)| {
         a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| left.cmp(right))
@@ -56,8 +56,4 @@ fn arrange<W>(
 ) -> Vec<Bytes> {
     weighed.sort_by(|a, b| if descending { compare(b, a) } else { compare(a, b) });
     weighed.into_iter().map(|(_, element)| element).collect()
-}
-
-fn number(text: &[u8]) -> Result<f64, CommandError> {
-    parse_f64(text).ok_or(CommandError::Sort(SortError::NotNumbers))
 }

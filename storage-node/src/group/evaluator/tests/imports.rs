@@ -61,6 +61,20 @@ async fn a_step_takes_effect_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn imported_commands_may_have_the_numbers_that_older_servers_accept() {
+    let leader = Leader::start().await;
+    leader.follow().await;
+    let commands: [(Id, &[&str]); 3] = [
+        (Id::Rpush, &["from", "x", " 2", "", "-1", "x"]),
+        (Id::Lrem, &["from", "-9223372036854775808", "x"]),
+        (Id::Sort, &["from", "STORE", "to"]),
+    ];
+    assert_eq!(leader.import_step(3, 0, &commands).await, "+OK\r\n");
+    assert_eq!(leader.read(Id::Lrange, &["to", "0", "-1"]).await, "*3\r\n$2\r\n-1\r\n$0\r\n\r\n$2\r\n 2\r\n");
+    assert!(leader.read(Id::SortRo, &["from"]).await.starts_with("-ERR"));
+}
+
+#[tokio::test]
 async fn the_steps_of_a_replaced_proxy_are_refused() {
     assert_only_broken_by(Bug::ReplacedImporter, async |leader| {
         leader.follow().await;
