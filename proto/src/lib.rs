@@ -2,6 +2,7 @@
 //! id](OwnCluster) that every call carries.
 
 mod figures;
+mod import;
 mod own_cluster;
 
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};

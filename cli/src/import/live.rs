@@ -155,8 +155,9 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
             println!("the origin follows the cluster");
         }
         _ => {
-            let checked = live::check(&origin, &mut cluster).await.context("nothing was imported")?;
-            report::checked(&checked, live.json);
+            let mut checked = live::check(&origin, &mut cluster).await.context("nothing was imported")?;
+            let writes_per_s = checked.count_writes(&origin).await.context("nothing was imported")?;
+            report::checked(&checked, writes_per_s, live.json);
             if step != "check" {
                 cluster.start(&plan).await.context("nothing was imported")?;
                 watch(&mut cluster).await?;

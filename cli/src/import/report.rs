@@ -13,8 +13,8 @@ use crate::{Outcome, progress::Progress};
 const NAMES_MAX: usize = 50;
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) fn checked(checked: &Checked, as_json: bool) {
-    let Checked { server, masters, keys, bytes, writes_per_s, warnings, .. } = checked;
+pub(super) fn checked(checked: &Checked, writes_per_s: u64, as_json: bool) {
+    let Checked { server, masters, keys, bytes, warnings, .. } = checked;
     let is_scan = checked.method == Method::Scan;
     if as_json {
         let method = if is_scan { "scan" } else { "follow" };

@@ -25,17 +25,6 @@ pub struct Marker {
     pub notes: BTreeMap<String, Bytes>,
 }
 
-/// Returns true if only the origin decides what the group stores.
-pub fn is_unfinished(phase: ImportPhase) -> bool {
-    matches!(phase, ImportPhase::ImportLoading | ImportPhase::ImportFollowing)
-}
-
-/// Returns true if clients may not write, and the group neither expires nor evicts.
-#[inline]
-pub fn is_read_only(phase: ImportPhase) -> bool {
-    !matches!(phase, ImportPhase::NoImport | ImportPhase::ImportFinished)
-}
-
 impl Marker {
     pub fn applied(state: &GroupState) -> Result<Self, StoreError> {
         Self::of(state.get(KEY).map_err(|error| StoreError::Engine(Box::new(error)))?)
@@ -98,7 +87,7 @@ impl Marker {
         let note = |name: &str| {
             self.notes.get(name).map_or_else(String::new, |note| String::from_utf8_lossy(note).into())
         };
-        let has_job = is_unfinished(self.phase)
+        let has_job = self.phase.is_unfinished()
             || self.phase == ImportPhase::ImportFinished && self.notes.contains_key("cursor");
         let silent_ms = has_job.then(|| time_ms.saturating_sub(self.heartbeat_ms));
         let report = ImportReport {

@@ -47,6 +47,8 @@ impl Form {
                 Self::Values
             }
             Zinterstore | Zunionstore if args.iter().any(|word| is(word, "COUNT")) => Self::Values,
+            // Servers differ in the lexicographic ranges of members whose scores differ.
+            Zrangestore if args.iter().skip(4).any(|word| is(word, "BYLEX")) => Self::Values,
             Set | Setex | Psetex | Msetex | Incrbyfloat | Increx | Delex | Delifeq | Restore
             | RestoreAsking | Rewrite | Xadopt | Sort | Georadius | Georadiusbymember | Geosearchstore
             | Pfdebug => Self::Values,

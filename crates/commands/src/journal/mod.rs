@@ -68,12 +68,10 @@ pub fn record(
         is_by_value |= rules.is_for_client && next_ms.is_some_and(|ms| ms < cx.now_ms + NEAR_EXPIRY_MS);
     }
     // Servers differ in the lexicographic ranges of members whose scores differ.
-    is_by_value |= match (spec.id, words) {
+    if let (Id::Zremrangebylex, [key, ..]) = (spec.id, words) {
         // The handler decides which of several errors a client gets.
-        (Id::Zremrangebylex, [key, ..]) => has_several_scores(kv, key, cx).unwrap_or(true),
-        (Id::Zrangestore, [_, _, _, _, options @ ..]) => options.iter().any(|word| is(word, "BYLEX")),
-        _ => false,
-    };
+        is_by_value |= has_several_scores(kv, key, cx).unwrap_or(true);
+    }
     let form = Form::of(spec.id, words).filter(|_| !is_by_value).unwrap_or(Form::Values);
     let before = streams::Before::of(form, kv, &keys, words, cx)?;
     let count = kv.write_count();

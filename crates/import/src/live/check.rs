@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use proto::v1::import_plan::Method;
 use resp::Reply;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::{
     Cluster, Origin,
@@ -22,7 +22,7 @@ const TYPES: [&str; 10] =
     ["string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "MBbloom--", "none"];
 /// The seconds of writes that the origin's backlog should hold.
 const BACKLOG_S_MIN: u64 = 60;
-/// The shortest time for which the origin's writes are counted.
+/// The time for which the origin's writes are counted.
 const COUNTED_FOR: Duration = Duration::from_millis(200);
 /// The simple writes per second that a cluster follows on two cores (docs/PERFORMANCE.md). A check may not write, and so
 /// cannot measure this cluster's own rate.
@@ -38,9 +38,25 @@ pub struct Checked {
     pub keys: u64,
     /// The bytes of memory that its data takes, which is about what the spool and each replica may need.
     pub bytes: u64,
-    pub writes_per_s: u64,
     /// Sentences about what the operator should know.
     pub warnings: Vec<String>,
+}
+
+impl Checked {
+    /// Returns the origin's writes per second, and adds a warning if they may be too many.
+    pub async fn count_writes(&mut self, origin: &Origin) -> anyhow::Result<u64> {
+        let mut servers = Servers::of(origin, &self.layout).await?;
+        let (since, before) = (Instant::now(), servers.writes().await?);
+        sleep(COUNTED_FOR).await;
+        let writes = servers.writes().await?.saturating_sub(before);
+        let writes_per_s = writes * 1000 / since.elapsed().as_millis() as u64;
+        if writes_per_s > FOLLOWED_PER_S {
+            self.warnings.push(format!(
+                "the origin executes more than the {FOLLOWED_PER_S} writes a second that small machines can follow: import while it writes less"
+            ));
+        }
+        Ok(writes_per_s)
+    }
 }
 
 pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Checked> {
@@ -73,7 +89,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     if let Some(db) = infos.iter().flat_map(Info::databases).find(|&db| db >= databases) {
         bail!("the origin uses database {db}, which the cluster lacks: raise `databases` with CONFIG SET");
     }
-    let (mut warnings, counted_since, writes_before) = (Vec::new(), Instant::now(), servers.writes().await?);
+    let mut warnings = Vec::new();
     for (link, info) in servers.links().zip(&infos) {
         check_types(origin, link, info).await?;
         warnings.extend(unknown_commands(origin, link, info).await?);
@@ -105,14 +121,6 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     warnings.extend((!lacking.is_empty()).then(|| {
         format!("the cluster lacks the users {}: create them with ACL SETUSER", lacking.join(", "))
     }));
-    sleep_until(counted_since + COUNTED_FOR).await;
-    let writes = servers.writes().await?.saturating_sub(writes_before);
-    let writes_per_s = writes * 1000 / counted_since.elapsed().as_millis() as u64;
-    if writes_per_s > FOLLOWED_PER_S {
-        warnings.push(format!(
-            "the origin executes more than the {FOLLOWED_PER_S} writes a second that small machines can follow: import while it writes less"
-        ));
-    }
     warnings.dedup();
     let server = match info.text("valkey_version") {
         "" => format!("Redis {}", info.text("redis_version")),
@@ -125,7 +133,6 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
         layout,
         keys: infos.iter().map(Info::keys).sum(),
         bytes: infos.iter().map(|info| info.number("used_memory")).sum(),
-        writes_per_s,
         warnings,
     })
 }

@@ -71,12 +71,7 @@ impl Status {
     }
 
     pub fn is_unfinished(&self) -> bool {
-        matches!(self.phase(), ImportPhase::ImportLoading | ImportPhase::ImportFollowing)
-    }
-
-    /// Returns true if the origin takes the writes, or is about to.
-    pub fn refuses_writes(&self) -> bool {
-        self.is_unfinished() || self.phase() == ImportPhase::ImportReturning
+        self.phase().is_unfinished()
     }
 
     /// Returns true if the way back is open, and a client writes to the origin.

@@ -15,7 +15,7 @@ use resp::Reply;
 use super::{Evaluated, Execution};
 use crate::group::{
     journal::Head,
-    marker::{self, Marker, is_unfinished},
+    marker::{self, Marker},
 };
 
 const REPLACED: &str =
@@ -30,14 +30,14 @@ fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Resul
     let (attempt, phase) = (request.attempt, marker.phase);
     match &request.step {
         Some(Step::Begin(_))
-            if attempt < marker.attempt || attempt == marker.attempt && !is_unfinished(phase) =>
+            if attempt < marker.attempt || attempt == marker.attempt && !phase.is_unfinished() =>
         {
             return Err(REPLACED);
         }
-        Some(Step::Begin(_)) if !is_unfinished(phase) && !is_empty => return Err(HAS_KEYS),
+        Some(Step::Begin(_)) if !phase.is_unfinished() && !is_empty => return Err(HAS_KEYS),
         Some(Step::Begin(_)) => {
             *marker = Marker { attempt, phase: ImportLoading, ..Marker::default() };
-            return Ok(is_unfinished(phase));
+            return Ok(phase.is_unfinished());
         }
         Some(Step::Claim(_)) if attempt >= marker.attempt && phase != NoImport => marker.attempt = attempt,
         // A group that was made during the import has no marker, and no slots.
@@ -52,7 +52,7 @@ fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Resul
             }
             return Ok(phase == ImportLoading && change.to() == NoImport);
         }
-        Some(Step::Advance(ImportStep { name, from, to })) if is_unfinished(phase) => {
+        Some(Step::Advance(ImportStep { name, from, to })) if phase.is_unfinished() => {
             let position = marker.positions.entry(name.clone()).or_insert(0);
             if *position != *from {
                 return Err(if *position >= *to { REPEATED } else { EARLY });

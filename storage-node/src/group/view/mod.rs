@@ -44,7 +44,7 @@ use self::{
     undo::{RollbackPoint, Undo},
 };
 use super::{
-    EntrySeq, marker,
+    EntrySeq,
     store::{
         Span,
         counts::index_of,
@@ -645,7 +645,7 @@ impl Observer for View<'_> {
 
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        self.overlay.journal.head.rules(marker::is_read_only(self.overlay.settings.import))
+        self.overlay.journal.head.rules(self.overlay.settings.import.is_read_only())
     }
 
     fn write_count(&self) -> usize {

@@ -208,7 +208,7 @@ impl Pending {
 
     /// Returns true if a live import keeps clients from writing, and the group from expiring and evicting.
     pub fn is_read_only(&self) -> bool {
-        crate::group::marker::is_read_only(self.overlay.settings.import)
+        self.overlay.settings.import.is_read_only()
     }
 
     /// Returns true if the group takes part in no loan, and no run waits.
