@@ -182,13 +182,23 @@ async fn large_values_arrive_in_pieces_and_compare_finds_each_difference() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_moves_into_three_groups_and_back() {
+    move_cluster("MIRAFT_VALKEY").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "four more imports"]
+async fn each_server_is_followed_as_a_cluster_and_under_sentinel() {
+    move_cluster("").await;
+    move_cluster("MIRAFT_RECENT_REDIS").await;
+    move_from_sentinel("MIRAFT_RECENT_REDIS").await;
+    move_from_sentinel("MIRAFT_VALKEY").await;
+}
+
+async fn move_cluster(variable: &str) {
     let mut masters = Vec::new();
     for _ in 0..3 {
-        let Some(master) = origin(
-            "MIRAFT_VALKEY",
-            &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()],
-        )
-        .await
+        let Some(master) =
+            origin(variable, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]).await
         else {
             return;
         };
@@ -260,9 +270,13 @@ async fn a_service_that_refuses_replicas_is_scanned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_origin_under_sentinel_is_followed_through_its_failover() {
-    let master = origin("", &[]).await.unwrap();
+    move_from_sentinel("").await;
+}
+
+async fn move_from_sentinel(variable: &str) {
+    let Some(master) = origin(variable, &[]).await else { return };
     let (host, port) = master.address.split_once(':').unwrap();
-    let replica = origin("", &["--replicaof", host, port]).await.unwrap();
+    let replica = origin(variable, &["--replicaof", host, port]).await.unwrap();
     let old = &mut connect(&master.address).await;
     play(old, "SET a 1 => OK\nWAIT 1 30000 => 1").await;
     let sentinel = RealRedis::start_sentinel(&format!("sentinel monitor jobs {host} {port} 1")).await;
