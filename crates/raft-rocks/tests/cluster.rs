@@ -200,12 +200,18 @@ async fn a_slow_follower_does_not_keep_the_log() {
     let acknowledged = || metrics(raft).replication.and_then(|all| all[&3]);
     until("an answer of the slow one", acknowledged).await;
     let purged = async {
-        while metrics(raft).purged <= acknowledged() {
+        // A snapshot takes the follower past the purged entries at once, so only what it got from the log counts.
+        let mut from_log = acknowledged();
+        while metrics(raft).purged <= from_log {
             let in_snapshot = metrics(raft).snapshot.map_or(0, |last| last.index);
             let upto = in_snapshot.saturating_sub(timings().log_keep_entries);
             purge_log(raft, nodes[0].peers(), GroupId(GROUP), upto).await.expect("triggered");
             raft.trigger().snapshot().await.expect("triggered");
             tokio::time::sleep(Duration::from_millis(100)).await;
+            let latest = acknowledged();
+            if nodes[2].machine().installed() == 0 {
+                from_log = latest;
+            }
         }
     };
     assert!(tokio::time::timeout(WAIT, purged).await.is_ok(), "not purged in time: {}", metrics(raft));
