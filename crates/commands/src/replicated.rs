@@ -34,6 +34,7 @@ pub fn execute(spec: &Spec, kv: &mut dyn WriteView, args: &[&[u8]], cx: &Cx) -> 
     let write: WriteFn = match spec.handler() {
         _ if spec.id == Id::Xadd => stream::xadd_of_file,
         _ if spec.id == Id::Xtrim => stream::xtrim_of_file,
+        _ if spec.id == Id::Xsetid => stream::recorded_xsetid,
         _ if spec.id == Id::Sort => sort::recorded_sort,
         Some(Handler::Write(write)) => write,
         Some(Handler::Read(read)) => return read(kv, &args, &cx),

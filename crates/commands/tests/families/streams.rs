@@ -40,6 +40,17 @@ fn approximate_trimming_removes_full_nodes() {
 }
 
 #[test]
+fn trimming_keeps_an_entry_that_reuses_the_id_of_a_deleted_one() {
+    let mut shard = filled(100);
+    for line in ["XDEL s 100-0", "XSETID s 100 MAXDELETEDID 1", "XSETID s 99", "XADD s 100-0 f new"] {
+        assert!(!matches!(ask(&mut shard, line), Reply::Error(_)), "{line}");
+    }
+    shard.check_invariants();
+    assert_eq!(show(&ask(&mut shard, "XTRIM s MAXLEN ~ 1")), ":99");
+    assert!(show(&ask(&mut shard, "XRANGE s - +")).contains("new"));
+}
+
+#[test]
 fn large_entries_fill_nodes_sooner() {
     let mut shard = Shard::default();
     let text = "x".repeat(1000);

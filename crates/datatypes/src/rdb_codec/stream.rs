@@ -209,6 +209,7 @@ pub(crate) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbEr
         stream.max_deleted = read_id(input)?;
         stream.added = input.length()?;
     }
+    separate_leaves(&mut stream);
     check_entries(&stream, len)?;
     let state = stream.state();
     for _ in 0..input.length()? {
@@ -248,6 +249,17 @@ fn read_producers(input: &mut Input<'_>, stream: &mut StreamValue) -> Result<(),
     stream.producers =
         Producers { retention, added: input.length()?, duplicates: input.length()?, stored: 0 };
     Ok(())
+}
+
+/// Ends a leaf at its last live entry if XSETID has given the ids of its deleted ones back for use.
+fn separate_leaves(stream: &mut StreamValue) {
+    let mut next = None;
+    for leaf in stream.leaves.iter_mut().rev() {
+        if next.map_or(leaf.last > stream.last, |next| leaf.last >= next) {
+            leaf.last = leaf.entries.last().map_or(leaf.first, |entry| entry.id);
+        }
+        next = Some(leaf.first);
+    }
 }
 
 fn check_entries(stream: &StreamValue, len: u64) -> Result<(), RdbError> {

@@ -92,6 +92,8 @@ impl Stream {
     /// id. `last` must not be less than the id of any entry.
     pub fn set_ids(&mut self, last: StreamId, added: Option<u64>, max_deleted: Option<StreamId>) {
         self.state.last = last;
+        // The tail may have ended with a deleted entry, and must not overlap the next leaf.
+        self.state.tail.iter_mut().for_each(|tail| tail.last = tail.last.min(last));
         self.state.added = added.unwrap_or(self.state.added);
         self.state.max_deleted = max_deleted.unwrap_or(self.state.max_deleted);
     }

@@ -147,6 +147,12 @@ async fn large_values_arrive_in_pieces_and_compare_finds_each_difference() {
         "XADD j 1 a 1",
         "XADD k 1 a 1",
         "XADD l 1 a 1",
+        // The stream's last id is below that of a deleted entry.
+        "XADD m 1 a 1",
+        "XADD m 5 a 1",
+        "XDEL m 5",
+        "XSETID m 5 MAXDELETEDID 1",
+        "XSETID m 2",
     ];
     send_all(old, small.map(str::to_owned)).await;
     let url = format!("redis://{}", redis.address);

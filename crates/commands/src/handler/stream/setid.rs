@@ -11,13 +11,22 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]`.
 pub fn xsetid(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    set_ids(kv, args, cx, false)
+}
+
+/// Executes an XSETID that another server has recorded. Redis 7.0 accepts an id below that of a deleted entry.
+pub fn recorded_xsetid(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    set_ids(kv, args, cx, true)
+}
+
+fn set_ids(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, is_recorded: bool) -> Outcome {
     let refused = |error| Err(CommandError::Stream(error));
     let last = parse_id(args.at(1)?)?;
     let (added, max_deleted) = parse_options(args.from(2), last)?;
     let mut keyspace = keyspace(kv, cx);
     let mut edit = edit(&mut keyspace, args.at(0)?)?.ok_or(CommandError::NoSuchKey)?;
     let (stream, kv) = edit.split();
-    if last < stream.state().max_deleted {
+    if last < stream.state().max_deleted && !is_recorded {
         return refused(StreamError::LastBelowDeleted);
     }
     if stream.last_entry_id(kv)?.is_some_and(|top| last < top) {

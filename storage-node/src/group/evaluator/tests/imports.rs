@@ -64,7 +64,10 @@ async fn a_step_takes_effect_once_and_in_order() {
 async fn imported_commands_may_have_the_numbers_that_older_servers_accept() {
     let leader = Leader::start().await;
     leader.follow().await;
-    let commands: [(Id, &[&str]); 3] = [
+    let commands: [(Id, &[&str]); 6] = [
+        (Id::Xadd, &["stream", "5", "f", "v"]),
+        (Id::Xdel, &["stream", "5"]),
+        (Id::Xsetid, &["stream", "2"]),
         (Id::Rpush, &["from", "x", " 2", "", "-1", "x"]),
         (Id::Lrem, &["from", "-9223372036854775808", "x"]),
         (Id::Sort, &["from", "STORE", "to"]),
