@@ -1,6 +1,7 @@
-//! Reads records from the disk on several threads, so that they are in the block cache when a command needs them.
+//! Reads records from the disk on several threads, so that they are in memory when a command needs them.
 //!
-//! Nothing that is read here is returned, so nothing can be stale. Errors are left for the command to meet.
+//! A range stays in the block cache, and a single record is also handed to the caller. Errors are left for the command
+//! to meet.
 
 use std::{
     cell::Cell,
@@ -41,9 +42,13 @@ pub enum Miss {
     },
 }
 
+/// A function that takes a fetched key and its value, on the thread that has read them.
+pub type Keep = Box<dyn Fn(&[u8], Option<&[u8]>) + Send + Sync>;
+
 /// The reads for one batch. Those that have not begun are left out once it is dropped.
 pub struct Fetch {
     db: GroupDb,
+    keep: Keep,
     waiting: Mutex<Vec<Miss>>,
     unfinished: AtomicUsize,
     has_read_disk: AtomicBool,
@@ -62,7 +67,11 @@ impl Fetch {
 
     fn read(&self, miss: Miss) {
         match miss {
-            Miss::Key(key) => drop(self.db.db.get_pinned_opt(key, &self.db.read_options)),
+            Miss::Key(key) => {
+                if let Ok(value) = self.db.db.get_pinned_opt(&key, &self.db.read_options) {
+                    (self.keep)(&key, value.as_deref());
+                }
+            }
             Miss::Range { from, to, is_backward, pairs } => {
                 let reader = self.db.reader();
                 let mut stored =
@@ -103,10 +112,17 @@ struct Queue {
 
 impl Fetcher {
     /// Begins to read `misses`, and notifies `done` after the last one. Returns `None` if no thread can be started.
-    pub fn start(&self, db: &GroupDb, misses: Vec<Miss>, done: Arc<Notify>) -> Option<Arc<Fetch>> {
+    pub fn start(
+        &self,
+        db: &GroupDb,
+        misses: Vec<Miss>,
+        keep: Keep,
+        done: Arc<Notify>,
+    ) -> Option<Arc<Fetch>> {
         let (count, waiting) = (misses.len(), Mutex::new(misses));
         let fetch = Arc::new(Fetch {
             db: db.clone(),
+            keep,
             waiting,
             unfinished: count.into(),
             has_read_disk: false.into(),

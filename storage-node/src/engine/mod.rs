@@ -34,7 +34,7 @@ use topology::{GroupId, ReplicaId};
 pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
 pub use damage::{Damage, is_damage};
-pub use fetch::{Fetch, Fetcher, Miss, has_read_disk};
+pub use fetch::{Fetch, Fetcher, Keep, Miss, has_read_disk};
 pub use pages::Pages;
 pub use reader::Reader;
 

@@ -205,8 +205,9 @@ impl StateMachine {
         if misses.is_empty() {
             return;
         }
-        let (db, done) = (self.shared.state.lock().db().clone(), Arc::new(tokio::sync::Notify::new()));
-        if let Some(_fetch) = fetcher.start(&db, misses, done.clone()) {
+        let done = Arc::new(tokio::sync::Notify::new());
+        let fetch = self.shared.state.lock().fetch(fetcher, misses, done.clone());
+        if fetch.is_some() {
             done.notified().await;
         }
     }

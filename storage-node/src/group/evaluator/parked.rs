@@ -165,6 +165,6 @@ impl Evaluator {
         let fetcher = self.shared.node.fetcher.clone()?;
         let misses = Some(self.execution(state, incoming).misses()).filter(|misses| !misses.is_empty())?;
         self.shared.stats.fetches.fetch_add(misses.len() as u64, Relaxed);
-        fetcher.start(state.db(), misses, self.parked.fetched.clone())
+        state.fetch(&fetcher, misses, self.parked.fetched.clone())
     }
 }

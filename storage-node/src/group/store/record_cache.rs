@@ -2,10 +2,16 @@
 //!
 //! Invariant: a valid cached record equals RocksDB's, unless the layer that is being flushed hides it. A read adds only keys
 //! that no layer hides, so it never races with the flush, which updates the cache on its own thread.
+//!
+//! A fetch does race with the flush. So its records are kept apart until their first use, and are valid only until the next
+//! flush.
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU32, Ordering::Relaxed},
+    atomic::{
+        AtomicU32, AtomicU64,
+        Ordering::{Acquire, Relaxed, Release},
+    },
 };
 
 use bytes::Bytes;
@@ -15,6 +21,7 @@ use quick_cache::{Equivalent, OptionsBuilder, Weighter, sync::Cache};
 use topology::SLOT_COUNT;
 
 use super::memory::{Key, Layer, Value};
+use crate::engine::Keep;
 
 /// The estimated memory, in bytes, that a record takes in addition to its key and value.
 const RECORD_BYTES: usize = 192;
@@ -25,7 +32,7 @@ const SHARD_BYTES: usize = 8 << 20;
 /// The number of deletion counters that all collections of a group share.
 const COLLECTION_COUNTERS: usize = 4096;
 
-/// A key of one opened database.
+/// A key in one table. Each opened database has a table of its records, and one of its fetched records.
 #[derive(Hash, PartialEq, Eq)]
 struct Name<K>(u32, K);
 
@@ -38,8 +45,9 @@ impl Equivalent<Name<Key>> for Name<&[u8]> {
 #[derive(Clone)]
 struct Record {
     value: Value,
-    /// The result of [`CachedRecords::deletions`] when the record was added. The record is valid while that stays the same.
-    deletions: u64,
+    /// The result of [`CachedRecords::deletions`] when the record was added, or the number of flushes before it was
+    /// fetched. The record is valid while that number stays the same.
+    version: u64,
 }
 
 #[derive(Clone)]
@@ -56,7 +64,7 @@ impl Weighter<Name<Key>, Record> for ByMemory {
 pub struct RecordCache {
     records: Cache<Name<Key>, Record, ByMemory, RandomState>,
     record_bytes_max: usize,
-    databases: AtomicU32,
+    tables: AtomicU32,
 }
 
 impl RecordCache {
@@ -70,7 +78,7 @@ impl RecordCache {
         Arc::new(Self {
             records: Cache::with_options(options, ByMemory, RandomState::default(), Default::default()),
             record_bytes_max: RECORD_BYTES_MAX.min(bytes / 32),
-            databases: AtomicU32::new(0),
+            tables: AtomicU32::new(0),
         })
     }
 
@@ -84,7 +92,9 @@ impl RecordCache {
         let counters = |count| (0..count).map(|_| AtomicU32::new(0)).collect();
         Arc::new(CachedRecords {
             cache: self.clone(),
-            database: self.databases.fetch_add(1, Relaxed),
+            table: self.tables.fetch_add(1, Relaxed),
+            fetched_table: self.tables.fetch_add(1, Relaxed),
+            flushes: AtomicU64::new(0),
             by_slot: counters(usize::from(SLOT_COUNT) + 1),
             by_collection: counters(COLLECTION_COUNTERS),
         })
@@ -94,7 +104,9 @@ impl RecordCache {
 /// The cached records of one database. A hash table cannot find the keys of a range, so deleted ranges are only counted.
 pub struct CachedRecords {
     cache: Arc<RecordCache>,
-    database: u32,
+    table: u32,
+    fetched_table: u32,
+    flushes: AtomicU64,
     /// The deleted ranges that were wider than a collection, for each slot and then for the system keys.
     by_slot: Box<[AtomicU32]>,
     /// The deleted ranges within a collection, by the low bits of its id.
@@ -108,8 +120,8 @@ fn slot_index(stored: &[u8]) -> usize {
 
 impl CachedRecords {
     pub fn get(&self, stored: &[u8]) -> Option<Bytes> {
-        let record = self.cache.records.get(&Name(self.database, stored))?;
-        (record.deletions == self.deletions(stored)).then(|| record.value.into_bytes())?
+        let record = self.cache.records.get(&Name(self.table, stored))?;
+        (record.version == self.deletions(stored)).then(|| record.value.into_bytes())?
     }
 
     /// Records the value that RocksDB has for a key.
@@ -119,15 +131,41 @@ impl CachedRecords {
             return;
         }
         if value.get().is_some_and(|value| stored.len() + value.len() < self.cache.record_bytes_max) {
-            let record = Record { value: value.clone(), deletions: self.deletions(stored) };
-            self.cache.records.insert(Name(self.database, stored.clone()), record);
+            let record = Record { value: value.clone(), version: self.deletions(stored) };
+            self.cache.records.insert(Name(self.table, stored.clone()), record);
         } else {
-            self.cache.records.remove(&Name(self.database, &stored[..]));
+            self.cache.records.remove(&Name(self.table, &stored[..]));
         }
+    }
+
+    /// Returns the function that keeps the records of a fetch that is about to begin.
+    pub fn keep_fetched(self: Arc<Self>) -> Keep {
+        let version = self.flushes.load(Acquire);
+        Box::new(move |stored, value| {
+            if stored.len() + value.map_or(0, <[u8]>::len) < self.cache.record_bytes_max {
+                let record = Record { value: value.map_or(Value::DELETED, Value::copy_of), version };
+                self.cache.records.insert(Name(self.fetched_table, stored.into()), record);
+            }
+        })
+    }
+
+    /// Returns what a fetch has found for a key that no layer hides. It does not count as a use.
+    pub fn peek_fetched(&self, stored: &[u8]) -> Option<Option<Bytes>> {
+        self.if_current(self.cache.records.peek(&Name(self.fetched_table, stored))?)
+    }
+
+    /// Returns the same as [`peek_fetched`](Self::peek_fetched), and forgets it.
+    pub fn take_fetched(&self, stored: &[u8]) -> Option<Option<Bytes>> {
+        self.if_current(self.cache.records.remove(&Name(self.fetched_table, stored))?.1)
+    }
+
+    fn if_current(&self, fetched: Record) -> Option<Option<Bytes>> {
+        (fetched.version == self.flushes.load(Acquire)).then(|| fetched.value.into_bytes())
     }
 
     /// Records the changes of a layer that RocksDB has just received.
     pub fn apply(&self, layer: &Layer<()>) {
+        self.flushes.fetch_add(1, Release);
         for (from, to) in layer.cleared() {
             let counters = match key::collection_of_range(from, to) {
                 Some(id) => std::slice::from_ref(self.of_collection(id)),
@@ -173,6 +211,23 @@ mod tests {
         assert_eq!(hits(20_000..100_000), 0);
         assert_eq!(hits(0..200), 200);
         assert!(records.cache.records.weight() <= 1 << 20);
+    }
+
+    #[test]
+    fn a_fetched_record_is_used_once_and_only_before_the_next_flush() {
+        let records = RecordCache::new(1 << 20).open();
+        let keep = records.clone().keep_fetched();
+        keep(b"found", Some(b"old"));
+        keep(b"missing", None);
+        keep(b"unused", Some(b"old"));
+        assert_eq!(records.peek_fetched(b"found"), Some(Some("old".into())));
+        assert_eq!(records.take_fetched(b"found"), Some(Some("old".into())));
+        assert_eq!(records.take_fetched(b"found"), None);
+        assert_eq!(records.take_fetched(b"missing"), Some(None));
+        records.apply(&Layer::default());
+        // This value was read before the flush, and arrives after it.
+        keep(b"late", Some(b"old"));
+        assert_eq!([records.take_fetched(b"unused"), records.take_fetched(b"late")], [None, None]);
     }
 
     #[test]

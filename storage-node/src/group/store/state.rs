@@ -19,6 +19,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use raft_rocks::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use topology::{Format, Namespaces, SlotSet};
 
 use super::{
@@ -30,7 +31,7 @@ use super::{
     sessions::Sessions,
     sizes::SlotSizes,
 };
-use crate::engine::{EngineError, GroupDb, Miss, Reader, WriteBatch};
+use crate::engine::{EngineError, Fetch, Fetcher, GroupDb, Miss, Reader, WriteBatch};
 
 const APPLIED_KEY: &[u8] = &System::Applied.prefix();
 pub const CHECK_KEY: &[u8] = &System::Check.prefix();
@@ -154,7 +155,7 @@ impl GroupState {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        if let Some(found) = self.get_above(key) {
+        if let Some(found) = self.get_above(key).or_else(|| self.take_fetched(key)) {
             return Ok(found);
         }
         Ok(self.cache(key, self.db.get(key).inspect_err(|error| self.damage.note(error))?))
@@ -163,14 +164,31 @@ impl GroupState {
     /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk, or if the value is longer than
     /// `bytes_max`.
     pub fn get_from_memory(&self, key: &[u8], bytes_max: usize) -> Option<Option<Bytes>> {
-        let found =
-            self.get_above(key).or_else(|| Some(self.cache(key, self.db.get_cached(key, bytes_max)?)));
+        let found = self
+            .get_above(key)
+            .or_else(|| self.take_fetched(key))
+            .or_else(|| Some(self.cache(key, self.db.get_cached(key, bytes_max)?)));
         found.filter(|value| value.as_ref().is_none_or(|value| value.len() <= bytes_max))
     }
 
     /// Looks up a key in memory ahead of its real use. It caches nothing, or that use would count as the second.
     pub fn try_from_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.get_above(key).or_else(|| self.db.get_cached(key, usize::MAX))
+        let fetched = || self.records.as_ref()?.peek_fetched(key);
+        self.get_above(key).or_else(fetched).or_else(|| self.db.get_cached(key, usize::MAX))
+    }
+
+    /// Begins to read `misses` into memory, as [`Fetcher::start`] does.
+    pub fn fetch(&self, fetcher: &Fetcher, misses: Vec<Miss>, done: Arc<Notify>) -> Option<Arc<Fetch>> {
+        let keep = self
+            .records
+            .clone()
+            .map_or(Box::new(|_: &[u8], _: Option<&[u8]>| ()) as _, CachedRecords::keep_fetched);
+        fetcher.start(&self.db, misses, keep, done)
+    }
+
+    /// Moves a fetched record into the record cache, and returns it. No layer may hide the key.
+    fn take_fetched(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        Some(self.cache(key, self.records.as_ref()?.take_fetched(key)?))
     }
 
     /// Looks up a key in the layers and the record cache. Returns `None` if only RocksDB knows it.

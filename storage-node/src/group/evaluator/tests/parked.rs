@@ -4,9 +4,13 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use commands::Id;
 use proto::v1::Batch;
+use tokio::sync::Notify;
 
 use super::{Command, Leader, encoded, reply, text, until};
-use crate::group::{ReplyQueue, execution::Footprint, observers::Observers};
+use crate::{
+    engine::Miss,
+    group::{ReplyQueue, execution::Footprint, observers::Observers},
+};
 
 fn conflict(first: (u64, &[Command<'_>]), second: (u64, &[Command<'_>])) -> bool {
     let [first, second] = [first, second].map(|(session, commands)| {
@@ -38,10 +42,10 @@ impl Leader {
     /// Moves all data from memory to RocksDB's files.
     fn write_out(&self) {
         let mut state = self.replica.shared().state.lock();
-        state.records = None;
         state.start_flush().run().unwrap();
         state.finish_flush();
         state.db().flush().unwrap();
+        state.records = Some(self.replica.shared().node.records.open());
     }
 }
 
@@ -63,4 +67,27 @@ async fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
     assert_eq!(text(reply(&cold).await), format!("*600\r\n{}", "$3\r\nold\r\n".repeat(600)));
     assert_eq!(text(reply(&write).await), "+OK\r\n");
     assert_eq!(text(reply(&after_write).await), "$3\r\nnew\r\n");
+}
+
+#[tokio::test]
+async fn a_fetched_value_is_not_read_after_its_deletion() {
+    for is_flushed in [false, true] {
+        let leader = Leader::start().await;
+        leader.write(1, Id::Set, &["cold", "old"]).await;
+        leader.write_out();
+        let (shared, done, head) =
+            (leader.replica.shared(), Arc::new(Notify::new()), datatypes::key::head(0, b"cold"));
+        let misses = vec![Miss::Key(head[..].into())];
+        let _fetch = shared.state.lock().fetch(shared.node.fetcher.as_ref().unwrap(), misses, done.clone());
+        done.notified().await;
+        assert!(shared.state.lock().records.as_ref().unwrap().peek_fetched(&head).flatten().is_some());
+        // FLUSHALL does not read the key, so the fetched value stays in the cache.
+        leader.write(2, Id::Flushall, &[]).await;
+        if is_flushed {
+            let mut state = shared.state.lock();
+            state.start_flush().run().unwrap();
+            state.finish_flush();
+        }
+        assert_eq!(leader.read(Id::Get, &["cold"]).await, "$-1\r\n");
+    }
 }
