@@ -237,6 +237,27 @@ fn dumped_sorted_sets_travel_both_ways() {
 }
 
 #[test]
+fn scores_have_the_digits_that_redis_prints() {
+    let Some(mut server) = Server::start_recent() else { return };
+    let mut random = datatypes::Random::new(1);
+    let mut scores: Vec<f64> = (1..2047).map(|exponent| f64::from_bits(exponent << 52)).collect();
+    for shift in (0..64).cycle().take(5000) {
+        let bits = random.next_u64() >> shift;
+        scores.extend([f64::from_bits(bits), bits as f64 / 4.0, bits as f64 / 1e6]);
+    }
+    for score in scores.into_iter().filter(|score| score.is_finite()) {
+        let mut ours = Vec::new();
+        resp::number::put_double(&mut ours, score);
+        server.run(&[b"DEL", b"z"]);
+        assert_eq!(
+            bulk(server.run(&[b"ZINCRBY", b"z", format!("{score:e}").as_bytes(), b"m"])),
+            ours,
+            "{score:e}"
+        );
+    }
+}
+
+#[test]
 fn dumped_streams_travel_both_ways() {
     let Some(mut server) = Server::start_recent() else { return };
     let mut shard = Shard::default();

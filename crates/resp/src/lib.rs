@@ -9,6 +9,7 @@
 
 pub mod bulks;
 pub mod encode;
+mod grisu;
 pub mod inline;
 pub mod items;
 pub mod number;

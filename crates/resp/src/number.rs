@@ -30,7 +30,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 /// The largest magnitude up to which an integral double is printed as a plain integer.
 const EXACT_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
-/// Prints a double as Redis does (`d2string`): the shortest digits that read back to the same
+/// Prints a double as Redis does (`d2string`): digits that read back to the same
 /// value, `%.17g`-like layout, `inf`, `-inf`, `nan`, `-0`.
 pub fn put_double(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
@@ -46,43 +46,13 @@ pub fn put_double(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Prints a finite, non-zero double with the shortest digits that parse back to the same value.
+/// Prints a finite, non-zero double.
 fn put_fraction(out: &mut Vec<u8>, value: f64) {
     if value < 0.0 {
         out.push(b'-');
     }
-    let mut digits = [0u8; 20];
-    let (count, exponent) = shortest_digits(value.abs(), &mut digits);
-    put_digits(out, &digits[..count], exponent, value < 0.0);
-}
-
-/// Writes the significant digits of `value` to `digits`; returns their count and the power of ten to multiply
-/// them by.
-fn shortest_digits(value: f64, digits: &mut [u8; 20]) -> (usize, i32) {
-    let mut buffer = ryu::Buffer::new();
-    let text = buffer.format_finite(value).as_bytes();
-    let (mut count, mut exponent, mut fraction) = (0usize, 0i32, false);
-    for (at, &byte) in text.iter().enumerate() {
-        match byte {
-            b'.' => fraction = true,
-            b'e' | b'E' => {
-                exponent += parse_i64(&text[at + 1..]).unwrap_or(0) as i32;
-                break;
-            }
-            _ => {
-                exponent -= i32::from(fraction);
-                if count > 0 || byte != b'0' {
-                    digits[count] = byte;
-                    count += 1;
-                }
-            }
-        }
-    }
-    while count > 1 && digits[count - 1] == b'0' {
-        count -= 1;
-        exponent += 1;
-    }
-    (count, exponent)
+    let (digits, exponent) = crate::grisu::digits(value.abs());
+    put_digits(out, itoa::Buffer::new().format(digits).as_bytes(), exponent, value < 0.0);
 }
 
 /// Prints `digits` times 10^`exponent` in plain or scientific notation, choosing as Redis's `fpconv_dtoa`
@@ -166,6 +136,9 @@ mod tests {
             (1e20, "1e+20"),
             (1e17, "100000000000000000"),
             (17179869184.5, "17179869184.5"),
+            (1876462758699524.0 + 0.25, "1876462758699524.3"),
+            (1e23, "99999999999999990000000"),
+            (5e-324, "5e-324"),
             (f64::INFINITY, "inf"),
             (f64::NEG_INFINITY, "-inf"),
             (f64::NAN, "nan"),
