@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::{Id, blocking::block_ms, wire};
+use commands::{blocking::block_ms, wire};
 use resp::{Protocol, Reply};
 use tokio::time::timeout;
 
@@ -17,7 +17,6 @@ use super::{Outcome, client_filter, integer, is, syntax_error, too_many_args};
 use crate::{
     clients::{ClientInfo, MovingNotice, UnblockReason, pause::PauseMode},
     connection::{ClientContext, ReplyMode},
-    stats::slowlog::request_bytes,
     worker::Call,
 };
 
@@ -35,8 +34,8 @@ pub fn set_name(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     Ok(Reply::OK)
 }
 
-pub fn info(ctx: &ClientContext, args: &[&[u8]]) -> Reply {
-    publish_own_entry(ctx, args);
+pub fn info(ctx: &ClientContext) -> Reply {
+    publish_own_entry(ctx);
     text(ctx.conn.info.describe(ctx.worker.shared.now_ms()) + "\n")
 }
 
@@ -131,14 +130,14 @@ pub fn maintenance(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
 
 /// Updates this client's own entry for CLIENT LIST, which is otherwise updated only when the client goes
 /// idle.
-fn publish_own_entry(ctx: &ClientContext, args: &[&[u8]]) {
+fn publish_own_entry(ctx: &ClientContext) {
     ctx.publish_last_command();
-    ctx.conn.info.buffers.query_bytes.store(request_bytes(Id::ClientList.spec(), args), Relaxed);
+    ctx.conn.info.buffers.query_bytes.store(ctx.request_bytes, Relaxed);
     ctx.conn.info.buffers.watched.store(ctx.session.watched.len(), Relaxed);
 }
 
 pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    publish_own_entry(ctx, args);
+    publish_own_entry(ctx);
     let shared = &ctx.worker.shared;
     let clients = match args {
         [_, word, ids @ ..]
@@ -238,17 +237,4 @@ fn parse_unblock(
     };
     let id = u64::try_from(integer(args[1])?).ok();
     Ok((id.and_then(|id| ctx.worker.shared.clients.get(id)), reason))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_is_counted_as_it_was_sent() {
-        assert_eq!(
-            request_bytes(Id::ClientList.spec(), &[b"list"]),
-            b"*2\r\n$6\r\nclient\r\n$4\r\nlist\r\n".len()
-        );
-    }
 }

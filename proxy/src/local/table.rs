@@ -62,7 +62,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         ClientGetname => Immediate(|ctx, _| Ok(client::name(ctx))),
         ClientGetredir => Immediate(|ctx, _| Ok(Reply::Int(ctx.conn.info.tracking.redirect()))),
         ClientId => Immediate(|ctx, _| Ok(Reply::Int(ctx.conn.info.id as i64))),
-        ClientInfo => Immediate(|ctx, args| Ok(client::info(ctx, args))),
+        ClientInfo => Immediate(|ctx, _| Ok(client::info(ctx))),
         ClientKill => Immediate(client::kill),
         ClientList => Immediate(client::list),
         ClientMaintNotifications => Immediate(client::maintenance),

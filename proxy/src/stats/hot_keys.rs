@@ -12,8 +12,6 @@ use commands::Spec;
 use parking_lot::{Mutex, MutexGuard};
 use topology::{Slot, SlotSet, slot_of};
 
-use super::slowlog::request_bytes;
-
 /// The number of keys at which the table is pruned, and the number that then stays for each metric.
 const KEYS_MAX: usize = 4096;
 const KEYS_KEPT: usize = 1024;
@@ -152,6 +150,18 @@ impl Session {
     }
 }
 
+/// Returns the size in bytes of a command as a RESP request; `args` exclude the command's name. The commands of a
+/// transaction are recorded after their requests are gone, so the size is computed.
+fn request_bytes(spec: &Spec, args: &[&[u8]]) -> usize {
+    let line = |number: usize| number.checked_ilog10().unwrap_or(0) as usize + 4;
+    let words = args.iter().map(|arg| arg.len()).chain([spec
+        .full_name
+        .bytes()
+        .take_while(|&byte| byte != b'|')
+        .count()]);
+    line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,5 +186,11 @@ mod tests {
             session.top(Metric::Time, 2).into_iter().map(|(key, usage)| (key, usage[0])).collect();
         assert_eq!(top, [("first".into(), 10_000), ("second".into(), 5000)]);
         assert!(session.keys.len() < KEYS_MAX && !hot.may_be_active());
+    }
+
+    #[test]
+    fn a_request_is_counted_as_it_was_sent() {
+        let sent = b"*2\r\n$6\r\nclient\r\n$4\r\nlist\r\n";
+        assert_eq!(request_bytes(commands::Id::ClientList.spec(), &[b"list"]), sent.len());
     }
 }

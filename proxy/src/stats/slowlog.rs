@@ -11,17 +11,6 @@ use super::redact;
 /// The size in bytes of a count or length in the encoding of [`SavedArgs`].
 const NUMBER_BYTES: usize = size_of::<u64>();
 
-/// Returns the size in bytes of a command as a RESP request; `args` exclude the command's name.
-pub fn request_bytes(spec: &Spec, args: &[&[u8]]) -> usize {
-    let line = |number: usize| number.checked_ilog10().unwrap_or(0) as usize + 4;
-    let words = args.iter().map(|arg| arg.len()).chain([spec
-        .full_name
-        .bytes()
-        .take_while(|&byte| byte != b'|')
-        .count()]);
-    line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
-}
-
 /// The arguments of a command, truncated and with secrets redacted, in one allocation:
 ///
 /// ```text

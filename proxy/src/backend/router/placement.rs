@@ -31,12 +31,6 @@ impl<S: Recipient> BatchRouter<S> {
     /// Returns the index of the queue that a command must join, or the error with which it fails.
     #[inline]
     pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Result<usize, RouteError> {
-        if let (Target::Slot(slot), Payload::Command(command)) = (target, payload)
-            && command.id != Id::Transaction as u16
-            && let Some(index) = self.routes.index_of(slot)
-        {
-            return Ok(self.by_route[index]);
-        }
         self.queue_for(target, &slots_to_check(payload))
     }
 
@@ -227,6 +221,7 @@ impl<S: Recipient> BatchRouter<S> {
 
 /// Returns the slots of a command's keys if they may have been split across groups since the command was built.
 /// Otherwise returns no slots.
+#[inline]
 fn slots_to_check(payload: &Payload<'_>) -> Slots {
     let mut slots = Slots::new();
     match payload {
