@@ -32,8 +32,8 @@ pub fn execute(spec: &Spec, kv: &mut dyn WriteView, args: &[&[u8]], cx: &Cx) -> 
     }
     let (cx, args) = (Cx { now_ms: time_for(spec, kv, args, cx)?, ..*cx }, Args::new(args));
     let write: WriteFn = match spec.handler() {
-        _ if spec.id == Id::Xadd => stream::xadd_of_file,
-        _ if spec.id == Id::Xtrim => stream::xtrim_of_file,
+        _ if spec.id == Id::Xadd => stream::recorded_xadd,
+        _ if spec.id == Id::Xtrim => stream::recorded_xtrim,
         _ if spec.id == Id::Xsetid => stream::recorded_xsetid,
         _ if spec.id == Id::Sort => sort::recorded_sort,
         Some(Handler::Write(write)) => write,

@@ -25,8 +25,8 @@ pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     add(kv, args, cx, &options, fields_at)
 }
 
-/// Executes XADD as an append-only file has it, where the message of a producer comes with the id that it got.
-pub fn xadd_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+/// Executes an XADD that another server has recorded. The message of a producer comes with the id that it got.
+pub fn recorded_xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (options, fields_at) = Options::parse(args, true)?;
     // A repeated message is recorded without an id. It adds nothing, even if its first entry is forgotten by now.
     if options.producer.is_some() && options.id == Some(NewId::Auto) {
@@ -36,7 +36,7 @@ pub fn xadd_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome
         }
         return Ok(Reply::Null);
     }
-    add(kv, args, cx, &options.of_file(), fields_at)
+    add(kv, args, cx, &options.recorded(), fields_at)
 }
 
 fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>, fields_at: usize) -> Outcome {

@@ -23,9 +23,9 @@ pub fn xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     trim(kv, args, cx, &Options::parse(args, false)?.0)
 }
 
-/// Executes XTRIM as an append-only file has it.
-pub fn xtrim_of_file(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    trim(kv, args, cx, &Options::parse(args, false)?.0.of_file())
+/// Executes an XTRIM that another server has recorded.
+pub fn recorded_xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    trim(kv, args, cx, &Options::parse(args, false)?.0.recorded())
 }
 
 fn trim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>) -> Outcome {
@@ -117,7 +117,7 @@ impl<'a> Options<'a> {
     }
 
     /// Drops LIMIT, which Redis leaves in an append-only file when it replaces `~` with the exact outcome.
-    pub fn of_file(self) -> Self {
+    pub fn recorded(self) -> Self {
         Self { limit: None, ..self }
     }
 
