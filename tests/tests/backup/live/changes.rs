@@ -33,11 +33,11 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
     let mut cluster = TestCluster::start_with(|config| three_groups(separate(config))).await;
     let (proxies, client) = (cluster.plain_addresses(), &mut cluster.connect().await);
     play(client, "MIRAFT.CHANGES ON => OK").await;
-    let (mut cursor, stage) = (run(client, "MIRAFT.CHANGES CURSOR").await, Cell::new(0));
+    let (mut cursor, has_operated) = (run(client, "MIRAFT.CHANGES CURSOR").await, Cell::new(false));
     let (mut writer, meta) = (Writer::for_follower(&redis.address), cluster.meta_addresses().join(","));
     let writing = async {
         let mut count = 0;
-        while stage.get() == 0 {
+        while !has_operated.get() {
             writer.write(&[&proxies[0]], 100).await;
             count += 1;
             send_all(
@@ -49,7 +49,6 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
             )
             .await;
         }
-        stage.set(2);
     };
     let operating = async {
         replace_leader(&mut cluster).await;
@@ -61,13 +60,12 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
             })
             .await;
         }
-        stage.set(1);
+        has_operated.set(true);
     };
     let reading = async {
         let copy = &mut connect(&redis.address).await;
         play(copy, "CLIENT IMPORT-SOURCE ON => OK").await;
         for proxy in proxies.iter().cycle() {
-            let is_last = stage.get() == 2;
             let entries = read(&mut connect(proxy).await, &mut cursor).await;
             let commands = entries.iter().flat_map(|fields| {
                 let mut values = fields
@@ -80,15 +78,20 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
             for (command, reply) in commands.iter().zip(copy.pipeline(&commands).await.unwrap()) {
                 assert_eq!(reply.error(), None, "{}", command.escape_ascii());
             }
-            match entries.is_empty() {
-                true if is_last => break,
-                true => tokio::time::sleep(Duration::from_millis(10)).await,
-                false => {}
+            if entries.is_empty() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
     };
-    tokio::join!(writing, operating, reading);
-    assert_same_contents(&proxies[0], &[&redis.address], 3).await;
+    let comparing = async {
+        tokio::join!(writing, operating);
+        assert_same_contents(&proxies[0], &[&redis.address], 3).await;
+    };
+    // The reader goes on after the last write, because the keys and fields that expire later are changes too.
+    tokio::select! {
+        () = reading => unreachable!("the proxies take turns without end"),
+        () = comparing => {}
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
