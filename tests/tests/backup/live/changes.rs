@@ -1,6 +1,6 @@
 //! The change stream misses and repeats nothing, at any proxy, through failovers and moves.
 
-use std::{cell::Cell, time::Duration};
+use std::cell::Cell;
 
 use miraft_tests::{
     cluster::{TestCluster, one_server, separate, three_groups},
@@ -10,9 +10,9 @@ use miraft_tests::{
 
 use super::{TIMEOUT, assert_same_contents, connect, origin, random::Writer, replace_leader};
 
-/// Returns the fields of the next entries, and moves the cursor on.
-async fn read(client: &mut Connection, cursor: &mut String) -> Vec<Vec<Value>> {
-    let reply = client.run(&format!("XREAD COUNT 700 STREAMS __miraft__:changes {cursor}")).await.unwrap();
+/// Returns the fields of the entries that XREAD gives with these options, and moves the cursor on.
+async fn read(client: &mut Connection, options: &str, cursor: &mut String) -> Vec<Vec<Value>> {
+    let reply = client.run(&format!("XREAD {options} STREAMS __miraft__:changes {cursor}")).await.unwrap();
     assert_eq!(reply.error(), None);
     let entries = reply.items().first().map_or(&[][..], |stream| stream.items()[1].items());
     entries
@@ -23,7 +23,11 @@ async fn read(client: &mut Connection, cursor: &mut String) -> Vec<Vec<Value>> {
 }
 
 async fn shown(client: &mut Connection, cursor: &mut String) -> Vec<String> {
-    read(client, cursor).await.into_iter().map(|fields| Value::Array(fields).to_string()).collect()
+    read(client, "COUNT 700", cursor)
+        .await
+        .into_iter()
+        .map(|fields| Value::Array(fields).to_string())
+        .collect()
 }
 
 /// A Valkey that applies the stream ends with the cluster's data, which a missed, repeated or reordered command would spoil.
@@ -66,7 +70,7 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
         let copy = &mut connect(&redis.address).await;
         play(copy, "CLIENT IMPORT-SOURCE ON => OK").await;
         for proxy in proxies.iter().cycle() {
-            let entries = read(&mut connect(proxy).await, &mut cursor).await;
+            let entries = read(&mut connect(proxy).await, "COUNT 700 BLOCK 0", &mut cursor).await;
             let commands = entries.iter().flat_map(|fields| {
                 let mut values = fields
                     .chunks(2)
@@ -77,9 +81,6 @@ async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
             let commands = Vec::from_iter(commands);
             for (command, reply) in commands.iter().zip(copy.pipeline(&commands).await.unwrap()) {
                 assert_eq!(reply.error(), None, "{}", command.escape_ascii());
-            }
-            if entries.is_empty() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
     };
