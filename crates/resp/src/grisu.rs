@@ -29,8 +29,8 @@ pub fn digits(value: f64) -> (u64, i32) {
     static CACHED: [OnceLock<(u64, i32)>; POWERS] = [const { OnceLock::new() }; POWERS];
     let (factor, factor_exponent) = *CACHED[index as usize].get_or_init(|| power_of_ten(power));
     let scaled = |number: u64| ((u128::from(number) * u128::from(factor) + (1 << 63)) >> 64) as u64;
-    // Scaling is off by up to one unit, so the interval shrinks by that much.
     let fraction_bits = (exponent + factor_exponent + 64).unsigned_abs();
+    // Scaling is off by up to one unit, so the interval shrinks by that much.
     let (digits, place) =
         shortest_between([scaled(low) + 1, scaled(middle), scaled(high) - 1], fraction_bits);
     (digits, place - power)

@@ -48,7 +48,7 @@ pub type Keep = Box<dyn Fn(&[u8], Option<&[u8]>) + Send + Sync>;
 /// The reads for one batch. Those that have not begun are left out once it is dropped.
 pub struct Fetch {
     db: GroupDb,
-    keep: Keep,
+    keep: Option<Keep>,
     waiting: Mutex<Vec<Miss>>,
     unfinished: AtomicUsize,
     has_read_disk: AtomicBool,
@@ -68,8 +68,9 @@ impl Fetch {
     fn read(&self, miss: Miss) {
         match miss {
             Miss::Key(key) => {
-                if let Ok(value) = self.db.db.get_pinned_opt(&key, &self.db.read_options) {
-                    (self.keep)(&key, value.as_deref());
+                let read = self.db.db.get_pinned_opt(&key, &self.db.read_options);
+                if let (Ok(value), Some(keep)) = (read, &self.keep) {
+                    keep(&key, value.as_deref());
                 }
             }
             Miss::Range { from, to, is_backward, pairs } => {
@@ -116,7 +117,7 @@ impl Fetcher {
         &self,
         db: &GroupDb,
         misses: Vec<Miss>,
-        keep: Keep,
+        keep: Option<Keep>,
         done: Arc<Notify>,
     ) -> Option<Arc<Fetch>> {
         let (count, waiting) = (misses.len(), Mutex::new(misses));

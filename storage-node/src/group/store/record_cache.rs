@@ -156,7 +156,10 @@ impl CachedRecords {
 
     /// Returns the same as [`peek_fetched`](Self::peek_fetched), and forgets it.
     pub fn take_fetched(&self, stored: &[u8]) -> Option<Option<Bytes>> {
-        self.if_current(self.cache.records.remove(&Name(self.fetched_table, stored))?.1)
+        let name = Name(self.fetched_table, stored);
+        // Most keys were not fetched, and only the removal takes a lock that excludes other readers.
+        self.cache.records.peek(&name)?;
+        self.if_current(self.cache.records.remove(&name)?.1)
     }
 
     fn if_current(&self, fetched: Record) -> Option<Option<Bytes>> {

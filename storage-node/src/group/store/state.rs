@@ -179,11 +179,7 @@ impl GroupState {
 
     /// Begins to read `misses` into memory, as [`Fetcher::start`] does.
     pub fn fetch(&self, fetcher: &Fetcher, misses: Vec<Miss>, done: Arc<Notify>) -> Option<Arc<Fetch>> {
-        let keep = self
-            .records
-            .clone()
-            .map_or(Box::new(|_: &[u8], _: Option<&[u8]>| ()) as _, CachedRecords::keep_fetched);
-        fetcher.start(&self.db, misses, keep, done)
+        fetcher.start(&self.db, misses, self.records.clone().map(CachedRecords::keep_fetched), done)
     }
 
     /// Moves a fetched record into the record cache, and returns it. No layer may hide the key.
