@@ -223,6 +223,7 @@ impl Execution<'_> {
             let Ok(command) = command else { break };
             let follows = || batch.follows.get(done.commands as usize) == Some(&1);
             if done.is_put_off && follows() && !self.shared.settings.planted.has(Bug::FollowerNotPutOff) {
+                self.tracking.skip_command(&command);
                 done.put_off();
                 continue;
             }
@@ -232,6 +233,7 @@ impl Execution<'_> {
                 interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
             if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
                 if is_in_line {
+                    self.tracking.skip_command(&command);
                     done.put_off();
                     continue;
                 }

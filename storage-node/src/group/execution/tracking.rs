@@ -39,6 +39,14 @@ impl TrackingState {
         }
     }
 
+    /// Notes a command that is put off without an attempt. Its batch still needs a list of reads, because the proxy takes
+    /// a missing list for lost tracking, and would empty the client's cache.
+    pub fn skip_command(&mut self, command: &WireCommand<'_>) {
+        if command.flags & wire::FLAG_TRACKED != 0 {
+            self.reads.get_or_insert_default();
+        }
+    }
+
     pub fn end_command(&mut self) {
         self.reader = None;
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use command_kit::{families, server::Client};
 use futures::future::join_all;
-use local_cluster::Role;
+use local_cluster::{Listener, Role};
 use miraft_tests::{
-    cluster::{TestCluster, one_server, three_groups},
+    cluster::{TestCluster, metrics, one_server, three_groups},
     resp::{Connection, Value, encode, play, run, send_all},
     wait,
 };
@@ -257,6 +257,37 @@ async fn borrowed_keys_expire_and_are_announced_and_tracked_like_others() {
             .await
             .contains("No permissions to access a key")
     );
+}
+
+#[tokio::test]
+async fn a_pipeline_that_waits_for_a_lent_key_does_not_invalidate_the_cache_of_its_client() {
+    let cluster = start().await;
+    let (mut borrower, mut caching) = (cluster.connect().await, cluster.connect().await);
+    for command in ["HELLO 3", "CLIENT TRACKING ON"] {
+        caching.run(command).await.unwrap();
+    }
+    let address = &cluster.addresses(Role::Proxy, Listener::Http)[0];
+    let put_off = async || {
+        let text = metrics::http_get(address, "/metrics").await.unwrap();
+        let line = text.lines().find(|line| line.starts_with("miraft_proxy_commands_put_off")).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
+    };
+    let borrow = async {
+        loop {
+            play(&mut borrower, "MSET a 1 b 1 => OK").await;
+        }
+    };
+    let read = async {
+        while put_off().await < 20 {
+            // An invalidation would take the place of a reply.
+            assert_eq!(pipe(&mut caching, &["SET a 2", "GET {a}cached"]).await, ["OK", "nil"]);
+            assert_eq!(pipe(&mut caching, &["SET b 2", "GET {b}cached"]).await, ["OK", "nil"]);
+        }
+    };
+    tokio::select! {
+        () = borrow => {}
+        () = read => {}
+    }
 }
 
 #[tokio::test]
