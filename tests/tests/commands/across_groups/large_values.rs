@@ -9,9 +9,17 @@ use test_kit::by_tier;
 
 const MEMBERS: u64 = 3000;
 /// The commands that add the member `$` with the number `#`. Each `@` stands for a hash tag.
-const FILLING: [&str; 6] =
-    ["HSET @h $ #", "SADD @s $", "ZADD @z # $", "RPUSH @l $", "XADD @x #-1 f $", "APPEND @t $"];
-const COMMANDS: [&str; 33] = [
+const FILLING: [&str; 8] = [
+    "HSET @h $ #",
+    "SADD @s $",
+    "ZADD @z # $",
+    "RPUSH @l $",
+    "XADD @x #-1 f $",
+    "APPEND @t $",
+    "GEOADD @g 0.# 0.# $",
+    "SET @k$ #",
+];
+const COMMANDS: [&str; 39] = [
     "HSET @h $ #",
     "HDEL @h $ $",
     "HINCRBY @h $ #",
@@ -33,6 +41,10 @@ const COMMANDS: [&str; 33] = [
     "LINSERT @l BEFORE $ $",
     "LREM @l -1 $",
     "SORT @l ALPHA LIMIT # 2",
+    "SORT @s ALPHA LIMIT # 200 STORE @q",
+    "SORT @q BY @k* LIMIT 0 5 GET @k*",
+    "GEOSEARCHSTORE @n @g FROMLONLAT 0.# 0.# BYRADIUS 20 km",
+    "GEORADIUS @g 0.# 0.# 20 km STORE @n",
     "XDEL @x #-1",
     "XRANGE @x # + COUNT 2",
     "XREVRANGE @x # - COUNT 2",
@@ -43,10 +55,12 @@ const COMMANDS: [&str; 33] = [
     "COPY @z @c REPLACE",
     "RENAME @c @o",
     "RENAME @r @o",
+    "MOVE @n 1",
+    "COPY @q @n DB 1 REPLACE",
     "EXPIRE @o 1000",
     "DEL @o @i",
 ];
-const WHOLE: [&str; 10] = [
+const WHOLE: [&str; 15] = [
     "HLEN @h",
     "SORT @s ALPHA",
     "SORT @d ALPHA",
@@ -57,6 +71,11 @@ const WHOLE: [&str; 10] = [
     "XRANGE @x - +",
     "GET @t",
     "BITCOUNT @b",
+    "LRANGE @q 0 -1",
+    "ZRANGE @n 0 -1 WITHSCORES",
+    "SELECT 1",
+    "SORT @n ALPHA",
+    "SELECT 0",
 ];
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
