@@ -48,7 +48,7 @@ pub enum Executed {
         waits: Vec<(u64, EntrySeq)>,
         /// The number of commands answered so far.
         commands: u64,
-        /// The encoded keys that were read for tracking clients.
+        /// The encoded keys that were read for tracking clients; `None` if their tracking was lost meanwhile.
         reads: Option<Vec<u8>>,
         side_effects: Aside,
         /// True if further commands remain to be executed.
@@ -126,7 +126,7 @@ pub struct SuspendedBatch {
     /// The number of keys written before the interrupted command began, and that command's saved state.
     interrupted: Option<(usize, Interrupted)>,
     side_effects: Aside,
-    reads: Option<Vec<u8>>,
+    reads: Vec<u8>,
 }
 
 impl SuspendedBatch {
@@ -223,7 +223,6 @@ impl Execution<'_> {
             let Ok(command) = command else { break };
             let follows = || batch.follows.get(done.commands as usize) == Some(&1);
             if done.is_put_off && follows() && !self.shared.settings.planted.has(Bug::FollowerNotPutOff) {
-                self.tracking.skip_command(&command);
                 done.put_off();
                 continue;
             }
@@ -233,7 +232,6 @@ impl Execution<'_> {
                 interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
             if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
                 if is_in_line {
-                    self.tracking.skip_command(&command);
                     done.put_off();
                     continue;
                 }
@@ -322,7 +320,7 @@ impl Execution<'_> {
             seen,
             waits,
             commands,
-            reads: self.tracking.reads,
+            reads: Some(self.tracking.reads),
             side_effects: self.side_effects,
             more,
             slowest: slowest.unwrap_or(commands.saturating_sub(1)),

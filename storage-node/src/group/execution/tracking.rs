@@ -17,7 +17,7 @@ pub struct TrackingState {
     /// True if any client tracks keys by prefix (CLIENT TRACKING BCAST).
     pub broadcasts: bool,
     /// The encoded keys that were read for tracking clients.
-    pub reads: Option<Vec<u8>>,
+    pub reads: Vec<u8>,
     /// The index in the batch of the current command, if its client uses tracking.
     reader: Option<usize>,
     /// The id of the client that sent the current command, if it is not to be notified of its own changes;
@@ -27,7 +27,7 @@ pub struct TrackingState {
 
 impl TrackingState {
     pub fn new(broadcasts: bool) -> Self {
-        Self { broadcasts, reads: None, reader: None, writer: 0 }
+        Self { broadcasts, reads: Vec::new(), reader: None, writer: 0 }
     }
 
     /// Notes the client of the next command, which has index `number` in its batch.
@@ -35,15 +35,6 @@ impl TrackingState {
         self.writer = command.writer;
         if command.flags & wire::FLAG_TRACKED != 0 {
             self.reader = Some(number);
-            self.reads.get_or_insert_default();
-        }
-    }
-
-    /// Notes a command that is put off without an attempt. Its batch still needs a list of reads, because the proxy takes
-    /// a missing list for lost tracking, and would empty the client's cache.
-    pub fn skip_command(&mut self, command: &WireCommand<'_>) {
-        if command.flags & wire::FLAG_TRACKED != 0 {
-            self.reads.get_or_insert_default();
         }
     }
 
@@ -80,8 +71,8 @@ impl Execution<'_> {
     }
 
     pub(super) fn track_key(&mut self, key: &[u8]) {
-        let (Some(number), Some(reads)) = (self.tracking.reader, &mut self.tracking.reads) else { return };
-        wire::put_read(reads, number, key);
+        let Some(number) = self.tracking.reader else { return };
+        wire::put_read(&mut self.tracking.reads, number, key);
         // Observe changes from now on, because a later command of the same batch may change the key.
         self.pending.settings().observed = true;
         let invalidations = &mut self.pending.notifications().invalidations;
