@@ -7,10 +7,27 @@ import sys
 import time
 from itertools import cycle
 from select import select
+from types import FrameType
 
 from redis import Redis
 from redis.exceptions import ResponseError
-from rq import Queue
+from rq import Queue, SimpleWorker
+from rq.exceptions import StopRequested
+
+
+class Worker(SimpleWorker):
+    """Ends on SIGTERM only between two jobs. rq's own worker drops a job that it has taken and not yet begun."""
+
+    is_stopping = False
+
+    def request_stop(self, signum: int, frame: FrameType | None) -> None:
+        """Notes the signal."""
+        self.is_stopping = True
+
+    def check_for_suspension(self, burst: bool) -> None:
+        """Ends the worker if a signal has come. rq calls this before it takes a job."""
+        if self.is_stopping:
+            raise StopRequested
 
 
 def main() -> None:

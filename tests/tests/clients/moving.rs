@@ -34,14 +34,14 @@ fn start_worker(dir: &Path, server: &str) -> Child {
         "worker",
         "--quiet",
         "--worker-class",
-        "rq.SimpleWorker",
+        "moving.Worker",
         "--url",
         &format!("redis://{server}"),
     ];
     python_in(dir, server).args(words).spawn().unwrap()
 }
 
-/// Lets the worker end after its current job.
+/// Lets the worker end after its current or next job.
 async fn stop_worker(mut worker: Child) {
     assert!(Command::new("kill").arg(worker.id().unwrap().to_string()).status().await.unwrap().success());
     assert!(worker.wait().await.unwrap().success());
@@ -102,7 +102,7 @@ async fn the_page_moves_a_working_queue_in_and_back_without_losing_a_job() {
     run_block();
 
     wait::until_true("all jobs have run", TIMEOUT, async || runs().len() >= jobs).await;
-    stop_worker(worker).await;
+    drop(worker);
     assert_eq!((runs().len(), BTreeSet::from_iter(runs())), (jobs, (0..jobs).collect()));
     assert_eq!(blocks.next(), None);
 }
