@@ -59,7 +59,7 @@ class Worker:
                 stdout=log,
                 stderr=log,
                 env=environment,
-                start_new_session=True,
+                process_group=0,
             )
 
     def check(self) -> None:
