@@ -1,4 +1,4 @@
-//! Reads the state of replicas from the Prometheus metrics of storage nodes.
+//! Reads the Prometheus metrics of processes, such as the state of a storage node's replicas.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -39,14 +39,15 @@ pub async fn led_groups(address: &str) -> io::Result<Vec<u64>> {
     Ok(led.filter(|(name, _, value)| *name == LEADER && *value == 1).map(|(_, group, _)| group).collect())
 }
 
-/// Returns the sum of a metric over the groups of a storage node.
-pub async fn of_groups(address: &str, metric: &str) -> io::Result<u64> {
-    let text = http_get(address, "/metrics").await?;
-    let values =
-        text.lines().filter_map(reading).filter(|(name, ..)| *name == metric).map(|(.., value)| value);
-    values
-        .reduce(|sum, value| sum + value)
+/// Returns the sum of a whole-numbered metric over all its labels, such as the groups of a storage node.
+pub async fn sum(address: &str, metric: &str) -> io::Result<u64> {
+    sum_in(&http_get(address, "/metrics").await?, metric)
         .ok_or_else(|| io::Error::other(format!("there is no metric {metric}")))
+}
+
+fn sum_in(text: &str, metric: &str) -> Option<u64> {
+    let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(metric));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).reduce(|sum, value| sum + value)
 }
 
 fn parse(text: &str) -> BTreeMap<u64, Replica> {
@@ -80,5 +81,7 @@ mod tests {
                     miraft_storage_group_applied_index{group=\"7\"} 40\nother 3\n";
         let expected = BTreeMap::from([(7, Replica { applied_index: 40, keys: 12, votes: true })]);
         assert_eq!(parse(text), expected);
+        let sums = ["miraft_storage_group_keys", "other", "miraft_storage"].map(|name| sum_in(text, name));
+        assert_eq!(sums, [Some(12), Some(3), None]);
     }
 }

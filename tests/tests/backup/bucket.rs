@@ -98,7 +98,7 @@ async fn a_copy_needs_no_tail_and_old_ones_are_deleted_or_that_is_reported() {
     assert_restorable(&cluster, &setup).await;
 
     weed.gateway.script([("DELETE ", usize::MAX, Fate::Refuse(403, "AccessDenied"))]);
-    let failures = metric(&cluster, "miraft_backup_failures").await;
+    let failures = metric(&cluster, "miraft_backup_failures_total").await;
     backup(&cluster, "policy --keep 1s --log 0 --yes").await.ok();
     backup(&cluster, "now").await.ok();
     list_until(&cluster, "the failure is listed", async |list: &Json| !items(list, "problems").is_empty())
@@ -109,7 +109,7 @@ async fn a_copy_needs_no_tail_and_old_ones_are_deleted_or_that_is_reported() {
             "{said}"
         );
     }
-    assert!(metric(&cluster, "miraft_backup_failures").await > failures);
+    assert!(metric(&cluster, "miraft_backup_failures_total").await > failures);
 
     // Some servers cannot delete several objects with one request.
     weed.gateway.script([("?delete", usize::MAX, Fate::Refuse(501, "NotImplemented"))]);

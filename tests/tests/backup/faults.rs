@@ -47,17 +47,15 @@ impl Removable {
     }
 }
 
-/// Returns the first value of a metric of the first storage node.
+/// Returns a metric of the first storage node.
 pub async fn metric(cluster: &TestCluster, name: &str) -> u64 {
     let address = cluster.addresses(Role::Storage, Listener::Http).swap_remove(0);
-    let text = metrics::http_get(&address, "/metrics").await.unwrap();
-    let line = text.lines().find(|line| line.starts_with(name)).unwrap();
-    line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64
+    metrics::sum(&address, name).await.unwrap()
 }
 
 /// Waits until the first storage node has failed to archive `count` more times.
 async fn more_failures(cluster: &TestCluster, count: u64) {
-    let failures = async || metric(cluster, "miraft_backup_failures").await;
+    let failures = async || metric(cluster, "miraft_backup_failures_total").await;
     let goal = failures().await + count;
     wait::until_true("archiving fails", TIMEOUT, async || failures().await >= goal).await;
 }

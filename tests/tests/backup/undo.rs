@@ -2,7 +2,7 @@
 
 use local_cluster::{Listener, Role};
 use miraft_tests::{
-    cluster::{TestCluster, metrics::http_get},
+    cluster::{TestCluster, metrics},
     resp::{play, run, send_all},
     wait,
 };
@@ -89,10 +89,7 @@ async fn a_flush_does_not_wait_for_the_archive() {
     .await;
     let node = cluster.addresses(Role::Storage, Listener::Http).remove(0);
     wait::until_true("several moments have failed", TIMEOUT, async || {
-        let metrics = http_get(&node, "/metrics").await.unwrap();
-        let failures =
-            metrics.lines().find_map(|line| line.strip_prefix("miraft_backup_failures_total ")?.parse().ok());
-        failures > Some(4_u64)
+        metrics::sum(&node, "miraft_backup_failures_total").await.is_ok_and(|failures| failures > 4)
     })
     .await;
     std::fs::rename(&away, &archive).unwrap();

@@ -154,11 +154,7 @@ async fn expired_data_leaves_the_disk() {
         anyhow::ensure!(size.int() == Some(0), "DBSIZE {size}");
         let mut expired = 0;
         for address in &addresses {
-            let text = metrics::http_get(address, "/metrics").await?;
-            let counters =
-                text.lines().filter(|line| line.starts_with("miraft_storage_group_expired_keys_total{"));
-            let counts = counters.filter_map(|line| line.rsplit_once(' ')?.1.parse::<usize>().ok());
-            expired += counts.sum::<usize>();
+            expired += metrics::sum(address, "miraft_storage_group_expired_keys_total").await? as usize;
         }
         anyhow::ensure!(expired >= KEYS, "{expired} of {KEYS} deleted");
         anyhow::Ok(())

@@ -11,7 +11,7 @@ async fn logged(cluster: &TestCluster) -> (u64, u64) {
     let leader = cluster.leader_of("k").await;
     let node = cluster.members().iter().find(|member| member.id == leader).unwrap();
     let address = node.address(Listener::Http).unwrap();
-    let value = async |metric| metrics::of_groups(&address, metric).await.unwrap();
+    let value = async |metric| metrics::sum(&address, metric).await.unwrap();
     (value("miraft_storage_group_applied_index").await, value("miraft_storage_group_log_bytes").await)
 }
 

@@ -139,9 +139,7 @@ async fn reads_do_not_wait_for_a_write_that_no_majority_has_room_for() {
     machines.network.drop_packets(leader, &[], &["tcp dport 7400 meta length > 1000"]);
     writer.write(&encode(["SET", "key", &"x".repeat(5 << 20)])).await.unwrap();
     wait::until_true("the leader logs it", TIMEOUT, async || {
-        metrics::of_groups(&address(leader, STORAGE_HTTP_PORT), "miraft_storage_group_log_bytes")
-            .await
-            .unwrap()
+        metrics::sum(&address(leader, STORAGE_HTTP_PORT), "miraft_storage_group_log_bytes").await.unwrap()
             > 5 << 20
     })
     .await;

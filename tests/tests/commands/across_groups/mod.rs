@@ -267,11 +267,7 @@ async fn a_pipeline_that_waits_for_a_lent_key_does_not_invalidate_the_cache_of_i
         caching.run(command).await.unwrap();
     }
     let address = &cluster.addresses(Role::Proxy, Listener::Http)[0];
-    let put_off = async || {
-        let text = metrics::http_get(address, "/metrics").await.unwrap();
-        let line = text.lines().find(|line| line.starts_with("miraft_proxy_commands_put_off")).unwrap();
-        line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
-    };
+    let put_off = async || metrics::sum(address, "miraft_proxy_commands_put_off_total").await.unwrap();
     let borrow = async {
         loop {
             play(&mut borrower, "MSET a 1 b 1 => OK").await;

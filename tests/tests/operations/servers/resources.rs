@@ -104,10 +104,9 @@ async fn data_on_the_disk_is_read_by_other_threads_and_stays_in_order() {
     let names = (10_000..12_000).map(|number| format!("n:{number}"));
     let values = client.call(["MGET".to_owned()].into_iter().chain(names)).await.unwrap();
     assert!((10_000..).zip(values.items()).all(|(number, found)| found.bytes() == Some(&value(number)[..])));
-    let metrics = metrics::http_get(&format!("{}:9400", hosts.address(1)), "/metrics").await.unwrap();
-    let fetches =
-        metrics.lines().find(|line| line.starts_with("miraft_storage_group_fetches_total")).unwrap();
-    assert!(fetches.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 100, "{fetches}");
+    let address = format!("{}:9400", hosts.address(1));
+    let fetches = metrics::sum(&address, "miraft_storage_group_fetches_total").await.unwrap();
+    assert!(fetches > 100, "{fetches}");
 }
 
 #[tokio::test]

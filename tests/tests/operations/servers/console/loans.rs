@@ -1,6 +1,7 @@
 //! The figures of commands over several groups, and the gathering of their hot slots.
 
 use miraft_tests::{
+    cluster::metrics,
     hosts::Hosts,
     resp::{run, send_all},
     wait,
@@ -17,12 +18,7 @@ async fn borrowed_keys_are_shown_and_hot_ones_gather_in_one_group() {
     hosts.spawn(1, server);
     let mut client = hosts.client(1).await;
     assert_eq!(run(&mut client, "CONFIG SET slowlog-log-slower-than 0").await, "OK");
-    let metric = async |name: &str| {
-        let text = get(&hosts, 1, "/metrics", &[]).await.body;
-        let values =
-            text.lines().filter(|line| line.starts_with(name)).map(|line| line.rsplit(' ').next().unwrap());
-        values.map(|value| value.parse::<f64>().unwrap()).sum::<f64>()
-    };
+    let metric = async |name: &str| metrics::sum(&address(&hosts, 1), name).await.unwrap();
     let mut transactions = 0;
     let load = async {
         loop {
@@ -40,11 +36,11 @@ async fn borrowed_keys_are_shown_and_hot_ones_gather_in_one_group() {
         view_until(&hosts, 1, ("slow", &[]), |slow| slow.to_string().contains("keys from another group"))
             .await;
         for name in [
-            "miraft_proxy_commands_across_groups",
-            "miraft_storage_group_lent_keys",
-            "miraft_storage_group_line_microseconds",
+            "miraft_proxy_commands_across_groups_total",
+            "miraft_storage_group_lent_keys_total",
+            "miraft_storage_group_line_microseconds_total",
         ] {
-            assert!(metric(name).await > 0.0, "{name}");
+            assert!(metric(name).await > 0, "{name}");
         }
         let has_share = |charts: &serde_json::Value| {
             column(&charts["histories"][0]["samples"], "across_groups_percent")
@@ -53,10 +49,10 @@ async fn borrowed_keys_are_shown_and_hot_ones_gather_in_one_group() {
         };
         view_until(&hosts, 1, ("charts", &[]), has_share).await;
         wait::until_true("the slots have gathered", TIMEOUT, async || {
-            let before = metric("miraft_storage_group_lent_keys").await;
+            let before = metric("miraft_storage_group_lent_keys_total").await;
             let moves = ask(&hosts, 1, "cluster moves").map(|it| column(&it["moves"], "phase"));
             moves == Ok(vec!["done".to_owned(); 2])
-                && metric("miraft_storage_group_lent_keys").await == before
+                && metric("miraft_storage_group_lent_keys_total").await == before
         })
         .await;
     };
