@@ -92,9 +92,14 @@ impl Groups {
         self.leader(*to).replica.shared().receive(vec![letter.clone()]);
     }
 
-    /// Waits for a moment, and returns the letters that the groups have sent since the last call.
+    /// Waits for a moment, and takes the letters.
     pub async fn collect(&mut self) -> Vec<Addressed> {
         sleep(POLL).await;
+        self.take_letters()
+    }
+
+    /// Returns the letters that the groups have sent since the last call.
+    pub fn take_letters(&mut self) -> Vec<Addressed> {
         let queued = self.outgoing.iter().map(|(to, destination)| (to.0, destination.letters.take().0));
         let letters = Vec::from_iter(
             queued.flat_map(|(to, letters)| letters.into_iter().map(move |letter| (to, letter))),

@@ -9,7 +9,10 @@ use topology::{EvictionPolicy, moves::Move};
 
 use self::groups::{Groups, any_slots, arrived, desired, in_line, run};
 use super::*;
-use crate::transfer::{freeze::Prepared, moves::source};
+use crate::{
+    group::Thread,
+    transfer::{freeze::Prepared, moves::source},
+};
 
 const PUT_OFF: &str = "\x04";
 const NONE: fn(&Body) -> bool = |_| false;
@@ -18,6 +21,7 @@ const LENDS: fn(&Body) -> bool = |body| matches!(body, Body::Lend(_));
 const RECALLS: fn(&Body) -> bool = |body| matches!(body, Body::Recall(_));
 const RETURNS: fn(&Body) -> bool = |body| matches!(body, Body::GiveBack(_));
 const STORED_RETURNS: fn(&Body) -> bool = |body| matches!(body, Body::GiveBack(it) if it.number != 0);
+const CONFIRMATIONS: fn(&Body) -> bool = |body| matches!(body, Body::Done(_));
 
 fn incr(session: u64, key: &str) -> Batch {
     run(session, any_slots(Id::Incr, &[key]))
@@ -30,12 +34,16 @@ fn get(key: &str) -> Batch {
 #[tokio::test]
 async fn a_lender_does_not_touch_a_lent_key_however_long_it_waits_and_whoever_leads() {
     let mut groups = Groups::start().await;
-    groups.ask(3, run(5, any_slots(Id::Set, &["a", "1", "PX", "1000"]))).await;
+    groups.ask(3, run(5, any_slots(Id::Set, &["a", "1", "EX", "60"]))).await;
     let persist = run(6, [any_slots(Id::Persist, &["a"]), any_slots(Id::Incr, &["a"])].concat());
     assert_eq!(groups.execute(1, persist, STORED_RETURNS).await, ":1\r\n");
+    let replies = Arc::<ReplyQueue>::default();
+    let direct = || Incoming::new(get("a"), replies.clone());
+    until(|| groups.leader(3).replica.shared().read_directly(direct(), Thread::Node).is_none()).await;
+    assert_eq!(text(reply(&replies).await), PUT_OFF);
     groups.restart(3).await;
     let (lender, mut full) = (groups.leader(3), desired(3));
-    lender.clock.0.fetch_add(2000, Ordering::Relaxed);
+    lender.clock.0.fetch_add(120_000, Ordering::Relaxed);
     (full.settings.maxmemory, full.settings.maxmemory_policy) = (1, EvictionPolicy::AllkeysRandom);
     lender.replica.set_desired(full);
     groups.carry_a_while(STORED_RETURNS).await;
@@ -79,24 +87,34 @@ async fn a_key_that_the_home_has_forgotten_comes_back_once_an_entry_of_the_new_l
 }
 
 #[tokio::test]
-async fn neither_a_loan_nor_a_return_leaves_before_its_entry_is_committed() {
+async fn neither_a_loan_nor_a_confirmation_leaves_before_its_entry_is_committed() {
     let mut groups = Groups::start().await;
     groups.execute(1, incr(4, "d"), NONE).await;
+    groups.carry_until(NONE, |groups| groups.last(CONFIRMATIONS)).await;
     groups.carry_a_while(NONE).await;
     groups.sent.clear();
-    let mut holds = Vec::new();
-    for group in [3, 1] {
-        holds.push(
-            Prepared::to_freeze(&groups.leader(group).replica).await.unwrap().hold(TIMEOUT).await.unwrap(),
-        );
-    }
-    let replies = groups.submit(1, in_line(incr(5, "a")));
-    for (held, early) in holds.into_iter().zip([LENDS, RETURNS]) {
+    let _replies = groups.submit(1, in_line(incr(5, "a")));
+    for (cause, answer) in [(ASKS, LENDS), (STORED_RETURNS, CONFIRMATIONS)] {
+        groups.carry_until(cause, |groups| groups.last(cause)).await;
+        let held = Prepared::to_freeze(&groups.leader(3).replica).await.unwrap().hold(TIMEOUT).await.unwrap();
         groups.carry_a_while(NONE).await;
-        assert_eq!(groups.last(early), None);
+        assert_eq!(groups.last(answer), None);
         held.release().await.unwrap();
     }
-    assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), ":1\r\n");
+    groups.carry_until(NONE, |groups| groups.last(CONFIRMATIONS)).await;
+}
+
+#[tokio::test]
+async fn a_return_does_not_leave_before_its_entry_is_committed() {
+    let mut groups = Groups::start().await;
+    let replies = groups.submit(1, in_line(incr(5, "a")));
+    let lend = groups.carry_until(LENDS, |groups| groups.last(LENDS)).await;
+    groups.deliver(&lend);
+    while groups.last(STORED_RETURNS).is_none() {
+        tokio::task::yield_now().await;
+        groups.take_letters();
+    }
+    assert!(arrived(&replies).is_some(), "the commit releases the reply and the return in one step");
 }
 
 #[tokio::test]
@@ -146,13 +164,20 @@ async fn a_large_value_is_read_in_parts_during_its_loan_and_renamed_whole() {
 
 #[tokio::test]
 async fn an_attempt_that_misses_a_key_leaves_no_trace_even_in_pcall() {
-    let groups = Groups::start().await;
-    let script =
-        "redis.call('INCR', 'b') redis.call('PUBLISH', 'c', 'news') redis.pcall('GET', 'a') return 1";
+    let mut groups = Groups::start().await;
+    groups.ask(3, incr(5, "a")).await;
+    let script = "redis.call('INCR', 'b') redis.call('PUBLISH', 'c', 'news') return redis.pcall('GET', 'a')";
     let commands = [any_slots(Id::Eval, &[script, "0"]), any_slots(Id::Incr, &["b"])].concat();
-    let answer = reply(&groups.submit(1, run(5, commands))).await;
+    let answer = reply(&groups.submit(1, run(5, commands.clone()))).await;
     assert_eq!((&answer.replies[..], answer.aside), (&b"\x01\x04\x01\x04"[..], None));
     assert_eq!(groups.ask(1, get("b")).await, "$-1\r\n");
+
+    // In the line, the first attempt runs to its end as if the key were absent.
+    let replies = groups.submit(1, in_line(run(6, commands)));
+    let answer = groups.carry_until(NONE, |_| arrived(&replies)).await;
+    assert_eq!(answer.replies, "\x07$1\r\n1\r\n\x04:2\r\n");
+    let turns = answer.aside.unwrap().published.into_iter().map(|message| message.turn.unwrap().number);
+    assert_eq!(Vec::from_iter(turns), [1]);
 }
 
 #[tokio::test]
