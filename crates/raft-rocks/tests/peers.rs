@@ -91,6 +91,22 @@ async fn a_leader_corrects_its_clock_by_those_of_the_others() {
     }
 }
 
+#[tokio::test]
+async fn a_node_at_the_address_of_a_lost_store_counts_as_one_clock() {
+    let mut nodes = nodes(2);
+    nodes[1].ahead_ms = HOUR_MS as u64;
+    let cluster = Cluster::form(nodes).await;
+    let leader = cluster.leader().await as usize - 1;
+    let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[1 - leader]);
+    let lost = Member { store: 3, addr: follower.addr.clone() };
+    leader.raft().add_learner(3, lost, false).await.expect("added");
+    for _ in 0..50 {
+        cluster.write("entry").await;
+        assert_eq!(leader.health().clock_correction_ms(), 0, "one clock is no majority");
+        assert!(!leader.health().has_heard(3, DAY));
+    }
+}
+
 /// Tests that a new leader with a wrong clock corrects it using the clocks of the dead leader and the
 /// remaining follower.
 #[tokio::test]

@@ -29,6 +29,7 @@ use super::{
     node_health::NodeHealth,
     outbox::{Frames, Outbox},
     peer::GroupNetwork,
+    server::is_not_hosted,
 };
 use crate::types::Member;
 
@@ -197,7 +198,10 @@ impl Mux {
     }
 
     fn dispatch(&self, frame: RaftFrame) -> Result<(), UnexpectedKind> {
-        self.health.record(self.member.store, &frame);
+        // Another store may have the member's address, as after the loss of a disk. Its clock must not count twice.
+        if !frame.items.iter().all(is_not_hosted) {
+            self.health.record(self.member.store, &frame);
+        }
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return Ok(()) };
         for RaftItem { stream, kind, payload, .. } in frame.items {

@@ -168,7 +168,7 @@ impl Connection {
         let is_full = matches!(room, Some(None));
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
-            self.outbox.push(closed(&item));
+            self.refuse(&item);
             return Ok(());
         }
         let Some(queue) = self.streams.get(&item.stream) else { return Err(Malformed) };
@@ -267,11 +267,8 @@ impl Connection {
     ) where
         F: Future<Output = Option<Bytes>> + Send + 'static,
     {
+        let Some(answer) = hosted.map(call) else { return self.refuse(&item) };
         let outbox = self.outbox.clone();
-        let Some(answer) = hosted.map(call) else {
-            outbox.push(closed(&item));
-            return;
-        };
         tokio::spawn(async move {
             let payload = tokio::time::timeout(CALL_TIMEOUT, answer).await.ok().flatten();
             outbox.push(match payload {
@@ -280,6 +277,22 @@ impl Connection {
             });
         });
     }
+
+    /// Replies `Closed` to a request, and says so if its replica is not here.
+    fn refuse(&self, item: &RaftItem) {
+        self.outbox.push(match self.registry.get(GroupId(item.group), item.to_replica) {
+            Some(_) => closed(item),
+            None => reply(item, RaftKind::Closed, Bytes::from_static(NOT_HOSTED)),
+        });
+    }
+}
+
+/// The payload of `Closed` from a node that does not host the replica. Earlier builds send none.
+const NOT_HOSTED: &[u8] = &[1];
+
+/// Returns true if the sender of a reply does not host the replica that was asked.
+pub(super) fn is_not_hosted(reply: &RaftItem) -> bool {
+    reply.kind() == RaftKind::Closed && reply.payload == NOT_HOSTED
 }
 
 fn reply(item: &RaftItem, kind: RaftKind, payload: Bytes) -> RaftItem {
