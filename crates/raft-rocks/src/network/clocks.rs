@@ -65,6 +65,8 @@ pub(super) struct Clocks {
     own: Option<Reading>,
     peers: BTreeMap<u64, Peer>,
     agreed: Option<i64>,
+    /// The offset of the node's clock without the jumps that it has made since the node has had peers.
+    before_jumps: Option<i64>,
 }
 
 impl Clocks {
@@ -88,11 +90,11 @@ impl Clocks {
     pub fn correction(&mut self, own: i64, now: i64) -> i64 {
         self.settle(own, now);
         let right = self.agreed.or_else(|| self.best_informed(|_| true).map(|agreed| agreed.offset));
-        match right {
-            Some(right) if agree(right, own) => 0,
-            Some(right) => right - own,
-            None => first_correction(self.peers.values().map(|peer| peer.clock.offset - own)),
-        }
+        let right = right.unwrap_or_else(|| {
+            let own = self.before_jumps.unwrap_or(own);
+            own + first_correction(self.peers.values().map(|peer| peer.clock.offset - own))
+        });
+        if agree(right, own) { 0 } else { right - own }
     }
 
     /// Returns true unless the clock of `store` is known to disagree with the offset `right`.
@@ -107,6 +109,9 @@ impl Clocks {
         }
         self.own = Some(Reading::after(self.own, own, now));
         self.peers.retain(|_, peer| now - peer.clock.at < REMEMBERED_MS);
+        if self.peers.is_empty() || self.before_jumps.is_none_or(|before| agree(before, own)) {
+            self.before_jumps = Some(own);
+        }
         let clocks_heard = self.clocks_heard(now);
         let found = match self.agreed {
             _ if self.peers.is_empty() => return self.agreed = None,
@@ -285,6 +290,16 @@ mod tests {
         assert_eq!(hours_corrected(&[0, 8]), 0, "the peer's clock has jumped");
         assert_eq!(hours_corrected(&[8, 8]), 0, "both clocks were set");
         assert_eq!(hours_corrected(&[8]), 0, "a single node follows its clock");
+    }
+
+    #[test]
+    fn of_two_clocks_that_never_agreed_one_is_followed_only_if_it_jumps_to_the_other() {
+        let mut cluster = Cluster::new(&[-20_000, 0]);
+        for (error, time) in [(-20_000, -20_000), (HOUR, -20_000), (-HOUR, -20_000), (0, 0)] {
+            cluster.errors[0] = error;
+            cluster.run(5_000);
+            assert_eq!(cluster.times(), [time, 0], "{error}");
+        }
     }
 
     #[test]
