@@ -117,7 +117,10 @@ async fn contents(address: &str, databases: u8) -> BTreeMap<(u8, String), String
             };
             let replies =
                 client.pipeline(&Vec::from_iter(keys.iter().zip(&kinds).flat_map(read))).await.unwrap();
-            for ((key, kind), pair) in keys.iter().zip(&kinds).zip(replies.chunks(2)) {
+            // KEYS lists a hash whose fields have all expired until it is deleted, and nothing is deleted after a revert.
+            let found =
+                keys.iter().zip(&kinds).zip(replies.chunks(2)).filter(|((_, kind), _)| *kind != "none");
+            for ((key, kind), pair) in found {
                 all.insert((db, key.clone()), format!("{kind} {} until {}", shown(kind, &pair[0]), pair[1]));
             }
         }
