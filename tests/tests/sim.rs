@@ -63,6 +63,12 @@ fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
 }
 
 #[test]
+fn one_wrong_clock_of_the_two_that_start_after_a_power_loss_expires_no_key_early() {
+    let verdicts = run(&suite(by_tier(4, 24), &["--menu", "clocks-at-start", "--seconds", "10"]));
+    assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
+}
+
+#[test]
 fn slots_move_under_all_faults() {
     let seeds = by_tier(6, 30);
     let verdicts = run(&suite(seeds, &["--moves", "yes"]));

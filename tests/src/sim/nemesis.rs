@@ -36,6 +36,8 @@ pub enum Menu {
     OldDisks,
     /// Sets the clocks of the storage nodes wrong by the same amount, one after another, between crashes.
     Clocks,
+    /// Starts only two storage nodes after a power loss, one of them with a wrong clock.
+    ClocksAtStart,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,7 @@ enum Fault {
     ClockJump,
     WrongTime,
     WrongTimeInTurn,
+    WrongTimeAtStart,
     Stall,
     LostDisk,
     OldDisk,
@@ -71,6 +74,7 @@ impl Menu {
             Menu::Stalls => &[Stall],
             Menu::OldDisks => &[OldDisk],
             Menu::Clocks => &[WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, Crash],
+            Menu::ClocksAtStart => &[WrongTimeAtStart],
         }
     }
 }
@@ -229,6 +233,7 @@ impl Nemesis {
             Fault::Stall => Some(self.stall(now_ms, cluster)),
             Fault::WrongTime => self.wrong_time(now_ms, cluster),
             Fault::WrongTimeInTurn => self.wrong_time_in_turn(now_ms, cluster),
+            Fault::WrongTimeAtStart => self.wrong_time_at_start(now_ms, sim, cluster),
         };
         if let Some(what) = done {
             self.note(now_ms, &what);
@@ -481,18 +486,40 @@ impl Nemesis {
         self.down.is_empty() && self.rollback.is_none() && now_ms >= self.restarted_ms + ACQUAINTED_MS
     }
 
+    fn wrong_hours(&mut self) -> i64 {
+        let hours = self.rng.range(WRONG_HOURS.0, WRONG_HOURS.1) as i64;
+        if self.rng.one_in(2) { hours } else { -hours }
+    }
+
     /// Sets one process's clock wrong by hours.
     fn wrong_time(&mut self, now_ms: u64, cluster: &Cluster) -> Option<String> {
         if !self.all_know_the_time(now_ms) {
             return None;
         }
         let victim = self.rng.pick(&cluster.processes);
-        let hours = self.rng.range(WRONG_HOURS.0, WRONG_HOURS.1) as i64;
-        let hours = if self.rng.one_in(2) { hours } else { -hours };
+        let hours = self.wrong_hours();
         let until = self.network_until(now_ms);
         let changes = clock_error(victim, hours * HOUR_MS, now_ms, until);
         self.network = Some((until, Network::WrongTime(changes.into())));
         Some(format!("clock of {} off by {hours} hours until {until}", victim.name))
+    }
+
+    /// Cuts the power. One storage node then starts with a clock that is wrong by hours, and another starts late.
+    fn wrong_time_at_start(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
+        if !self.all_know_the_time(now_ms) {
+            return None;
+        }
+        self.power_loss(now_ms, sim, cluster)?;
+        let mut stores: Vec<&Rc<Process>> = cluster.of(Role::Store).collect();
+        let [victim, late] = [(); 2].map(|()| stores.swap_remove(self.rng.below(stores.len())));
+        let (hours, until) =
+            (self.wrong_hours(), now_ms + self.rng.range(MAJORITY_AWAY_MS.0, MAJORITY_AWAY_MS.1));
+        self.down.retain(|(_, down)| down.name != late.name);
+        self.down.push((until, late.clone()));
+        let changes = clock_error(victim, hours * HOUR_MS, now_ms, until);
+        self.network = Some((until, Network::WrongTime(changes.into())));
+        let (victim, late) = (&victim.name, &late.name);
+        Some(format!("power loss, then clock of {victim} off by {hours} hours and {late} away until {until}"))
     }
 
     /// Sets the clocks of all storage nodes wrong by the same amount, each after the previous one is right again.

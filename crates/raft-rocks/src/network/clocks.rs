@@ -65,8 +65,8 @@ pub(super) struct Clocks {
     own: Option<Reading>,
     peers: BTreeMap<u64, Peer>,
     agreed: Option<i64>,
-    /// The offset of the node's clock without the jumps that it has made since the node has had peers.
-    before_jumps: Option<i64>,
+    /// The offset of the latest time that a log is known to have reached. A clock that is far behind it is wrong.
+    logged: Option<i64>,
 }
 
 impl Clocks {
@@ -77,6 +77,11 @@ impl Clocks {
         let agreed_before = before.and_then(|peer| peer.agreed);
         let agreed = report.agreed.map(|agreed| Reading::after(agreed_before, agreed, now));
         self.peers.insert(store, Peer { clock, agreed, clocks_heard: report.clocks_heard });
+    }
+
+    /// Records that a log has reached the time with the given offset.
+    pub fn record_logged(&mut self, offset: i64) {
+        self.logged = self.logged.max(Some(offset));
     }
 
     /// Returns this node's report for its peers.
@@ -90,10 +95,7 @@ impl Clocks {
     pub fn correction(&mut self, own: i64, now: i64) -> i64 {
         self.settle(own, now);
         let right = self.agreed.or_else(|| self.best_informed(|_| true).map(|agreed| agreed.offset));
-        let right = right.unwrap_or_else(|| {
-            let own = self.before_jumps.unwrap_or(own);
-            own + first_correction(self.peers.values().map(|peer| peer.clock.offset - own))
-        });
+        let right = right.unwrap_or_else(|| self.median(own));
         if agree(right, own) { 0 } else { right - own }
     }
 
@@ -109,9 +111,6 @@ impl Clocks {
         }
         self.own = Some(Reading::after(self.own, own, now));
         self.peers.retain(|_, peer| now - peer.clock.at < REMEMBERED_MS);
-        if self.peers.is_empty() || self.before_jumps.is_none_or(|before| agree(before, own)) {
-            self.before_jumps = Some(own);
-        }
         let clocks_heard = self.clocks_heard(now);
         let found = match self.agreed {
             _ if self.peers.is_empty() => return self.agreed = None,
@@ -128,6 +127,18 @@ impl Clocks {
         if let Some(found) = found {
             self.agreed = Some(own.filter(|own| agree(*own, found)).unwrap_or(found));
         }
+    }
+
+    /// Returns the median of all known clocks, which a node uses until it knows an agreed time.
+    ///
+    /// Of two middle clocks the earlier one counts, because the later one could expire stored keys early. If a log has
+    /// already passed the earlier one, the later one counts.
+    fn median(&self, own: i64) -> i64 {
+        let mut clocks = Vec::from_iter(self.peers.values().map(|peer| peer.clock.offset).chain([own]));
+        clocks.sort_unstable();
+        let (earlier, later) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+        let is_passed = self.logged.is_some_and(|logged| logged - earlier >= 2 * CLOCK_SKEW_MAX_MS);
+        if is_passed { later } else { earlier }
     }
 
     /// Returns true if the latest frames confirm the clock of a node that has no agreed time yet.
@@ -170,19 +181,6 @@ impl Clocks {
 
 fn agree(one: i64, other: i64) -> bool {
     (one - other).abs() < CLOCK_SKEW_MAX_MS
-}
-
-/// Returns the correction of a node that knows no agreed time yet, given the offset of each other clock from its
-/// own: the smallest one that takes it to where a majority is.
-fn first_correction(others: impl Iterator<Item = i64>) -> i64 {
-    let mut others: Vec<i64> = others.collect();
-    others.sort_unstable();
-    let majority = others.len().div_ceil(2) + 1;
-    match others.len().checked_sub(majority) {
-        Some(first) if others[first] >= CLOCK_SKEW_MAX_MS => others[first],
-        Some(_) if others[majority - 1] <= -CLOCK_SKEW_MAX_MS => others[majority - 1],
-        _ => 0,
-    }
 }
 
 #[cfg(test)]
@@ -255,10 +253,11 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_corrected_where_a_majority_says_otherwise() {
+    fn a_node_without_an_agreed_time_uses_the_median() {
         for (others, expected) in [
             (&[] as &[i64], 0),
             (&[HOUR], 0),
+            (&[-HOUR], -HOUR),
             (&[HOUR, HOUR + 5], HOUR),
             (&[-HOUR, -HOUR - 5], -HOUR),
             (&[HOUR, 0], 0),
@@ -270,7 +269,11 @@ mod tests {
             (&[HOUR, HOUR, HOUR, 0], HOUR),
             (&[HOUR, HOUR, 0, 0], 0),
         ] {
-            assert_eq!(first_correction(others.iter().copied()), expected, "{others:?}");
+            let mut clocks = Clocks::default();
+            for (store, clock) in (0..).zip(others) {
+                clocks.record(store, ClockReport { clock: *clock, agreed: None, clocks_heard: 2 }, 0);
+            }
+            assert_eq!(clocks.correction(0, 0), expected, "{others:?}");
         }
     }
 
@@ -293,12 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn of_two_clocks_that_never_agreed_one_is_followed_only_if_it_jumps_to_the_other() {
-        let mut cluster = Cluster::new(&[-20_000, 0]);
-        for (error, time) in [(-20_000, -20_000), (HOUR, -20_000), (-HOUR, -20_000), (0, 0)] {
+    fn of_two_clocks_that_never_agreed_the_earlier_counts_unless_a_log_has_passed_it() {
+        let mut cluster = Cluster::new(&[HOUR, 0]);
+        // The machines were off for a minute, and one group had been idle before that.
+        for node in &mut cluster.nodes {
+            node.record_logged(-60_000);
+            node.record_logged(-2 * HOUR);
+        }
+        for (error, time) in [(HOUR, 0), (-HOUR, 0), (20_000, 0), (-20_000, -20_000), (HOUR, 0), (0, 0)] {
             cluster.errors[0] = error;
             cluster.run(5_000);
-            assert_eq!(cluster.times(), [time, 0], "{error}");
+            assert_eq!(cluster.times(), [time; 2], "{error}");
         }
     }
 

@@ -132,6 +132,13 @@ impl NodeHealth {
         clock_ms.saturating_add_signed(self.correction_of(clock_ms))
     }
 
+    /// Records that a log has reached the Unix time `ms`. That decides between clocks of which none has a majority.
+    pub fn record_logged_time(&self, ms: u64) {
+        if let Some(offset) = offset(ms, self.monotonic_ms()) {
+            self.0.known.lock().clocks.record_logged(offset);
+        }
+    }
+
     /// Returns true unless the clock of `store` is known to disagree with the majority.
     pub fn has_right_time(&self, store: u64) -> bool {
         let right_ms = self.now_ms();

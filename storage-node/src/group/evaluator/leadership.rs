@@ -84,6 +84,7 @@ impl Evaluator {
             (self.role, self.serving_since) = (Role::Serving(leader), Instant::now());
             self.follow_move(record);
             self.log_format = state.applied.format;
+            shared.node.health.record_logged_time(state.applied.time_ms);
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());
             self.pending.begin(&state);
             drop(state);

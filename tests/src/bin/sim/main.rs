@@ -142,6 +142,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "stalls" => Menu::Stalls,
             "old-disks" => Menu::OldDisks,
             "clocks" => Menu::Clocks,
+            "clocks-at-start" => Menu::ClocksAtStart,
             other => bail!("no menu is called {other}"),
         };
     }
