@@ -96,6 +96,7 @@ async fn a_node_at_the_address_of_a_lost_store_counts_as_one_clock() {
     let mut nodes = nodes(2);
     nodes[1].ahead_ms = HOUR_MS as u64;
     let cluster = Cluster::form(nodes).await;
+    cluster.write("first").await;
     let leader = cluster.leader().await as usize - 1;
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[1 - leader]);
     let lost = Member { store: 3, addr: follower.addr.clone() };
