@@ -131,8 +131,8 @@ impl Clocks {
 
     /// Returns the median of all known clocks, which a node uses until it knows an agreed time.
     ///
-    /// Of two middle clocks the earlier one counts, because the later one could expire stored keys early. If a log has
-    /// already passed the earlier one, the later one counts.
+    /// An even number of clocks has two in the middle. The earlier one counts, because the later one could expire
+    /// stored keys early. The later one counts only if a log has already passed the earlier one.
     fn median(&self, own: i64) -> i64 {
         let mut clocks = Vec::from_iter(self.peers.values().map(|peer| peer.clock.offset).chain([own]));
         clocks.sort_unstable();
