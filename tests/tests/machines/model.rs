@@ -59,6 +59,8 @@ pub struct Record {
     pub id: u64,
     /// The id of the first transaction in its pipeline.
     pub pipeline: u64,
+    /// The machine whose proxy the client used.
+    pub host: u8,
     pub action: Action,
     pub outcome: Outcome,
     pub called: Instant,
@@ -249,7 +251,15 @@ fn every_kind_of_violation_is_found() {
     let record = |(id, (action, reply)): (u64, (Action, &str))| {
         let called = start + std::time::Duration::from_secs(2 * id);
         let returned = called + std::time::Duration::from_secs(1);
-        Record { id, pipeline: id, action, outcome: Outcome::Done(reply.to_owned()), called, returned }
+        Record {
+            id,
+            pipeline: id,
+            host: 1,
+            action,
+            outcome: Outcome::Done(reply.to_owned()),
+            called,
+            returned,
+        }
     };
     let audit = "[-5 5 nil nil 0 0 0 1 0 nil held 2]";
     let history = [

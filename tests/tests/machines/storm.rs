@@ -4,7 +4,7 @@
 //! A run prints its seed. `MIRAFT_STORM_SEED` repeats that run's random numbers, but not
 //! their timing. The slow tier runs fifteen rounds of faults instead of one.
 
-use std::path::Path;
+use std::{path::Path, time::Instant};
 
 use daemon::{env::Env, process, service::Service as _};
 use futures::future::join_all;
@@ -123,18 +123,28 @@ async fn find_planted_bug() {
         return;
     };
     let checked = storm(seed(), async |workload| {
-        let leader = machines.leader().await;
-        // The fault must last until there is a new leader, however slow this machine is.
-        machines.network.isolate(leader);
-        machines.leader_among(&others(leader)).await;
-        machines.network.repair(leader);
-        machines.wait_until_whole().await;
-        flowing(workload).await;
+        // The bug loses nothing if no write reaches the leader between the cut and the end of its leadership.
+        let loses_write = async || cut_off_leader(&machines, workload).await;
+        wait::until_true("a leader that is cut off acknowledges a write", TIMEOUT, loses_write).await;
     })
     .await;
     let violation = checked.unwrap_err();
     let kinds = ["acknowledged but lost", "wrong reply", "read a state that never was"];
     assert!(kinds.iter().any(|kind| violation.starts_with(kind)), "{violation}");
+}
+
+/// Cuts the leader's machine off until another leader serves. Returns true if it acknowledged a write meanwhile.
+async fn cut_off_leader(machines: &Machines, workload: &Workload) -> bool {
+    let leader = machines.leader().await;
+    machines.network.isolate(leader);
+    let cut_at = Instant::now();
+    machines.leader_among(&others(leader)).await;
+    flowing(workload).await;
+    let has_written = workload.has_written_at(leader, cut_at);
+    machines.network.repair(leader);
+    machines.wait_until_whole().await;
+    flowing(workload).await;
+    has_written
 }
 
 /// Runs the storage node of a machine with a planted bug. No program of the product can switch a bug on, so this

@@ -98,6 +98,7 @@ impl Workload {
                     self.records.borrow_mut().push(Record {
                         id: pipeline + at as u64,
                         pipeline,
+                        host,
                         action,
                         outcome,
                         called,
@@ -115,6 +116,16 @@ impl Workload {
     /// Returns the number of transactions that were acknowledged.
     pub fn done(&self) -> usize {
         self.done.get()
+    }
+
+    /// Returns true if `host` has acknowledged a transaction that writes to the log and was sent after `since`.
+    pub fn has_written_at(&self, host: u8, since: Instant) -> bool {
+        self.records.borrow().iter().any(|record| {
+            record.host == host
+                && record.called > since
+                && matches!(record.outcome, Outcome::Done(_))
+                && !matches!(record.action, Action::Audit | Action::Count | Action::Work)
+        })
     }
 }
 
