@@ -9,10 +9,11 @@ use std::{
 };
 
 use tokio::time::{Instant, sleep, timeout};
+use topology::StoreId;
 
 use super::{
     cluster::{CLUSTER_PORT, Cluster, PLAIN_PORT, Role},
-    env::{self, elapsed_ms},
+    env::elapsed_ms,
     operator,
     resp::Connection,
     rng::Rng,
@@ -74,6 +75,10 @@ pub struct Shared {
     pub moves: Cell<usize>,
     /// The final value of each key, as read by the supervising client.
     pub finals: RefCell<Vec<(String, Option<i64>)>>,
+    /// The stores whose disks have come through the faults unharmed.
+    pub intact_stores: RefCell<Vec<StoreId>>,
+    /// A description of what the supervising client waits for after the faults have ended.
+    pub awaited: RefCell<String>,
     /// A logical clock that orders all calls and returns. The hosts' clocks are not comparable, but
     /// everything runs on one thread, so this counter gives the real-time order.
     sequence: Cell<u64>,
@@ -94,6 +99,8 @@ impl Shared {
             history: RefCell::default(),
             moves: Cell::default(),
             finals: RefCell::default(),
+            intact_stores: RefCell::default(),
+            awaited: RefCell::default(),
             sequence: Cell::default(),
             origin: Instant::now(),
         })
@@ -306,8 +313,7 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     }
     // After this pause every client has received its last reply or has timed out.
     sleep(TIMEOUT).await;
-    let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
-    let ended = operator::make_whole(env, shared.metas.clone()).await;
+    let ended = operator::make_whole(&shared).await;
     if let Some(wrong) =
         ended.iter().find(|it| it.failure.as_ref().is_some_and(|why| why.contains("as many keys")))
     {
@@ -316,13 +322,16 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     shared.moves.set(ended.iter().filter(|ended| ended.failure.is_none()).count());
     for proxy in 0..shared.proxies.len() {
         (client.connection, client.proxy, client.port) = (None, proxy, CLUSTER_PORT);
+        shared.awaited.replace(format!("cluster_state:ok at {}", shared.proxies[proxy]));
         is_ok(&mut client).await;
         (client.connection, client.port) = (None, PLAIN_PORT);
         let keys = shared.history.borrow().keys();
         for key in keys {
+            shared.awaited.replace(format!("the value of {key} from {}", shared.proxies[proxy]));
             read(&mut client, proxy, &key).await;
         }
     }
+    shared.awaited.replace("the end of the other clients".to_owned());
     Ok(())
 }
 

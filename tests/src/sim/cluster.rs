@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use daemon::{config::Options, service::Service as _};
+use daemon::{checked_file, config::Options, service::Service as _};
 use planted::Planted;
 use raft_rocks::{InlineExecutor, SimDisk};
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use storage_node::{Blocking, TestSwitches};
 use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
+use topology::StoreId;
 use turmoil::Sim;
 
 use super::{
@@ -118,6 +119,12 @@ impl Process {
 
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Returns the id of the store on the disk, if it has one.
+    pub fn store_id(&self) -> Option<StoreId> {
+        let identity: Option<Value> = checked_file::load(&self.dir.join("identity.json")).ok()?;
+        identity?["store_id"].as_u64().map(StoreId)
     }
 
     /// Simulates a power loss: discards unsynced log data, except for the first `kept_bytes` of it in each

@@ -9,6 +9,7 @@
 
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
+use topology::StoreId;
 use turmoil::Sim;
 
 use super::{
@@ -168,6 +169,12 @@ impl Nemesis {
     /// Returns the number of faults injected so far.
     pub fn faults(&self) -> u64 {
         self.faults
+    }
+
+    /// Returns the stores on the disks that this run neither loses nor rolls back.
+    pub fn intact_stores(&self, cluster: &Cluster) -> Vec<StoreId> {
+        let is_intact = |store: &&Rc<Process>| self.fragile.as_ref().is_none_or(|it| it.name != store.name);
+        cluster.of(Role::Store).filter(is_intact).filter_map(|store| store.store_id()).collect()
     }
 
     /// Ends the faults that have run their time and injects the next one if it is due. Call it between two

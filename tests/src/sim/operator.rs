@@ -3,36 +3,56 @@
 
 use std::time::Duration;
 
-use daemon::{env::Env, meta_client::MetaClient};
+use daemon::meta_client::MetaClient;
 use proto::v1::{ApplyRequest, GetHealthRequest, GetHealthResponse, GetStateRequest, ReplicaReport};
 use tokio::time::{Instant, sleep};
-use topology::{ClusterState, Command, Group, GroupId, StoreId, moves::EndedMove};
+use topology::{
+    ClusterState, Command, Group, GroupId, StoreId,
+    moves::{EndedMove, Moves},
+};
+
+use super::{client::Shared, env};
 
 const POLL: Duration = Duration::from_millis(200);
-/// The time within which every storage node that still exists has reconnected to meta.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which the operator lets the cluster heal by itself.
+const SELF_HEALING: Duration = Duration::from_secs(10);
 
 /// Waits until no slots move and every group has all its replicas, and gives up the stores whose data directory no
 /// longer exists. Returns the moves that have ended.
-pub async fn make_whole(env: Env, metas: Vec<String>) -> Vec<EndedMove> {
-    let (client, begun) = (MetaClient::new(env, metas), Instant::now());
+pub async fn make_whole(shared: &Shared) -> Vec<EndedMove> {
+    let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
+    let (client, begun) = (MetaClient::new(env, shared.metas.clone()), Instant::now());
     loop {
+        shared.awaited.replace("an answer of meta".to_owned());
         if let Some((state, health)) = look(&client).await {
-            let is_whole = |(id, group): (&GroupId, &Group)| {
-                !group.retired
-                    && group.replicas.len() == state.replication as usize
-                    && is_settled(id.0, group, &health)
-            };
-            let moves = &state.moves;
-            if state.groups.iter().all(is_whole) && moves.listed.is_empty() && moves.removed.is_empty() {
-                return moves.ended.clone().into();
-            }
-            if begun.elapsed() >= TIMEOUT {
-                give_up_lost(&client, &state, &health).await;
+            let Some(missing) = missing(&state, &health) else { return state.moves.ended.into() };
+            shared.awaited.replace(missing);
+            if begun.elapsed() >= SELF_HEALING {
+                give_up_lost(shared, &client, &state, &health).await;
             }
         }
         sleep(POLL).await;
     }
+}
+
+/// Describes what the cluster still lacks. Returns `None` if it is whole.
+fn missing(state: &ClusterState, health: &GetHealthResponse) -> Option<String> {
+    let is_whole = |(id, group): &(&GroupId, &Group)| {
+        !group.retired
+            && group.replicas.len() == state.replication as usize
+            && is_settled(id.0, group, health)
+    };
+    if let Some((id, group)) = state.groups.iter().find(|group| !is_whole(group)) {
+        return Some(format!("group {id}, which is {group:?} and reports {:?}", reports_of(id.0, health)));
+    }
+    let Moves { listed, removed, .. } = &state.moves;
+    (!listed.is_empty() || !removed.is_empty())
+        .then(|| format!("the moves {listed:?} and the removed groups {removed:?}"))
+}
+
+fn reports_of(group: u64, health: &GetHealthResponse) -> Vec<&ReplicaReport> {
+    let reports = health.stores.iter().filter(|store| store.connected).flat_map(|store| &store.replicas);
+    reports.filter(|report| report.group == group).collect()
 }
 
 pub async fn look(client: &MetaClient) -> Option<(ClusterState, GetHealthResponse)> {
@@ -44,8 +64,7 @@ pub async fn look(client: &MetaClient) -> Option<(ClusterState, GetHealthRespons
 /// Returns true if all replicas of the group are voters at the same applied index and no removed replica
 /// remains.
 fn is_settled(id: u64, group: &Group, health: &GetHealthResponse) -> bool {
-    let reports = health.stores.iter().filter(|store| store.connected).flat_map(|store| &store.replicas);
-    let reports: Vec<&ReplicaReport> = reports.filter(|report| report.group == id).collect();
+    let reports = reports_of(id, health);
     let Some(leader) = reports.iter().find(|report| report.is_leader) else { return false };
     let has_vote = |id: u64| leader.voters.contains(&id);
     let is_level = |report: &&ReplicaReport| report.applied_index == leader.applied_index;
@@ -57,10 +76,20 @@ fn is_settled(id: u64, group: &Group, health: &GetHealthResponse) -> bool {
         && group.left.is_empty()
 }
 
-async fn give_up_lost(client: &MetaClient, state: &ClusterState, health: &GetHealthResponse) {
+/// Gives up the stores that are not connected to meta, unless their disks are intact.
+///
+/// Silence alone does not show that a disk is lost. The simulated network never resends a segment, so a connection that
+/// was cut in one direction stays half open until meta's keepalive closes it.
+async fn give_up_lost(
+    shared: &Shared,
+    client: &MetaClient,
+    state: &ClusterState,
+    health: &GetHealthResponse,
+) {
     let is_connected =
         |id: &StoreId| health.stores.iter().any(|store| store.store_id == id.0 && store.connected);
-    let lost = state.stores.iter().filter(|(id, node)| !node.gone && !is_connected(id));
+    let is_intact = |id: &StoreId| shared.intact_stores.borrow().contains(id);
+    let lost = state.stores.iter().filter(|(id, node)| !node.gone && !is_connected(id) && !is_intact(id));
     for (&store, _) in lost {
         let command = serde_json::to_vec(&Command::GiveUpStore { store }).expect("commands are JSON");
         let request =

@@ -74,6 +74,8 @@ enum Wrong {
     Process { at_ms: u64, error: String },
     #[error("at {at_ms} ms: {what} takes too long")]
     TooLong { at_ms: u64, what: &'static str },
+    #[error("at {at_ms} ms: the cluster has not recovered; the run waits for {awaited}")]
+    NotRecovered { at_ms: u64, awaited: String },
     #[error("{0}")]
     NotLinearizable(Box<crate::history::Violation>),
     #[error(
@@ -199,8 +201,16 @@ impl World<'_> {
             self.step()?;
         }
         self.nemesis.heal(self.now_ms(), &mut self.sim, &self.cluster);
+        self.shared.intact_stores.replace(self.nemesis.intact_stores(&self.cluster));
         self.shared.phase.set(Phase::Healed);
-        self.step_until("recovery", HEALING_MS, |_, clients_done| clients_done)?;
+        self.step_until("recovery", HEALING_MS, |_, clients_done| clients_done).map_err(
+            |wrong| match wrong {
+                Wrong::TooLong { at_ms, .. } => {
+                    Wrong::NotRecovered { at_ms, awaited: self.shared.awaited.take() }
+                }
+                other => other,
+            },
+        )?;
         let end = self.now_ms() + QUIET_MS;
         while self.now_ms() < end {
             self.step()?;
