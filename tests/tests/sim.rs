@@ -1,6 +1,8 @@
 //! Runs the simulation in CI: seeds that must pass, and planted bugs that must be detected. Reproduce a
 //! failing seed on any machine with `./run sim --from SEED --seeds 1`.
 
+use std::process::Command;
+
 use miraft_tests::sim::{
     InMemory, Layout,
     suite::{Suite, Verdict},
@@ -11,9 +13,13 @@ use test_kit::by_tier;
 const TRIES: u64 = 30;
 const JOBS: usize = 2;
 
-fn run(suite: &Suite) -> Vec<Verdict> {
-    // Simulated time does not suffer from a busy machine, so the runs give way to the tests with real clocks.
+/// Gives way to the tests with real clocks, because simulated time does not suffer from a busy machine.
+fn lower_priority() {
     rustix::process::nice(19).unwrap();
+}
+
+fn run(suite: &Suite) -> Vec<Verdict> {
+    lower_priority();
     suite.run(|_| ()).expect("the runs start")
 }
 
@@ -44,6 +50,17 @@ fn seeds_are_fine_and_repeat_themselves() {
     };
     let answered: usize = verdicts.iter().map(answered).sum();
     assert!(answered > 1_000 * seeds as usize, "only {answered} operations had an answer");
+}
+
+#[test]
+fn logging_does_not_change_a_run() {
+    lower_priority();
+    let arguments = ["run", "--seed", "208", "--moves", "yes", "--seconds", "10"];
+    let sim = || Command::new(miraft_tests::binary("sim"));
+    let silent = sim().args(arguments).env_remove("RUST_LOG").output().unwrap();
+    let logged = sim().args(arguments).env("RUST_LOG", "info").output().unwrap();
+    assert!(silent.status.success() && !logged.stderr.is_empty(), "{silent:?}");
+    assert_eq!(String::from_utf8(logged.stdout), String::from_utf8(silent.stdout));
 }
 
 #[test]

@@ -65,8 +65,9 @@ fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     // This must come first: a thread draws its random hash keys only once, on first use.
     determinism::enter(plan.seed);
     if let Ok(filter) = std::env::var("RUST_LOG") {
-        let filter = tracing_subscriber::EnvFilter::new(filter);
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+        // The subscriber's hash maps would use up hash keys of this thread, and so change the run.
+        let log = || tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+        std::thread::scope(|scope| _ = scope.spawn(log));
     }
     let memory = Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
