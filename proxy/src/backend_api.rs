@@ -71,6 +71,10 @@ pub trait ReplyTarget {
     /// arrived in the same message.
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool;
 
+    /// Accepts the reply for some of the slots of a whole-database command, which a move has divided since it was submitted.
+    /// The reply for the last slots follows through `reply`. The target of such a command must merge them.
+    fn reply_in_part(&self, _reply: Bytes) {}
+
     /// Returns true if a reply of this size is logged, so that its command must be reported like a slow one.
     fn is_large(&self, _reply_bytes: usize) -> bool {
         false

@@ -50,6 +50,10 @@ impl Recipient for Sink {
         self.origin
     }
 
+    fn reply_in_part(&self, reply: Bytes) {
+        self.to.reply_in_part(reply);
+    }
+
     fn is_large(&self, reply_bytes: usize) -> bool {
         self.to.is_large(reply_bytes)
     }

@@ -112,6 +112,10 @@ impl ReplyTarget for Gather {
         self.missing.get() == 0 && self.to.reply(self.token, self.merged())
     }
 
+    fn reply_in_part(&self, reply: Bytes) {
+        self.parts.borrow_mut().push(Part { reply, ..Part::default() });
+    }
+
     fn flush(self: Rc<Self>) {
         self.to.clone().flush();
     }
@@ -269,6 +273,21 @@ mod tests {
             for (token, part) in (0..).zip(parts) {
                 gather.reply(token, part.clone());
             }
+            assert_eq!(client.0.borrow()[0].1, expected);
+        }
+    }
+
+    #[test]
+    fn the_replies_to_a_divided_part_are_all_merged() {
+        let failed = Ok(encoded_error(&partly_executed(RouteError::Timeout.to_string().as_bytes())));
+        for (last, expected) in
+            [(Ok(":2\r\n".into()), Ok(":42\r\n".into())), (Err(RouteError::Timeout), failed)]
+        {
+            let client = Rc::new(Client::default());
+            let gather =
+                Gather::new(client.clone(), 1, Merge::Sum, Protocol::Resp2, [Positions::new()], 0, true);
+            gather.reply_in_part(":40\r\n".into());
+            assert!(gather.reply(0, last));
             assert_eq!(client.0.borrow()[0].1, expected);
         }
     }

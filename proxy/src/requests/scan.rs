@@ -83,13 +83,20 @@ impl<P: Fn(Bytes, SlotRange) -> Vec<Bytes>> Scan<P> {
 
     /// Sends the first request immediately and returns a future for the client's reply.
     pub fn begin(self, cursor: u64) -> impl Future<Output = Reply> {
-        let first = locate(cursor, &*self.backend, &self.scope);
-        let first = first.map(|(cursor, range)| (range, self.send(cursor, range)));
+        let send_first = move |scan: &Self| {
+            locate(cursor, &*scan.backend, &scan.scope)
+                .map(|(cursor, range)| (range, scan.send(cursor, range)))
+        };
+        let mut first = send_first(&self);
         async move {
-            match first {
-                Some((range, answer)) => self.resume(range, answer).await,
-                None => empty_reply(Merge::Scan, self.caller.protocol),
+            while let Some((range, answer)) = first {
+                match answer.await {
+                    // A move has divided the range while the request waited.
+                    Err(RouteError::Scattered) => first = send_first(&self),
+                    answer => return self.resume(range, answer).await,
+                }
             }
+            empty_reply(Merge::Scan, self.caller.protocol)
         }
     }
 
@@ -110,12 +117,8 @@ impl<P: Fn(Bytes, SlotRange) -> Vec<Bytes>> Scan<P> {
         send_request(&*self.backend, &request, caller.flags)
     }
 
-    async fn resume(
-        self,
-        mut range: SlotRange,
-        first: impl Future<Output = Result<Bytes, RouteError>>,
-    ) -> Reply {
-        let (mut found, mut answer) = (Vec::new(), first.await);
+    async fn resume(self, mut range: SlotRange, mut answer: Result<Bytes, RouteError>) -> Reply {
+        let mut found = Vec::new();
         for ranges_left in (0..RANGES_MAX).rev() {
             let is_first = ranges_left + 1 == RANGES_MAX;
             match answer.map(|reply| (parse_page(&reply, self.caller.protocol), reply)) {
@@ -223,6 +226,7 @@ mod tests {
             self.requested.borrow_mut().push(first.number());
             let answer = match self.answers.borrow_mut().remove(0) {
                 "" => Err(RouteError::ClusterDown("nobody")),
+                SCATTERED => Err(RouteError::Scattered),
                 answer => Ok(answer.into()),
             };
             sink.to.reply(sink.token, answer);
@@ -256,6 +260,7 @@ mod tests {
     }
 
     const ONE: &str = "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n";
+    const SCATTERED: &str = "scattered";
     const NONE: &str = "*2\r\n$1\r\n0\r\n*0\r\n";
 
     fn found(cursor: u64, count: usize) -> Reply {
@@ -280,6 +285,11 @@ mod tests {
         for failed in [refusal, ""] {
             assert_eq!(scanned(&[ONE, failed]).await, (found(1000 << 39, 1), vec![0, 1000]));
         }
+    }
+
+    #[tokio::test]
+    async fn a_range_that_a_move_has_divided_is_requested_again() {
+        assert_eq!(scanned(&[SCATTERED, ONE, SCATTERED]).await, (found(1000 << 39, 1), vec![0, 0, 1000]));
     }
 
     #[test]

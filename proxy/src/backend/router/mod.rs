@@ -72,6 +72,9 @@ pub trait Recipient {
     /// Returns the id of the client connection. Commands with the same id keep their order.
     fn client(&self) -> ClientId;
 
+    /// Accepts the reply for some of the slots of a whole-database command, before the result for the last ones.
+    fn reply_in_part(&self, _reply: Bytes) {}
+
     /// Returns true if a reply of this size is logged, so that its command must be reported like a slow one.
     fn is_large(&self, _reply_bytes: usize) -> bool {
         false

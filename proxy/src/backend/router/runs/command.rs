@@ -2,13 +2,16 @@
 
 use bytes::Bytes;
 use commands::{
-    GroupCommand, Id, Kind, ScriptCommand,
+    GroupCommand, Id, Kind, Merge, ScriptCommand,
     wire::{self, Flags},
 };
 use smallvec::SmallVec;
-use topology::{Slot, SlotSet, slot_of};
+use topology::{SLOT_COUNT, Slot, SlotSet, slot_of};
 
-use crate::{backend::router::batch::Entry, backend_api::Target};
+use crate::{
+    backend::router::batch::{Entry, Payload},
+    backend_api::{Outgoing, Target},
+};
 
 /// The progress of a command.
 #[derive(Debug, Default)]
@@ -51,6 +54,10 @@ pub struct Command<S> {
     /// True if the command needs what only the group of its target is known to store: a script, or the position of an import.
     pub needs_target: bool,
     pub stage: Stage,
+    /// The named slots that are left for later while the command is in flight for the others.
+    rest: SlotSet,
+    /// The approximate memory use in bytes, which counts towards the queue limits.
+    pub weight: usize,
 }
 
 impl<S> Command<S> {
@@ -81,16 +88,65 @@ impl<S> Command<S> {
             };
             is_joined = command.flags & wire::FLAG_JOINED != 0;
         }
-        Self { entry, encoded, slots, class, is_joined, needs_target, stage: Stage::Ready }
-    }
-
-    /// Returns the approximate memory use in bytes, which counts towards the queue limits.
-    pub fn weight(&self) -> usize {
-        self.encoded.len() + size_of::<Self>()
+        let (rest, weight) = (SlotSet::default(), encoded.len() + size_of::<Self>());
+        Self { entry, encoded, slots, class, is_joined, needs_target, stage: Stage::Ready, rest, weight }
     }
 
     pub fn is_waiting(&self) -> bool {
         matches!(self.stage, Stage::Ready | Stage::PutOff)
+    }
+
+    /// Returns true if the command works on the whole database in the slots that it names, and can do so in several parts.
+    pub fn is_divisible(&self) -> bool {
+        let kind = wire::first_id(&self.encoded).and_then(commands::by_id).map(|spec| &spec.kind);
+        matches!(kind, Some(Kind::Broadcast { merge, .. }) if *merge != Merge::Scan)
+    }
+
+    /// Limits the command to one part of its slots, until `end_part`.
+    pub fn begin_part(&mut self, is_in_part: impl Fn(&Slot) -> bool) {
+        let (part, rest): (Vec<_>, Vec<_>) = self.slots.iter().copied().partition(is_in_part);
+        self.rest = SlotSet::from_slots(rest);
+        self.name_slots(&SlotSet::from_slots(part));
+    }
+
+    /// Returns true if the command has further slots after those that it names now.
+    pub fn has_rest(&self) -> bool {
+        !self.rest.is_empty()
+    }
+
+    /// Makes the command name the rest of its slots, and those of the part unless that `is_done`.
+    pub fn end_part(&mut self, is_done: bool) {
+        if self.has_rest() {
+            let left = SlotSet::from_slots(self.slots.iter().copied().filter(|_| !is_done));
+            let left = left.union(&std::mem::take(&mut self.rest));
+            self.name_slots(&left);
+        }
+    }
+
+    /// Turns a write to all slots into one that borrows the keys of all groups, and so stays atomic. Returns false for
+    /// any other command.
+    pub fn widen(&mut self) -> bool {
+        let may_borrow = || wire::commands(&self.encoded).flatten().any(|command| command.has_any_slots());
+        let is_wide = self.entry.write && self.slots.len() == usize::from(SLOT_COUNT) && may_borrow();
+        if is_wide {
+            self.name_slots(&SlotSet::default());
+            (self.class, self.entry.target) = (Class::Wide, Target::Slot(slot_of(b"")));
+        }
+        is_wide
+    }
+
+    /// Replaces the slots that a command without keys names.
+    fn name_slots(&mut self, slots: &SlotSet) {
+        let mut out = Vec::new();
+        if let Some(Ok(command)) = wire::commands(&self.encoded).next() {
+            let wire::WireCommand { id, flags, db, writer, ref args, .. } = command;
+            let (target, flags) = (self.entry.target, flags & !(wire::FLAG_SLOTS | wire::FLAG_WRITER));
+            let Entry { write, announced, .. } = self.entry;
+            let slots = Some(slots).filter(|slots| !slots.is_empty());
+            Payload::Command(&Outgoing { target, id, flags, db, args, write, writer, announced, slots })
+                .put(&mut out);
+        }
+        (self.encoded, self.slots) = (out, slots.iter().collect());
     }
 
     /// Returns the command as one half of a double read, with `stamp` in the place of the writer if there is one.

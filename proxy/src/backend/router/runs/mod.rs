@@ -140,7 +140,7 @@ impl<S: Recipient> Sequencer<S> {
         Payload::Command(command).put(&mut encoded);
         let id = sink.client();
         let command = Command::new(Entry::new(command, sink, now_ms + router.limits.deadline_ms), encoded);
-        router.queued_bytes += command.weight();
+        router.queued_bytes += command.weight;
         self.wake(id).commands.push_back(command);
     }
 
@@ -171,7 +171,7 @@ impl<S: Recipient> Sequencer<S> {
         for (entry, encoded) in router.unmarked.drain(..) {
             let Some(id) = entry.sink.as_ref().map(Recipient::client) else { continue };
             let (client, command) = (self.wake(id), Command::new(entry.map(|to| to.sink), encoded));
-            router.queued_bytes += command.weight();
+            router.queued_bytes += command.weight;
             client.commands.insert(client.adopted, command);
             client.adopted += 1;
         }
@@ -200,6 +200,7 @@ impl<S: Recipient> Sequencer<S> {
         let client = self.wake(sink.client());
         client.in_flight -= 1;
         let command = &mut client.commands[(number - client.first) as usize];
+        let mut is_part_done = false;
         command.stage = match (std::mem::take(&mut command.stage), &result) {
             (_, Err(RouteError::Scattered)) => Stage::Ready,
             (Stage::Confirming(reply), Ok(answer)) if answer.starts_with(b"+") => Stage::Confirmed(reply),
@@ -208,6 +209,11 @@ impl<S: Recipient> Sequencer<S> {
                 Outcome::Stamped { stamp, reply } => Stage::Stamped(stamp, reply),
                 _ => Stage::PutOff,
             },
+            (_, Ok(reply)) if command.has_rest() && !reply.starts_with(b"-") => {
+                sink.reply_in_part(reply.clone());
+                (is_part_done, client.answered_at_ms) = (true, now_ms);
+                Stage::Ready
+            }
             _ => {
                 let is_late =
                     |reply: &Bytes| reply.starts_with(b"-CLUSTERDOWN") || reply.starts_with(b"-TRYAGAIN");
@@ -218,6 +224,7 @@ impl<S: Recipient> Sequencer<S> {
                 return Some((sink, result));
             }
         };
+        command.end_part(is_part_done);
         command.entry.sink = Some(sink);
         self.counts.put_off += u64::from(matches!(command.stage, Stage::PutOff));
         None

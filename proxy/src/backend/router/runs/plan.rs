@@ -90,6 +90,7 @@ impl<S: Recipient> Planner<'_, S> {
             }
             return match first.filter(|&queue| self.is_exclusive(0, queue)) {
                 Some(_) if self.client.in_flight > 0 => Ok(()),
+                Some(None) if self.client.commands[0].class == Class::Pinned => self.send_part(),
                 Some(_) => self.send_exclusive(),
                 None => {
                     self.send_by_route();
@@ -103,7 +104,7 @@ impl<S: Recipient> Planner<'_, S> {
         let client = &mut *self.client;
         while let Some(command) = client.commands.pop_front_if(|command| matches!(command.stage, Stage::Done))
         {
-            self.router.queued_bytes -= command.weight();
+            self.router.queued_bytes -= command.weight;
             (client.first, client.adopted) = (client.first + 1, client.adopted.saturating_sub(1));
         }
     }
@@ -136,7 +137,7 @@ impl<S: Recipient> Planner<'_, S> {
         let reachable =
             |at: usize| if router.queues[at].is_cut_off { Err(RouteError::CUT_OFF) } else { Ok(at) };
         match router.queue_for(entry.target, &command.slots) {
-            Err(RouteError::Scattered) if command.class != Class::Pinned => {
+            Err(RouteError::Scattered) if command.class != Class::Pinned || command.is_divisible() => {
                 command
                     .slots
                     .iter()
@@ -159,7 +160,7 @@ impl<S: Recipient> Planner<'_, S> {
         let Command { class, stage, .. } = &self.client.commands[at];
         match class {
             _ if matches!(stage, Stage::PutOff) => true,
-            Class::Pinned => false,
+            Class::Pinned => queue.is_none(),
             Class::Read | Class::Keyed => self.is_strict() || queue.is_none() || self.is_divided(at),
             Class::Wide => true,
         }
@@ -224,6 +225,24 @@ impl<S: Recipient> Planner<'_, S> {
         };
         let length = length.min(window.len());
         &window[..length - window[..length].iter().rev().take_while(|placed| is_followed(placed)).count()]
+    }
+
+    /// Sends the first command for the slots of one route. It works on a whole database, and a move has divided its slots
+    /// since it was submitted.
+    fn send_part(&mut self) -> Result<(), Stalled> {
+        if self.is_strict() && self.client.commands[0].widen() {
+            return self.send_exclusive();
+        }
+        let (command, router) = (&mut self.client.commands[0], &*self.router);
+        let queue = router.queue_of_slot(command.slots[0]).map_err(|_| Stalled)?;
+        command.begin_part(|&slot| router.queue_of_slot(slot) == Ok(queue));
+        let (run, is_put_off) = ([(0, Some(queue))], matches!(command.stage, Stage::PutOff));
+        self.client.is_exclusive = true;
+        if is_put_off {
+            return self.send_to_line(&run).inspect_err(|_| self.client.commands[0].end_part(false));
+        }
+        self.send(queue, &run, Form::Whole);
+        Ok(())
     }
 
     /// Sends the run of the first command, which is exclusive.

@@ -2,7 +2,7 @@
 
 use commands::Id;
 use proto::v1::{Batch, BatchReply, Refusal};
-use topology::{AcrossGroups, FORMAT, slot_of};
+use topology::{AcrossGroups, FORMAT, SlotSet, slot_of};
 
 use super::*;
 use crate::{
@@ -43,7 +43,11 @@ impl Worker {
     fn switch_to(&mut self, version: u64, format: u32, promise: AcrossGroups) {
         let [one, two] =
             [["b", "f"], ["a", "d"]].map(|keys| keys.map(|key| slot_of(key.as_bytes()).number()));
-        let mut state = routes(version, &[(1, &one, &[1]), (2, &two, &[1])]).state.clone();
+        self.switch_to_slots(version, [&one, &two], format, promise);
+    }
+
+    fn switch_to_slots(&mut self, version: u64, [one, two]: [&[u16]; 2], format: u32, promise: AcrossGroups) {
+        let mut state = routes(version, &[(1, one, &[1]), (2, two, &[1])]).state.clone();
         (state.format, state.settings.across_groups) = (format, promise);
         self.router
             .routes_changed(self.now_ms, Arc::new(Routes::of(state, &topology::ProxyId::of_address("h", 1))));
@@ -53,27 +57,16 @@ impl Worker {
     fn submit(&mut self, id: Id, commands: &str) {
         for keys in commands.split(',') {
             let args = Vec::from_iter(keys.split(' ').map(str::as_bytes));
-            let (target, write) = (Target::Slot(slot_of(args[0])), id.spec().is_write());
-            let (id, flags) = (id as u16, wire::FLAG_ANY_SLOTS);
-            let command = Outgoing {
-                slots: None,
-                target,
-                id,
-                flags,
-                db: 0,
-                args: &args,
-                write,
-                writer: 0,
-                announced: false,
-            };
-            self.submitted += 1;
-            self.sequencer.submit(
-                &mut self.router,
-                self.now_ms,
-                &command,
-                Tag { origin: self.origin, number: self.submitted },
-            );
+            self.submit_to(Target::Slot(slot_of(args[0])), id, &args, None);
         }
+    }
+
+    fn submit_to(&mut self, target: Target, id: Id, args: &[&[u8]], slots: Option<&SlotSet>) {
+        let (write, id, flags) = (id.spec().is_write(), id as u16, wire::FLAG_ANY_SLOTS);
+        let command = Outgoing { slots, target, id, flags, db: 0, args, write, writer: 0, announced: false };
+        self.submitted += 1;
+        let tag = Tag { origin: self.origin, number: self.submitted };
+        self.sequencer.submit(&mut self.router, self.now_ms, &command, tag);
     }
 
     /// Returns the batches that are sent now, after checking their groups, ways and keys.
@@ -243,4 +236,50 @@ fn a_pipeline_is_late_only_if_none_of_its_commands_is_answered_for_a_deadline() 
         assert_eq!(worker.answers.len(), answered);
     }
     assert_eq!(worker.answers[1..], [(2, Err(RouteError::Unknown)), (3, Err(RouteError::Timeout))]);
+}
+
+fn slots_of(keys: &str) -> SlotSet {
+    SlotSet::from_slots(keys.split(' ').map(|key| slot_of(key.as_bytes())))
+}
+
+/// Returns the slots that the first command of the first batch names.
+fn named(batches: &[Batch]) -> SlotSet {
+    SlotSet::from_bytes(wire::commands(&batches[0].commands).next().unwrap().unwrap().slots)
+}
+
+#[test]
+fn a_command_whose_slots_a_move_has_divided_visits_each_route_before_later_commands() {
+    for (promise, id) in [(AcrossGroups::Strict, Id::Dbsize), (AcrossGroups::Fast, Id::Flushall)] {
+        let mut worker = Worker::new(FORMAT, promise);
+        worker.submit_to(Target::Group(GroupId(1)), id, &[], Some(&slots_of("b f a")));
+        worker.submit(Id::Incr, "a");
+        assert_eq!(named(&worker.exchange(&["1: "], &[PUT_OFF])), slots_of("b f"));
+        assert_eq!(named(&worker.exchange(&["1 line: "], &[OK])), slots_of("b f"));
+        let expected = if promise == AcrossGroups::Fast { "2: ,a" } else { "2: " };
+        assert_eq!(named(&worker.exchange(&[expected], &[OK])), slots_of("a"));
+        if promise == AcrossGroups::Strict {
+            worker.exchange(&["2: a"], &[OK]);
+        }
+        worker.has_answered_all();
+    }
+}
+
+#[test]
+fn a_divided_command_ends_with_the_error_of_a_part() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Fast);
+    worker.submit_to(Target::Group(GroupId(1)), Id::Flushall, &[], Some(&slots_of("b a")));
+    worker.exchange(&["1: "], &[b"-MISCONF full\r\n"]);
+    worker.sends(&[]);
+    assert_eq!(worker.answers, [(1, Ok(Bytes::from_static(b"-MISCONF full\r\n")))]);
+}
+
+#[test]
+fn under_strict_a_flush_from_before_the_first_split_stays_whole() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    let [one, two] = [0..8192, 8192..16384].map(Vec::from_iter);
+    worker.switch_to_slots(2, [&one, &two], FORMAT, AcrossGroups::Strict);
+    worker.submit_to(Target::Group(GroupId(1)), Id::Flushall, &[], Some(&SlotSet::all()));
+    assert!(named(&worker.exchange(&["1: "], &[PUT_OFF])).is_empty());
+    assert!(named(&worker.exchange(&["1 line: "], &[OK])).is_empty());
+    worker.has_answered_all();
 }

@@ -5,6 +5,7 @@ mod placement;
 mod recovery;
 mod twin;
 mod uneven;
+mod waiting;
 mod writers;
 
 use std::collections::BTreeSet;
