@@ -176,6 +176,9 @@ impl Client {
         });
         match asked.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok((connection, reply)) => {
+                // The clients retry after other errors, which the faults explain.
+                let is_due_to_move = |it: &Value| it.error().is_some_and(|text| text.contains("rehashing"));
+                assert!(!reply.iter().any(is_due_to_move), "a move has made a command fail: {reply:?}");
                 self.connection = Some(connection);
                 Ok(reply)
             }
