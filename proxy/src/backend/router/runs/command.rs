@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use commands::{
-    GroupCommand, Id, Kind, Merge, ScriptCommand,
+    GroupCommand, Id, Kind, Merge, ScriptCommand, Spec,
     wire::{self, Flags},
 };
 use smallvec::SmallVec;
@@ -96,10 +96,23 @@ impl<S> Command<S> {
         matches!(self.stage, Stage::Ready | Stage::PutOff)
     }
 
+    fn spec(&self) -> Option<&'static Spec> {
+        wire::first_id(&self.encoded).and_then(commands::by_id)
+    }
+
     /// Returns true if the command works on the whole database in the slots that it names, and can do so in several parts.
     pub fn is_divisible(&self) -> bool {
-        let kind = wire::first_id(&self.encoded).and_then(commands::by_id).map(|spec| &spec.kind);
-        matches!(kind, Some(Kind::Broadcast { merge, .. }) if *merge != Merge::Scan)
+        matches!(self.spec().map(|spec| &spec.kind), Some(Kind::Broadcast { merge, .. }) if *merge != Merge::Scan)
+    }
+
+    /// Lets a pinned command borrow its keys if it takes keys of any slots on every listener, as MGET and MSET do. Returns
+    /// false for any other command.
+    pub fn unpin(&mut self) -> bool {
+        let takes_any_keys = self.spec().is_some_and(|spec| spec.split.is_some());
+        if takes_any_keys {
+            (self.class, self.encoded) = (Class::Keyed, self.encode_with(wire::FLAG_ANY_SLOTS, None));
+        }
+        takes_any_keys
     }
 
     /// Limits the command to one part of its slots, until `end_part`.
@@ -149,8 +162,8 @@ impl<S> Command<S> {
         (self.encoded, self.slots) = (out, slots.iter().collect());
     }
 
-    /// Returns the command as one half of a double read, with `stamp` in the place of the writer if there is one.
-    pub fn encode_half(&self, flag: Flags, stamp: Option<u64>) -> Vec<u8> {
+    /// Returns the command with one more flag, and with the `stamp` of a double read in the place of the writer if there is one.
+    pub fn encode_with(&self, flag: Flags, stamp: Option<u64>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.encoded.len() + 16);
         if let Some(Ok(command)) = wire::commands(&self.encoded).next() {
             let dropped = wire::FLAG_WRITER | if stamp.is_some() { wire::FLAG_TRACKED } else { 0 };

@@ -137,7 +137,10 @@ impl<S: Recipient> Planner<'_, S> {
         let reachable =
             |at: usize| if router.queues[at].is_cut_off { Err(RouteError::CUT_OFF) } else { Ok(at) };
         match router.queue_for(entry.target, &command.slots) {
-            Err(RouteError::Scattered) if command.class != Class::Pinned || command.is_divisible() => {
+            Err(RouteError::Scattered) => {
+                if command.class == Class::Pinned && !command.is_divisible() && !command.unpin() {
+                    return Err(RouteError::Scattered);
+                }
                 command
                     .slots
                     .iter()
@@ -377,9 +380,9 @@ impl<S: Recipient> Planner<'_, S> {
                 let encoded = match std::mem::replace(&mut command.stage, Stage::Sent) {
                     Stage::Stamped(stamp, reply) if form == Form::SecondHalf => {
                         command.stage = Stage::Confirming(reply);
-                        Cow::Owned(command.encode_half(wire::FLAG_CONFIRM, Some(stamp)))
+                        Cow::Owned(command.encode_with(wire::FLAG_CONFIRM, Some(stamp)))
                     }
-                    _ if form == Form::FirstHalf => Cow::Owned(command.encode_half(wire::FLAG_STAMP, None)),
+                    _ if form == Form::FirstHalf => Cow::Owned(command.encode_with(wire::FLAG_STAMP, None)),
                     _ => Cow::Borrowed(&command.encoded[..]),
                 };
                 let number = Some(client.first + at as u64);

@@ -19,8 +19,9 @@ struct Worker {
     router: BatchRouter<Numbered<Tag>>,
     sequencer: Sequencer<Tag>,
     now_ms: u64,
-    /// The client that submits the next commands.
+    /// The client that submits the next commands, and their flags.
     origin: ClientId,
+    flags: wire::Flags,
     submitted: u64,
     answers: Vec<(u64, Result<Bytes, RouteError>)>,
 }
@@ -33,6 +34,7 @@ impl Worker {
             sequencer: Sequencer::default(),
             now_ms: 0,
             origin: 1,
+            flags: wire::FLAG_ANY_SLOTS,
             submitted: 0,
             answers: Vec::new(),
         };
@@ -62,7 +64,7 @@ impl Worker {
     }
 
     fn submit_to(&mut self, target: Target, id: Id, args: &[&[u8]], slots: Option<&SlotSet>) {
-        let (write, id, flags) = (id.spec().is_write(), id as u16, wire::FLAG_ANY_SLOTS);
+        let (write, id, flags) = (id.spec().is_write(), id as u16, self.flags);
         let command = Outgoing { slots, target, id, flags, db: 0, args, write, writer: 0, announced: false };
         self.submitted += 1;
         let tag = Tag { origin: self.origin, number: self.submitted };
@@ -282,4 +284,19 @@ fn under_strict_a_flush_from_before_the_first_split_stays_whole() {
     assert!(named(&worker.exchange(&["1: "], &[PUT_OFF])).is_empty());
     assert!(named(&worker.exchange(&["1 line: "], &[OK])).is_empty());
     worker.has_answered_all();
+}
+
+#[test]
+fn a_pinned_command_whose_keys_a_move_has_divided_borrows_them_and_keeps_its_place() {
+    for promise in [AcrossGroups::Strict, AcrossGroups::Fast] {
+        let mut worker = Worker::new(FORMAT, promise);
+        worker.flags = 0;
+        worker.submit(Id::Del, "a,b f a,b a d,b");
+        worker.exchange(&["2: a"], &[OK]);
+        let borrowing = worker.exchange(&["1 line: b f a"], &[OK]);
+        assert!(wire::commands(&borrowing[0].commands).all(|it| it.unwrap().may_borrow()));
+        worker.exchange(&["2 line: b a d"], &[OK]);
+        worker.exchange(&["1: b"], &[OK]);
+        worker.has_answered_all();
+    }
 }
