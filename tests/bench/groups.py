@@ -3,7 +3,7 @@
 
     tests/bench/groups.py --bin DIR --redis FILE [--only servers,workers,…] [--rounds 3] [--keys 2000000]
 
-servers  six servers that a control group each holds to the same share of a core, with one group and with six; needs root
+servers  pipelines on six servers that are each held to the same share of a core, with one group and with six; needs root
 workers  one server with four groups, on one thread and on two
 across   commands with keys in three groups, beside the same commands with a hash tag
 jobs     Celery, rq and BullMQ without hash tags on three groups, beside one group
@@ -21,10 +21,13 @@ from itertools import starmap
 from pathlib import Path
 
 from across import measure_across, measure_jobs
-from clusters import GET, SECONDS, SET, Cluster, cluster, control_group, lone_sets, medians, p99
+from clusters import GET, SECONDS, SET, TAGS, Cluster, cluster, control_group, lone_sets, medians, p99
 from servers import Bench, Server, argument_parser, open_bench, print_header, print_row, wait_until
 
 PERIOD_US = 20_000
+# All hash tags together have as many keys as the other loads. With more, a single group would keep flushing its changes
+# to RocksDB, while each of six groups would hold its share in memory.
+TAGGED_SET = f"-r {100_000 // len(TAGS)} {SET.replace('key:', '@')}"
 
 
 def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
@@ -40,13 +43,13 @@ def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
 def measure_servers(args: argparse.Namespace) -> None:
     cores = (os.cpu_count() or 1) / 8
     print_header(f"six servers of {cores:g} cores each", "one group", "six groups: fast", "ratio", "strict", "ratio")
+    # Single commands are left out, because they would mostly measure the stalls that the quota causes.
     loads = {
-        "SET/s, no pipelines": (SET, 1),
-        "SET/s, pipelines of 16 with one hash tag": (SET.replace("key:", "@"), 16),
         "SET/s, pipelines of 16": (SET, 16),
         "SET/s, pipelines of 64": (SET, 64),
         "GET/s, pipelines of 16": (GET, 16),
         "GET/s, pipelines of 64": (GET, 64),
+        "SET/s, pipelines of 16 with one hash tag": (TAGGED_SET, 16),
     }
     with cluster(args, 6) as six:
         for server in six.servers:
