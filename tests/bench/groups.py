@@ -3,7 +3,7 @@
 
     tests/bench/groups.py --bin DIR --redis FILE [--only servers,workers,…] [--rounds 3] [--keys 2000000]
 
-servers  pipelines on six servers that are each held to the same share of a core, with one group and with six; needs root
+servers  pipelines on six servers, each held to the same share of a core, with one group and with six; needs root
 workers  one server with four groups, on one thread and on two
 across   commands with keys in three groups, beside the same commands with a hash tag
 jobs     Celery, rq and BullMQ without hash tags on three groups, beside one group
@@ -43,7 +43,7 @@ def limit_cpu(bench: Bench, server: Server, cores: float) -> None:
 def measure_servers(args: argparse.Namespace) -> None:
     cores = (os.cpu_count() or 1) / 8
     print_header(f"six servers of {cores:g} cores each", "one group", "six groups: fast", "ratio", "strict", "ratio")
-    # Single commands are left out, because they would mostly measure the stalls that the quota causes.
+    # Single commands are left out, because their rate would mix their cost with the stalls of the quota.
     loads = {
         "SET/s, pipelines of 16": (SET, 16),
         "SET/s, pipelines of 64": (SET, 64),
