@@ -5,8 +5,6 @@
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-$cache/target}")
 export CARGO_TARGET_DIR="$target" CARGO_BUILD_BUILD_DIR="$target"
-# These arguments of cargo select the quick build.
-quick=(--release --config "$PWD/.cargo/quick.toml" --target-dir "$target/quick")
 
 # link_roles DIRECTORY: gives the program miraft the names under which it runs one role.
 link_roles() {
@@ -17,9 +15,12 @@ link_roles() {
     done
 }
 
+# prepare_cargo [GIGABYTES DIRECTORY]: provides the compilers and RocksDB. First it checks that this directory of the target
+# directory can grow to that size.
 prepare_cargo() {
+    mkdir -p "$target"
+    [ $# = 0 ] || need_space "$1" "$target/$2"
     need_build_tools
-    link_roles "$target/release"
     choose_rocksdb "$target"
 }
 
@@ -31,35 +32,45 @@ announce() {
     say "$1 takes about $minutes to $((3 * minutes / 2)) minutes on these $cores cores"
 }
 
+# is_outdated PROGRAM: succeeds if the program is missing, or older than one of its sources.
+is_outdated() {
+    [ ! -e "$1" ] || [ -n "$(find Cargo.lock cli crates meta proto proxy storage-node -name tests -prune -o \
+        -type f -newer "$1" -print -quit)" ]
+}
+
 # Each of the following functions sets `programs` to the directory of what it has built.
 
 # build ARGUMENT…: builds the optimised program. `--workspace` selects the features of the tests, and not what is built.
 build() {
     programs="$target/release"
+    prepare_cargo 4 release
+    link_roles "$programs"
     if [ ! -e "$programs/miraft" ]; then
-        if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then announce "the first build" 28; else announce "the first build" 42; fi
-    elif [ -n "$(find Cargo.lock cli crates meta proto proxy storage-node -name tests -prune -o \
-        -type f -newer "$programs/miraft" -print -quit)" ]; then
+        announce "the first optimised build" 34
+    elif is_outdated "$programs/miraft"; then
         say "building what has changed, which takes from seconds to a few minutes"
     fi
     cargo build --release --workspace --bin miraft "$@"
 }
 
 build_quick() {
-    programs="$target/quick/release"
-    link_roles "$programs"
-    cargo build "${quick[@]}" --workspace --bin miraft "$@"
+    programs="$target/debug"
+    prepare_cargo 5 debug
+    [ -e "$programs/miraft" ] || announce "the first unoptimised build" 12
+    cargo build --workspace --bins "$@"
 }
 
 # Builds the program that ships: without the features of the tests, and with RocksDB from its source.
 build_product() {
-    local apart=()
+    local cargo=(cargo)
     programs="$target/product/release"
+    prepare_cargo 6 release
     link_roles "$programs"
     [ -e "$programs/miraft" ] || announce "the first build of the program that ships" 42
     # A differing profile makes cargo keep this RocksDB beside the prebuilt one, instead of replacing it.
-    [ -z "${ROCKSDB_LIB_DIR:-}" ] || apart=(--config profile.release.package.librocksdb-sys.codegen-units=2)
-    env -u ROCKSDB_LIB_DIR cargo build --release --locked -p miraft-cli --target-dir "$target/product" "${apart[@]}"
+    [[ $ROCKSDB_LIB_DIR == "$target"/rocksdb-* ]] ||
+        cargo=(env -u ROCKSDB_LIB_DIR cargo --config profile.release.package.librocksdb-sys.codegen-units=2)
+    "${cargo[@]}" build --release --locked -p miraft-cli --bin miraft --target-dir "$target/product"
 }
 
 # Builds the last commit of tests/formats/releases.txt, once. Fails if git does not have that commit.
@@ -85,7 +96,7 @@ build_last_release() {
     (
         trap 'rm -rf "$source"' EXIT
         cd "$source" || exit
-        install_rocksdb >/dev/null || unset ROCKSDB_LIB_DIR
+        [ "$(locked_rocksdb)" = "$(cd "$OLDPWD" && locked_rocksdb)" ] || unset ROCKSDB_LIB_DIR
         MIRAFT_COMMIT=$commit cargo build --release --locked --workspace --bin miraft --target-dir "$target/$commit" "${apart[@]}"
     )
 }

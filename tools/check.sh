@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Checks formatting, lints, types, licences and workflows, and builds the manual.
-: "${cache:?install.sh must be loaded first}" "${target:?build.sh must be loaded first}" "${quick:?}"
+: "${cache:?install.sh must be loaded first}" "${target:?build.sh must be loaded first}"
 
 # skip_check NAME REASON: reports a check that cannot run on this machine, as a test reports its skip.
 skip_check() {
@@ -42,7 +42,9 @@ build_manual() {
 check_rust() {
     need_lint_tools
     cargo fmt --all --check
-    cargo clippy "${quick[@]}" --workspace --all-targets -- -D warnings
+    cargo clippy --workspace --all-targets -- -D warnings
+    # Cargo leaves the test programs of the full tier out of "all targets".
+    cargo clippy --workspace --test '*' -- -D warnings
 }
 
 # Checks the scripts, the workflows and the manual.

@@ -25,25 +25,35 @@ as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
 
-# install_packages NAME…: installs Debian packages without starting their services. Fails if that is not possible.
+# run_apt NAME…: tries once to install Debian packages, without starting their services.
+run_apt() (
+    local policy=/usr/sbin/policy-rc.d apt=(as_root env LC_ALL=C DEBIAN_FRONTEND=noninteractive apt-get -qq)
+    # The check takes dpkg's lock for a moment, so the policy below stops no service of another installation.
+    "${apt[@]}" check && "${apt[@]}" update || exit
+    if [ ! -e "$policy" ]; then
+        trap 'as_root rm -f /usr/sbin/policy-rc.d' EXIT
+        printf '#!/bin/sh\nexit 101\n' | as_root tee "$policy" >/dev/null
+        as_root chmod 755 "$policy"
+    fi
+    "${apt[@]}" install -y --no-install-recommends "$@"
+)
+
+# install_packages NAME…: installs Debian packages, and fails if that is not possible. It waits for each of apt's locks,
+# whereas apt's own option covers only those of dpkg.
 install_packages() {
+    local output holder named=
     [ $# -gt 0 ] || return 0
     if ! has apt-get || ! can_be_root; then
         say "without apt-get and root or sudo, these Debian packages cannot be installed: $*"
         return 1
     fi
     say "installing $*"
-    local policy=/usr/sbin/policy-rc.d made_policy=false
-    if [ ! -e "$policy" ]; then
-        printf '#!/bin/sh\nexit 101\n' | as_root tee "$policy" >/dev/null
-        as_root chmod 755 "$policy"
-        made_policy=true
-    fi
-    local status=0
-    { as_root apt-get update -qq &&
-        as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; } >&2 || status=$?
-    if $made_policy; then as_root rm -f "$policy"; fi
-    return "$status"
+    until output=$(run_apt "$@" 2>&1); do
+        holder=$(grep -m 1 'Could not get lock' <<<"$output") || { echo "$output" >&2 && return 1; }
+        [ "$holder" = "$named" ] || say "waiting for another program that uses apt (${holder#E: })"
+        named=$holder
+        sleep 3
+    done
 }
 
 need_packages() { install_packages "$@" || die "install what Debian calls $*, and run this again"; }
@@ -84,6 +94,14 @@ has_libclang() {
     grep -q 'libclang\(-[0-9.]*\)\?\.so' <<<"$found"
 }
 
+# need_compiler VARIABLE COMMAND LANGUAGE HEADER: ends the run unless the compiler works and finds a standard header.
+need_compiler() {
+    local compiler
+    read -ra compiler <<<"${!1:-$2}"
+    "${compiler[@]}" -fsyntax-only -x "$3" - <<<"#include <$4>" 2>/dev/null ||
+        die "the compiler ${compiler[*]} is missing or lacks its headers: install Debian's build-essential, or name another in $1"
+}
+
 need_build_tools() {
     local missing=() found minimum
     [ "$(uname)" = Linux ] || die "Miraft builds only on Linux; use a Linux virtual machine or container"
@@ -99,6 +117,8 @@ need_build_tools() {
             cmp -s .cargo/clang++ "$CXX" || install -D .cargo/clang++ "$CXX"
         fi
     fi
+    need_compiler CC cc c stdio.h
+    need_compiler CXX c++ c++ cstdio
     if ! has cargo; then
         say "installing Rust with rustup"
         curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs |

@@ -6,11 +6,14 @@ rocksdb_version=11.8.1
 rocksdb_packages=("rocksdb=$rocksdb_version=h5280e37_1_default" libstdcxx-devel_linux-64=16.2.0)
 rocksdb_prefix="$cache/rocksdb-$rocksdb_version"
 
+# Prints the lines of Cargo.lock that name RocksDB's version.
+locked_rocksdb() { grep -A 1 '^name = "librocksdb-sys"' Cargo.lock; }
+
 # Fills a directory with static libraries only, so that the program needs none of conda-forge's at run time. Prints the
 # reason and fails if that is not possible.
 install_rocksdb() {
     local libraries="$rocksdb_prefix/static"
-    if ! grep -A 1 '^name = "librocksdb-sys"' Cargo.lock | grep -qF "+$rocksdb_version\""; then
+    if ! locked_rocksdb | grep -qF "+$rocksdb_version\""; then
         echo "Cargo.lock has another version than the prebuilt $rocksdb_version" && return 1
     fi
     [ ! -e "$libraries/librocksdb.a" ] || return 0
@@ -27,16 +30,29 @@ install_rocksdb() {
         echo "GROUP(\"$rocksdb_prefix/lib/librocksdb.a\" -lsnappy -lz)" >"$libraries/librocksdb.a"
 }
 
-# choose_rocksdb TARGET: exports ROCKSDB_LIB_DIR if the prebuilt RocksDB is to be linked. A target directory that has
-# compiled RocksDB stays with it, because a change would compile the servers again.
+# compile_rocksdb DIRECTORY: compiles RocksDB with optimisation, and keeps its library there for the builds of all profiles.
+compile_rocksdb() {
+    local out
+    announce "compiling RocksDB, which happens once," 14
+    out=$(cargo build -p librocksdb-sys --config profile.dev.package.librocksdb-sys.opt-level=2 \
+        --message-format json-render-diagnostics | sed -n 's|.*"out_dir":"\([^"]*/librocksdb-sys-[^"]*\)".*|\1|p')
+    mkdir -p "$1"
+    ln "$out/librocksdb.a" "$1"
+}
+
+# choose_rocksdb TARGET: exports ROCKSDB_LIB_DIR, the directory of the library that is to be linked. A target directory that
+# has compiled RocksDB stays with it, because a change would compile the servers again.
 choose_rocksdb() {
-    local marker="$1/compiles-rocksdb" reason
-    if [ -n "${ROCKSDB_LIB_DIR:-}${ROCKSDB_COMPILE:-}" ] || [ -e "$marker" ]; then return; fi
-    if reason=$(install_rocksdb); then
-        export ROCKSDB_LIB_DIR="$rocksdb_prefix/static"
-    else
+    local marker="$1/compiles-rocksdb" reason compiled
+    [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
+    if [ -z "${ROCKSDB_COMPILE:-}" ] && [ ! -e "$marker" ]; then
+        if reason=$(install_rocksdb); then export ROCKSDB_LIB_DIR="$rocksdb_prefix/static" && return; fi
         say "RocksDB is compiled from source, because ${reason:-the prebuilt one cannot be installed}." \
             "Delete $marker to choose again."
         touch "$marker"
     fi
+    compiled="$1/rocksdb-$({ locked_rocksdb && grep '^rocksdb = ' Cargo.toml; } | cksum | cut -d ' ' -f 1)"
+    [ -e "$compiled/librocksdb.a" ] || compile_rocksdb "$compiled"
+    unset ROCKSDB_COMPILE
+    export ROCKSDB_LIB_DIR="$compiled" ROCKSDB_STATIC=1
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Runs a tier of the tests through nextest, and prints the summary (ADR 64). The test programs are always the quick build.
-: "${target:?build.sh must be loaded first}" "${quick:?}"
+: "${target:?build.sh must be loaded first}"
 
 # Prints the directories of the workspace's crates.
 members() { sed -n '/^members/,/^]/p' Cargo.toml | grep -o '"[^"]*"' | tr -d '"'; }
@@ -23,10 +23,14 @@ select_programs() {
             if may_match "$filter" "$member/src"; then found+=(--lib); fi
             if [ "$member" = tests ]; then
                 for path in tests/tests/*; do
-                    if may_match "$filter" "$path"; then found+=("--test=$(basename "$path" .rs)"); fi
+                    if may_match "$filter" "$path"; then found+=("--test=$(basename "$path")"); fi
                 done
             elif may_match "$filter" "$member/tests"; then
-                found+=(--test=main)
+                case "$member" in
+                    cli) found+=(--test=cluster) ;;
+                    tests/sim) found+=(--test=sim) ;;
+                    *) found+=(--test=main) ;;
+                esac
             fi
             [ ${#found[@]} = 0 ] ||
                 targets+=("${found[@]}" "--package=$(sed -n '2s/^name = "\(.*\)"/\1/p' "$member/Cargo.toml")")
@@ -40,7 +44,7 @@ select_programs() {
 # Prints the tests that only the slow tier runs, each with its reason.
 slow_tests() {
     grep -rh --include='*.rs' --exclude-dir=target -A 1 '^ *#\[ignore = ' . |
-        sed -n '/ignore = /{N;s/.*ignore = "\(.*\)".*fn \(\w*\).*/  \2: \1/p}' | sort
+        sed -n '/ignore = "full: /d; /ignore = /{N;s/.*ignore = "\(.*\)".*fn \(\w*\).*/  \2: \1/p}' | sort
 }
 
 # summarise LOG SKIPS: lists the slowest, skipped and failed tests of nextest's log, and ends with the counts.
@@ -75,10 +79,58 @@ summarise() {
         }' "$2" "$1"
 }
 
-# run_tests [quick|slow] [FILTER | -p CRATE | --test PROGRAM]… [-- ARGUMENT OF NEXTEST…]
+# prepare_tier TIER IS_WHOLE: installs what the tier needs, and tells the tests about it. A whole tier also has its checks.
+prepare_tier() {
+    if [ "$1" = quick ]; then prepare_cargo 10 debug; else prepare_cargo 18 .; fi
+    need_rust_tool cargo-nextest 0.9.132
+    has xz || need_packages xz-utils
+    if [ "$1" = quick ]; then
+        # The whole quick tier needs no tool, so none of its tests has a reason to skip.
+        if $2; then export MIRAFT_SKIPS="${MIRAFT_SKIPS:-fail}"; else export_test_tools; fi
+        return
+    fi
+    export MIRAFT_FULL_TESTS=1
+    if [ "$(id -u)" = 0 ] && has micromamba && docker info >/dev/null 2>&1; then
+        export MIRAFT_SKIPS="${MIRAFT_SKIPS:-fail}"
+    fi
+    if $2; then
+        # Installing leaves a core idle. The two sides of a pipeline run at once, and both end on Ctrl-C.
+        want_test_tools >&2 | check_rust
+        export_test_tools
+        check_other_files
+        cargo test --workspace --doc --quiet
+    else
+        want_test_tools
+    fi
+    if [ "$1" = slow ]; then export MIRAFT_SLOW_TESTS=1 && want_slow_test_tools; fi
+}
+
+# build_tested_programs TIER SELECTION: builds the programs that the selected tests start, and names them to the tests.
+build_tested_programs() {
+    local programs simulation=()
+    [[ $2 =~ --workspace|--package=(miraft-|simulation) ]] || return 0
+    if [[ $2 == *--test=sim* || ($2 == *'--test=*'* && $2 =~ --workspace|--package=simulation) ]]; then
+        simulation=(--example sim)
+    fi
+    if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ] && [ -z "${MIRAFT_EARLIER_PROGRAMS:-}" ]; then
+        build_last_release
+        export MIRAFT_EARLIER_PROGRAMS="$programs"
+    fi
+    if [ "$1" != quick ]; then
+        build "${simulation[@]}"
+    elif [[ $2 == *--tests* ]]; then
+        # One call of cargo keeps all cores busy.
+        build_quick --tests
+    else
+        build_quick "${simulation[@]}"
+    fi
+    export MIRAFT_PROGRAMS="$programs"
+}
+
+# run_tests [quick|full|slow] [FILTER | -p CRATE | --test PROGRAM]… [-- ARGUMENT OF NEXTEST…]
 run_tests() {
-    local tier=full filters=() selection=() options=() is_whole=true status=0 programs filter
-    if [[ ${1:-} =~ ^(quick|slow)$ ]]; then tier=$1 && shift; fi
+    local tier=quick filters=() selection=() options=() is_whole=true is_basic=false status=0 filter
+    if [[ ${1:-} =~ ^(quick|full|slow)$ ]]; then tier=$1 && shift; fi
     [ $# = 0 ] || is_whole=false
     while [ $# -gt 0 ]; do
         case "$1" in
@@ -94,50 +146,40 @@ run_tests() {
         shift
     done
     if [ ${#selection[@]} = 0 ] && [ ${#filters[@]} -gt 0 ]; then select_programs "${filters[@]}"; fi
-    [[ ${selection[*]} == *--package=* ]] || selection+=(--workspace)
+    if [ "$tier" = quick ] && [ ${#selection[@]} = 0 ]; then is_basic=true && selection=(--tests); fi
+    if [[ ${selection[*]} == *--package=* ]]; then selection+=(--package=workspace-hack); else selection+=(--workspace); fi
+    # Cargo builds the test programs of the full tier only if they are named.
+    if [[ ${selection[*]} =~ --workspace|--package=(miraft-tests|simulation) && ! ${selection[*]} =~ --test|--lib ]]; then
+        selection+=(--lib '--test=*')
+    fi
 
     logs=$(mktemp -d)
     trap 'rm -rf "$logs"' EXIT
     export MIRAFT_SKIP_LOG="$logs/skips"
     touch "$MIRAFT_SKIP_LOG"
-    prepare_cargo
-    need_rust_tool cargo-nextest 0.9.132
-    export_test_tools
-    if [ "$tier" != quick ]; then
-        if [ "$(id -u)" = 0 ] && has micromamba && docker info >/dev/null 2>&1; then
-            export MIRAFT_SKIPS="${MIRAFT_SKIPS:-fail}"
-        fi
-        if $is_whole; then
-            # Installing leaves a core idle. The two sides of a pipeline run at once, and both end on Ctrl-C.
-            want_test_tools >&2 | check_rust
-            export_test_tools
-            check_other_files
-        else
-            want_test_tools
-        fi
+    prepare_tier "$tier" "$is_whole"
+    if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then
+        options+=(--profile=slow --run-ignored=all)
+    elif ! $is_basic && [[ ${options[*]} != *--run-ignored* ]]; then
+        options+=(--run-ignored=all -E "not test(/::($(slow_tests | cut -d : -f 1 | xargs | tr ' ' '|'))\$/)")
     fi
-    if [ "$tier" = slow ]; then export MIRAFT_SLOW_TESTS=1 && want_slow_test_tools; fi
-    if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then options+=(--profile=slow --run-ignored=all); fi
-    if [[ ${selection[*]} =~ --workspace|--package=miraft-tests ]]; then
-        if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ] && [ -z "${MIRAFT_EARLIER_PROGRAMS:-}" ]; then
-            build_last_release
-            export MIRAFT_EARLIER_PROGRAMS="$programs"
-        fi
-        if [ "$tier" = quick ]; then build_quick --bin sim; else build --bin sim; fi
-        export MIRAFT_PROGRAMS="$programs"
-    fi
+    build_tested_programs "$tier" "${selection[*]}"
     for filter in "${filters[@]}"; do
-        cargo nextest list "${quick[@]}" "${selection[@]}" --run-ignored=all "$filter" >"$logs/matches"
+        cargo nextest list "${selection[@]}" --run-ignored=all "$filter" >"$logs/matches"
         [ -s "$logs/matches" ] || die "no test has \"$filter\" in its name; give a part of one"
     done
-    if $is_whole && [ "$tier" != quick ]; then cargo test "${quick[@]}" --workspace --doc --quiet; fi
 
     # Each core has room for 12 units of the weights in .config/nextest.toml.
     NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((12 * $(nproc)))}" \
-        cargo nextest run --color=never --no-tests=fail "${quick[@]}" "${selection[@]}" "${options[@]}" "${filters[@]}" 2>&1 |
+        cargo nextest run --color=never --no-tests=fail "${selection[@]}" "${options[@]}" "${filters[@]}" 2>&1 |
         tee "$logs/tests" || status=$?
     grep -q '^ *Summary \[' "$logs/tests" || return "$status"
-    if [ "${MIRAFT_SLOW_TESTS:-0}" = 0 ] && { $is_whole || grep -q '^error: no tests to run' "$logs/tests"; }; then
+    if $is_basic; then
+        cat <<'END'
+./run test full adds the lints, more random rounds, the comparisons with Redis and Valkey, the simulation, and some 450
+tests of the optimised program: with clients in other languages, a browser, containers, and faults of network and disk.
+END
+    elif [ "${MIRAFT_SLOW_TESTS:-0}" = 0 ] && { $is_whole || grep -q '^error: no tests to run' "$logs/tests"; }; then
         echo "Left to ./run test slow:" && slow_tests
     fi
     summarise "$logs/tests" "$MIRAFT_SKIP_LOG"

@@ -31,4 +31,5 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: ./run test
+      - run: ./run test full
       - run: ./run docs

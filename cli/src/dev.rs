@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow};
 use archive::{Location, Recipients};
 use clap::ValueEnum;
 use daemon::{
-    logging,
+    build, logging,
     process::{CancellationToken, stop_on_signals},
     tls::Authority,
 };
@@ -104,6 +104,12 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     stop_on_signals(stop.clone())?;
     let config = config(&args)?;
     start_log(&args)?;
+    if build::current().kind == build::Kind::Quick {
+        eprintln!(
+            "This build is not optimised: it is for a first try, not for measuring. `./run dev` and `cargo run \
+             --release -- dev` build the fast one."
+        );
+    }
     let mut cluster = LocalCluster::launch(config).await?;
     let outcome = tokio::select! {
         outcome = serve(&mut cluster, &args) => outcome,

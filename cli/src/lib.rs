@@ -108,9 +108,9 @@ pub fn main() -> ExitCode {
     let called = std::env::args_os().next().unwrap_or_default();
     let role = Path::new(&called).file_name().and_then(|name| name.to_str()?.strip_prefix("miraft-"));
     match role {
-        Some("meta") => return process::main::<meta::Options>(),
-        Some("storage") => return process::main::<storage_node::Options>(),
-        Some("proxy") => return process::main::<proxy::Options>(),
+        Some("meta") => return meta_main(),
+        Some("storage") => return storage_main(),
+        Some("proxy") => return proxy_main(),
         _ => {}
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
@@ -129,6 +129,21 @@ pub fn main() -> ExitCode {
             })
         }
     }
+}
+
+/// Runs the program `miraft-meta`.
+pub fn meta_main() -> ExitCode {
+    process::main::<meta::Options>()
+}
+
+/// Runs the program `miraft-storage`.
+pub fn storage_main() -> ExitCode {
+    process::main::<storage_node::Options>()
+}
+
+/// Runs the program `miraft-proxy`.
+pub fn proxy_main() -> ExitCode {
+    process::main::<proxy::Options>()
 }
 
 /// Runs one server (`miraft meta`, `storage` or `proxy`) with the options of its subcommand.

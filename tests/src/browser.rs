@@ -8,11 +8,10 @@ use std::{
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 
 use crate::{hosts::text, http, wait};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The browser resolves no name, so it can only reach addresses of this machine.
 const FLAGS: [&str; 7] = [
     "--headless",

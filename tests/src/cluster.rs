@@ -2,6 +2,9 @@
 //!
 //! A cluster consists of `miraft server` processes, as the README recommends. Only a test that stops, wipes or reaches
 //! one role apart from the others starts the separate programs.
+//!
+//! A cluster has long timeouts, so that a busy machine causes neither an election nor a missed deadline. It has the
+//! product's own in a test about failures or time, and in the slow tier.
 
 pub mod metrics;
 
@@ -16,11 +19,10 @@ use anyhow::Context as _;
 use local_cluster::{Bootstrap, Config, Listener, LocalCluster, MemberId, Mode, Role};
 use proto::v1::{GetStateRequest, MembersRequest};
 use tempfile::TempDir;
+use test_kit::TIMEOUT;
 use topology::{GroupId, StoreId};
 
 use crate::{hosts::text, resp::Connection, wait};
-
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running test cluster. Dropping it kills every server and deletes the data directory, unless the test
 /// failed: then the directory is kept for its logs.
@@ -37,12 +39,19 @@ impl TestCluster {
 
     /// Starts three servers, or what `change` makes of that configuration, and waits until they are ready.
     pub async fn start_with(change: impl FnOnce(Config) -> Config) -> Self {
+        Self::start_for_faults(|config| change(test_kit::by_tier(long_timeouts(config.clone()), config)))
+            .await
+    }
+
+    /// Starts a cluster like [`Self::start_with`], but with the product's timeouts.
+    pub async fn start_for_faults(change: impl FnOnce(Config) -> Config) -> Self {
         Self::start_prepared(change, |_| ()).await
     }
 
-    /// Starts one meta node, three storage nodes and one proxy as separate programs, configured by `change`.
+    /// Starts one meta node, three storage nodes and one proxy as separate programs with the product's timeouts,
+    /// configured by `change`.
     pub async fn start_separate(change: impl FnOnce(Config) -> Config) -> Self {
-        Self::start_with(|config| change(Config { meta: 1, proxies: 1, ..separate(config) })).await
+        Self::start_for_faults(|config| change(Config { meta: 1, proxies: 1, ..separate(config) })).await
     }
 
     /// Starts a cluster configured by `change`, and calls `prepare` after launching it but before waiting for
@@ -51,12 +60,13 @@ impl TestCluster {
         change: impl FnOnce(Config) -> Config,
         prepare: impl FnOnce(&LocalCluster),
     ) -> Self {
+        crate::stall::report_with_failures();
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let mode = Mode::Processes { binaries: crate::binary("miraft").with_file_name("") };
         let config = Config { mode, ..Config::on_free_ports(dir.path().join("cluster")) };
         // A stored cluster has fixed ports, which another test may hold until it ends.
         let port_timeout = Duration::from_secs(300);
-        let config = Config { start_timeout: START_TIMEOUT, port_timeout, ..change(config.with_servers(3)) };
+        let config = Config { start_timeout: TIMEOUT, port_timeout, ..change(config.with_servers(3)) };
         let has_equal_roles = config.meta == config.nodes && config.nodes == config.proxies;
         assert!(
             !config.servers || has_equal_roles,
@@ -72,7 +82,7 @@ impl TestCluster {
             // Until a server has printed this line, it sends commands to its own proxy, which a test would see.
             for id in cluster.processes().into_iter().filter(|_| prints_ready) {
                 let is_ready = async || text(&cluster.log(id)).contains("ready: redis-cli");
-                wait::until_true("the server says that it is ready", START_TIMEOUT, is_ready).await;
+                wait::until_true("the server says that it is ready", TIMEOUT, is_ready).await;
             }
             anyhow::Ok(cluster)
         };
@@ -88,6 +98,11 @@ impl TestCluster {
     /// Returns the address of the first proxy's plain listener.
     pub fn plain(&self) -> String {
         self.plain_addresses().swap_remove(0)
+    }
+
+    /// Returns the addresses of all client listeners, the plain listeners first.
+    pub fn client_addresses(&self) -> Vec<String> {
+        [self.plain_addresses(), self.cluster_addresses()].concat()
     }
 
     /// Returns the address of the given listener of proxy `number` (counted from 1).
@@ -114,7 +129,7 @@ impl TestCluster {
             let leader = leaders.iter().find(|(group, _)| serves(group));
             leader.map(|&(_, member)| member).context("no leader is known")
         };
-        wait::until("the leader of a key", Duration::from_secs(10), ask).await
+        wait::until("the leader of a key", TIMEOUT, ask).await
     }
 
     /// Returns the leader of the group of `key`, and the plain listeners of the two servers that outlive it.
@@ -155,7 +170,7 @@ impl TestCluster {
             let leaders = self.leaders().await?;
             leaders.first().map(|&(_, member)| member).context("no leader is known")
         };
-        wait::until("a leader of a group", Duration::from_secs(10), ask).await
+        wait::until("a leader of a group", TIMEOUT, ask).await
     }
 
     /// Returns the meta node that is the Raft leader, in a cluster of [`separate`] programs.
@@ -166,7 +181,7 @@ impl TestCluster {
             anyhow::ensure!(leader > 0, "meta has no leader");
             anyhow::Ok(MemberId::meta(u32::try_from(leader)?))
         };
-        wait::until("a meta leader", Duration::from_secs(10), ask).await
+        wait::until("a meta leader", TIMEOUT, ask).await
     }
 
     /// Waits until every group has its full number of voting replicas on running storage nodes, all at the
@@ -227,6 +242,20 @@ impl Drop for TestCluster {
             eprintln!("data and logs stay in {}", dir.keep().display());
         }
     }
+}
+
+/// Configures a cluster to let a command wait for a minute before it fails.
+pub fn long_deadline(config: Config) -> Config {
+    config.option(Role::Proxy, "deadline_ms", 60_000)
+}
+
+/// Configures a cluster with a long deadline, and groups whose leaders outlast a stall of several seconds.
+fn long_timeouts(config: Config) -> Config {
+    long_deadline(config).option(Role::Storage, "election_min_ms", 2500).option(
+        Role::Storage,
+        "election_max_ms",
+        3000,
+    )
 }
 
 /// Configures a cluster to spread its keys over three groups instead of one.

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::sim::rng::Rng;
+use crate::rng::Rng;
 
 /// Returns all files below `dir`.
 pub fn files(dir: &Path) -> Vec<PathBuf> {

@@ -5,15 +5,13 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use daemon::env::Env;
 use tempfile::TempDir;
+use test_kit::TIMEOUT;
 
 use crate::{binary, resp::Connection, wait};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hosts of one test, numbered from 1. Dropping this value kills all their processes.
 pub struct Hosts {
@@ -35,6 +33,7 @@ impl Hosts {
 
     /// Prepares a cluster like [`Self::new`], whose addresses are `prefix` and the number of the host.
     pub fn at(prefix: &str, first: u8) -> Self {
+        crate::stall::report_with_failures();
         Self {
             network: prefix.to_owned(),
             first,

@@ -1,14 +1,13 @@
 //! A minimal HTTP client: one request for each connection.
 
-use std::{io, time::Duration};
+use std::io;
 
+use test_kit::TIMEOUT;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
     time::timeout,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Answer {

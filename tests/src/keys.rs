@@ -1,13 +1,12 @@
 //! Writes keys in batches and later verifies that they survived the faults of a test.
 
-use std::time::Duration;
+use test_kit::TIMEOUT;
 
 use crate::{
     resp::{Connection, Value, encode},
     wait,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS_IN_BATCH: usize = 40;
 
 /// The batches of keys that were written and must still exist.

@@ -15,7 +15,7 @@
 //! - [`resp`]: a minimal Redis client that shares no code with the product.
 //! - [`real_redis`]: a real redis-server for comparisons.
 //! - [`relay`]: a slow or broken network link between two processes.
-//! - [`sim`]: the complete cluster in one deterministic process.
+//! - [`rng`]: random numbers from a seed.
 //! - [`stall`]: a measure of how long the machine stood still.
 //! - [`cluster`]: a cluster in a temporary directory.
 //! - [`python`]: the Python interpreter that the tests use.
@@ -41,7 +41,7 @@ pub mod python;
 pub mod real_redis;
 pub mod relay;
 pub mod resp;
-pub mod sim;
+pub mod rng;
 pub mod stall;
 pub mod wait;
 
@@ -56,7 +56,7 @@ use std::{
 pub fn binary(name: &str) -> PathBuf {
     let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
     let binary = std::env::var_os("MIRAFT_PROGRAMS").map_or_else(beside_tests, PathBuf::from).join(name);
-    assert!(binary.is_file(), "{} is missing; `./run test` and `./run build` make it", binary.display());
+    assert!(binary.is_file(), "{} is missing; `./run test` and `cargo build` make it", binary.display());
     binary
 }
 

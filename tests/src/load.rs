@@ -119,7 +119,7 @@ impl Load {
     pub async fn more_writes(&self, count: u64) {
         let goal = self.written() + count;
         let what = format!("{count} more writes");
-        wait::until_true(&what, Duration::from_secs(40), || async { self.written() >= goal }).await;
+        wait::until_true(&what, test_kit::TIMEOUT, || async { self.written() >= goal }).await;
     }
 
     /// Stops the load and returns its report. Each client finishes its current operation first.

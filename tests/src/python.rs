@@ -1,4 +1,4 @@
-//! Locates the Python environment that `./run test` prepares with the client libraries of
+//! Locates the Python environment that `./run test full` prepares with the client libraries of
 //! `python/requirements.txt`. A test that asks for a missing one [ends](test_kit::require).
 
 use std::path::PathBuf;

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::sim::rng::Rng;
+use crate::rng::Rng;
 
 /// The maximum number of chunks queued in one direction of a connection.
 const CHUNKS_QUEUED: usize = 1024;

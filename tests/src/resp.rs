@@ -1,17 +1,16 @@
 //! A minimal Redis client that exposes the exact RESP type of each reply. It has its own parser, so that it
 //! does not share a bug with the product's codec.
 
-use std::{fmt, io, time::Duration};
+use std::{fmt, io};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use test_kit::TIMEOUT;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     time::timeout,
 };
 
-/// The timeout for a reply, long enough to cover a failover.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 64 << 10;
 
 /// A reply, with the RESP type that it had on the wire.

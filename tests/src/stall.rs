@@ -2,38 +2,66 @@
 
 use std::{
     os::unix::fs::FileExt as _,
-    sync::mpsc::{self, RecvTimeoutError},
-    thread::{self, JoinHandle},
+    panic,
+    sync::{Arc, Once},
+    thread,
     time::{Duration, Instant},
 };
 
-const INTERVAL: Duration = Duration::from_millis(20);
+use parking_lot::Mutex;
 
 /// A thread that sleeps and syncs a file in turn, and so notices a stall of the processors or of the disk.
 pub struct StallMeter {
-    running: mpsc::Sender<()>,
-    thread: JoinHandle<Duration>,
+    interval: Duration,
+    rounds: Arc<Mutex<Rounds>>,
+}
+
+struct Rounds {
+    last_end: Instant,
+    longest: Duration,
 }
 
 impl StallMeter {
     pub fn start() -> Self {
-        let (running, stopped) = mpsc::channel();
-        let file = tempfile::tempfile().unwrap();
-        let thread = thread::spawn(move || {
-            let mut longest = Duration::ZERO;
-            let mut last = Instant::now();
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                file.write_all_at(b"x", 0).and_then(|()| file.sync_data()).unwrap();
-                longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
-            }
-            longest.max(last.elapsed()).saturating_sub(INTERVAL)
-        });
-        Self { running, thread }
+        Self::with_interval(Duration::from_millis(20))
     }
 
-    /// Stops measuring, and returns the longest stall.
-    pub fn longest(self) -> Duration {
-        drop(self.running);
-        self.thread.join().unwrap()
+    fn with_interval(interval: Duration) -> Self {
+        let rounds = Arc::new(Mutex::new(Rounds { last_end: Instant::now(), longest: Duration::ZERO }));
+        let shared = Arc::downgrade(&rounds);
+        let file = tempfile::tempfile().unwrap();
+        thread::spawn(move || {
+            while let Some(rounds) = shared.upgrade() {
+                thread::sleep(interval);
+                file.write_all_at(b"x", 0).and_then(|()| file.sync_data()).unwrap();
+                let mut rounds = rounds.lock();
+                rounds.longest = rounds.longest.max(rounds.last_end.elapsed());
+                rounds.last_end = Instant::now();
+            }
+        });
+        Self { interval, rounds }
     }
+
+    /// Returns the longest stall so far.
+    pub fn longest(&self) -> Duration {
+        let rounds = self.rounds.lock();
+        rounds.longest.max(rounds.last_end.elapsed()).saturating_sub(self.interval)
+    }
+}
+
+/// Makes every later panic of this process also print the longest stall since the first call.
+pub fn report_with_failures() {
+    static STARTED: Once = Once::new();
+    STARTED.call_once(|| {
+        // Many tests run at once, and their meters must not load the disk themselves.
+        let meter = StallMeter::with_interval(Duration::from_millis(200));
+        let print_panic = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            print_panic(info);
+            eprintln!(
+                "the longest stall of this machine during the test: {} ms",
+                meter.longest().as_millis()
+            );
+        }));
+    });
 }

@@ -418,7 +418,7 @@ fn selector(pattern: &'static str) -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(600), ..ProptestConfig::default() })]
 
     #[test]
     fn stored_texts_mean_the_same_user(user in user_of(PATTERNS)) {

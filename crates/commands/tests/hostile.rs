@@ -165,7 +165,7 @@ fn hyperloglog() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1000), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(1000), failure_persistence: None, ..Default::default() })]
 
     /// Checks that HyperLogLog commands on any stored bytes either succeed, or fail with Redis's error and
     /// leave the value unchanged.
@@ -201,7 +201,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(4000), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(4000), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn no_row_panics_on_any_arguments(

@@ -14,6 +14,7 @@ use resp::Reply;
 const ORACLES: [Oracle; 3] = [Oracle::Any, Oracle::Recent, Oracle::Valkey];
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn real_servers_answer_the_scripts_alike() {
     ORACLES
         .into_iter()
@@ -35,6 +36,7 @@ fn is_comparable((_, event, _): &(u8, String, Bytes)) -> bool {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn real_servers_announce_the_same_events() {
     ORACLES
         .into_iter()
@@ -83,6 +85,7 @@ fn compare_events(mut server: Server, scenarios: &[Scenario]) {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_strings_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
     let mut shard = Shard::default();
@@ -101,6 +104,7 @@ fn dumped_strings_travel_both_ways() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_hashes_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
     let mut shard = Shard::default();
@@ -136,6 +140,7 @@ fn dumped_hashes_travel_both_ways() {
 /// Checks DUMP and RESTORE of sets in both directions. Listpack sets are not sent to Redis, because 7.0
 /// cannot read them.
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_sets_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
     let mut shard = Shard::default();
@@ -171,6 +176,7 @@ fn dumped_sets_travel_both_ways() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_lists_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
     let mut shard = Shard::default();
@@ -204,6 +210,7 @@ fn dumped_lists_travel_both_ways() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_sorted_sets_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
     let mut shard = Shard::default();
@@ -237,6 +244,7 @@ fn dumped_sorted_sets_travel_both_ways() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn scores_have_the_digits_that_redis_prints() {
     let Some(mut server) = Server::start_recent() else { return };
     let mut random = datatypes::Random::new(1);
@@ -258,6 +266,7 @@ fn scores_have_the_digits_that_redis_prints() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_streams_travel_both_ways() {
     let Some(mut server) = Server::start_recent() else { return };
     let mut shard = Shard::default();
@@ -302,6 +311,7 @@ fn dumped_streams_travel_both_ways() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumped_arrays_and_released_entries_travel_both_ways() {
     let Some(mut server) = Server::start_recent() else { return };
     let mut shard = Shard::default();
@@ -417,6 +427,7 @@ const OTHER_DOCS: [&str; 13] = [
 ];
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn rows_agree_with_command_info() {
     let Some(mut server) = Server::start_recent() else { return };
     let Some(mut valkey) = Server::start_named(VALKEY) else { return };
@@ -473,6 +484,7 @@ fn sorted(field: &Reply) -> String {
 
 /// Checks that COMMAND DOCS agrees with a real Redis on version, group, deprecation and argument structure.
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn docs_agree_with_command_docs() {
     let Some(mut server) = Server::start_recent() else { return };
     let (known, mut failures) = (rows(server.run(&[b"COMMAND"])), Vec::new());

@@ -78,7 +78,7 @@ fn expected_destination(options: &[Vec<String>]) -> Option<&str> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(test_kit::cases(2000)))]
 
     #[test]
     fn sort_stores_at_the_key_of_its_key_specs(

@@ -157,7 +157,7 @@ async fn run(ops: Vec<Op>, cache_bytes: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(2000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_log_matches_the_model(ops in prop::collection::vec(op(), 1..80), cached in any::<bool>()) {

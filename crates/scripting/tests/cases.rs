@@ -20,6 +20,7 @@ fn every_reply_is_the_expected_one() {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn real_servers_answer_the_same() {
     let servers = [Oracle::Any, Oracle::Recent, Oracle::Valkey].into_iter().filter_map(Server::start_for);
     servers.for_each(|(server, scenarios)| compare(server, &scenarios));

@@ -11,7 +11,7 @@ use crate::memory::MemoryServer;
 
 fn config(cases: u32) -> ProptestConfig {
     let default = ProptestConfig::default();
-    ProptestConfig { cases: default.cases.max(cases), failure_persistence: None, ..default }
+    ProptestConfig { cases: test_kit::cases(default.cases.max(cases)), failure_persistence: None, ..default }
 }
 
 /// Generates a Lua expression for a number.
@@ -118,6 +118,7 @@ fn expression() -> impl Strategy<Value = String> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn libraries_match_those_of_redis() {
     let Some(server) = Server::start() else { return };
     let (server, local) = (RefCell::new(server), RefCell::new(MemoryServer::default()));

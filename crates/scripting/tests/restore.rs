@@ -17,6 +17,7 @@ fn dump(reply: &Reply) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn dumps_are_compatible_with_redis_in_both_directions() {
     let Some(mut server) = Server::start() else { return };
     let mut local = MemoryServer::default();

@@ -120,7 +120,7 @@ fn users_change() -> impl Strategy<Value = UsersChange> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(400), ..ProptestConfig::default() })]
 
     #[test]
     fn every_reachable_state_is_sound(commands in prop::collection::vec(command(), 1..60), format in 0u32..=FORMAT) {

@@ -10,9 +10,9 @@ use super::server::Server;
 use super::shard::Shard;
 use super::text::show;
 
-/// Returns a proptest configuration that runs `cases` cases, or more if the environment asks for more.
+/// Returns a proptest configuration that runs this tier's share of `cases` cases, or as many as `PROPTEST_CASES` says.
 pub fn at_least(cases: u32) -> ProptestConfig {
-    let cases = ProptestConfig::default().cases.max(cases);
+    let cases = test_kit::cases(ProptestConfig::default().cases.max(cases));
     ProptestConfig { cases, failure_persistence: None, ..Default::default() }
 }
 

@@ -4,12 +4,35 @@ pub mod fuzzer;
 mod noise;
 mod skips;
 
+use std::time::Duration;
+
 pub use self::{
     noise::noise,
     skips::{is_abandoned, named_program, require, skip, tool},
 };
 
-/// Returns a test's number of rounds or amount of data: `slow` in the slow tier, and otherwise `normal`.
+/// The longest wait for something that must happen. A test that passes never waits for it, so it allows for a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns a test's number of rounds or amount of data, for the tier that `./run test` names in the environment. Plain
+/// `cargo test` counts as the quick tier.
+pub fn rounds<T>(quick: T, full: T, slow: T) -> T {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| value != "0");
+    if is_set("MIRAFT_SLOW_TESTS") {
+        slow
+    } else if is_set("MIRAFT_FULL_TESTS") {
+        full
+    } else {
+        quick
+    }
+}
+
+/// Returns `slow` in the slow tier, and otherwise `normal`.
 pub fn by_tier<T>(normal: T, slow: T) -> T {
-    if std::env::var_os("MIRAFT_SLOW_TESTS").is_some_and(|value| value != "0") { slow } else { normal }
+    if rounds(false, false, true) { slow } else { normal }
+}
+
+/// Returns the number of cases that a property test runs in this tier, out of the slow tier's `all`.
+pub fn cases(all: u32) -> u32 {
+    rounds(all.div_ceil(16), all.div_ceil(4), all)
 }

@@ -42,7 +42,7 @@ pub fn skip(reason: impl Display) {
 pub fn named_program(variable: &str) -> Option<PathBuf> {
     let program = env::var_os(variable).filter(|program| !program.is_empty());
     if program.is_none() {
-        skip(format_args!("{variable} names no program; `./run test` installs it with micromamba"));
+        skip(format_args!("{variable} names no program; `./run test full` installs it with micromamba"));
     }
     program.map(PathBuf::from)
 }
@@ -70,7 +70,7 @@ pub fn require(is_installed: bool, what: &str) {
     if is_installed {
         return;
     }
-    let reason = format!("{what} is not installed; `./run test` installs it, given root or sudo");
+    let reason = format!("{what} is not installed; `./run test full` installs it, given root or sudo");
     if env::var_os("NEXTEST").is_some() && env::var_os("MIRAFT_SKIP_LOG").is_some() {
         skip(&reason);
         IS_ABANDONED.store(true, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use super::{ClientReport, Shared};
 use crate::{
     history::{History, Operation, Outcome},
     resp::{Connection, Value, encode},
-    sim::rng::Rng,
+    rng::Rng,
 };
 
 /// The pause after a failed connection attempt, before trying the next proxy.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use local_cluster::Role;
-use miraft_tests::{binary, cluster::TestCluster, resp::send_all, sim::rng::Rng, wait};
+use miraft_tests::{binary, cluster::TestCluster, resp::send_all, rng::Rng, wait};
 use serde_json::Value as Json;
 
 use crate::{

@@ -157,7 +157,7 @@ async fn bgsave_is_one_copy_for_all_proxies() {
     let dir = tempfile::tempdir().unwrap();
     let configure =
         |config| Config { proxies: 2, ..Setup::directory(dir.path()).separate().configure(config) };
-    let mut cluster = with_archive(TestCluster::start_with(configure).await).await;
+    let mut cluster = with_archive(TestCluster::start_for_faults(configure).await).await;
     let mut one = cluster.connect().await;
     let mut other = Connection::open(&cluster.proxy_address(2, Listener::Plain)).await.unwrap();
     run(&mut one, "SET key value").await;

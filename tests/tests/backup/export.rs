@@ -6,7 +6,6 @@ use std::{
     path::Path,
     process::{Child, Command, Stdio},
     sync::atomic::{AtomicBool, Ordering::SeqCst},
-    time::Duration,
 };
 
 use local_cluster::{Config, Listener, LocalCluster, MemberId, Role};
@@ -19,11 +18,10 @@ use miraft_tests::{
     wait,
 };
 use tempfile::NamedTempFile;
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const FUTURE_MS: &str = "4102444800000";
 const LIBRARY: &str = "#!lua name=numbers\nredis.register_function('one', function() return 1 end)";
 /// The databases that the tests fill.

@@ -74,7 +74,7 @@ pub async fn restore(target: &TestCluster, archive: &str, moment: &str) {
 
 /// Returns commands that write `count` keys, each with `bytes` hex digits that compress to no less than half.
 pub fn filler(prefix: &str, count: usize, bytes: usize) -> impl Iterator<Item = String> {
-    let mut random = miraft_tests::sim::rng::Rng::new(0, prefix);
+    let mut random = miraft_tests::rng::Rng::new(0, prefix);
     (0..count).map(move |number| {
         let value: String = (0..bytes / 16).map(|_| format!("{:016x}", random.u64())).collect();
         format!("SET {prefix}:{number} {value}")

@@ -108,7 +108,7 @@ impl Promised {
 async fn power_cuts_during_copies_and_tails_lose_nothing() {
     let Some(disks) = Disks::mount() else { return };
     let setup = Setup::directory(disks.archive()).groups(3).option(Role::Storage, "archive_rate", 1 << 20);
-    let mut cluster = TestCluster::start_with(|config| disks.carry(&setup, config)).await;
+    let mut cluster = TestCluster::start_for_faults(|config| disks.carry(&setup, config)).await;
     let folder = disks.archive().join(cluster.state().await.unwrap().cluster_id);
     send_all(&mut cluster.connect().await, filler("key", 1000, 1000)).await;
     let (mut writers, mut promised) = (Writers::start(&cluster).await, Promised::default());
@@ -184,7 +184,8 @@ async fn power_cuts_during_a_restore_open_no_part_of_it() {
     let expected = contents(&source).await;
 
     let mut target =
-        TestCluster::start_with(|config| disks.carry(&Setup::without_archive().groups(2), config)).await;
+        TestCluster::start_for_faults(|config| disks.carry(&Setup::without_archive().groups(2), config))
+            .await;
     // The command loses power too, and leaves its scratch directory behind.
     let scratch = tempfile::tempdir().unwrap();
     let restore =

@@ -17,8 +17,8 @@ use miraft_tests::{
     resp::{Connection, Value, encode, send_all},
 };
 use serde_json::Value as Json;
+pub use test_kit::TIMEOUT;
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SECRET_ACCESS_KEY: &str = "dummy-secret-that-must-not-be-shown";
 pub const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "dummy"), ("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY)];
@@ -102,7 +102,10 @@ impl Setup {
 
     /// Starts the cluster, and waits until it is ready.
     pub async fn start(&self) -> TestCluster {
-        TestCluster::start_with(|config| self.configure(config)).await
+        match self.is_separate {
+            true => TestCluster::start_for_faults(|config| self.configure(config)).await,
+            false => TestCluster::start_with(|config| self.configure(config)).await,
+        }
     }
 
     /// Applies the description to the configuration of a cluster that the caller starts.

@@ -15,6 +15,7 @@ use miraft_tests::{
     wait,
 };
 use tempfile::TempDir;
+use test_kit::TIMEOUT;
 use tokio::{process::Command, time::timeout};
 
 use super::program::{Program, launch};
@@ -40,7 +41,6 @@ const DEATHS: usize = 2;
 const MORE_RUNS: usize = 10;
 /// The timeout for the workers to start. Thirty interpreters start slowly on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after the last failure within which all jobs must have run and the workers have exited.
 const END_WITHIN: Duration = Duration::from_secs(90);
 
@@ -48,7 +48,7 @@ const END_WITHIN: Duration = Duration::from_secs(90);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_run_as_often_as_they_should_while_leaders_die() {
     test_kit::tool("sidekiq");
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let jobs = Jobs::start(&MODULES.map(|(module, _)| module), &cluster.plain_addresses()).await;
     for _ in 0..DEATHS {
         let leader = cluster.a_leader().await;

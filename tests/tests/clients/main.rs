@@ -78,7 +78,7 @@ impl Client {
 // covers: T16, T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_discover_the_cluster_and_outlive_their_seed() {
-    let mut cluster = TestCluster::start_with(all_masters).await;
+    let mut cluster = TestCluster::start_for_faults(all_masters).await;
     let seed = cluster.proxy_address(1, Listener::Cluster);
     let mut clients: Vec<Client> = program::all(&seed).collect();
     clients.push(redis_rs::start(&seed));

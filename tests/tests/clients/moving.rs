@@ -1,6 +1,6 @@
 //! Runs the commands of "Move from Redis" while rq works.
 
-use std::{collections::BTreeSet, path::Path, process::Stdio, time::Duration};
+use std::{collections::BTreeSet, path::Path, process::Stdio};
 
 use local_cluster::Role;
 use miraft_tests::{
@@ -10,12 +10,12 @@ use miraft_tests::{
     real_redis::RealRedis,
     wait,
 };
+use test_kit::TIMEOUT;
 use tokio::process::{Child, Command};
 
 use super::program::{launch, path};
 
 const PAGE: &str = include_str!("../../../docs/operating/move-from-redis.md");
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn python_in(dir: &Path, server: &str) -> Command {
     let mut command = Command::new(python());
@@ -52,9 +52,10 @@ async fn the_page_moves_a_working_queue_in_and_back_without_losing_a_job() {
     let (redis, dir) =
         (RealRedis::start(&["--repl-diskless-sync-delay", "0"]).await, tempfile::tempdir().unwrap());
     let spool = dir.path().join("spool");
-    let mut cluster =
-        TestCluster::start_with(|config| separate(config).option(Role::Proxy, "spool_dir", spool.display()))
-            .await;
+    let mut cluster = TestCluster::start_for_faults(|config| {
+        separate(config).option(Role::Proxy, "spool_dir", spool.display())
+    })
+    .await;
     let (old, new) = (redis.address.clone(), cluster.plain());
     let mut blocks = PAGE.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let mut run_block = || {

@@ -27,7 +27,7 @@ use super::{
 };
 
 /// This is shorter than the time for which an address in MOVING would mislead a client.
-const TIMEOUT: Duration = Duration::from_secs(45);
+const RECOVERY_MAX: Duration = Duration::from_secs(45);
 const BALANCER: u8 = 9;
 
 /// The heading of each example, its last statement, and the endless writes that replace that.
@@ -93,7 +93,7 @@ impl Scene {
         haproxy.args(["-n", "500", "-f"]).arg(file);
         scene.hosts.spawn(BALANCER, haproxy);
         let address = format!("{}:6379", scene.hosts.address(BALANCER));
-        wait::until("HAProxy listens", TIMEOUT, async || tokio::net::TcpStream::connect(&address).await)
+        wait::until("HAProxy listens", RECOVERY_MAX, async || tokio::net::TcpStream::connect(&address).await)
             .await;
         scene
     }
@@ -109,7 +109,7 @@ impl Scene {
         wait_until_back(&self.hosts, host).await;
         let address = format!("{}:8080", self.hosts.address(host));
         for path in ["/readyz/meta", "/readyz/storage"] {
-            wait::until(path, TIMEOUT, async || http_get(&address, path).await).await;
+            wait::until(path, RECOVERY_MAX, async || http_get(&address, path).await).await;
         }
     }
 
@@ -180,7 +180,7 @@ impl Scene {
         let since = Instant::now();
         for Writer { name, times } in &self.writers {
             let has_written = async || times.lock().iter().rev().nth(150).is_some_and(|time| *time > since);
-            wait::until_true(&format!("{name} writes"), TIMEOUT, has_written).await;
+            wait::until_true(&format!("{name} writes"), RECOVERY_MAX, has_written).await;
         }
     }
 
@@ -236,7 +236,7 @@ async fn pauses_of_all_clients() {
         for host in [1, 2, 1, 2] {
             let (meta, address) = (scene.hosts.meta(3), scene.hosts.address(host));
             miraft_tests::miraft(["cluster", "leaders", "--to", &address, "--meta", &meta]).unwrap();
-            wait::until_true("it is the master", TIMEOUT, async || {
+            wait::until_true("it is the master", RECOVERY_MAX, async || {
                 named_master(&scene.hosts, None).await == host
             })
             .await;

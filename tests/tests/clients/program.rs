@@ -84,7 +84,7 @@ pub(super) fn launch(mut command: Command) -> Program {
         }
         Err(error) => {
             let name = command.as_std().get_program().display();
-            let complaint = format!("{name}: {error} (./run test installs it)");
+            let complaint = format!("{name}: {error} (./run test full installs it)");
             Program { stdin: None, ready, ended: tokio::spawn(async { Err(complaint) }) }
         }
     }

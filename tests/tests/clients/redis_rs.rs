@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use redis::{AsyncCommands, RedisResult, cluster::ClusterClient};
+use test_kit::TIMEOUT;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -12,7 +13,6 @@ use tokio::{
 use super::{Client, STOP, Verdict};
 
 const READY: u64 = 200;
-const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the workload with a cluster client, which must recover from errors by itself.

@@ -4,7 +4,6 @@
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
-    time::Duration,
 };
 
 use futures::future::join_all;
@@ -14,6 +13,7 @@ use miraft_tests::{
     resp::{Connection, Value},
     wait,
 };
+use test_kit::TIMEOUT;
 use tokio::{process::Command, time::timeout};
 
 use super::{
@@ -23,7 +23,6 @@ use super::{
 };
 
 pub(super) const HOSTS: [u8; 3] = [1, 2, 3];
-const TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of further writes or job runs that shows that a client works.
 const PROGRESS: usize = 10;
 /// The heading and interpreter of each example that is a whole program.

@@ -132,7 +132,7 @@ async fn ended(plain: &[String]) {
 // covers: R1, R2, D7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_command_outlives_its_leader_and_pops_once() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let address = cluster.plain();
     let mut popper = waiting(&address, "BLPOP {f}list 0").await;
     let mut reader = waiting(&address, "XREAD BLOCK 0 STREAMS {f}stream $").await;

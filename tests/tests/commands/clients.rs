@@ -1,12 +1,10 @@
 //! Tests redis-rs, both as a standalone client and as a cluster client.
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
 use miraft_tests::cluster::{TestCluster, all_masters};
 use redis::{AsyncCommands as _, AsyncConnectionConfig, aio::MultiplexedConnection};
-
-/// The reply timeout. The library's default of half a second is too short for a busy disk.
-const TIMEOUT: Duration = Duration::from_secs(10);
+use test_kit::TIMEOUT;
 
 async fn multiplexed(client: &redis::Client) -> MultiplexedConnection {
     let config = AsyncConnectionConfig::new();

@@ -1,6 +1,6 @@
 //! Tests the diagnostic commands on a real cluster: INFO, SLOWLOG, LATENCY, MONITOR and CLIENT PAUSE.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path};
 
 use local_cluster::{Listener, Role};
 use miraft_tests::{
@@ -8,8 +8,7 @@ use miraft_tests::{
     resp::{Connection, encode, play, run},
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+use test_kit::TIMEOUT;
 
 async fn start() -> TestCluster {
     TestCluster::start().await

@@ -40,7 +40,7 @@ async fn writes_that_change_nothing_and_idle_workers_cost_no_entries() {
 
 #[tokio::test]
 async fn expire_does_not_log_the_value() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let mut client = cluster.connect().await;
     let value = "x".repeat(20_000);
     send_all(&mut client, (0..20).map(|n| format!("SET s{n} {value}"))).await;
@@ -71,7 +71,7 @@ async fn piped_transactions_share_entries() {
 
 #[tokio::test]
 async fn swapdb_logs_no_keys_and_clients_follow_it() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (mut client, mut watcher, mut worker, mut listener) =
         tokio::join!(cluster.connect(), cluster.connect(), cluster.connect(), cluster.connect());
     let members = |first: u32| (first..first + 1000).map(|n| format!(" {n}")).collect::<String>();

@@ -3,7 +3,6 @@
 mod across_groups;
 mod blocking;
 mod clients;
-mod commands;
 mod counting;
 mod diagnostics;
 mod info;
@@ -13,7 +12,6 @@ mod log_costs;
 mod migrate;
 mod namespaces;
 mod notifications;
-mod protocol;
 mod pubsub;
 mod redis_8;
 mod redis_cli;
@@ -24,17 +22,9 @@ mod slots;
 mod table;
 mod topology;
 mod tracking;
-mod transactions;
 mod wait;
 
 use miraft_tests::{cluster::TestCluster, resp::Connection};
-
-/// Returns the addresses of all client listeners of the cluster, the plain listeners first.
-fn every_address(cluster: &TestCluster) -> Vec<String> {
-    let mut addresses = cluster.plain_addresses();
-    addresses.extend(cluster.cluster_addresses());
-    addresses
-}
 
 /// Connects to the first proxy's plain listener and selects database `number`.
 async fn in_database(cluster: &TestCluster, number: u32) -> Connection {

@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     process::{Command, Output},
-    time::Duration,
 };
 
 use local_cluster::{Config, Listener};
@@ -15,11 +14,10 @@ use miraft_tests::{
     resp::{Connection, Value, run},
     wait,
 };
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 use topology::namespace::{shard_of, shards};
 
 const FIELDS: usize = 10_000;
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start() -> TestCluster {
     start_with(all_masters).await

@@ -8,8 +8,8 @@ use miraft_tests::{
     resp::{Connection, Value},
     wait,
 };
+use test_kit::TIMEOUT;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time to wait for a notification before repeating the write.
 const SILENCE: Duration = Duration::from_millis(500);
 
@@ -133,7 +133,7 @@ async fn an_unknown_event_class_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_uncommitted_event_is_published_when_a_leader_dies() {
     const KEY: &str = "counted";
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others(KEY).await;
     let mut writer = open(&others[0]).await;
     announce(&mut writer, "K$").await;

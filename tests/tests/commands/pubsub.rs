@@ -1,7 +1,7 @@
 //! Tests pub/sub on a real cluster: delivery between proxies, patterns, shard channels, failure of the leader
 //! that relays the messages, and subscribers that do not read.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use local_cluster::{Config, MemberId};
 use miraft_tests::{
@@ -9,10 +9,9 @@ use miraft_tests::{
     resp::{Connection, Value, encode},
     wait,
 };
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 const MESSAGES: usize = 1000;
 
 async fn open(address: &str) -> Connection {
@@ -80,7 +79,8 @@ async fn messages_reach_subscribers_of_every_proxy_in_order_and_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storage_node_without_others_delivers_messages_and_invalidations() {
     let mut cluster =
-        TestCluster::start_with(|config| Config { meta: 1, nodes: 1, proxies: 2, ..separate(config) }).await;
+        TestCluster::start_for_faults(|config| Config { meta: 1, nodes: 1, proxies: 2, ..separate(config) })
+            .await;
     let plain = cluster.plain_addresses();
     let mut listener = subscribed(&plain[0], "SUBSCRIBE news").await;
     let mut publisher = open(&plain[1]).await;
@@ -154,7 +154,7 @@ async fn audience(address: &str) -> anyhow::Result<[i64; 3]> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pubsub_reports_the_subscribers_of_every_proxy() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
+    let mut cluster = TestCluster::start_for_faults(|config| Config { proxies: 2, ..separate(config) }).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     let mut listeners = Vec::new();
     for address in [&plain[0], &plain[1], &nodes[1]] {
@@ -202,7 +202,7 @@ async fn pubsub_reports_the_subscribers_of_every_proxy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_dies_is_replaced() {
     const CHANNEL: &str = "failover";
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others(CHANNEL).await;
     let mut listener = subscribed(&others[0], &format!("SUBSCRIBE {CHANNEL}")).await;
     let mut patterns = subscribed(&others[0], "PSUBSCRIBE fail*").await;

@@ -1,15 +1,12 @@
 //! Tests the additions of Redis 8.8 and Valkey 9.1 that the scripted command tests cannot reach.
 
-use std::time::Duration;
-
 use local_cluster::Role;
 use miraft_tests::{
     cluster::{TestCluster, info_field},
     resp::{Connection, Value, encode, play, run},
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+use test_kit::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_has_the_additions() {

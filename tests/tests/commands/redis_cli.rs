@@ -37,7 +37,7 @@ async fn manage(arguments: &[&str]) -> String {
 async fn run(mut command: Command, input: Vec<u8>) -> String {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let ran = tokio::task::spawn_blocking(move || {
-        let mut child = command.spawn().expect("redis-cli is installed (./run test installs it)");
+        let mut child = command.spawn().expect("redis-cli is installed (./run test full installs it)");
         child.stdin.take().unwrap().write_all(&input).unwrap();
         let output = child.wait_with_output().unwrap();
         let all = [output.stdout, output.stderr].concat();

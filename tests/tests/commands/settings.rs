@@ -1,19 +1,16 @@
 //! Tests that settings saved by CONFIG REWRITE survive a crash of the proxy.
 
-use std::time::Duration;
-
 use local_cluster::MemberId;
 use miraft_tests::{
     cluster::{TestCluster, one_server},
     resp::Connection,
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(10);
+use test_kit::TIMEOUT;
 
 #[tokio::test]
 async fn rewritten_settings_survive_a_kill() {
-    let mut cluster = TestCluster::start_with(one_server).await;
+    let mut cluster = TestCluster::start_for_faults(one_server).await;
     let mut client = cluster.connect().await;
     let settings = [
         ("slowlog-max-len", "77"),

@@ -1,15 +1,12 @@
 //! Tests multi-key commands that cannot be split, with keys in different slots. The plain listener allows
 //! them, and a cluster listener that announces several masters does not.
 
-use std::time::Duration;
-
 use miraft_tests::{
     cluster::{TestCluster, all_masters, one_server, three_groups},
     resp::{Connection, Value, encode, play, run},
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+use test_kit::TIMEOUT;
 
 /// A script of multi-key commands with their replies. Its three keys are in different slots, and with three
 /// groups in different groups.

@@ -1,14 +1,11 @@
 //! Tests client-side caching on a real cluster. A client that read a key is notified of a change through any
 //! proxy, and caches are invalidated when a leader dies.
 
-use std::time::Duration;
-
 use miraft_tests::{
     cluster::{TestCluster, info_field},
     resp::{Connection, run},
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+use test_kit::TIMEOUT;
 
 async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
@@ -201,7 +198,7 @@ async fn invalidations_may_be_redirected_to_another_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_death_of_a_leader_invalidates_caches() {
     const KEY: &str = "d:a";
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others(KEY).await;
     let mut reader = tracking(&others[0], "").await;
     let mut prefixes = tracking(&others[0], "BCAST PREFIX d:").await;

@@ -30,7 +30,7 @@ async fn until_all_have_it(client: &mut Connection, command: &str, expected: &st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wait_counts_the_replicas_that_have_what_was_written() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let mut client = cluster.connect().await;
     assert_eq!(run(&mut client, "SET {w}a 1").await, "OK");
     assert_eq!(run(&mut client, "WAIT 2 0").await, "2");

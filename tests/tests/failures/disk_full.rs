@@ -10,13 +10,13 @@ use miraft_tests::{
     resp::{Connection, Value},
     wait,
 };
+use test_kit::TIMEOUT;
 
 const DISK_BYTES: u64 = 160 << 20;
 const RESERVE_BYTES: u64 = 48 << 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// A number of writes that exceeds the capacity of a test disk.
 const WRITES_MAX: usize = 2 * (DISK_BYTES as usize / VALUE_BYTES);
-const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Configures the storage nodes to use these disks, with file sizes small enough to fit.
 fn on(disks: &[Disk], config: Config) -> Config {
@@ -72,7 +72,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
     if disks.len() < 3 {
         return;
     }
-    let mut cluster = TestCluster::start_with(|config| on(&disks, separate(config))).await;
+    let mut cluster = TestCluster::start_for_faults(|config| on(&disks, separate(config))).await;
     let mut connection = cluster.connect().await;
     let (acknowledged, error) = fill(&mut connection, &["SET"], 0).await;
     eprintln!("refused after {acknowledged} writes: {error}");

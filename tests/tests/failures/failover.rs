@@ -43,7 +43,7 @@ fn assert_gap(what: &str, gap: Duration) {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_of_data() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -62,7 +62,7 @@ async fn killed_leader_of_data() {
 /// On a graceful stop, a storage node transfers the leadership of its groups before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_leader_of_data() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -92,7 +92,7 @@ async fn stopped_leader_of_data() {
 // covers: R1, T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_proxy() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let seeds: Vec<String> = cluster.cluster_addresses().iter().map(|at| format!("redis://{at}")).collect();
@@ -155,7 +155,7 @@ fn announced_slots(nodes: &str) -> u32 {
 /// elected leader would get the same command in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_leader_of_data() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start_for_faults(|config| config).await;
     // A comparison takes from less than one heartbeat interval to more than one.
     for repeats in [750, 1000, 1250] {
         keep_busy(&cluster, repeats).await;
@@ -213,7 +213,7 @@ async fn terms(cluster: &TestCluster) -> Vec<(u64, u64, u64)> {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_of_meta() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.meta_leader().await;
@@ -238,7 +238,7 @@ async fn killed_leader_of_meta() {
 // covers: R3, T13
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_killed_at_once() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let load = load(&cluster);
     load.more_writes(2 * FLOWING).await;
     let before = node_ids(&cluster).await;
@@ -267,7 +267,7 @@ async fn node_ids(cluster: &TestCluster) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_leader_serves_nothing_stale() {
     const FROZEN: Duration = Duration::from_secs(5);
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;
     let leader = cluster.a_leader().await;
@@ -289,7 +289,7 @@ async fn frozen_leader_serves_nothing_stale() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_waits_for_followers_that_are_late() {
     const FROZEN: Duration = Duration::from_secs(3);
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let leader = cluster.leader_of("late").await;
     let mut client = Connection::open(&cluster.proxy_address(leader.number, Listener::Plain)).await.unwrap();
     assert_eq!(client.run("INCR late").await.unwrap().int(), Some(1));
@@ -309,7 +309,7 @@ async fn a_write_waits_for_followers_that_are_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_rebuilds_from_its_peers() {
     const KEYS: usize = 20_000;
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     fill(&mut cluster.connect().await, KEYS).await;
     let load = load(&cluster);
     load.more_writes(FLOWING).await;

@@ -1,6 +1,6 @@
 //! Tests storage nodes that join and leave a running cluster.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::{
@@ -10,8 +10,8 @@ use miraft_tests::{
     load::{Load, Plan},
     wait,
 };
+use test_kit::TIMEOUT;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const FOURTH: MemberId = MemberId::storage(4);
 /// The number of successful writes that shows that the load is making progress.
 const FLOWING: u64 = 300;
@@ -70,7 +70,7 @@ async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_gets_its_share_and_another_is_removed_under_load() {
     let mut cluster =
-        TestCluster::start_with(|config| separate(config).option(Role::Meta, "groups", 4)).await;
+        TestCluster::start_for_faults(|config| separate(config).option(Role::Meta, "groups", 4)).await;
     let load = Load::start(Plan::new(cluster.plain_addresses()));
     load.more_writes(FLOWING).await;
     cluster.add_storage().unwrap();

@@ -24,10 +24,10 @@ use miraft_tests::{
     wait,
 };
 use parking_lot::Mutex;
+use test_kit::TIMEOUT;
 use tokio::time::{Instant, timeout};
 use topology::StoreId;
 
-const TIMEOUT: Duration = Duration::from_secs(40);
 const REVIVE_INTERVAL: Duration = Duration::from_secs(2);
 const META: MemberId = MemberId::meta(1);
 const STORAGE: [MemberId; 3] = [MemberId::storage(1), MemberId::storage(2), MemberId::storage(3)];

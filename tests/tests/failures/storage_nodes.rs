@@ -1,7 +1,5 @@
 //! Tests storage nodes that restart with a different data directory.
 
-use std::time::Duration;
-
 use local_cluster::MemberId;
 use miraft_tests::{
     cluster::{TestCluster, separate},
@@ -10,10 +8,9 @@ use miraft_tests::{
     wait,
 };
 use proto::v1::{GetHealthRequest, Heartbeat, RegisterStorageRequest, heartbeat::Node};
+use test_kit::TIMEOUT;
 use tokio_stream::StreamExt as _;
 use topology::StoreId;
-
-const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn write(cluster: &TestCluster, keys: usize) {
     let sets: Vec<_> = (0..keys).map(|number| encode(["INCR", &number.to_string()])).collect();
@@ -24,7 +21,7 @@ async fn write(cluster: &TestCluster, keys: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_directory_is_brought_up_to_date() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     write(&cluster, 100).await;
     let leader = cluster.a_leader().await;
     let follower = (1..=3).map(MemberId::storage).find(|id| *id != leader).unwrap();
@@ -50,7 +47,7 @@ async fn an_older_directory_is_brought_up_to_date() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_lost_while_it_is_rebuilt_is_rebuilt() {
     const STAND_IN: u64 = 4711;
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     write(&cluster, 100).await;
     let lost = MemberId::storage(3);
     cluster.kill(lost).unwrap();

@@ -1,6 +1,6 @@
 //! The operator's work that runs into the faults: moves of slots and leaders, settings, and backups.
 
-use miraft_tests::sim::rng::Rng;
+use miraft_tests::rng::Rng;
 use topology::slot_of;
 
 use crate::{

@@ -2,12 +2,12 @@
 //! machine:
 //!
 //! ```text
-//! ./run test failover_times -- --run-ignored=all --profile=slow --no-capture
+//! ./run test full failover_times -- --run-ignored=all --profile=slow --no-capture
 //! ```
 
 use std::time::{Duration, Instant};
 
-use miraft_tests::{resp::run, sim::rng::Rng};
+use miraft_tests::{resp::run, rng::Rng};
 
 use crate::machines::{Machines, Setup, block, connect, others};
 

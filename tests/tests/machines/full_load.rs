@@ -1,7 +1,7 @@
 //! Checks that ten minutes of full load cause no election. Run it on an idle machine:
 //!
 //! ```text
-//! ./run test full_load -- --run-ignored=all --profile=slow --no-capture
+//! ./run test full full_load -- --run-ignored=all --profile=slow --no-capture
 //! ```
 
 use std::{process::Stdio, time::Duration};

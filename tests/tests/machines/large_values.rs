@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use miraft_tests::{
     resp::{Connection, Value},
-    sim::rng::Rng,
+    rng::Rng,
 };
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! Three machines that each run `miraft server`, with a network, a disk and a clock that a test can break.
 
-use std::{process::Command, time::Duration};
+use std::process::Command;
 
 use miraft_tests::{
     clock::Clock,
@@ -12,11 +12,11 @@ use miraft_tests::{
     resp::Connection,
     wait,
 };
+pub use test_kit::TIMEOUT;
 
 pub const ALL: [u8; 3] = [1, 2, 3];
 /// A fourth machine, which runs only while it stands in for a retired one.
 pub const SPARE: u8 = 4;
-pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const DISK_BYTES: u64 = 1 << 30;
 pub const RESERVE_BYTES: u64 = 64 << 20;
 pub const META_HTTP_PORT: u16 = 9300;

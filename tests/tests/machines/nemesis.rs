@@ -6,7 +6,7 @@ use miraft_tests::{
     cluster::metrics::led_groups,
     damage::{self, Harm},
     network::PREFIX,
-    sim::rng::Rng,
+    rng::Rng,
 };
 use tokio::time::sleep;
 

@@ -8,7 +8,7 @@ use std::{path::Path, time::Instant};
 
 use daemon::{env::Env, process, service::Service as _};
 use futures::future::join_all;
-use miraft_tests::{sim::rng::Rng, wait};
+use miraft_tests::{rng::Rng, wait};
 use planted::{Bug, Planted};
 use storage_node::TestSwitches;
 

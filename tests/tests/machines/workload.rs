@@ -9,7 +9,7 @@ use std::{
 
 use miraft_tests::{
     resp::{Connection, Value, encode, run},
-    sim::rng::Rng,
+    rng::Rng,
 };
 use tokio::time::sleep;
 

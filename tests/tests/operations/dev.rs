@@ -5,13 +5,11 @@ use std::{
     io::{BufRead as _, BufReader, Read as _},
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, ExitStatus, Stdio},
-    time::Duration,
 };
 
 use local_cluster::{Config, Listener, Manifest, MemberId, Mode, Role};
 use miraft_tests::{binary, cluster::TestCluster, resp::Connection, wait};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use test_kit::TIMEOUT;
 
 fn miraft() -> Command {
     Command::new(binary("miraft"))
@@ -216,7 +214,7 @@ async fn servers_in_processes_survive_the_death_of_one() {
 #[tokio::test]
 async fn a_server_in_threads_stops_and_returns_with_all_its_roles() {
     let in_threads = |config| Config { mode: Mode::Threads, ..config }.with_servers(3);
-    let mut cluster = TestCluster::start_with(in_threads).await;
+    let mut cluster = TestCluster::start_for_faults(in_threads).await;
     let plain = cluster.plain_addresses();
     assert_eq!(ask(&plain[0], "INCR kept").await, "1");
     cluster.terminate(MemberId::proxy(1)).await.unwrap();

@@ -4,5 +4,4 @@ mod binaries;
 mod cli;
 mod deploy;
 mod dev;
-mod formats;
 mod servers;

@@ -44,7 +44,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ),
 ];
 /// The crates that only tests use.
-pub const FOR_TESTS: &[&str] = &["miraft-tests", "test-kit", "command-kit", "workspace-hack"];
+pub const FOR_TESTS: &[&str] = &["miraft-tests", "test-kit", "command-kit", "simulation", "workspace-hack"];
 
 /// The crates that must not depend, even indirectly, on I/O, a runtime, consensus, storage or randomness.
 const PURE: &[&str] = &["resp", "datatypes", "commands", "acl", "scripting", "topology"];

@@ -24,7 +24,7 @@ fn members() -> Vec<String> {
 /// Returns the crate and the features of each compilation that a command of cargo would run. Unlike `cargo tree`, this
 /// keeps the dependencies of build scripts apart from those of programs.
 fn units(command: &str) -> BTreeSet<String> {
-    let graph = cargo(&format!("{command} --release -Z unstable-options --unit-graph"));
+    let graph = cargo(&format!("{command} -Z unstable-options --unit-graph"));
     let graph: serde_json::Value = serde_json::from_str(&graph).unwrap();
     graph["units"]
         .as_array()
@@ -37,19 +37,36 @@ fn units(command: &str) -> BTreeSet<String> {
 #[test]
 fn one_crate_has_the_features_of_the_whole_workspace() {
     let shared = units("test --workspace");
-    let tests = members().into_iter().map(|member| format!("test -p {member}"));
+    let tests = members().into_iter().map(|member| format!("test -p {member} -p workspace-hack"));
     let mut offenders = Vec::new();
-    for command in tests.chain(["build --workspace --bin miraft".to_owned()]) {
+    for command in tests.chain(["test", "build --workspace --bins"].map(str::to_owned)) {
         offenders.extend(units(&command).difference(&shared).map(|unit| format!("{command}: {unit}")));
     }
     expect_none("crates that are compiled twice; add the new dependency to crates/workspace-hack", offenders);
 }
 
 #[test]
-fn the_quick_build_names_every_crate() {
-    let quick: toml::Table = fs::read_to_string(root().join(".cargo/quick.toml")).unwrap().parse().unwrap();
-    let named = quick["profile"]["release"]["package"].as_table().unwrap();
-    assert_eq!(named.keys().collect::<BTreeSet<_>>(), members().iter().collect());
+fn plain_cargo_selects_every_crate_of_the_product() {
+    let selected = compiled("--depth 0");
+    let product = members().into_iter().filter(|member| !FOR_TESTS.contains(&member.as_str()));
+    assert_eq!(selected.iter().map(|line| name(line)).collect::<Vec<_>>(), product.collect::<Vec<_>>());
+}
+
+/// `cargo install --git` refuses a repository with binaries in several packages, and `cargo run` needs a default.
+#[test]
+fn one_package_has_all_programs() {
+    let metadata: serde_json::Value =
+        serde_json::from_str(&cargo("metadata --format-version 1 --no-deps")).unwrap();
+    let mut programs = BTreeSet::new();
+    for package in metadata["packages"].as_array().unwrap() {
+        for target in
+            package["targets"].as_array().unwrap().iter().filter(|target| target["kind"][0] == "bin")
+        {
+            assert_eq!([&package["name"], &package["default_run"]], ["miraft-cli", "miraft"], "{target}");
+            programs.insert(target["name"].as_str().unwrap());
+        }
+    }
+    assert_eq!(programs, ["miraft", "miraft-meta", "miraft-proxy", "miraft-storage"].into());
 }
 
 #[test]
@@ -61,6 +78,7 @@ fn the_product_has_nothing_of_the_tests() {
     };
     let found = |selection| compiled(selection).into_iter().filter(is_of_tests).collect::<Vec<_>>();
     expect_none("parts of the tests in the product", found("-p miraft-cli -e no-dev"));
+    expect_none("parts of the tests in plain `cargo build`", found("-e no-dev"));
     let in_tests = found("--workspace");
     assert!(
         ["tokio", "planted"].iter().all(|own| in_tests.iter().any(|line| name(line) == *own)),
@@ -80,7 +98,7 @@ fn every_planted_bug_has_a_test() {
     let mut tests = all_sources();
     tests.retain(|(path, _)| path.contains("/tests/"));
     // The simulation's tests name a bug as its command line does: "stale-read".
-    let simulated = fs::read_to_string(root().join("tests/tests/sim.rs")).unwrap().replace('-', "");
+    let simulated = fs::read_to_string(root().join("tests/sim/tests/main.rs")).unwrap().replace('-', "");
     let is_planted = |bug: &str| {
         simulated.contains(&format!("\"{}\"", bug.to_lowercase()))
             || tests.iter().any(|(_, text)| text.contains(&format!("Bug::{bug}")))
@@ -92,6 +110,7 @@ fn every_planted_bug_has_a_test() {
 }
 
 #[test]
+#[ignore = "full: needs Python"]
 fn benchmarks_refuse_a_quick_build() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("miraft");

@@ -3,4 +3,5 @@
 mod architecture;
 mod builds;
 mod configuration;
+mod preflight;
 mod runner;

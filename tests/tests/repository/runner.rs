@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
-use crate::architecture::{all_sources, expect_none, root};
+use crate::{
+    architecture::{all_sources, expect_none, root},
+    preflight::in_shell,
+};
 
 /// A crate with one test for each way to end.
 const SAMPLE: &str = r#"
@@ -15,7 +18,7 @@ const SAMPLE: &str = r#"
 
 /// Runs the sample in `dir` through nextest with our configuration, and returns our summary.
 fn summary(dir: &Path, skips: &str) -> String {
-    let script = r#"target=. quick=.; . "$0/tools/test.sh"; : >skips
+    let script = r#"target=.; . "$0/tools/test.sh"; : >skips
         cargo nextest run --offline --config-file nextest.toml >log 2>&1; cat log >&2; summarise log skips"#;
     let mut bash = Command::new("bash");
     bash.args(["-c", script]).arg(root()).current_dir(dir).env_clear();
@@ -29,6 +32,7 @@ fn summary(dir: &Path, skips: &str) -> String {
 }
 
 #[test]
+#[ignore = "full: compiles a crate, and needs nextest"]
 fn the_summary_names_skipped_and_hung_tests_and_a_skip_can_fail() {
     test_kit::tool("cargo-nextest");
     let dir = tempfile::tempdir().unwrap();
@@ -66,7 +70,7 @@ fn the_summary_names_skipped_and_hung_tests_and_a_skip_can_fail() {
 
 #[test]
 fn an_unknown_filter_is_an_error() {
-    for tier in [&["test"][..], &["test", "quick"], &["test", "slow", "pipelines"]] {
+    for tier in [&["test"][..], &["test", "quick"], &["test", "full"], &["test", "slow", "pipelines"]] {
         let output = Command::new(root().join("run")).args(tier).arg("no_such_name_at_all").output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains("no test has \"no_such_name_at_all\""), "{said}");
@@ -86,11 +90,41 @@ fn every_file_with_tests_is_part_of_a_program() {
         let declares = |(path, text): &(String, String)| {
             parents.contains(path) && text.contains(&format!("mod {name};"))
         };
-        if parent != "tests/tests" && !sources.iter().any(declares) {
+        if !sources.iter().any(declares) {
             offenders.push(path.clone());
         }
     }
     expect_none("files that no module declares", offenders);
+}
+
+/// The full tier selects every library and test program, so only a reason of `#[ignore]` decides between the tiers.
+#[test]
+fn every_test_is_in_a_tier() {
+    let listed = in_shell("slow_tests");
+    assert!(listed.status.success());
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let slow: Vec<&str> = listed.lines().map(|line| line.trim().split_once(':').unwrap().0).collect();
+    assert!(slow.contains(&"running_servers_are_upgraded_one_at_a_time"), "{listed}");
+    let mut offenders = Vec::new();
+    for (path, text) in all_sources() {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let is_test = |line: &&str| line.starts_with("#[test") || line.starts_with("#[tokio::test");
+        if (path.contains("/bin/") || path.contains("/examples/")) && lines.iter().any(is_test) {
+            offenders.push(format!("{path}: the tests of a program's own source never run"));
+        }
+        for [attribute, item] in
+            lines.array_windows().filter(|[line, _]| is_test(line) || line.starts_with("#[ignore"))
+        {
+            let is_slow = attribute.starts_with("#[ignore") && !attribute.starts_with("#[ignore = \"full: ");
+            if is_slow != slow.iter().any(|name| item.contains(&format!("fn {name}("))) {
+                offenders.push(format!("{path}: {attribute} {item}"));
+            }
+        }
+    }
+    expect_none(
+        "a slow test has `#[ignore = \"reason\"]` right before a name that no other test has",
+        offenders,
+    );
 }
 
 #[test]

@@ -14,8 +14,7 @@ use miraft_tests::{
     resp::{Connection, Value, encode, play, run},
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+use test_kit::TIMEOUT;
 
 async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
@@ -262,7 +261,7 @@ async fn redis_py_logs_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_outlive_a_leader_of_meta_and_everything_else() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let mut admin = cluster.connect().await;
     for number in 0..10 {
         if number == 5 {
@@ -320,7 +319,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_meta_users_stay_as_they_are() {
     let one = |config| Config { meta: 1, nodes: 1, proxies: 1, ..separate(config) };
-    let mut cluster = TestCluster::start_with(one).await;
+    let mut cluster = TestCluster::start_for_faults(one).await;
     let mut admin = cluster.connect().await;
     expect(&mut admin, "ACL SETUSER steady on >x ~* +@all", "OK").await;
     let meta = cluster.meta_leader().await;

@@ -14,7 +14,7 @@ const HOSTNAME: &str = "cache.example";
 // covers: T13, T18
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announced_addresses_differ_from_bound_ones() {
-    let mut cluster = TestCluster::start_with(|mut config| {
+    let mut cluster = TestCluster::start_for_faults(|mut config| {
         config.announce = ANNOUNCED_HOST.to_owned();
         all_masters(config).option(Role::Proxy, "announce_hostname", HOSTNAME)
     })

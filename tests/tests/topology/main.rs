@@ -28,13 +28,16 @@ use test_kit::by_tier;
 
 /// Starts a cluster in manual mode, whose proxies do not know each other and have no slots.
 async fn manual(servers: u32) -> TestCluster {
-    TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, ..config.with_servers(servers) })
-        .await
+    TestCluster::start_for_faults(|config| Config {
+        bootstrap: Bootstrap::Manual,
+        ..config.with_servers(servers)
+    })
+    .await
 }
 
 /// Starts three of each separate program in manual mode, for a test that stops meta nodes alone.
 async fn manual_and_separate() -> TestCluster {
-    TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, ..separate(config) }).await
+    TestCluster::start_for_faults(|config| Config { bootstrap: Bootstrap::Manual, ..separate(config) }).await
 }
 
 /// Sends one command to one node and returns the reply as text.
@@ -92,7 +95,7 @@ async fn run_tool(program: &Path, arguments: &[&str]) -> (bool, String) {
         let _ = child.stdin.take().map(|mut input| input.write_all(b"yes\n"));
         child.wait_with_output()
     });
-    let output = ran.await.unwrap().expect("redis-cli is installed (./run test installs it)");
+    let output = ran.await.unwrap().expect("redis-cli is installed (./run test full installs it)");
     let all = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&all).into_owned())
 }

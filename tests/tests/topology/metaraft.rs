@@ -1,13 +1,10 @@
 //! Tests adding and removing meta nodes with CLUSTER METARAFT while clients are running.
 
-use std::time::Duration;
-
 use local_cluster::MemberId;
 use miraft_tests::{joiner::Joiner, wait};
+use test_kit::TIMEOUT;
 
 use super::*;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn members(address: &str) -> Vec<(String, String)> {
     let members = Connection::open(address).await.unwrap().run("CLUSTER METARAFT MEMBERS").await.unwrap();

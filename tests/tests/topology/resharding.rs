@@ -1,13 +1,10 @@
 //! Tests that `redis-cli --cluster` moves slots that contain keys while clients are writing.
 
-use std::time::Duration;
-
 use local_cluster::{Bootstrap, Config, Listener, Role};
 use miraft_tests::{resp::encode, wait};
+use test_kit::TIMEOUT;
 
 use super::{writers::Writers, *};
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a cluster in manual mode with `groups` groups, and writes `keys` keys before any slot is assigned.
 async fn with_keys(groups: u32, servers: u32, keys: usize) -> TestCluster {

@@ -1,14 +1,11 @@
 //! Tests which proxy is announced for the slots of a proxy that is down.
 
-use std::time::Duration;
-
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::cluster::all_masters;
 use miraft_tests::wait;
+use test_kit::TIMEOUT;
 
 use super::*;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 // covers: T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,7 +42,7 @@ async fn a_replica_stands_in_for_a_dead_master() {
 // covers: T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_stands_in_for_a_dead_one() {
-    let mut cluster = TestCluster::start_with(all_masters).await;
+    let mut cluster = TestCluster::start_for_faults(all_masters).await;
     let addresses = cluster.cluster_addresses();
     let dead = my_id(&addresses[1]).await;
     let slots = nodes(&addresses[0]).await[&dead].split(' ').next_back().unwrap().to_owned();

@@ -8,11 +8,13 @@ use command_kit::{
 
 // covers: D1, D6
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn all_families_answer_alike() {
     compare(&mut Shard::default(), 20_000);
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn valkey_answers_alike() {
     let Some(server) = Server::start_named(VALKEY) else { return };
     compare_with(server, &mut Shard::default(), 20_000, is_alike_in_another_version);

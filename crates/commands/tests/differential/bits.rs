@@ -134,6 +134,7 @@ fn bitmap_command() -> impl Strategy<Value = Words> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_bitmaps_are_answered_as_by_redis() {
     compare(bitmap_command(), 600, 40, &KEYS);
 }
@@ -214,12 +215,14 @@ fn hyperloglog_command() -> impl Strategy<Value = Words> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_hyperloglogs_are_answered_as_by_redis() {
     compare(hyperloglog_command(), 400, 25, &KEYS);
 }
 
 /// Adds elements one by one and checks that a HyperLogLog turns dense at the same element as in Redis.
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn each_step_to_dense_is_that_of_redis() {
     let Some(mut server) = Server::start() else { return };
     for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {

@@ -94,6 +94,7 @@ fn unordered(argv: &Words, reply: &Reply) -> String {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_searches_are_answered_as_by_redis() {
     let Some(server) = Server::start_recent() else { return };
     let server = RefCell::new(server);

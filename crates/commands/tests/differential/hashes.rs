@@ -100,6 +100,7 @@ fn flat(reply: Reply) -> Reply {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_on_hashes_are_answered_as_by_redis() {
     let Some(mut server) = Server::start_recent() else { return };
     server.config_set("hash-max-listpack-entries", ENTRIES);

@@ -183,7 +183,7 @@ fn stored(shard: &mut Shard) -> Option<Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(600), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(600), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn random_changes_match_the_model(

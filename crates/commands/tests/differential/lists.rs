@@ -81,6 +81,7 @@ fn command() -> Words {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_on_lists_are_answered_as_by_redis() {
     let Some(server) = Server::start() else { return };
     let server = RefCell::new(server);

@@ -61,6 +61,7 @@ fn comparable(argv: &[&str], reply: &Reply) -> String {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_on_sets_are_answered_as_by_redis() {
     let Some(mut server) = Server::start() else { return };
     server.config_set("set-max-intset-entries", ENTRIES);

@@ -69,6 +69,7 @@ fn command() -> impl Strategy<Value = Words> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_sorts_are_answered_as_by_redis() {
     compare(command(), 400, 40, &[]);
 }

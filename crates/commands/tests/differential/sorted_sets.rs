@@ -151,6 +151,7 @@ fn sorted_pairs(items: &[Reply]) -> String {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_on_sorted_sets_are_answered_as_by_redis() {
     let Some(mut server) = Server::start() else { return };
     server.config_set("zset-max-listpack-entries", ENTRIES);

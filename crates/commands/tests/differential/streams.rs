@@ -132,6 +132,7 @@ fn flat(reply: Reply) -> Reply {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_on_streams_are_answered_as_by_redis() {
     let Some(mut server) = Server::start_recent() else { return };
     server.config_set("stream-node-max-entries", NODE_ENTRIES);

@@ -121,6 +121,7 @@ fn without_short_lives(mut argv: Vec<String>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "full: needs a real Redis"]
 fn random_commands_are_answered_as_by_redis() {
     let words = command().prop_map(|argv| argv.into_iter().map(String::into_bytes).collect());
     compare(words, 400, 40, &["{k}1", "{k}2", "{k}3"]);

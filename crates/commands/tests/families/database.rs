@@ -193,7 +193,7 @@ fn the_proxy_can_ask_about_one_slot() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(30), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn scan_is_complete_for_any_keys(names in prop::collection::btree_set("[a-c{}]{0,6}", 0..300), count in 1..40u32) {

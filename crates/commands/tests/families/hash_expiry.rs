@@ -224,7 +224,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(600), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(600), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn random_commands_are_answered_as_by_the_model(

@@ -130,7 +130,7 @@ fn a_hash_grows_large_at_the_limits_of_redis() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 50, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(50), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn hscan_is_complete_for_any_fields(names in prop::collection::btree_set("[a-c]{0,6}", 1..300), count in 1..40u32) {

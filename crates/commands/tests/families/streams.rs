@@ -227,7 +227,7 @@ fn word() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(500), failure_persistence: None, ..Default::default() })]
 
     /// Checks that no stream command panics on random arguments that follow a valid beginning.
     #[test]
@@ -260,7 +260,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(30), failure_persistence: None, ..Default::default() })]
 
     /// Checks that XREVRANGE returns the reverse of XRANGE across stream nodes and deleted entries.
     #[test]

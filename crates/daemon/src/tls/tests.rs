@@ -86,6 +86,7 @@ async fn a_node_is_verified_by_authority_and_role() {
 }
 
 #[test]
+#[ignore = "full: needs openssl"]
 fn each_bad_file_is_explained() {
     let ((dir, ours), (_other_dir, theirs)) = (authority(), authority());
     let (good, other) = (issue(&ours, "good", &[Role::Proxy]), issue(&theirs, "other", &[]));
@@ -115,6 +116,7 @@ fn each_bad_file_is_explained() {
 }
 
 #[test]
+#[ignore = "full: needs openssl"]
 fn openssl_can_issue_roles_with_every_form_of_key() {
     let (dir, _) = authority();
     for generate in [
@@ -135,6 +137,7 @@ fn openssl_can_issue_roles_with_every_form_of_key() {
 }
 
 #[tokio::test]
+#[ignore = "full: needs openssl"]
 async fn a_certificate_of_version_1_is_worthless_without_its_key() {
     let (dir, authority) = authority();
     let (server, other) = (load(&issue(&authority, "server", &[])).unwrap(), issue(&authority, "other", &[]));
@@ -191,6 +194,7 @@ async fn a_silent_peer_does_not_hold_up_the_next() {
 }
 
 #[test]
+#[ignore = "full: needs openssl"]
 fn an_authority_is_kept_and_its_keys_are_private() {
     let (dir, first) = authority();
     assert!(matches!(Authority::create(dir.path(), now_s()), Err(IssueError::Exists(_))));

@@ -365,7 +365,7 @@ fn sorted<'v>(values: impl IntoIterator<Item = &'v serde_json::Value>) -> Vec<St
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(2000), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(2000), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn values_survive_the_round_trip(value in any_json()) {

@@ -219,7 +219,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(120), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(256), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn random_operations_match_the_model(

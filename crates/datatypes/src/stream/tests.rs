@@ -165,7 +165,7 @@ fn compare(kv: &mut MemKv, model: &Model) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(200), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..80)) {

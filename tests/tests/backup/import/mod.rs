@@ -19,8 +19,7 @@ use miraft_tests::{
     resp::{Connection, encode, play, run},
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use test_kit::TIMEOUT;
 
 /// The replies that the keys of `tests/import/commands.txt` give.
 const COMMON: &str = "

@@ -34,7 +34,7 @@ async fn shown(client: &mut Connection, cursor: &mut String) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stream_rebuilds_the_data_through_loans_a_failover_and_moves() {
     let Some(redis) = origin("MIRAFT_VALKEY", &["--import-mode", "yes"]).await else { return };
-    let mut cluster = TestCluster::start_with(|config| three_groups(separate(config))).await;
+    let mut cluster = TestCluster::start_for_faults(|config| three_groups(separate(config))).await;
     let (proxies, client) = (cluster.plain_addresses(), &mut cluster.connect().await);
     play(client, "MIRAFT.CHANGES ON => OK").await;
     let (mut cursor, has_operated) = (run(client, "MIRAFT.CHANGES CURSOR").await, Cell::new(false));

@@ -7,7 +7,7 @@ mod random;
 mod refusals;
 mod replicas;
 
-use std::{collections::BTreeMap, process::Command, time::Duration};
+use std::{collections::BTreeMap, process::Command};
 
 use local_cluster::{Config, Role};
 use miraft_tests::{
@@ -18,8 +18,8 @@ use miraft_tests::{
     wait,
 };
 use serde_json::Value as Json;
+use test_kit::TIMEOUT;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The options with which an origin begins a copy at once, keeps enough for a broken link, and ends short waits in time.
 const ORIGIN: [&str; 6] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb", "--hz", "500"];
 

@@ -62,7 +62,7 @@ async fn no_acknowledged_write_is_lost_at_a_cut_over_or_a_return() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicaof_follows_and_any_proxy_resumes_after_a_stall() {
     let redis = origin("", &["--requirepass", "hush-origin"]).await.unwrap();
-    let mut cluster = TestCluster::start_with(importing).await;
+    let mut cluster = TestCluster::start_for_faults(importing).await;
     let (proxies, old) = (cluster.plain_addresses(), &mut connect(&redis.address).await);
     play(old, "AUTH hush-origin => OK\nSET a 1 => OK\nSELECT 3 => OK\nRPUSH list x => 1").await;
     let follow = format!(
@@ -94,7 +94,8 @@ async fn replicaof_follows_and_any_proxy_resumes_after_a_stall() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_over_is_finished_after_its_proxy_has_died() {
-    let (redis, mut cluster) = (origin("", &[]).await.unwrap(), TestCluster::start_with(importing).await);
+    let (redis, mut cluster) =
+        (origin("", &[]).await.unwrap(), TestCluster::start_for_faults(importing).await);
     let (proxies, old) = (cluster.plain_addresses(), &mut connect(&redis.address).await);
     play(old, "SET a 1 => OK").await;
     import(&proxies[0], &format!("redis://{}", redis.address)).await.unwrap();

@@ -63,9 +63,10 @@ impl Writer {
 
 async fn both_directions(variable: &str, has_groups: bool) {
     let Some(redis) = origin(variable, &[]).await else { return };
-    let mut cluster =
-        TestCluster::start_with(|config| importing(if has_groups { three_groups(config) } else { config }))
-            .await;
+    let mut cluster = TestCluster::start_for_faults(|config| {
+        importing(if has_groups { three_groups(config) } else { config })
+    })
+    .await;
     let (proxy, old) = (cluster.plain(), [&redis.address[..]]);
     let relay = Relay::start(0..=0).await.unwrap();
     relay.lead_to(redis.address.clone());

@@ -11,7 +11,7 @@ use super::{TIMEOUT, assert_same_contents, connect, origin, random::Writer, repl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_get_a_copy_and_continue_over_a_failover() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     let (proxy, mut replicas) = (cluster.plain(), Vec::new());
     for variable in ["", "MIRAFT_RECENT_REDIS", "MIRAFT_VALKEY"] {
         replicas.extend(origin(variable, &[]).await);

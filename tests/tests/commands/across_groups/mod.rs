@@ -3,8 +3,6 @@
 mod failures;
 mod large_values;
 
-use std::time::Duration;
-
 use command_kit::{families, server::Client};
 use futures::future::join_all;
 use local_cluster::{Listener, Role};
@@ -13,9 +11,7 @@ use miraft_tests::{
     resp::{Connection, Value, encode, play, run, send_all},
     wait,
 };
-use test_kit::by_tier;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use test_kit::{TIMEOUT, by_tier};
 
 /// Starts three groups, with a deadline that long commands meet on a slow machine too.
 async fn start() -> TestCluster {

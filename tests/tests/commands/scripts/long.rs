@@ -120,7 +120,7 @@ async fn refused_in_the_end(client: &mut Connection, refusal: &str) {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_whose_leader_dies_counts_once() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others("k").await;
     let mut clients = [open(&others[0]).await, open(&others[1]).await];
     assert_eq!(call(&mut clients[0], &["SET", "k", "10"]).await, "OK");

@@ -5,8 +5,6 @@ mod long;
 mod order;
 mod refusals;
 
-use std::time::Duration;
-
 use local_cluster::{Config, Listener};
 use miraft_tests::{
     cluster::{self, TestCluster, all_masters, separate},
@@ -14,9 +12,8 @@ use miraft_tests::{
     resp::{Connection, Value, encode, play},
     wait,
 };
+use test_kit::TIMEOUT;
 use topology::slot_of;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns keys in enough different slots to cover every group.
 fn keys() -> impl Iterator<Item = String> {
@@ -217,7 +214,7 @@ async fn libraries_travel_to_a_real_redis_and_back() {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
+    let mut cluster = TestCluster::start_for_faults(|config| Config { proxies: 2, ..separate(config) }).await;
     let mut clients = open_all(&cluster).await;
     assert_eq!(load(&mut clients[0], "lasting", "here").await, "lasting");
 
@@ -446,7 +443,7 @@ async fn a_transaction_loads_what_later_ones_call() {
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_outlive_the_leader_that_they_were_given_to() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others("k").await;
     let mut clients = [open(&others[0]).await, open(&others[1]).await];
     let script = "return redis.call('INCR', KEYS[1])";

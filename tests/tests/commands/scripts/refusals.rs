@@ -17,7 +17,7 @@ const STORAGE: MemberId = MemberId::storage(1);
 const TAKE: &str = "local job = redis.call('LPOP', 'from') redis.call('PUBLISH', 'news', job)";
 
 async fn lone_node(change: impl FnOnce(Config) -> Config) -> TestCluster {
-    TestCluster::start_with(|config| change(one_server(config))).await
+    TestCluster::start_for_faults(|config| change(one_server(config))).await
 }
 
 /// A client with a queue of jobs, and a subscriber to all messages and keyspace events.

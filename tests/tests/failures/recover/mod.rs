@@ -3,7 +3,7 @@
 
 mod rebuilt;
 
-use std::{ffi::OsStr, fs, path::PathBuf, time::Duration};
+use std::{ffi::OsStr, fs, path::PathBuf};
 
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{
@@ -13,8 +13,7 @@ use miraft_tests::{
     keys::Keys,
     miraft, wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use test_kit::TIMEOUT;
 
 /// The copies that survive in a group of meta or storage nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +99,8 @@ async fn groups_recover_from_the_surviving_copy_and_grow_again() {
 async fn meta_recovers_from_the_surviving_node_and_grows_again() {
     for left in CASES {
         eprintln!("{left:?}");
-        let mut cluster = TestCluster::start_with(|config| Config { proxies: 1, ..separate(config) }).await;
+        let mut cluster =
+            TestCluster::start_for_faults(|config| Config { proxies: 1, ..separate(config) }).await;
         let mut keys = Keys::default();
         keys.write(&cluster.plain()).await;
         let mut metas = vec![MemberId::meta(1), MemberId::meta(2), MemberId::meta(3)];

@@ -1,6 +1,6 @@
 //! Tests that `miraft recover` makes a working cluster without a usable directory of meta.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{
@@ -12,8 +12,8 @@ use miraft_tests::{
     resp::{Connection, run},
     wait,
 };
+use test_kit::TIMEOUT;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 const LIBRARY: &str = "#!lua name=kept\nredis.register_function('answer', function() return 42 end)";
 const OPEN: &str = "WITHOUT A PASSWORD";
 

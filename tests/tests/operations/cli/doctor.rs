@@ -1,7 +1,7 @@
 //! Tests that the doctor is silent only about a cluster that survives the loss of a machine, and that commands find
 //! their cluster and name its builds.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, process::Command};
 
 use daemon::{
     env::Env,
@@ -17,8 +17,8 @@ use miraft_tests::{
     wait,
 };
 use serde_json::Value;
+use test_kit::TIMEOUT;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const DAY_S: u64 = 86_400;
 
 /// Waits until the doctor fails with a report that has all of `texts`, and returns the report.

@@ -5,7 +5,6 @@ mod doctor;
 use std::{
     path::Path,
     process::{Command, Output},
-    time::Duration,
 };
 
 use local_cluster::{Bootstrap, Config, MemberId};
@@ -17,8 +16,7 @@ use miraft_tests::{
     wait,
 };
 use serde_json::Value;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use test_kit::TIMEOUT;
 
 fn miraft(dir: &Path, words: &str) -> Output {
     Command::new(binary("miraft")).args(words.split(' ')).arg("--dir").arg(dir).output().unwrap()
@@ -94,7 +92,7 @@ async fn status_becomes(dir: &Path, state: &str, code: i32) {
 // covers: O4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_shown_and_its_faults_are_found() {
-    let mut cluster = TestCluster::start_with(separate).await;
+    let mut cluster = TestCluster::start_for_faults(separate).await;
     cluster.write_manifest().await.unwrap();
     let dir = cluster.dir().to_owned();
     is_healthy(&dir).await;

@@ -7,7 +7,7 @@ use miraft_tests::{
     damage::{Harm, files, kinds},
     hosts::Hosts,
     resp::{Connection, encode, run},
-    sim::rng::Rng,
+    rng::Rng,
     wait,
 };
 

@@ -10,7 +10,7 @@ use miraft_tests::{
     hosts::Hosts,
     memory_limit::MemoryLimit,
     resp::{Connection, Value, encode, play},
-    sim::rng::Rng,
+    rng::Rng,
 };
 
 /// The number of times that an argument is repeated, and the length of a long element. Their product is 600 MB.

@@ -20,7 +20,7 @@ mod sentinel;
 mod support;
 mod threads;
 
-use std::{process::Command, time::Duration};
+use std::process::Command;
 
 use miraft_tests::{
     binary,
@@ -28,8 +28,7 @@ use miraft_tests::{
     resp::run,
     wait,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use test_kit::TIMEOUT;
 
 #[tokio::test]
 async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() {

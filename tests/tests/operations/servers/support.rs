@@ -1,6 +1,6 @@
 //! Questions that the tests of servers ask about a cluster.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs};
 
 use miraft_tests::{
     hosts::{Hosts, text},
@@ -10,8 +10,7 @@ use miraft_tests::{
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
-
-pub const TIMEOUT: Duration = Duration::from_secs(120);
+pub use test_kit::TIMEOUT;
 
 /// Runs `miraft` with these words and `--json` against the meta address of `host`.
 pub fn ask(hosts: &Hosts, host: u8, words: &str) -> Result<Value, String> {

@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
-    time::Duration,
 };
 
 use daemon::{
@@ -25,7 +24,7 @@ use miraft_tests::{
     wait,
 };
 use tempfile::TempDir;
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::oneshot,
@@ -33,7 +32,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const YEAR_S: u64 = 365 * 24 * 3600;
 /// The options for the files of a certificate, with their names in [`Certificates`].
 const FILES: [(&str, &str); 3] =
@@ -82,7 +80,7 @@ impl Certificates {
     ) -> TestCluster {
         let files = FILES.map(|(key, name)| (key, self.path(name)));
         let all = files.iter().map(|(key, path)| (*key, path.as_str())).chain(options.iter().copied());
-        TestCluster::start_with(|config| {
+        TestCluster::start_for_faults(|config| {
             all.fold(layout(config), |config, (key, value)| config.option(Role::Proxy, key, value))
         })
         .await
@@ -109,7 +107,7 @@ fn now_s() -> u64 {
 
 /// Runs a program and returns what it wrote to both of its outputs.
 fn output_of(command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().expect("`./run test` installs the clients");
+    let output = command.stdin(Stdio::null()).output().expect("`./run test full` installs the clients");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned()
 }
 
@@ -167,7 +165,7 @@ async fn the_doctor_asks_proxies_over_tls() {
     certificates.issue("server", &Subject { roles, ..Subject::new("server", now_s()) });
     let options = [("cluster_listener_tls", "yes"), ("requirepass", "secret")];
     let files = FILES.map(|(key, name)| (key, certificates.path(name)));
-    let cluster = TestCluster::start_with(|mut config| {
+    let cluster = TestCluster::start_for_faults(|mut config| {
         for role in [Role::Meta, Role::Storage, Role::Proxy] {
             config = files.iter().fold(config, |config, (key, path)| config.option(role, key, path));
             config = config.option(role, "tls_cluster", "optional");

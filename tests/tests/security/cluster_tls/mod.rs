@@ -8,7 +8,6 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::Path,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use daemon::{
@@ -31,11 +30,10 @@ use proto::v1::{
     ApplyRequest, Heartbeat, MembersRequest, heartbeat::Node, meta_admin_client::MetaAdminClient,
     meta_client::MetaClient,
 };
-use test_kit::tool;
+use test_kit::{TIMEOUT, tool};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Status, transport::Channel};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const SECRET: &str = "the-secret-of-this-test-cluster";
 
 fn now_s() -> u64 {
@@ -322,7 +320,7 @@ async fn restart_each(cluster: &mut TestCluster, load: &Load) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_and_the_secret_are_introduced_without_a_failed_command() {
-    let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..separate(config) }).await;
+    let mut cluster = TestCluster::start_for_faults(|config| Config { proxies: 2, ..separate(config) }).await;
     assert_says(
         cluster.miraft("status --timeout-s 2 --cluster-secret one-that-nobody-has"),
         "has no cluster_secret",

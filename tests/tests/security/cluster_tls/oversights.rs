@@ -130,7 +130,7 @@ async fn a_configured_password_closes_an_open_cluster_and_another_one_is_reporte
 async fn a_cluster_with_a_secret_is_upgraded_one_process_at_a_time() {
     let Some(programs) = Installation::of_last_release() else { return };
     let mut cluster =
-        TestCluster::start_with(|config| with_secret(programs.configure(separate(config)))).await;
+        TestCluster::start_for_faults(|config| with_secret(programs.configure(separate(config)))).await;
     programs.upgrade();
     for (count, id) in (1..).zip(cluster.processes()) {
         cluster.terminate(id).await.unwrap();

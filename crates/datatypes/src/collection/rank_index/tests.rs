@@ -62,7 +62,7 @@ fn take(index: &mut RankIndex, kv: &mut MemKv, model: &mut BTreeMap<Vec<u8>, u8>
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1000), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(1000), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn ranks_match_the_model(seed in any::<u64>(), steps in prop::collection::vec(step(), 1..60)) {

@@ -142,7 +142,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(300), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(300), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..20), upgrade_at in 0..8usize) {

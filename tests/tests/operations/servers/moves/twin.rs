@@ -3,7 +3,7 @@
 use miraft_tests::{
     hosts::Hosts,
     resp::{Connection, Value, encode},
-    sim::rng::Rng,
+    rng::Rng,
 };
 
 use super::{cluster, group_ids, last_move, plain, start};

@@ -10,20 +10,22 @@
 //! and a commit with other data in `one` and `three` has its own. `releases.txt` lists the format and commit of each
 //! release.
 
-use std::{fs, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{fs, sync::atomic::Ordering::Relaxed};
 
 use local_cluster::{Config, LocalCluster, MemberId};
 use miraft_tests::{
-    cluster::{TestCluster, separate, three_groups},
+    cluster::{TestCluster, long_deadline, separate, three_groups},
     formats::{Installation, stored, unpack},
     load::{Load, Plan},
     resp::{Connection, Value},
     wait,
 };
 use serde::Deserialize;
+use test_kit::TIMEOUT;
 use topology::{FORMAT, SlotSet};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The first format in which commands over several groups are strict by default.
+const WITH_LOANS: u32 = 12;
 const WRITES: u64 = 300;
 
 #[derive(Deserialize)]
@@ -62,10 +64,10 @@ fn rows_of(archive: &str) -> Vec<Row> {
 }
 
 async fn opened(archive: &str) -> TestCluster {
-    TestCluster::start_with(|config| {
+    TestCluster::start_for_faults(|config| {
         unpack(archive, &config.dir);
         let size = if archive.contains("/one") { 1 } else { 3 };
-        Config { servers: archive.contains("/servers"), ..config.with_servers(size) }
+        Config { servers: archive.contains("/servers"), ..long_deadline(config).with_servers(size) }
     })
     .await
 }
@@ -126,7 +128,7 @@ fn every_release_has_left_data() {
     /// The first format that has backups.
     const WITH_BACKUPS: u32 = 3;
     let releases = fs::read_to_string(stored("releases.txt")).unwrap();
-    assert!(releases.lines().count() >= 3, "{releases}");
+    assert!(releases.lines().count() >= 4, "{releases}");
     for (format, commit) in releases.lines().map(|line| line.split_once(' ').unwrap()) {
         let archives = archives(&format!("{format}/{commit}"));
         let has = |name: &str| archives.iter().any(|archive| archive.ends_with(name));
@@ -136,11 +138,18 @@ fn every_release_has_left_data() {
     }
 }
 
+/// Returns true if this tier opens the stored cluster. The quick tier opens one of each release.
+fn is_in_tier(archive: &str) -> bool {
+    let releases = fs::read_to_string(stored("releases.txt")).unwrap().replace(' ', "/");
+    let is_sample = releases.lines().any(|release| archive.ends_with(&format!("/{release}/three-killed")));
+    test_kit::rounds(is_sample, true, true)
+}
+
 /// Each archive is read in its stored format, after an upgrade to the current format, and again after a
 /// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_clusters_open_and_serve_everything() {
-    for archive in archives(".").into_iter().filter(|archive| !is_backup(archive)) {
+    for archive in archives(".").into_iter().filter(|archive| !is_backup(archive) && is_in_tier(archive)) {
         eprintln!("{archive}");
         let mut cluster = opened(&archive).await;
         assert_as_it_was(&cluster, &archive).await;
@@ -155,7 +164,8 @@ async fn stored_clusters_open_and_serve_everything() {
         cluster.wait_ready(|_| ()).await.unwrap();
         assert_replies(&cluster, rows_of(&archive)).await;
 
-        let promise = if state.groups.len() > 1 { "fast" } else { "strict" };
+        let format: u32 = archive.split('/').nth(1).unwrap().parse().unwrap();
+        let promise = if state.groups.len() > 1 && format < WITH_LOANS { "fast" } else { "strict" };
         let spread = "MSETNX {a}new 1 {b}new 2 {c}new 3 => 1\nMGET {a}new {b}new {c}new => [1 2 3]";
         let script = format!("CONFIG GET across-groups => [across-groups {promise}]\n{spread}");
         miraft_tests::resp::play(&mut cluster.connect().await, &script).await;
@@ -178,6 +188,7 @@ async fn stored_backups_restore_everything() {
 
 /// Upgrading the format under load causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: its load needs the optimised program"]
 async fn clients_do_not_notice_a_new_format() {
     let cluster = opened("0/0c22d61/three").await;
     let load = Load::start(Plan::new(cluster.plain_addresses()));
@@ -204,11 +215,12 @@ async fn a_running_cluster_is_upgraded_one_process_at_a_time() {
 /// Upgrades a cluster in the order of the operator's guide, which must cause no client errors.
 async fn upgrade_under_load(layout: fn(Config) -> Config) {
     let Some(programs) = Installation::of_last_release() else { return };
-    let mut cluster = TestCluster::start_with(|config| programs.configure(layout(config))).await;
+    let mut cluster = TestCluster::start_for_faults(|config| programs.configure(layout(config))).await;
     eprintln!("the earlier build uses format {}", cluster.state().await.unwrap().format);
     let present = miraft_tests::binary("miraft").canonicalize().unwrap();
-    let is_upgraded =
-        |pid: Option<u32>| fs::read_link(format!("/proc/{}/exe", pid.unwrap())).unwrap() == present;
+    let is_upgraded = |pid: Option<u32>| {
+        fs::read_link(format!("/proc/{}/exe", pid.unwrap())).unwrap().parent() == present.parent()
+    };
 
     let plan = Plan { piped_proxies: Default::default(), ..Plan::new(cluster.plain_addresses()) };
     let load = Load::start(plan.clone());

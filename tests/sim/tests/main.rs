@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use miraft_tests::sim::{
+use simulation::{
     InMemory, Layout,
     suite::{Suite, Verdict},
 };
@@ -25,7 +25,7 @@ fn run(suite: &Suite) -> Vec<Verdict> {
 
 fn suite(seeds: u64, arguments: &[&str]) -> Suite {
     Suite {
-        binary: miraft_tests::binary("sim"),
+        binary: miraft_tests::binary("examples/sim"),
         seeds: (1..=seeds).collect(),
         arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
         repeats: 1,
@@ -56,7 +56,7 @@ fn seeds_are_fine_and_repeat_themselves() {
 fn logging_does_not_change_a_run() {
     lower_priority();
     let arguments = ["run", "--seed", "208", "--moves", "yes", "--seconds", "10"];
-    let sim = || Command::new(miraft_tests::binary("sim"));
+    let sim = || Command::new(miraft_tests::binary("examples/sim"));
     let silent = sim().args(arguments).env_remove("RUST_LOG").output().unwrap();
     let logged = sim().args(arguments).env("RUST_LOG", "info").output().unwrap();
     assert!(silent.status.success() && !logged.stderr.is_empty(), "{silent:?}");

@@ -19,7 +19,7 @@ use super::{
     rng::Rng,
     trace::Trace,
 };
-use crate::{
+use miraft_tests::{
     history::{History, Operation, Outcome},
     resp::{Value, encode},
 };

@@ -5,12 +5,10 @@ use miraft_tests::{
     resp::{Connection, Value, encode},
 };
 
-use crate::every_address;
-
 #[tokio::test]
 async fn hello_switches_the_protocol() {
     let cluster = TestCluster::start_with(all_masters).await;
-    for address in every_address(&cluster) {
+    for address in cluster.client_addresses() {
         let mut connection = Connection::open(&address).await.unwrap();
         assert_eq!(connection.run("GET hello:none").await.unwrap(), Value::Nil);
         let Value::Map(about) = connection.run("HELLO 3").await.unwrap() else { panic!("no map") };
@@ -31,7 +29,7 @@ async fn hello_switches_the_protocol() {
 #[tokio::test]
 async fn inline_commands() {
     let cluster = TestCluster::start_with(all_masters).await;
-    for address in every_address(&cluster) {
+    for address in cluster.client_addresses() {
         let mut connection = Connection::open(&address).await.unwrap();
         connection.write(b"\r\n\n  PING\r\nSET inline:k \"a b\\x41\\n\"\nget 'inline:k'\r\n").await.unwrap();
         assert_eq!(connection.read().await.unwrap().to_string(), "PONG");
@@ -56,7 +54,7 @@ async fn one_byte_at_a_time() {
 #[tokio::test]
 async fn protocol_errors_close_only_their_sender() {
     let cluster = TestCluster::start_with(all_masters).await;
-    for address in every_address(&cluster) {
+    for address in cluster.client_addresses() {
         let mut bystander = Connection::open(&address).await.unwrap();
         for (bytes, expected) in MALFORMED {
             let mut sender = Connection::open(&address).await.unwrap();

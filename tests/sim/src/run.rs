@@ -77,7 +77,7 @@ enum Wrong {
     #[error("at {at_ms} ms: the cluster has not recovered; the run waits for {awaited}")]
     NotRecovered { at_ms: u64, awaited: String },
     #[error("{0}")]
-    NotLinearizable(Box<crate::history::Violation>),
+    NotLinearizable(Box<miraft_tests::history::Violation>),
     #[error(
         "counter {key}: reads {value}, but {done} increments were acknowledged and {unknown} more are possible"
     )]

@@ -22,11 +22,11 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use miraft_tests::sim::{
-    self, Layout, Menu, Plan, determinism,
+use planted::{Bug, Planted};
+use simulation::{
+    Layout, Menu, Plan, determinism,
     suite::{Suite, Verdict},
 };
-use planted::{Bug, Planted};
 
 /// The environment variable that marks the re-executed process, which runs the simulation.
 const PREPARED: &str = "MIRAFT_SIM_PREPARED";
@@ -75,7 +75,7 @@ fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
         .prefix(&format!("miraft-sim-{:010}-", std::process::id()))
         .tempdir_in(parent)?;
     let _watched = watch(root.path().to_owned());
-    let report = sim::run(&plan, root.path())?;
+    let report = simulation::run(&plan, root.path())?;
     println!("{}", serde_json::to_string(&report)?);
     Ok(if report.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

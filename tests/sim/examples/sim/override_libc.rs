@@ -6,7 +6,7 @@
 //! data never has to survive a real power loss, and `SimDisk` decides what survives a simulated one.
 
 use libc::{c_char, c_int, c_uint, c_void, clockid_t, size_t, ssize_t, statvfs as StatVfs, timespec};
-use miraft_tests::sim::determinism;
+use simulation::determinism;
 
 /// Fills `len` bytes at `buf` with seeded random data. Returns false if this is not the simulation thread.
 ///

@@ -4,6 +4,8 @@
 //! A case is a command and its reply in the short form of `Value`'s `Display`. The hash tag `{k}` keeps a
 //! case's keys in one slot where the command requires it.
 
+use std::time::Instant;
+
 use miraft_tests::{
     cluster::{TestCluster, all_masters},
     resp::{Connection, encode},
@@ -18,10 +20,16 @@ async fn expect(cluster: &TestCluster, name: &str, cases: &[Case]) {
         [("plain", cluster.plain()), ("cluster", cluster.cluster_addresses().swap_remove(1))]
     {
         let mut connection = Connection::open(&address).await.unwrap();
+        let started = Instant::now();
         for (command, expected) in cases {
             let command = command.replace("{k}", &format!("{{smoke-{name}-{kind}}}"));
             let reply = connection.run(&command).await.unwrap();
-            assert_eq!(reply.to_string(), *expected, "{kind}: {command}");
+            if let (true, Ok(ttl @ 1..)) = (command.starts_with("TTL "), expected.parse::<i64>()) {
+                let passed = started.elapsed().as_secs_f64().round() as i64;
+                assert!((ttl - passed..=ttl).contains(&reply.int().unwrap()), "{kind}: {command}: {reply}");
+            } else {
+                assert_eq!(reply.to_string(), *expected, "{kind}: {command}");
+            }
         }
     }
 }
@@ -175,7 +183,7 @@ async fn many_slots_at_once() {
     let cluster = TestCluster::start_with(all_masters).await;
     let keys: Vec<String> = (0..300).map(|number| format!("spread:{number}")).collect();
     let with = |name: &str, of: &[String]| encode(std::iter::once(name.to_owned()).chain(of.iter().cloned()));
-    for address in crate::every_address(&cluster) {
+    for address in cluster.client_addresses() {
         let mut connection = Connection::open(&address).await.unwrap();
         let pairs: Vec<String> = keys.iter().flat_map(|key| [key.clone(), format!("of {key}")]).collect();
         let mut twice = keys.clone();
@@ -221,7 +229,7 @@ async fn error_codes() {
 #[tokio::test]
 async fn pipelines_keep_order_across_groups() {
     let cluster = TestCluster::start_with(all_masters).await;
-    for address in crate::every_address(&cluster) {
+    for address in cluster.client_addresses() {
         let mut connection = Connection::open(&address).await.unwrap();
         let echoes: Vec<_> = (0..1500)
             .map(|number| match number % 5 {

@@ -15,7 +15,7 @@ use super::{
     client::{Client, Phase, Shared},
     rng::Rng,
 };
-use crate::resp::Value;
+use miraft_tests::resp::Value;
 
 const TAGS: usize = 12;
 /// The number of members that one SADD adds, which is enough for a set to be stored in parts.

@@ -22,7 +22,7 @@
 //! loss only loses memtables), and retransmission of a lost packet (in turmoil such a connection stalls until
 //! its keep-alive closes it).
 //!
-//! Only the `sim` binary may call [`run`], because it replaces the C library's randomness and clocks (see
+//! Only the program `sim` may call [`run`], because it replaces the C library's randomness and clocks (see
 //! [`determinism`]) and re-executes itself without address randomisation and environment. Tests and
 //! developers use [`suite`], which starts a process for each run.
 
@@ -36,7 +36,6 @@ mod mover;
 mod nemesis;
 mod operator;
 mod resp;
-pub mod rng;
 mod run;
 pub mod suite;
 mod trace;
@@ -44,5 +43,6 @@ mod twins;
 
 pub use cluster::Layout;
 pub use in_memory::InMemory;
+use miraft_tests::rng;
 pub use nemesis::Menu;
 pub use run::{Plan, Report, run};

@@ -13,7 +13,7 @@ use super::{
     env::elapsed_ms,
     rng::Rng,
 };
-use crate::{
+use miraft_tests::{
     history::{Operation, Outcome},
     resp::{Value, encode},
 };

@@ -10,7 +10,7 @@ use super::{
     env::{Traced, elapsed_ms},
     trace::Trace,
 };
-use crate::resp::{Value, next};
+use miraft_tests::resp::{Value, next};
 
 pub struct Connection {
     io: Traced,

@@ -1,0 +1,7 @@
+//! The program `miraft`, which runs servers and administers clusters.
+
+mod program;
+
+fn main() {
+    program::run(miraft_cli::main)
+}
