@@ -81,10 +81,10 @@ fn question() -> impl Strategy<Value = Words> {
     ]
 }
 
-/// Formats a reply with GEOSEARCH results sorted, because members at equal distance have no defined order.
+/// Formats a reply. The results of ASC and DESC are sorted, because members at equal distance have no defined order.
 fn unordered(argv: &Words, reply: &Reply) -> String {
     match reply {
-        Reply::Array(items) if argv[0] == "GEOSEARCH" => {
+        Reply::Array(items) if argv.iter().any(|word| word == "ASC" || word == "DESC") => {
             let mut items: Vec<String> = items.iter().map(show).collect();
             items.sort();
             items.join(" ")

@@ -1,11 +1,7 @@
-//! Search areas (circles, boxes and polygons), and the grid cells that cover them.
+//! Search areas (circles, boxes and polygons): the points inside them, and their sizes.
 
-use super::cell::{Area, Cell, Point};
+use super::cell::Point;
 use super::distance::{EARTH_RADIUS_M, distance_m, latitude_distance_m, to_degrees, to_radians};
-
-/// Half of the earth's circumference in the Mercator projection, in metres.
-const MERCATOR_MAX_M: f64 = 20_037_726.37;
-const STEP_MAX: u8 = 26;
 
 /// The shape of a geo search around a centre point. Lengths are in the client's unit, which is `unit_m`
 /// metres.
@@ -46,7 +42,7 @@ impl Shape {
     }
 
     /// Returns the distance in metres from the centre of the shape to its farthest point.
-    fn reach_m(&self, middle: Point) -> f64 {
+    pub(super) fn reach_m(&self, middle: Point) -> f64 {
         match *self {
             Self::Polygon(_) => {
                 let Bounds { west, east, south, north } = self.bounds(middle);
@@ -64,7 +60,7 @@ impl Shape {
     }
 
     /// Returns the bounding box of the shape, in degrees of longitude and latitude.
-    fn bounds(&self, middle: Point) -> Bounds {
+    pub(super) fn bounds(&self, middle: Point) -> Bounds {
         let (width, height) = match *self {
             Self::Polygon(ref corners) => {
                 let longitudes = || corners.iter().map(|corner| corner.longitude);
@@ -114,75 +110,10 @@ pub fn middle_of(corners: &[Point]) -> Point {
     Point { longitude: to_degrees(y.atan2(x)), latitude: to_degrees(z.atan2((x * x + y * y).sqrt())) }
 }
 
-struct Bounds {
-    west: f64,
-    east: f64,
-    south: f64,
-    north: f64,
-}
-
-/// Returns the grid cells that cover a shape, in Redis's order: the cell of the centre, then the neighbouring
-/// cells that the shape reaches.
-pub fn cells_around(shape: &Shape, middle: Point) -> Vec<Cell> {
-    let bounds = shape.bounds(middle);
-    let mut step = step_for(shape.reach_m(middle), middle.latitude);
-    if step > 1 && !neighbours_suffice(Cell::at(middle, step), &bounds) {
-        step -= 1;
-    }
-    let cell = Cell::at(middle, step);
-    let area = cell.area();
-    let mut cells = vec![cell];
-    for (east, north) in [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-        if step >= 2 && !is_needed(&area, &bounds, east, north) {
-            continue;
-        }
-        let neighbour = cell.neighbour(east, north);
-        // On a coarse grid, the neighbours on opposite sides can be the same cell.
-        if cells.len() == 1 || cells.last() != Some(&neighbour) {
-            cells.push(neighbour);
-        }
-    }
-    cells
-}
-
-/// Returns the finest grid step at which a cell and its neighbours probably cover a radius of `reach_m`
-/// metres.
-fn step_for(reach_m: f64, latitude: f64) -> u8 {
-    if reach_m == 0.0 {
-        return STEP_MAX;
-    }
-    let (mut step, mut reach_m) = (1, reach_m);
-    // Bound the loop: a step that is too fine is clamped below anyway.
-    while reach_m < MERCATOR_MAX_M && step < 2 * i32::from(STEP_MAX) {
-        reach_m *= 2.0;
-        step += 1;
-    }
-    step -= 2;
-    if latitude.abs() > 66.0 {
-        step -= 1;
-        if latitude.abs() > 80.0 {
-            step -= 1;
-        }
-    }
-    step.clamp(1, i32::from(STEP_MAX)) as u8
-}
-
-fn neighbours_suffice(cell: Cell, bounds: &Bounds) -> bool {
-    let area = |east, north| cell.neighbour(east, north).area();
-    area(0, 1).latitude.max >= bounds.north
-        && area(0, -1).latitude.min <= bounds.south
-        && area(1, 0).longitude.max >= bounds.east
-        && area(-1, 0).longitude.min <= bounds.west
-}
-
-/// Returns true if the shape's bounding box extends from the centre cell into the neighbour in the given
-/// direction.
-fn is_needed(area: &Area, bounds: &Bounds, east: i8, north: i8) -> bool {
-    let inside = [
-        (north < 0, area.latitude.min < bounds.south),
-        (north > 0, area.latitude.max > bounds.north),
-        (east < 0, area.longitude.min < bounds.west),
-        (east > 0, area.longitude.max > bounds.east),
-    ];
-    !inside.into_iter().any(|(towards, ends)| towards && ends)
+/// The edges of a bounding box, in degrees. They may lie beyond those of the map.
+pub(super) struct Bounds {
+    pub west: f64,
+    pub east: f64,
+    pub south: f64,
+    pub north: f64,
 }

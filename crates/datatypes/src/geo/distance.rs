@@ -15,16 +15,18 @@ pub(super) fn to_degrees(radians: f64) -> f64 {
     radians / RADIANS
 }
 
-/// Returns the great-circle distance between two points, in metres.
+/// Returns the great-circle distance between two points, in metres: `2R asin √(sin²(Δφ/2) + cos φ₁ cos φ₂ sin²(Δλ/2))`,
+/// or `R |Δφ|` on one meridian. STOREDIST shows every bit of it, so the factors must stay in this order.
 pub fn distance_m(a: Point, b: Point) -> f64 {
-    let v = ((to_radians(b.longitude) - to_radians(a.longitude)) / 2.0).sin();
-    if v == 0.0 {
-        return latitude_distance_m(a.latitude, b.latitude);
+    let half_chord = |from: f64, to: f64| ((to_radians(to) - to_radians(from)) / 2.0).sin();
+    let parallel_radius = |point: Point| to_radians(point.latitude).cos();
+    match (half_chord(a.latitude, b.latitude), half_chord(a.longitude, b.longitude)) {
+        (_, 0.0) => latitude_distance_m(a.latitude, b.latitude),
+        (north, east) => {
+            let haversine = north * north + parallel_radius(a) * parallel_radius(b) * east * east;
+            2.0 * EARTH_RADIUS_M * haversine.sqrt().asin()
+        }
     }
-    let (south, north) = (to_radians(a.latitude), to_radians(b.latitude));
-    let u = ((north - south) / 2.0).sin();
-    let square = u * u + south.cos() * north.cos() * v * v;
-    2.0 * EARTH_RADIUS_M * square.sqrt().asin()
 }
 
 /// Returns the north-south distance between two latitudes, in metres.

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::cover::finest_step_wider_than;
 use super::{Point, Shape, cells_around, distance_m, geohash, score_of};
 
 const PALERMO: Point = Point { longitude: 13.361_389, latitude: 38.115_556 };
@@ -18,6 +19,32 @@ fn scores_and_geohashes_match_redis() {
     assert_eq!(&geohash(Point::of_score(score_of(PALERMO))), b"sqc8b49rny0");
     let stored = [PALERMO, CATANIA].map(|point| Point::of_score(score_of(point)));
     assert_eq!(format!("{:.4}", distance_m(stored[0], stored[1])), "166274.1516");
+}
+
+#[test]
+fn the_grid_is_the_finest_with_cells_wider_than_the_shape() {
+    let cell_m: f64 = 40_075_452.74 / 1024.0;
+    for (latitude, step) in [(0.0, 10), (66.0, 10), (66.1, 9), (-80.0, 9), (-80.1, 8)] {
+        assert_eq!(finest_step_wider_than(cell_m.next_down(), latitude), Some(step), "{latitude}");
+        assert_eq!(finest_step_wider_than(cell_m, latitude), Some(step - 1), "{latitude}");
+        assert_eq!(finest_step_wider_than(0.0, latitude), Some(26), "{latitude}");
+        assert_eq!(finest_step_wider_than(f64::INFINITY, latitude), None, "{latitude}");
+    }
+}
+
+#[test]
+fn a_search_reads_the_touched_cells_in_order() {
+    // A radius of 1000 km gives 16 columns of 22.5 degrees, and 16 rows of 10.6 degrees.
+    let cells = |longitude, latitude| -> Vec<_> {
+        let cells =
+            cells_around(&Shape::Circle { radius: 1000.0, unit_m: 1000.0 }, Point { longitude, latitude });
+        cells.iter().map(|cell| (cell.column, cell.row)).collect()
+    };
+    assert_eq!(cells(11.0, 5.0), [(8, 8), (8, 9), (8, 7)]);
+    assert_eq!(cells(22.0, 5.0), [(8, 8), (8, 9), (8, 7), (9, 8), (9, 9), (9, 7)]);
+    assert_eq!(cells(1.0, 1.0), [(8, 8), (8, 7), (7, 8), (7, 7)]);
+    // At the map's edge, the grid is coarser and the columns wrap around.
+    assert_eq!(cells(179.0, 10.0), [(7, 4), (0, 4)]);
 }
 
 proptest! {
