@@ -1,8 +1,10 @@
 //! Estimates the cardinality of a HyperLogLog from its registers.
 //!
 //! The estimator is algorithm 6 of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
-//! sketches" (arXiv:1702.01284). The constants and the order of operations are those of Redis's `hllCount`,
-//! so the results are identical.
+//! sketches" (arXiv:1702.01284). Sums are taken term by term in double precision, which gives the same estimates
+//! as Redis.
+
+use std::iter::successors;
 
 use super::{INDEX_BITS, REGISTERS};
 
@@ -42,47 +44,38 @@ impl Histogram {
     pub fn estimate(&self) -> u64 {
         let m = REGISTERS as f64;
         let with = |value: usize| f64::from(self.registers[value]);
-        let mut z = m * tau((m - with(RUN_MAX + 1)) / m);
-        for value in (1..=RUN_MAX).rev() {
-            z += with(value);
-            z *= 0.5;
-        }
-        z += m * sigma(with(0) / m);
-        let estimate = (ALPHA_INFINITY * m * m / z).round();
+        let saturated = m * tau(1.0 - with(RUN_MAX + 1) / m);
+        let empty = m * sigma(with(0) / m);
+        // Horner's method gives each register the weight 2^-value.
+        let used = (1..=RUN_MAX).map(with).rfold(saturated, |higher, registers| (higher + registers) / 2.0);
+        let estimate = (ALPHA_INFINITY * m * m / (used + empty)).round();
         if estimate < TOO_LARGE as f64 { estimate as u64 } else { TOO_LARGE }
     }
 }
 
 /// Computes the function sigma of Ertl's estimator: x + Σ x^(2^k) 2^(k-1).
 fn sigma(x: f64) -> f64 {
-    if x == 1.0 {
-        return f64::INFINITY;
-    }
-    let (mut x, mut y, mut z) = (x, 1.0, x);
-    loop {
-        x *= x;
-        let before = z;
-        z += x * y;
-        y += y;
-        if z == before {
-            return z;
-        }
-    }
+    let squares = successors(Some(x * x), |square| Some(square * square));
+    limit(x, squares.zip(geometric(1.0, 2.0)).map(|(square, weight)| square * weight))
 }
 
 /// Computes the function tau of Ertl's estimator: (1 - x - Σ (1 - x^(2^-k))² 2^-k) / 3.
 fn tau(x: f64) -> f64 {
-    if x == 0.0 || x == 1.0 {
-        return 0.0;
-    }
-    let (mut x, mut y, mut z) = (x, 1.0, 1.0 - x);
-    loop {
-        x = x.sqrt();
-        let before = z;
-        y *= 0.5;
-        z -= (1.0 - x) * (1.0 - x) * y;
-        if z == before {
-            return z / 3.0;
+    let gaps = successors(Some(x.sqrt()), |root| Some(root.sqrt())).map(|root| 1.0 - root);
+    limit(1.0 - x, gaps.zip(geometric(-0.5, 0.5)).map(|(gap, weight)| gap * gap * weight)) / 3.0
+}
+
+fn geometric(first: f64, ratio: f64) -> impl Iterator<Item = f64> {
+    successors(Some(first), move |term| Some(term * ratio))
+}
+
+/// Adds `terms` to `sum` until one no longer changes it. A series that diverges ends at infinity.
+fn limit(mut sum: f64, terms: impl Iterator<Item = f64>) -> f64 {
+    for term in terms {
+        if sum + term == sum {
+            break;
         }
+        sum += term;
     }
+    sum
 }

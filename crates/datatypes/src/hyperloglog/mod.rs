@@ -1,4 +1,4 @@
-//! Implements HyperLogLog in Redis's own representation (`hyperloglog.c`): a string that estimates how many
+//! Implements HyperLogLog in Redis's own representation: a string that estimates how many
 //! distinct elements were added to it.
 //!
 //! ```text
@@ -9,8 +9,7 @@
 //!
 //! Each of the 16384 registers holds the longest run of zeros, plus one, seen in the hashes that map to it. A
 //! value starts sparse, and becomes dense for good when a register exceeds 32 or the value would exceed the
-//! caller's size limit. Every change is made exactly as in Redis, so the bytes are identical to a real
-//! server's.
+//! caller's size limit. The same commands give the same bytes as in Redis.
 //!
 //! Clients can store arbitrary values (SET, RESTORE), so no input may cause a panic.
 

@@ -6,21 +6,27 @@
 //! VAL   := 1vvvvvnn             n + 1 registers are v + 1
 //! ```
 //!
-//! The same registers have several possible encodings, depending on the order of updates. To produce the same
-//! bytes as Redis, [`raise`] follows Redis's `hllSparseSet` step by step.
+//! The same registers have several possible encodings, and GET shows which one a value has. Raising a register gives
+//! the same bytes as in Redis by these rules:
+//!
+//! - The register gets a VAL of its own. The registers of its old opcode on either side get the shortest opcode each.
+//! - If those pieces are longer than the old opcode, they must fit the size limit before any are joined.
+//! - In a window of six opcodes, which begins with the one before the pieces if there is one, VALs of equal value are
+//!   joined from left to right wherever one opcode can hold both.
+//! - All other bytes stay, even if they have a shorter form.
+
+use smallvec::SmallVec;
 
 use super::estimate::Histogram;
 use super::{HllError, REGISTERS, Registers};
 
-const KIND_MASK: u8 = 0xC0;
-const ZERO: u8 = 0x00;
 const XZERO: u8 = 0x40;
 const VAL: u8 = 0x80;
 const ZERO_RUN_MAX: usize = 64;
 const VAL_RUN_MAX: usize = 4;
 const VAL_MAX: u8 = 32;
-/// The number of opcodes that are checked for merging after an update, starting at the one before the update.
-const MERGE_SCAN: usize = 5;
+/// The number of opcodes that an update writes anew.
+const WINDOW: usize = 6;
 
 /// The maximum size of valid sparse opcodes: two bytes for each register. A longer value is corrupt.
 const BYTES_MAX: usize = 2 * REGISTERS;
@@ -28,51 +34,94 @@ const BYTES_MAX: usize = 2 * REGISTERS;
 /// The opcodes of an empty HyperLogLog: one XZERO that covers all registers.
 pub(super) const EMPTY: [u8; 2] = [XZERO | ((REGISTERS - 1) >> 8) as u8, (REGISTERS - 1) as u8];
 
-/// A decoded sparse opcode: a run of registers that have the same value.
+/// The encoded opcodes of one window.
+type WindowBytes = SmallVec<[u8; 2 * WINDOW]>;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Zero,
+    XZero,
+    /// An XZERO at the end of a string, without its second byte. That byte reads as 0, as in Redis.
+    Truncated,
+    Val,
+}
+
+/// A decoded opcode: `len` registers that hold `value`. Encoding it gives the bytes that it was decoded from.
+#[derive(Debug, Clone, Copy)]
 struct Run {
-    /// The number of registers in the run; at least 1.
-    len: usize,
+    form: Form,
     value: u8,
-    /// The size of the opcode in bytes.
-    bytes: usize,
+    len: usize,
 }
 
 impl Run {
-    /// Decodes the opcode at offset `at`. The missing second byte of a truncated XZERO reads as 0, because a
-    /// zero byte follows every string in Redis.
-    fn at(opcodes: &[u8], at: usize) -> Option<Self> {
-        let first = *opcodes.get(at)?;
-        Some(match first & KIND_MASK {
-            ZERO => Self { len: usize::from(first) + 1, value: 0, bytes: 1 },
-            XZERO => {
-                let low = opcodes.get(at + 1).copied().unwrap_or(0);
-                Self {
-                    len: usize::from(u16::from_be_bytes([first & !KIND_MASK, low])) + 1,
-                    value: 0,
-                    bytes: 2,
-                }
+    /// Returns the shortest opcode for `len` registers that hold `value`, or `None` if no single opcode says that.
+    fn shortest(value: u8, len: usize) -> Option<Self> {
+        let form = match (value, len) {
+            (0, 1..=ZERO_RUN_MAX) => Form::Zero,
+            (0, 1..=REGISTERS) => Form::XZero,
+            (1..=VAL_MAX, 1..=VAL_RUN_MAX) => Form::Val,
+            _ => return None,
+        };
+        Some(Self { form, value, len })
+    }
+
+    /// Returns the one VAL that says the same as this opcode and the next, if there is one.
+    fn joined(self, next: Self) -> Option<Self> {
+        let are_alike = self.form == Form::Val && self.value == next.value;
+        if are_alike { Self::shortest(self.value, self.len + next.len) } else { None }
+    }
+
+    /// Returns the size of the opcode in bytes.
+    fn bytes(self) -> usize {
+        1 + usize::from(self.form == Form::XZero)
+    }
+
+    fn encode(self, out: &mut WindowBytes) {
+        let [.., high, low] = (self.len - 1).to_be_bytes();
+        out.push(match self.form {
+            Form::Zero => low,
+            Form::XZero | Form::Truncated => XZERO | high,
+            Form::Val => VAL | (self.value - 1) << 2 | low,
+        });
+        if self.form == Form::XZero {
+            out.push(low);
+        }
+    }
+}
+
+/// An iterator that decodes opcodes.
+struct Runs<'a> {
+    unread: std::slice::Iter<'a, u8>,
+}
+
+impl Iterator for Runs<'_> {
+    type Item = Run;
+
+    #[inline]
+    fn next(&mut self) -> Option<Run> {
+        let first = *self.unread.next()?;
+        Some(match first {
+            0..XZERO => Run { form: Form::Zero, value: 0, len: usize::from(first) + 1 },
+            XZERO..VAL => {
+                let (form, low) = self.unread.next().map_or((Form::Truncated, 0), |&low| (Form::XZero, low));
+                Run { form, value: 0, len: usize::from(u16::from_be_bytes([first - XZERO, low])) + 1 }
             }
-            _ => Self { len: usize::from(first & 3) + 1, value: (first >> 2 & 0x1F) + 1, bytes: 1 },
+            VAL.. => Run { form: Form::Val, value: (first - VAL) / 4 + 1, len: usize::from(first % 4) + 1 },
         })
     }
 }
 
-fn runs(opcodes: &[u8]) -> impl Iterator<Item = Run> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let run = Run::at(opcodes, at)?;
-        at += run.bytes;
-        Some(run)
-    })
+fn runs(opcodes: &[u8]) -> Runs<'_> {
+    Runs { unread: opcodes.iter() }
 }
 
 /// Formats sparse opcodes as `PFDEBUG DECODE` does. Stops after as many opcodes as there are registers.
 pub(super) fn describe(opcodes: &[u8]) -> String {
-    let words = runs(opcodes).take(REGISTERS).map(|run| match run {
-        Run { len, value: 0, bytes: 1 } => format!("z:{len}"),
-        Run { len, value: 0, .. } => format!("Z:{len}"),
-        Run { len, value, .. } => format!("v:{value},{len}"),
+    let words = runs(opcodes).take(REGISTERS).map(|Run { form, value, len }| match form {
+        Form::Zero => format!("z:{len}"),
+        Form::XZero | Form::Truncated => format!("Z:{len}"),
+        Form::Val => format!("v:{value},{len}"),
     });
     words.collect::<Vec<_>>().join(" ")
 }
@@ -123,117 +172,66 @@ pub(super) fn raise(
     count: u8,
     room: usize,
 ) -> Result<Raised, HllError> {
-    if count > VAL_MAX {
-        return Ok(Raised::Impossible);
-    }
+    let Some(raised) = Run::shortest(count, 1) else { return Ok(Raised::Impossible) };
     let opcodes = &value[start..];
     // Reject an oversized value: every update would have to shift all the bytes after it.
     if opcodes.len() > BYTES_MAX {
         return Err(HllError::Corrupt);
     }
-    let found = find(opcodes, index).ok_or(HllError::Corrupt)?;
-    if found.run.value >= count {
+    let Cursor { before, run, offset, mut after } = Cursor::at(opcodes, index).ok_or(HllError::Corrupt)?;
+    if run.value >= count {
         return Ok(Raised::No);
     }
-    if found.at + found.run.bytes > opcodes.len() {
+    if run.form == Form::Truncated {
         return Err(HllError::Corrupt);
     }
-    let split = split(&found, index, count);
-    let grown = opcodes.len() + split.len() - found.run.bytes;
-    if split.len() > found.run.bytes && grown > room {
+    let [left, right] = [offset, run.len - offset - 1].map(|len| Run::shortest(run.value, len));
+    let bytes = |run: Option<Run>| run.map_or(0, Run::bytes);
+    if bytes(left) + raised.bytes() + bytes(right) > run.bytes() + room.saturating_sub(opcodes.len()) {
         return Ok(Raised::Impossible);
     }
-    let at = start + found.at;
-    value.splice(at..at + found.run.bytes, split.bytes());
-    merge_neighbours(value, start + found.previous);
+    let from = value.len() - after.unread.len() - run.bytes() - bytes(before);
+    let window =
+        pack([before, left, Some(raised), right].into_iter().flatten().chain(&mut after).take(WINDOW));
+    let to = value.len() - after.unread.len();
+    value.splice(from..to, window.iter().copied());
     Ok(Raised::Yes)
 }
 
-/// The location of the sparse opcode that covers a given register.
-struct Found {
-    at: usize,
-    /// The offset of the preceding opcode, or 0 if this opcode is the first.
-    previous: usize,
-    /// The index of the first register that the opcode covers.
-    first: usize,
+/// The opcodes as seen from one register.
+struct Cursor<'a> {
+    before: Option<Run>,
+    /// The opcode that covers the register.
     run: Run,
+    /// The position of the register in `run`.
+    offset: usize,
+    after: Runs<'a>,
 }
 
-fn find(opcodes: &[u8], index: usize) -> Option<Found> {
-    let (mut at, mut previous, mut first) = (0, 0, 0);
-    loop {
-        let run = Run::at(opcodes, at)?;
-        if index < first + run.len {
-            return Some(Found { at, previous, first, run });
+impl<'a> Cursor<'a> {
+    /// Returns the cursor at the register `index`, or `None` if the opcodes end before it.
+    fn at(opcodes: &'a [u8], index: usize) -> Option<Self> {
+        let mut after = runs(opcodes);
+        let mut cursor = Self { before: None, run: after.next()?, offset: index, after };
+        while let Some(offset) = cursor.offset.checked_sub(cursor.run.len) {
+            cursor =
+                Self { before: Some(cursor.run), run: cursor.after.next()?, offset, after: cursor.after };
         }
-        previous = at;
-        at += run.bytes;
-        first += run.len;
+        Some(cursor)
     }
 }
 
-/// A buffer for the opcodes that replace one split opcode: at most XZERO, VAL, XZERO.
-#[derive(Default)]
-struct Split {
-    buffer: [u8; 5],
-    len: usize,
-}
-
-impl Split {
-    fn push(&mut self, byte: u8) {
-        self.buffer[self.len] = byte;
-        self.len += 1;
+/// Encodes opcodes, and joins them from left to right where that is possible.
+fn pack(window: impl Iterator<Item = Run>) -> WindowBytes {
+    let mut out = WindowBytes::new();
+    let last = window.reduce(|open, next| {
+        open.joined(next).unwrap_or_else(|| {
+            open.encode(&mut out);
+            next
+        })
+    });
+    if let Some(last) = last {
+        last.encode(&mut out);
     }
-
-    /// Appends the opcode for a run of `len` registers that hold `value`. Appends nothing if `len` is 0.
-    fn push_run(&mut self, value: u8, len: usize) {
-        match (len, value) {
-            (0, _) => {}
-            (1..=ZERO_RUN_MAX, 0) => self.push((len - 1) as u8),
-            (_, 0) => {
-                let [high, low] = ((len - 1) as u16).to_be_bytes();
-                self.push(XZERO | high);
-                self.push(low);
-            }
-            _ => self.push(val(value, len)),
-        }
-    }
-
-    fn len(&self) -> usize {
-        self.len
-    }
-
-    fn bytes(&self) -> impl Iterator<Item = u8> {
-        self.buffer.into_iter().take(self.len)
-    }
-}
-
-fn val(value: u8, len: usize) -> u8 {
-    VAL | (value - 1) << 2 | (len - 1) as u8
-}
-
-/// Returns the opcodes that replace the run `found` when its register `index` is set to `count`.
-fn split(found: &Found, index: usize, count: u8) -> Split {
-    let before = index - found.first;
-    let mut split = Split::default();
-    split.push_run(found.run.value, before);
-    split.push_run(count, 1);
-    split.push_run(found.run.value, found.run.len - before - 1);
-    split
-}
-
-/// Merges adjacent VAL opcodes that have the same value, checking a few opcodes starting at offset `from`.
-fn merge_neighbours(value: &mut Vec<u8>, from: usize) {
-    let mut at = from;
-    for _ in 0..MERGE_SCAN {
-        let Some(run) = Run::at(value, at) else { return };
-        let next = Run::at(value, at + run.bytes).filter(|next| run.value > 0 && next.value == run.value);
-        match next.map(|next| run.len + next.len) {
-            Some(len) if len <= VAL_RUN_MAX => {
-                value[at] = val(run.value, len);
-                value.remove(at + 1);
-            }
-            _ => at += run.bytes,
-        }
-    }
+    out
 }

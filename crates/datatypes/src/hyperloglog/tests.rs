@@ -142,6 +142,45 @@ fn more_opcodes_than_registers_are_corruption() {
     assert_eq!(log.sketch().describe().unwrap().len(), "v:1,1 ".len() * REGISTERS - 1);
 }
 
+fn with_opcodes(opcodes: &[u8]) -> HyperLogLog {
+    HyperLogLog { value: [&HyperLogLog::default().value[..HEADER_BYTES], opcodes].concat() }
+}
+
+#[test]
+fn an_update_joins_values_in_a_window_of_six_opcodes() {
+    for (opcodes, index, expected) in [
+        (&[0x40, 129][..], 64, "z:64 v:1,1 Z:65"),
+        (&[0x81, 0x00, 0x80], 2, "v:1,4"),
+        (&[0x81, 0x00, 0x81], 2, "v:1,3 v:1,2"),
+        (&[0x80, 0x80, 0x00], 2, "v:1,1 v:1,2"),
+        (&[0x00, 0x84, 0x84, 0x88, 0x88, 0x88, 0x88], 0, "v:1,1 v:2,2 v:3,3 v:3,1"),
+        (&[0x00, 0x02, 0x84, 0x84, 0x84], 2, "z:1 z:1 v:1,1 z:1 v:2,2 v:2,1"),
+        (&[0x40, 0, 0x00, 0x40, 0], 1, "Z:1 v:1,1 Z:1"),
+    ] {
+        let mut log = with_opcodes(opcodes);
+        assert_eq!(log.raise(index, 1, SPARSE_BYTES_MAX), Ok(true));
+        assert_eq!(log.sketch().describe().unwrap(), expected);
+    }
+}
+
+#[test]
+fn the_size_limit_applies_to_growth_before_joining() {
+    let turns_dense = |index, count, room| {
+        let mut log = with_opcodes(&[0x80, 0x7F, 0xFE]);
+        assert_eq!(log.raise(index, count, HEADER_BYTES + room), Ok(true));
+        log.sketch().is_dense()
+    };
+    assert!(turns_dense(1, 1, 3));
+    assert!(!turns_dense(1, 1, 4));
+    assert!(!turns_dense(0, 2, 0));
+}
+
+#[test]
+fn the_series_end_for_empty_and_saturated_registers() {
+    assert_eq!(estimate(&[0; REGISTERS]), 0);
+    assert_eq!(estimate(&[51; REGISTERS]), 1 << 63);
+}
+
 fn raises() -> impl Strategy<Value = Vec<(usize, u8)>> {
     // Most indexes are close together, so that runs get split and merged.
     let index = prop_oneof![3 => 0..40usize, 1 => 0..REGISTERS, 1 => Just(REGISTERS - 1)];
