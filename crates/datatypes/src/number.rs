@@ -1,6 +1,5 @@
 //! Parses and formats numbers exactly as Redis does.
 
-mod big;
 mod double;
 mod integer;
 mod long_double;

@@ -6,6 +6,8 @@
 
 use std::{f64::consts::LOG10_2, sync::OnceLock};
 
+use num_bigint::BigUint;
+
 /// The exponent of the smallest power of ten that scales a double, the distance to the next one, and their number.
 const POWER_FIRST: i32 = -348;
 const POWER_STEP: i32 = 8;
@@ -60,26 +62,12 @@ fn shortest_between([low, middle, high]: [u64; 3], fraction_bits: u32) -> (u64, 
 
 /// Returns 10^`power` as its leading 64 bits, rounded, and the power of two to multiply them by.
 fn power_of_ten(power: i32) -> (u64, i32) {
-    // A fixed-point number with this many words on each side of the point, the lowest word first.
-    const SIDE: usize = 20;
-    let mut words = [0u64; 2 * SIDE];
-    words[SIDE] = 1;
-    for _ in 0..power.unsigned_abs() {
-        let mut carry = 0u128;
-        if power > 0 {
-            for word in &mut words {
-                let product = u128::from(*word) * 10 + carry;
-                (*word, carry) = (product as u64, product >> 64);
-            }
-        } else {
-            for word in words.iter_mut().rev() {
-                let dividend = carry << 64 | u128::from(*word);
-                (*word, carry) = ((dividend / 10) as u64, dividend % 10);
-            }
-        }
-    }
-    let top = words.iter().rposition(|&word| word != 0).expect("the power fits into the words");
-    let zeros = words[top].leading_zeros();
-    let leading = (u128::from(words[top]) << 64 | u128::from(words[top - 1])) << zeros;
-    (((leading + (1 << 63)) >> 64) as u64, 64 * (top as i32 - SIDE as i32) - zeros as i32)
+    // The smallest power still has more than 64 bits in a fixed-point number with this many after the point.
+    const POINT: i32 = 1280;
+    let one = BigUint::from(1u32) << POINT;
+    let factor = BigUint::from(10u32).pow(power.unsigned_abs());
+    let fixed = if power < 0 { one / factor } else { one * factor };
+    let excess = fixed.bits() - 64;
+    let leading = u64::try_from(&fixed >> excess).expect("the excess bits are gone");
+    (leading + u64::from(fixed.bit(excess - 1)), excess as i32 - POINT)
 }

@@ -1,7 +1,8 @@
 //! Parses and prints numbers exactly as Redis does.
 
-/// Parses a signed decimal integer like Redis's `string2ll`, which rejects `+`, leading zeros, whitespace and
-/// `-0`.
+use std::iter::repeat_n;
+
+/// Parses a signed decimal integer in its canonical form: without `+`, leading zeros, whitespace or `-0`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if text == b"0" {
         return Some(0);
@@ -30,7 +31,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 /// The largest magnitude up to which an integral double is printed as a plain integer.
 const EXACT_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
-/// Prints a double as Redis does (`d2string`): digits that read back to the same
+/// Prints a double as Redis does: digits that read back to the same
 /// value, `%.17g`-like layout, `inf`, `-inf`, `nan`, `-0`.
 pub fn put_double(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
@@ -46,54 +47,30 @@ pub fn put_double(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Prints a finite, non-zero double.
+/// Prints a finite, non-zero double. It has no exponent if its last significant digit stands for 10^-6 to 10^7, or its
+/// first one for 10^-3 to 10^3. Otherwise the exponent is that of the first digit.
 fn put_fraction(out: &mut Vec<u8>, value: f64) {
     if value < 0.0 {
         out.push(b'-');
     }
-    let (digits, exponent) = crate::grisu::digits(value.abs());
-    put_digits(out, itoa::Buffer::new().format(digits).as_bytes(), exponent, value < 0.0);
-}
+    let (digits, last) = crate::grisu::digits(value.abs());
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(digits).as_bytes();
+    let first = last + digits.len() as i32 - 1;
+    let exponent = if (-6..=7).contains(&last) || (-3..=3).contains(&first) { 0 } else { first };
 
-/// Prints `digits` times 10^`exponent` in plain or scientific notation, choosing as Redis's `fpconv_dtoa`
-/// does.
-fn put_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32, negative: bool) {
-    let count = digits.len() as i32;
-    let magnitude = (exponent + count - 1).abs();
-    if exponent >= 0 && magnitude < count + 7 {
-        out.extend_from_slice(digits);
-        out.resize(out.len() + exponent as usize, b'0');
-    } else if exponent < 0 && (exponent > -7 || magnitude < 4) {
-        put_plain_fraction(out, digits, count + exponent);
-    } else {
-        put_scientific(out, digits, exponent + count - 1, negative);
+    // Pad the digits with zeros until they include the units, and put the point after those.
+    let positive = |count: i32| usize::try_from(count).unwrap_or(0);
+    out.extend(repeat_n(b'0', positive(exponent - first)));
+    out.extend_from_slice(digits);
+    out.extend(repeat_n(b'0', positive(last - exponent)));
+    if last < exponent {
+        out.insert(out.len() - positive(exponent - last), b'.');
     }
-}
-
-/// Prints `digits` with the decimal point after the first `whole` digits; a negative `whole` puts that many
-/// zeros after the point.
-fn put_plain_fraction(out: &mut Vec<u8>, digits: &[u8], whole: i32) {
-    if whole <= 0 {
-        out.extend_from_slice(b"0.");
-        out.resize(out.len() + whole.unsigned_abs() as usize, b'0');
-        out.extend_from_slice(digits);
-    } else {
-        let (front, back) = digits.split_at(whole as usize);
-        out.extend_from_slice(front);
-        out.push(b'.');
-        out.extend_from_slice(back);
+    if exponent != 0 {
+        out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
+        out.extend_from_slice(buffer.format(exponent.unsigned_abs()).as_bytes());
     }
-}
-
-fn put_scientific(out: &mut Vec<u8>, digits: &[u8], exponent: i32, negative: bool) {
-    let digits = &digits[..digits.len().min(18 - usize::from(negative))];
-    out.push(digits[0]);
-    if digits.len() > 1 {
-        out.push(b'.');
-        out.extend_from_slice(&digits[1..]);
-    }
-    out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-    out.extend_from_slice(itoa::Buffer::new().format(exponent.unsigned_abs()).as_bytes());
 }
 
 #[cfg(test)]
@@ -130,6 +107,13 @@ mod tests {
             (0.1, "0.1"),
             (3.25, "3.25"),
             (1e-5, "0.00001"),
+            (1e-6, "0.000001"),
+            (0.0012345, "0.0012345"),
+            (0.0001234, "1.234e-4"),
+            (1234.0078125, "1234.0078125"),
+            (12345.0078125, "1.23450078125e+4"),
+            (1234567890123e7, "12345678901230000000"),
+            (1234567890123e8, "1.234567890123e+20"),
             (1e-7, "1e-7"),
             (1.5e300, "1.5e+300"),
             (-1.5e-300, "-1.5e-300"),

@@ -1,4 +1,4 @@
-//! Parses and formats doubles, with the semantics of C's `strtod` and of `string2d` in Redis's `util.c`.
+//! Parses and formats doubles, in the syntax of C's `strtod` and with Redis's limits.
 
 /// Parses the entire `text` as a double: decimal, hexadecimal, `inf` or `infinity`. Returns `None` for other
 /// text, for NaN, and on overflow or underflow.

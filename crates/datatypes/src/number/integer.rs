@@ -1,4 +1,4 @@
-//! Parses integers with the semantics of `string2ll` in Redis's `util.c`.
+//! Parses the integers that Redis accepts.
 
 /// Parses a canonical decimal integer, exactly the text that formatting the number produces: no `+`, leading
 /// zeros, whitespace or `-0`.
@@ -24,8 +24,8 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// Parses an unsigned integer like `string2ull` in Redis's `util.c`, which falls back to C's `strtoull` and
-/// so accepts leading whitespace, signs and leading zeros.
+/// Parses an unsigned integer like C's `strtoull`, with leading whitespace, signs and leading zeros. As in Redis,
+/// a negative number wraps around unless [`parse_i64`] accepts it.
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if let Some(number) = parse_i64(text) {
         return u64::try_from(number).ok();

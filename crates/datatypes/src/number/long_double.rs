@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use super::big::Big;
+use num_bigint::BigUint;
 
 /// The text length, in bytes, at which Redis refuses to parse a long double.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
@@ -191,15 +191,15 @@ fn split_exponent(text: &[u8], mark: u8) -> Option<(&[u8], i32)> {
 }
 
 /// Parses `digits[.digits]` as one big integer. Also returns the number of digits after the point.
-fn read_digits(text: &[u8], radix: u32) -> Option<(Big, i32)> {
-    let mut number = Big::new(0);
+fn read_digits(text: &[u8], radix: u32) -> Option<(BigUint, i32)> {
+    let mut number = BigUint::ZERO;
     let (mut digits, mut places) = (0, None);
     for &byte in text {
         if byte == b'.' && places.is_none() {
             places = Some(digits);
             continue;
         }
-        number.mul_add(radix, char::from(byte).to_digit(radix)?);
+        number = number * radix + char::from(byte).to_digit(radix)?;
         digits += 1;
     }
     (digits > 0).then(|| (number, places.map_or(0, |whole| digits - whole)))
@@ -209,7 +209,7 @@ fn read_digits(text: &[u8], radix: u32) -> Option<(Big, i32)> {
 fn from_decimal(text: &[u8]) -> Option<Magnitude> {
     let (mantissa, exponent) = split_exponent(text, b'e')?;
     let (number, places) = read_digits(mantissa, 10)?;
-    if number.is_zero() {
+    if number == BigUint::ZERO {
         return Some(Magnitude::Zero);
     }
     let scale = exponent - places;
@@ -217,46 +217,40 @@ fn from_decimal(text: &[u8]) -> Option<Magnitude> {
     if !(-5000..5000).contains(&magnitude) {
         return None;
     }
-    in_range(if scale >= 0 { scaled_up(number, scale) } else { scaled_down(number, -scale) })
+    let power = BigUint::from(10u32).pow(scale.unsigned_abs());
+    in_range(if scale >= 0 { rounded(number * power, 0, false) } else { rounded_quotient(number, &power) })
 }
 
 /// Parses a hexadecimal float of the form `digits[.digits][p[sign]digits]`, whose exponent is a power of two.
 fn from_hexadecimal(text: &[u8]) -> Option<Magnitude> {
     let (mantissa, exponent) = split_exponent(text, b'p')?;
     let (number, places) = read_digits(mantissa, 16)?;
-    if number.is_zero() {
+    if number == BigUint::ZERO {
         return Some(Magnitude::Zero);
     }
-    in_range(rounded(number, exponent - 4 * places))
+    in_range(rounded(number, exponent - 4 * places, false))
 }
 
 fn in_range(size: Magnitude) -> Option<Magnitude> {
     matches!(size, Magnitude::Finite { exponent, .. } if exponent >= EXPONENT_MIN).then_some(size)
 }
 
-fn scaled_up(mut number: Big, power: i32) -> Magnitude {
-    number.mul_pow10(power.unsigned_abs());
-    rounded(number, 0)
+/// Rounds like [`round`], for a positive number of any size.
+fn rounded(number: BigUint, exponent: i32, sticky: bool) -> Magnitude {
+    let excess = number.bits().saturating_sub(u128::BITS.into());
+    let sticky = sticky || number.trailing_zeros().is_some_and(|zeros| zeros < excess);
+    let wide = u128::try_from(number >> excess).expect("the excess bits are gone");
+    round(wide, exponent + excess as i32, sticky)
 }
 
-/// Rounds `number · 2^exponent` to a 64-bit mantissa.
-fn rounded(mut number: Big, exponent: i32) -> Magnitude {
-    let lift = 66u32.saturating_sub(number.bits());
-    number.shl(lift);
-    let (top, sticky) = number.top_bits(66);
-    round(top, number.bits() as i32 - 66 - lift as i32 + exponent, sticky)
-}
-
-fn scaled_down(mut number: Big, power: i32) -> Magnitude {
-    let mut divisor = Big::new(1);
-    divisor.mul_pow10(power.unsigned_abs());
-    // Scale the dividend and divisor so that the quotient has 66 or 67 bits.
-    let lift = (divisor.bits() + 66).saturating_sub(number.bits());
-    number.shl(lift);
-    let drop = number.bits().saturating_sub(divisor.bits() + 66);
-    divisor.shl(drop);
-    let (quotient, sticky) = number.div_wide(&divisor);
-    round(quotient, drop as i32 - lift as i32, sticky)
+/// Rounds `dividend / divisor` to a 64-bit mantissa.
+fn rounded_quotient(dividend: BigUint, divisor: &BigUint) -> Magnitude {
+    // Scale the dividend so that the quotient has at least 66 bits.
+    let lift = (divisor.bits() + 66).saturating_sub(dividend.bits());
+    let dividend = dividend << lift;
+    let quotient = &dividend / divisor;
+    let has_remainder = &quotient * divisor != dividend;
+    rounded(quotient, -(lift as i32), has_remainder)
 }
 
 /// Rounds `wide · 2^exponent` to a 64-bit mantissa. `sticky` means that non-zero lower bits were already
@@ -286,9 +280,7 @@ fn shift_to_64(wide: u128, drop: i32) -> u64 {
 /// Formats `mantissa · 2^exponent` like C's `%.17f`, without trailing zeros.
 fn fixed(mantissa: u64, exponent: i32) -> String {
     if exponent >= 0 {
-        let mut number = Big::new(mantissa);
-        number.shl(exponent.unsigned_abs());
-        return number.into_decimal();
+        return (BigUint::from(mantissa) << exponent.unsigned_abs()).to_string();
     }
     let scaled = u128::from(mantissa) * 10u128.pow(PLACES as u32);
     let shift = exponent.unsigned_abs();
@@ -301,10 +293,9 @@ fn fixed(mantissa: u64, exponent: i32) -> String {
 
 /// Formats `mantissa · 2^exponent` with 17 significant digits, without trailing zeros.
 fn general(mantissa: u64, exponent: i32) -> String {
-    let mut number = Big::new(mantissa);
-    number.shl(exponent.max(0).unsigned_abs());
-    (exponent..0).for_each(|_| number.mul_add(5, 0));
-    let exact = number.into_decimal();
+    // Dividing by two gives the same digits as multiplying by five.
+    let factor: u32 = if exponent < 0 { 5 } else { 2 };
+    let exact = (BigUint::from(factor).pow(exponent.unsigned_abs()) * mantissa).to_string();
     let (kept, rest) = exact.split_at(PLACES);
     let kept: u64 = kept.parse().expect("a mantissa has at least 19 digits");
     let rest = rest.trim_end_matches('0');
@@ -390,6 +381,22 @@ mod tests {
             let number = LongDouble::parse(text.as_bytes()).unwrap();
             let back: f64 = number.to_text().parse().unwrap();
             prop_assert!((back - value).abs() <= 1e-17);
+        }
+
+        #[test]
+        fn a_tie_rounds_to_even_unless_a_far_digit_breaks_it(whole in 1u64 << 63.., zeros in 0..200usize) {
+            let zeros = "0".repeat(zeros);
+            let whole = u128::from(whole);
+            for tie in [format!("{whole}.5{zeros}"), format!("{whole:#x}.8{zeros}")] {
+                prop_assert_eq!(sum(&tie, "0"), whole.next_multiple_of(2).to_string());
+                prop_assert_eq!(sum(&format!("{tie}1"), "0"), (whole + 1).to_string());
+            }
+        }
+
+        #[test]
+        fn wide_integers_agree_with_the_machine(mantissa in any::<u64>(), shift in 0..=64u32, zeros in 0..60usize) {
+            let text = (u128::from(mantissa) << shift).to_string();
+            prop_assert_eq!(sum(&format!("{text}{}e-{zeros}", "0".repeat(zeros)), "0"), text);
         }
 
         #[test]
