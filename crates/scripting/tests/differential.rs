@@ -71,6 +71,8 @@ fn format_of_struct() -> impl Strategy<Value = String> {
         Just("I3"),
         Just("i5"),
         Just("I8"),
+        Just("I6"),
+        Just("i7"),
         Just("i16"),
         Just("f"),
         Just("d"),
@@ -83,6 +85,13 @@ fn format_of_struct() -> impl Strategy<Value = String> {
         Just(" "),
     ];
     prop::collection::vec(item, 0..8).prop_map(|items| items.concat())
+}
+
+/// Generates the inside of a JSON string with `\u` escapes, among them surrogates in and out of pairs.
+fn escapes() -> impl Strategy<Value = String> {
+    let escape =
+        prop::sample::select(vec![r"\u00e4", r"\uFFFF", r"\ud83d", r"\uDE00", r"\u+123", r"\u12", "a"]);
+    prop::collection::vec(escape, 1..4).prop_map(|escapes| escapes.concat())
 }
 
 fn bit_operation() -> impl Strategy<Value = String> {
@@ -106,6 +115,7 @@ fn expression() -> impl Strategy<Value = String> {
         (format_of_struct(), text())
             .prop_map(|(format, data)| { format!("cjson.encode({{struct.unpack('{format}', {data})}})") }),
         format_of_struct().prop_map(|format| format!("struct.size('{format}')")),
+        escapes().prop_map(|escapes| format!("cjson.decode([[\"{escapes}\"]])")),
         bit_operation(),
         number().prop_map(|number| format!("tostring({number})")),
         number().prop_map(|number| format!("redis.sha1hex({number})")),

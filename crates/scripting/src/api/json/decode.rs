@@ -13,6 +13,9 @@ use crate::stack::Stack;
 
 type Read<T> = std::result::Result<T, Failure>;
 
+/// The length of a `\uXXXX` escape.
+const ESCAPE_BYTES: usize = 6;
+
 pub fn decode(stack: &mut Stack<'_>, settings: &Settings, interrupter: &Interrupter) -> Done {
     let text = direct::string(stack, "decode", 1)?;
     interrupter.charge_bytes(text.len());
@@ -279,42 +282,25 @@ impl<'a> Parser<'a, '_> {
     /// Decodes a `\u` escape with four hex digits, or a surrogate pair of two such escapes, and appends it as
     /// UTF-8.
     fn unicode(&mut self, text: &mut Vec<u8>) -> Option<()> {
-        let mut code = self.hex(2)?;
-        let mut len = 6;
-        if code & 0xF800 == 0xD800 {
-            if code & 0x400 != 0 || self.peek(6) != b'\\' || self.peek(7) != b'u' {
-                return None;
-            }
-            let low = self.hex(8)?;
-            if low & 0xFC00 != 0xDC00 {
-                return None;
-            }
-            code = ((code & 0x3FF) << 10 | low & 0x3FF) + 0x1_0000;
-            len = 12;
-        }
-        let mut utf8 = [0; 4];
-        text.extend_from_slice(char::from_u32(code)?.encode_utf8(&mut utf8).as_bytes());
-        self.at += len;
+        let (escapes, _) = self.text[self.at..].as_chunks::<ESCAPE_BYTES>();
+        let character = char::decode_utf16(escapes.iter().map_while(code_unit)).next()?.ok()?;
+        text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        self.at += ESCAPE_BYTES * character.len_utf16();
         Some(())
     }
+}
 
-    fn hex(&self, distance: usize) -> Option<u32> {
-        let digits = self.text.get(self.at + distance..self.at + distance + 4)?;
-        let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?;
-        u32::from_str_radix(text, 16).ok()
-    }
+/// Parses `\uXXXX` as a UTF-16 code unit.
+fn code_unit(escape: &[u8; ESCAPE_BYTES]) -> Option<u16> {
+    let digits = escape.strip_prefix(b"\\u")?;
+    digits.iter().try_fold(0u16, |unit, &digit| Some(unit * 16 + char::from(digit).to_digit(16)? as u16))
 }
 
 /// Returns true if `text` begins with a number that C accepts but JSON does not, such as hex, `inf` or `nan`.
 fn is_invalid_number(text: &[u8]) -> bool {
-    if text.starts_with(b"+") {
-        return true;
-    }
-    let text = text.strip_prefix(b"-").unwrap_or(text);
-    match text {
-        [b'0', next, ..] => matches!(next, b'x' | b'X' | b'0'..=b'9'),
-        _ => is_word(text, "inf") || is_word(text, "nan"),
-    }
+    let has_leading_zero = matches!(text, [b'0', b'0'..=b'9', ..] | [b'-', b'0', b'0'..=b'9', ..]);
+    has_leading_zero
+        || ["+", "0x", "-0x", "inf", "-inf", "nan", "-nan"].iter().any(|start| is_word(text, start))
 }
 
 fn is_word(text: &[u8], word: &str) -> bool {
