@@ -163,21 +163,15 @@ fn matches_channel(patterns: &[Vec<u8>], channel: &[u8], is_pattern: bool) -> bo
 /// Parses the `RW~pattern` after `%` in a key rule into permission bits and the pattern. R and W may be in
 /// any order and case.
 fn permissions(text: &[u8]) -> Result<(u8, &[u8]), RuleError> {
-    let mut access = 0;
-    for (at, &byte) in text.iter().enumerate() {
-        let bit = match byte.to_ascii_uppercase() {
-            b'R' => grant::READ,
-            b'W' => grant::WRITE,
-            b'~' if access != 0 => return Ok((access, &text[at + 1..])),
-            _ => return Err(RuleError::Syntax),
-        };
-        if access & bit != 0 {
-            return Err(RuleError::Syntax);
-        }
-        access |= bit;
-    }
+    let mut halves = text.splitn(2, |&byte| byte == b'~');
+    let access = match halves.next().unwrap_or_default().to_ascii_uppercase().as_slice() {
+        b"R" => grant::READ,
+        b"W" => grant::WRITE,
+        b"RW" | b"WR" => grant::READ | grant::WRITE,
+        _ => return Err(RuleError::Syntax),
+    };
     // Like Redis, treat a missing `~pattern` as the empty pattern.
-    if access == 0 { Err(RuleError::Syntax) } else { Ok((access, b"")) }
+    Ok((access, halves.next().unwrap_or_default()))
 }
 
 impl User {

@@ -119,23 +119,14 @@ fn tolerate(result: Result<(), RuleError>, selector: &mut Selector, word: &[u8])
 /// whose parenthesis is never closed.
 pub(crate) fn merge_selectors(args: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     let mut merged = Vec::with_capacity(args.len());
-    let mut open: Option<(usize, Vec<u8>)> = None;
-    for (at, arg) in args.iter().enumerate() {
-        let closes = arg.last() == Some(&b')');
-        match &mut open {
-            None if arg.first() == Some(&b'(') && !closes => open = Some((at, arg.to_vec())),
-            None => merged.push(arg.to_vec()),
-            Some((_, selector)) => {
-                selector.push(b' ');
-                selector.extend_from_slice(arg);
-                if closes {
-                    merged.push(std::mem::take(selector));
-                    open = None;
-                }
-            }
-        }
+    let mut rest = args;
+    while let Some(first) = rest.first() {
+        let ends_rule = |arg: &&[u8]| !first.starts_with(b"(") || arg.ends_with(b")");
+        let last = rest.iter().position(ends_rule).ok_or(args.len() - rest.len())?;
+        merged.push(rest[..=last].join(&b' '));
+        rest = &rest[last + 1..];
     }
-    open.map_or(Ok(merged), |(at, _)| Err(at))
+    Ok(merged)
 }
 
 /// Decodes bytes as Latin-1 characters, so that arbitrary bytes can be put into a JSON string.

@@ -1,5 +1,4 @@
-//! Matches the glob patterns of KEYS, SCAN and CONFIG GET, with the semantics of `stringmatchlen` in Redis's
-//! `util.c`.
+//! Matches the glob patterns of KEYS, SCAN and CONFIG GET, in Redis's syntax.
 //!
 //! The matcher is iterative and backtracks only to the last `*`, so it uses constant memory. As in Redis, a
 //! match fails after more than 1000 stars. A match also fails after far more steps than a legitimate pattern
@@ -17,29 +16,16 @@ fn steps_max(len: usize) -> usize {
 
 /// Returns true if the entire `text` matches the glob `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    matches_with(pattern, text, |a, b| a == b, |low, high, b| (low..=high).contains(&b))
+    matches_with(pattern, text, |b| b)
 }
 
 /// Returns true if the entire `text` matches the glob `pattern`, ignoring ASCII case.
 pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
-    let lower = |b: u8| b.to_ascii_lowercase();
-    matches_with(
-        pattern,
-        text,
-        |a, b| lower(a) == lower(b),
-        |low, high, b| {
-            let (low, high) = (lower(low), lower(high));
-            (low.min(high)..=low.max(high)).contains(&lower(b))
-        },
-    )
+    matches_with(pattern, text, |b| b.to_ascii_lowercase())
 }
 
-fn matches_with(
-    pattern: &[u8],
-    text: &[u8],
-    same: impl Fn(u8, u8) -> bool + Copy,
-    within: impl Fn(u8, u8, u8) -> bool + Copy,
-) -> bool {
+/// Returns true if `text` matches `pattern` when the bytes of both are compared after `fold`.
+fn matches_with(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
     let (mut p, mut t) = (0, 0);
     // The backtracking point: the pattern position after the last star, and the first text byte that the star
     // has not consumed.
@@ -63,7 +49,7 @@ fn matches_with(
             return true;
         }
         let rest = &pattern[p..];
-        let (matched, used) = text.get(t).map_or((false, 1), |&b| step(rest, b, steps_left, same, within));
+        let (matched, used) = text.get(t).map_or((false, 1), |&b| step(rest, fold(b), steps_left, fold));
         steps_left = steps_left.saturating_sub(used);
         if steps_left == 0 {
             return false;
@@ -82,60 +68,38 @@ fn matches_with(
     }
 }
 
-/// Matches the byte `b` against the first element of `pattern`, which is not a star. Returns whether it
+/// Matches the folded byte `b` against the first element of `pattern`, which is not a star. Returns whether it
 /// matched and the element's length in bytes. Examines at most `limit` bytes of a character class.
-fn step(
-    pattern: &[u8],
-    b: u8,
-    limit: usize,
-    same: impl Fn(u8, u8) -> bool,
-    within: impl Fn(u8, u8, u8) -> bool,
-) -> (bool, usize) {
+fn step(pattern: &[u8], b: u8, limit: usize, fold: impl Fn(u8) -> u8 + Copy) -> (bool, usize) {
     match pattern {
         [] => (false, 1),
         [b'?', ..] => (true, 1),
         [b'[', class @ ..] => {
-            let (matched, used) = class_match(&class[..class.len().min(limit)], b, same, within);
-            (matched, used + 1)
+            let class = &class[..class.len().min(limit)];
+            let excluded = class.strip_prefix(b"^");
+            let mut rest = excluded.unwrap_or(class);
+            let ranges = std::iter::from_fn(|| take_range(&mut rest)).map(|ends| ends.map(fold));
+            let hits = ranges.filter(|&[x, y]| (x.min(y)..=x.max(y)).contains(&b)).count();
+            // An unclosed class extends to the end of the pattern.
+            let after = rest.strip_prefix(b"]").unwrap_or(rest);
+            ((hits == 0) == excluded.is_some(), 1 + class.len() - after.len())
         }
-        [b'\\', escaped, ..] => (same(*escaped, b), 2),
-        [plain, ..] => (same(*plain, b), 1),
+        [b'\\', escaped, ..] => (fold(*escaped) == b, 2),
+        [plain, ..] => (fold(*plain) == b, 1),
     }
 }
 
-/// Matches `b` against a character class, given from after its `[`. Returns whether it matched and the length
-/// of the class including `]`. An unclosed class extends to the end of the pattern.
-fn class_match(
-    class: &[u8],
-    b: u8,
-    same: impl Fn(u8, u8) -> bool,
-    within: impl Fn(u8, u8, u8) -> bool,
-) -> (bool, usize) {
-    let negated = class.first() == Some(&b'^');
-    let mut at = usize::from(negated);
-    let mut matched = false;
-    loop {
-        match &class[at..] {
-            [] => break,
-            [b']', ..] => {
-                at += 1;
-                break;
-            }
-            [b'\\', escaped, ..] => {
-                matched |= same(*escaped, b);
-                at += 2;
-            }
-            [first, b'-', last, ..] => {
-                matched |= within(*first.min(last), *first.max(last), b);
-                at += 3;
-            }
-            [plain, ..] => {
-                matched |= same(*plain, b);
-                at += 1;
-            }
-        }
-    }
-    (matched != negated, at)
+/// Takes the next member of a character class, as the two ends of a range in either order. A single byte is both ends.
+#[inline]
+fn take_range(class: &mut &[u8]) -> Option<[u8; 2]> {
+    let (ends, len) = match **class {
+        [] | [b']', ..] => return None,
+        [b'\\', escaped, ..] => ([escaped; 2], 2),
+        [from, b'-', to, ..] => ([from, to], 3),
+        [plain, ..] => ([plain; 2], 1),
+    };
+    *class = &class[len..];
+    Some(ends)
 }
 
 #[cfg(test)]
@@ -165,6 +129,9 @@ mod tests {
             ("\\*", "a", false),
             ("a\\", "a\\", true),
             ("[]", "a", false),
+            ("[^]", "a", true),
+            ("[aab]c", "ac", true),
+            ("[a-]", "^", true),
             ("a**b", "ab", true),
             ("*[", "x", false),
         ] {

@@ -53,47 +53,27 @@ impl FieldType {
     /// Returns `value + amount`, wrapped or saturated to fit the field, or `None` on overflow with
     /// [`Overflow::Fail`].
     ///
-    /// `value` itself may be out of range only if `amount` is 0. The comparisons wrap like those in Redis's
-    /// `checkSignedBitfieldOverflow`, so an extreme value may saturate at the opposite limit.
+    /// `value` itself may be out of range only if `amount` is 0.
     pub fn add(self, value: i64, amount: i64, overflow: Overflow) -> Option<i64> {
-        let Some(limit) = self.limit_passed(value, amount) else {
-            return Some(value.wrapping_add(amount));
-        };
+        let sum = self.widen(value) + i128::from(amount);
+        let max = i128::from(self.max());
+        let nearest = sum.clamp(if self.signed { -1 - max } else { 0 }, max);
         match overflow {
-            Overflow::Wrap => Some(self.extend(value.wrapping_add(amount).cast_unsigned())),
-            Overflow::Saturate => Some(limit),
-            Overflow::Fail => None,
+            Overflow::Wrap => Some(self.extend(sum as u64)),
+            Overflow::Saturate => Some(nearest as i64),
+            Overflow::Fail => (nearest == sum).then_some(sum as i64),
         }
     }
 
-    fn limit_passed(self, value: i64, amount: i64) -> Option<i64> {
-        if self.signed { self.signed_limit(value, amount) } else { self.unsigned_limit(value, amount) }
+    fn max(self) -> i64 {
+        i64::MAX >> (63 + u32::from(self.signed) - self.bits)
     }
 
-    fn signed_limit(self, value: i64, amount: i64) -> Option<i64> {
-        let max = i64::MAX >> (64 - self.bits);
-        let min = -max - 1;
-        let narrow = self.bits < 64;
-        let (most, least) = (max.wrapping_sub(value), min.wrapping_sub(value));
-        if value > max || (narrow || value >= 0 && amount > 0) && amount > most {
-            Some(max)
-        } else if value < min || (narrow || value < 0 && amount < 0) && amount < least {
-            Some(min)
-        } else {
-            None
-        }
-    }
-
-    fn unsigned_limit(self, value: i64, amount: i64) -> Option<i64> {
-        let max = i64::MAX >> (63 - self.bits);
-        // A negative `value` is really an unsigned number above `i64::MAX`, which exceeds every limit.
-        if value < 0 || value > max || amount > 0 && amount > max - value {
-            Some(max)
-        } else if amount < 0 && amount < -value {
-            Some(0)
-        } else {
-            None
-        }
+    /// Returns the number that `value` stands for. As in Redis, some negative values that do not fit count as unsigned,
+    /// and so saturate at the maximum: all in an unsigned field, and those 2^63 or more below a signed field's maximum.
+    fn widen(self, value: i64) -> i128 {
+        let is_unsigned = !self.signed || self.bits < 64 && value < self.max() - i64::MAX;
+        if is_unsigned { value.cast_unsigned().into() } else { value.into() }
     }
 
     /// Truncates `raw` to the field's width and sign-extends it if the field is signed.
@@ -160,11 +140,17 @@ mod tests {
             let add = |overflow| kind.add(value, amount, overflow).map(i128::from);
             prop_assert_eq!(add(Overflow::Wrap), Some((sum - min).rem_euclid(max - min + 1) + min));
             prop_assert_eq!(add(Overflow::Fail), (min..=max).contains(&sum).then_some(sum));
-            // Skip huge increments of a narrow field: there Redis may saturate at the wrong limit.
-            if amount.unsigned_abs() < 1 << 62 || kind.bits == 64 {
-                prop_assert_eq!(add(Overflow::Saturate), Some(sum.clamp(min, max)));
-            }
+            prop_assert_eq!(add(Overflow::Saturate), Some(sum.clamp(min, max)));
         }
+    }
+
+    #[test]
+    fn some_negative_values_saturate_at_the_maximum() {
+        let set = |signed, bits, value| FieldType { signed, bits }.add(value, 0, Overflow::Saturate);
+        assert_eq!(set(false, 8, -1), Some(255));
+        assert_eq!(set(true, 8, i64::MIN + 127), Some(127));
+        assert_eq!(set(true, 8, i64::MIN + 128), Some(-128));
+        assert_eq!(set(true, 64, i64::MIN), Some(i64::MIN));
     }
 
     #[test]

@@ -70,17 +70,16 @@ impl Group {
     }
 
     /// Returns the number of entries not yet delivered to the group, or `None` if the metadata cannot
-    /// determine it.
+    /// determine it. The group's own counter holds unless a deleted or trimmed entry may lie ahead of the group.
     pub fn lag(&self, stream: &State) -> Option<i64> {
-        if stream.added == 0 || stream.len == 0 {
-            return Some(0);
-        }
-        if self.last < stream.first && stream.max_deleted < stream.first {
-            return Some(stream.len.cast_signed());
-        }
-        let counted = self.entries_read.filter(|_| !stream.has_gap_after(self.last));
-        let read = counted.or_else(|| stream.added_until(self.last))?;
-        Some(stream.added.wrapping_sub(read).cast_signed())
+        let is_all_ahead = self.last.max(stream.max_deleted) < stream.first;
+        let unread = match self.entries_read {
+            _ if stream.is_empty() => 0,
+            _ if is_all_ahead => stream.len,
+            Some(read) if !stream.has_gap_after(self.last) => stream.added.wrapping_sub(read),
+            _ => stream.entries_after(self.last)?,
+        };
+        Some(unread.cast_signed())
     }
 
     /// Advances the last delivered id and the entries-read counter to the entry `id`, if that entry is newer.

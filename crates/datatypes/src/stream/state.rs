@@ -1,5 +1,7 @@
 //! The stream metadata that is stored in the head record.
 
+use std::cmp::Ordering::{Equal, Less};
+
 use bytes::Bytes;
 
 use super::codec::{Source, put_id, put_u64};
@@ -79,17 +81,27 @@ impl State {
     /// Returns the number of entries ever added up to and including `id`, or `None` if the metadata cannot
     /// determine it.
     pub fn added_until(&self, id: StreamId) -> Option<u64> {
-        let has_no_gaps = self.max_deleted == StreamId::MIN || self.max_deleted < self.first;
-        match () {
-            () if self.added == 0 => Some(0),
-            () if self.len == 0 && id <= self.last => Some(self.added),
-            () if id != StreamId::MIN && id < self.max_deleted => None,
-            () if id == self.last => Some(self.added),
-            () if id > self.last => None,
-            () if has_no_gaps && id < self.first => Some(self.added.wrapping_sub(self.len)),
-            () if has_no_gaps && id == self.first => Some(self.added.wrapping_sub(self.len).wrapping_add(1)),
-            () => None,
+        self.entries_after(id).map(|later| self.added.wrapping_sub(later))
+    }
+
+    /// Returns the number of entries after `id`, if the metadata determines it. It does so at the stream's end, and at
+    /// the start of a stream without gaps. An id before a deleted entry has no known place, except for 0-0.
+    pub(super) fn entries_after(&self, id: StreamId) -> Option<u64> {
+        if self.is_empty() {
+            return (id <= self.last || self.added == 0).then_some(0);
         }
+        let later = match (id.cmp(&self.first), id.cmp(&self.last), self.has_gap_after(self.first)) {
+            (Less, Less, false) => self.len,
+            (Equal, Less, false) => self.len - 1,
+            (_, Equal, _) => 0,
+            _ => return None,
+        };
+        (id >= self.max_deleted || id == StreamId::MIN).then_some(later)
+    }
+
+    /// Returns true if either counter says that there are no entries. The counters of a restored stream may disagree.
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0 || self.added == 0
     }
 }
 
@@ -97,6 +109,27 @@ impl State {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn entries_are_counted_only_from_the_ends() {
+        let id = |ms| StreamId { ms, seq: 0 };
+        for (len, deleted, expected) in [
+            (3, 0, [Some(3), Some(3), Some(2), None, Some(0), None]),
+            (3, 2, [Some(3), None, Some(2), None, Some(0), None]),
+            (2, 4, [None, None, None, None, Some(0), None]),
+            (0, 5, [Some(0), Some(0), Some(0), Some(0), Some(0), None]),
+        ] {
+            let state = State {
+                len,
+                first: id(3),
+                last: id(5),
+                max_deleted: id(deleted),
+                added: 5,
+                ..State::default()
+            };
+            assert_eq!([0, 1, 3, 4, 5, 6].map(|ms| state.entries_after(id(ms))), expected, "{state:?}");
+        }
+    }
 
     proptest! {
         #[test]

@@ -50,16 +50,15 @@ pub fn arring(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// wrapped around.
 fn resize(array: &mut ArrayEdit<'_, '_>, size: u64) -> Result<(), StoreError> {
     let Array { len, next, .. } = *array.array();
-    if size >= len && (size == len || next == 0 || next >= len) {
+    let has_wrapped = (1..len).contains(&next);
+    let fits = if has_wrapped { size == len } else { size >= len };
+    if fits {
         return Ok(());
     }
-    let (mut index, mut latest) = (next.checked_sub(1).map_or(len - 1, |last| last % len), Vec::new());
-    while (latest.len() as u64) < size.min(len)
-        && let Some(value) = array.get(index)?
-    {
-        latest.push(value);
-        index = index.checked_sub(1).unwrap_or(len - 1);
-    }
+    let oldest = next % len;
+    let newest_first = (oldest..len).chain(0..oldest).rev().take(usize::try_from(size).unwrap_or(usize::MAX));
+    let latest =
+        newest_first.map_while(|index| array.get(index).transpose()).collect::<Result<Vec<_>, _>>()?;
     array.clear()?;
     array.set_next(latest.len() as u64);
     (0..).zip(latest.into_iter().rev()).try_for_each(|(index, value)| array.set(index, value).map(drop))

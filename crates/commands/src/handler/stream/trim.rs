@@ -62,58 +62,68 @@ impl<'a> Options<'a> {
     /// Parses the options of XTRIM or XADD; returns them with the index of the next argument.
     pub fn parse(args: &Args<'a>, of_xadd: bool) -> Result<(Self, usize), CommandError> {
         let mut options = Self::default();
-        let mut at = 1;
-        while at < args.len() {
-            let (word, more) = (args.at(at)?, args.len() - at - 1);
-            if of_xadd && word == b"*" {
-                options.id = Some(NewId::Auto);
-                return Ok((options, at + 1));
-            } else if (is(word, "MAXLEN") || is(word, "MINID")) && more > 0 {
-                at = options.strategy(args, at)?;
-            } else if is(word, "LIMIT") && more > 0 {
-                at += 1;
-                let limit = u64::try_from(args.int(at)?).map_err(|_| StreamError::NegativeLimit);
-                options.limit = Some(limit.map_err(CommandError::Stream)?);
-            } else if let Some(references) = parse_references(word).filter(|_| options.references.is_none()) {
-                options.references = Some(references);
-            } else if let Some(producer) = of_xadd.then(|| Producer::parse(args.from(at))).flatten() {
-                if options.producer.replace(producer).is_some() {
+        let mut rest = args.from(1);
+        while let Some(taken) = options.take(rest, of_xadd)? {
+            rest = &rest[taken..];
+        }
+        options.id = match rest.split_off_first() {
+            None => None,
+            Some(id) if of_xadd => {
+                Some(NewId::parse(id).ok_or(CommandError::Stream(StreamError::InvalidId))?)
+            }
+            Some(_) => return Err(CommandError::Syntax),
+        };
+        Ok((options, args.len() - rest.len()))
+    }
+
+    /// Applies the option at the start of `words`, and returns its number of words, or `None` if there is no option.
+    fn take(&mut self, words: &[&'a [u8]], of_xadd: bool) -> Result<Option<usize>, CommandError> {
+        let is_strategy = |word: &[u8]| is(word, "MAXLEN") || is(word, "MINID");
+        Ok(Some(match *words {
+            [name, sign @ (b"~" | b"="), threshold, ..] if is_strategy(name) => {
+                self.set_bound(name, threshold)?;
+                self.approximate = sign == b"~";
+                3
+            }
+            [name, threshold, ..] if is_strategy(name) => {
+                self.set_bound(name, threshold)?;
+                2
+            }
+            [name, count, ..] if is(name, "LIMIT") => {
+                self.limit = Some(unsigned(count, StreamError::NegativeLimit)?);
+                2
+            }
+            [name, ..]
+                if self.references.is_none()
+                    && let Some(references) = parse_references(name) =>
+            {
+                self.references = Some(references);
+                1
+            }
+            [name, ..] if of_xadd && is(name, "NOMKSTREAM") => {
+                self.no_mkstream = true;
+                1
+            }
+            _ if of_xadd && let Some(producer) = Producer::parse(words) => {
+                if self.producer.replace(producer).is_some() {
                     return Err(CommandError::Specific(
                         "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
                     ));
                 }
-                at += producer.check()?;
-            } else if of_xadd && is(word, "NOMKSTREAM") {
-                options.no_mkstream = true;
-            } else if of_xadd {
-                let id = NewId::parse(word).ok_or(CommandError::Stream(StreamError::InvalidId))?;
-                options.id = Some(id);
-                return Ok((options, at + 1));
-            } else {
-                return Err(CommandError::Syntax);
+                1 + producer.check()?
             }
-            at += 1;
-        }
-        Ok((options, at))
+            _ => return Ok(None),
+        }))
     }
 
-    /// Parses the MAXLEN or MINID option at index `at` and returns the index of its threshold argument.
-    fn strategy(&mut self, args: &Args<'_>, at: usize) -> Result<usize, CommandError> {
-        if self.bound.is_some() {
-            return Err(CommandError::Stream(StreamError::TwoStrategies));
-        }
-        let more = args.len() - at - 1;
-        let sign = args.at(at + 1)?;
-        self.approximate = more > 1 && sign == b"~";
-        let threshold = at + 1 + usize::from(self.approximate || more > 1 && sign == b"=");
-        let text = args.at(threshold)?;
-        self.bound = Some(if is(args.at(at)?, "MAXLEN") {
-            let len = u64::try_from(int(text)?).map_err(|_| StreamError::NegativeMaxlen);
-            Bound::Len(len.map_err(CommandError::Stream)?)
-        } else {
-            Bound::Id(parse_id(text)?)
+    /// Sets the threshold of the option `name`, which is MAXLEN or MINID.
+    fn set_bound(&mut self, name: &[u8], threshold: &[u8]) -> Result<(), CommandError> {
+        self.bound = Some(match self.bound {
+            Some(_) => return Err(CommandError::Stream(StreamError::TwoStrategies)),
+            None if is(name, "MINID") => Bound::Id(parse_id(threshold)?),
+            None => Bound::Len(unsigned(threshold, StreamError::NegativeMaxlen)?),
         });
-        Ok(threshold)
+        Ok(())
     }
 
     /// Drops LIMIT, which Redis leaves in an append-only file when it replaces `~` with the exact outcome.
@@ -139,6 +149,10 @@ impl<'a> Options<'a> {
             }
         }
     }
+}
+
+fn unsigned(text: &[u8], if_negative: StreamError) -> Result<u64, CommandError> {
+    u64::try_from(int(text)?).map_err(|_| CommandError::Stream(if_negative))
 }
 
 fn default_limit(limits: StreamLimits) -> u64 {
