@@ -1,7 +1,7 @@
 //! Bitmap operations on strings. Bit 0 is the most significant bit of the first byte.
 //!
 //! [`range`] resolves a command's arguments to a range of bits; [`field`] reads and writes integers of any
-//! width. Bits past the end of a string read as zero. The semantics are those of Redis's `bitops.c`.
+//! width. Bits past the end of a string read as zero.
 
 pub mod field;
 pub mod range;

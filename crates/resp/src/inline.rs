@@ -1,4 +1,4 @@
-//! Splits inline commands into arguments by the quoting rules of Redis's `sdssplitargs`.
+//! Splits inline commands into arguments by Redis's quoting rules.
 
 /// The error for a line with an unclosed quote, or with a closing quote that is not followed by whitespace.
 #[derive(Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 //! [`Decoded::Incomplete`], call it again after appending more bytes. On [`Decoded::Request`], read
 //! [`Decoder::args`] and continue with `buf[consumed..]`. After an error, close the connection.
 //!
-//! Limits and error texts follow Redis 7.2 (`networking.c`), including two quirks: a NUL byte stops the
+//! Limits and error texts follow Redis 7.2, including two quirks: a NUL byte stops the
 //! search for a line end, and the two bytes after an argument are not checked to be CRLF.
 
 use crate::{

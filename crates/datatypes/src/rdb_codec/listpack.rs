@@ -1,4 +1,4 @@
-//! Encodes and decodes listpacks, Redis's compact encoding of small collections (Redis's `listpack.c`).
+//! Encodes and decodes listpacks, Redis's compact encoding of small collections.
 //!
 //! ```text
 //! listpack := bytes:u32le  count:u16le (FFFF: unknown)  entry*  FF

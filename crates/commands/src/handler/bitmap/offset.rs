@@ -1,4 +1,4 @@
-//! Parses bit offsets like Redis's `getBitOffsetFromArgument`.
+//! Parses the bit offsets of SETBIT, GETBIT and BITFIELD.
 
 use datatypes::number::parse_i64;
 
