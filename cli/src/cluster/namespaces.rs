@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use admin::Admin;
 use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use serde::Serialize;
@@ -99,17 +98,26 @@ impl Report {
 }
 
 pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
-    match command {
-        Command::List(ListArgs { target }) => show(&target, &super::admin(&target)?).await?,
-        Command::Add { named, convert: true, login } => convert(&named, &login).await?,
-        Command::Add { named, .. } => add(&named).await?,
+    let target = match command {
+        Command::List(ListArgs { target }) => target,
+        Command::Add { named, convert: true, login } => {
+            convert(&named, &login).await?;
+            named.target
+        }
+        Command::Add { named, .. } => {
+            add(&named).await?;
+            named.target
+        }
         Command::Remove(named) => {
             let change = Change::RemoveNamespace { rule: named.rule.clone() };
             if settled(&named, &change).await?.is_some() {
                 bail!("refused: there are namespaces that match '{}'; delete them first", named.rule);
             }
+            named.target
         }
-    }
+    };
+    let report = Report::of(&super::admin(&target)?.snapshot().await?.state);
+    super::print(&target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -169,13 +177,5 @@ async fn settled(named: &RuleArgs, change: &Change) -> anyhow::Result<Option<Pha
     let outcome =
         if phase.is_some() { Change::AddNamespace { rule } } else { Change::RemoveNamespace { rule } };
     admin.apply(&outcome).await?;
-    if outcome == *change {
-        show(&named.target, &admin).await?;
-    }
     Ok(phase)
-}
-
-async fn show(target: &Target, admin: &Admin) -> anyhow::Result<()> {
-    let report = Report::of(&admin.snapshot().await?.state);
-    super::print(target, &report, || report.text())
 }
