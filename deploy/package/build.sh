@@ -55,8 +55,12 @@ for part in "meta:Meta node" "storage:Storage node" "proxy:Proxy"; do
     unit "miraft-$name" "/usr/bin/miraft-$name --config /etc/miraft/$name.toml" "${part#*:} of Miraft"
 done
 
-# Messages name pages of the manual.
-(cd "$here/../.." && find ./*.md docs \( -name '*.md' -o -name '*.png' \) -exec install -D --mode=0644 {} "$documents/{}" \;)
+# Messages name pages of the manual, which links to the other files.
+(
+    cd "$repository"
+    find ./*.md docs -name '*.md' -o -name '*.png' -o -name '*.svg'
+    find LICENSE NOTICE proto/proto deploy/{alerts,.env.example,helm/miraft/values.yaml,package/unit.service.in} -type f
+) | xargs -I {} install -D --mode=0644 "$repository/{}" "$documents/{}"
 "$here/copyright.sh" >"$documents/copyright"
 cat >"$documents/changelog" <<END
 miraft ($version) unstable; urgency=medium

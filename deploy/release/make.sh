@@ -116,7 +116,7 @@ describe_build() {
 }
 
 make_notices() {
-    install -D --mode=0644 --target-directory="$scratch/notices/miraft" "$repository/LICENSE"
+    install -D --mode=0644 --target-directory="$scratch/notices/miraft" "$repository"/{LICENSE,NOTICE}
     "$deploy_dir/package/copyright.sh" "see the file LICENSE" >"$scratch/notices/miraft/THIRD-PARTY-NOTICES"
 }
 

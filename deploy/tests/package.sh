@@ -94,11 +94,20 @@ files() {
 
 is_served() { [ "$(redis -p 6380 SET first value 2>/dev/null)" = OK ]; }
 
+# Prints the links of the installed manual that lead to no file.
+broken_links() {
+    # shellcheck disable=SC2016  # of the container
+    inside bash -c 'grep -roE --include="*.md" "\]\([^):# ]+[)#]" /usr/share/doc/miraft | while IFS=: read -r page link; do
+        [ -e "${page%/*}/${link:2:-1}" ] || echo "$page: ${link:2:-1}"
+    done'
+}
+
 check_install() {
     step "install"
     install_package 1.0
     ! inside systemctl --quiet is-active miraft || die "the service runs before anybody has started it"
     inside test -s /usr/share/doc/miraft/docs/guarantees.md || die "the manual is missing"
+    expect '' "$(broken_links)" "broken links in the manual"
     inside systemd-analyze verify --man=no miraft.service miraft-meta.service miraft-storage.service miraft-proxy.service ||
         die "a unit file is wrong"
     # shellcheck disable=SC2016  # of the container
