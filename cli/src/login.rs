@@ -11,13 +11,17 @@ use topology::Proxy;
 use crate::target::Target;
 
 #[derive(Debug, Clone, clap::Args)]
+#[command(group(clap::ArgGroup::new("any_password").args(["password", "password_from_file"]).multiple(true)))]
 pub(crate) struct Login {
     /// The user to log in as [default: default].
-    #[arg(long, requires = "password")]
+    #[arg(long, requires = "any_password")]
     pub user: Option<String>,
     /// The password to log in with.
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
-    pub password: Option<String>,
+    password: Option<String>,
+    /// The file that holds the password. It overrides --password.
+    #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
+    password_from_file: Option<String>,
     /// Connect with TLS.
     #[arg(long, requires = "cacert")]
     pub tls: bool,
@@ -32,7 +36,17 @@ pub(crate) struct Login {
     key: Option<PathBuf>,
 }
 
+/// Reads the password in the file that an argument names.
+pub(crate) fn read_password(path: &str) -> anyhow::Result<String> {
+    daemon::password_file::read(path.as_ref())
+}
+
 impl Login {
+    /// Returns the password that the flags or the environment give.
+    pub fn password(&self) -> Option<String> {
+        self.password_from_file.clone().or_else(|| self.password.clone())
+    }
+
     /// Connects to a proxy and logs in. `tls` and `password` apply unless the flags give others.
     pub fn connect(
         &self,
@@ -42,7 +56,7 @@ impl Login {
         password: Option<String>,
     ) -> anyhow::Result<Destination> {
         let mut destination = Destination::connect(address, self.connector()?.or(tls), replace)?;
-        destination.log_in(self.user.as_deref(), self.password.clone().or(password).as_deref())?;
+        destination.log_in(self.user.as_deref(), self.password().or(password).as_deref())?;
         Ok(destination)
     }
 
@@ -58,7 +72,7 @@ impl Login {
         if let Some(tls) = self.connector()?.or(tls) {
             connection = connection.secure(&tls, address).await?;
         }
-        match self.password.clone().or(password) {
+        match self.password().or(password) {
             Some(password) => {
                 connection
                     .list(&[

@@ -2,7 +2,9 @@
 
 use std::{
     ffi::OsString,
+    fs,
     os::unix::process::CommandExt as _,
+    path::PathBuf,
     process::{Command, ExitCode},
 };
 
@@ -44,6 +46,10 @@ fn show(text: impl Future<Output = anyhow::Result<String>>) -> ExitCode {
 }
 
 fn serve(config: Config) -> ExitCode {
+    if let Some(file) = ready_file() {
+        // Only an earlier start leaves the file. Other errors are reported when it is written.
+        let _ = fs::remove_file(file);
+    }
     let mut is_retired = false;
     let status = process::serve(Options::PROGRAM, &config.logging.clone(), async |env, stop| {
         let switches = Switches { start_anew: Some(start_anew), ..Switches::default() };
@@ -53,6 +59,11 @@ fn serve(config: Config) -> ExitCode {
     });
     // Service managers do not restart a process after this status.
     if is_retired { ExitCode::from(process::STATUS_BAD_CONFIG) } else { status }
+}
+
+/// Returns the file that gets a copy of the "ready" line, which the image's health check reads.
+fn ready_file() -> Option<PathBuf> {
+    std::env::var_os("MIRAFT_READY_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Prints the "ready" line.
@@ -66,8 +77,19 @@ fn announce(ready: Ready) {
     ways.extend(ready.unixsocket.filter(|_| ways.is_empty()).map(|path| format!("redis-cli -s {path}")));
     let ways = ways.join(" or ");
     let console = ready.console.map(|address| format!("; console at {address}")).unwrap_or_default();
-    println!("ready: {ways}; data in {}; Ctrl-C stops it{console}", ready.data_dir.display());
-    if ready.is_open {
+    let line = format!("ready: {ways}; data in {}; Ctrl-C stops it{console}", ready.data_dir.display());
+    if let Some(file) = ready_file()
+        && let Err(error) = fs::write(&file, &line)
+    {
+        tracing::warn!("cannot write {} ({error}): name another file in MIRAFT_READY_FILE", file.display());
+    }
+    // A container's ports may be published under other numbers, which only its compose file knows.
+    println!("{}", std::env::var("MIRAFT_READY_LINE").unwrap_or(line));
+    // Tools that start a Redis for tests wait for these words.
+    if std::env::args_os().next().is_some_and(|name| name == "redis-server") {
+        println!("* Ready to accept connections tcp");
+    }
+    if ready.warns_of_open_ports {
         eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
     }
 }

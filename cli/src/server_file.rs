@@ -31,6 +31,7 @@ pub(crate) struct ServerFile {
     #[serde(flatten)]
     secrets: ConfiguredSecrets,
     requirepass: Option<String>,
+    requirepass_file: Option<PathBuf>,
     storage: Option<Box<Self>>,
     proxy: Option<Box<Self>>,
 }
@@ -67,12 +68,25 @@ impl ServerFile {
         given.or_secret(&self.secrets)
     }
 
-    /// Returns the password of this machine's proxy. As there, its variable overrides the file.
+    /// Returns the password of this machine's proxy, or `None` if it has none that this user can read.
     pub fn password(&self) -> Option<String> {
-        std::env::var("MIRAFT_PROXY_REQUIREPASS")
+        self.read_password().ok().flatten()
+    }
+
+    /// Returns the password of this machine's proxy, if it has one. As there, its variables override the file.
+    pub fn read_password(&self) -> anyhow::Result<Option<String>> {
+        let password = std::env::var("MIRAFT_PROXY_REQUIREPASS")
             .ok()
             .or_else(|| self.tables().find_map(|table| table.requirepass.clone()))
-            .filter(|password| !password.is_empty())
+            .filter(|password| !password.is_empty());
+        let file = std::env::var_os("MIRAFT_PROXY_REQUIREPASS_FILE")
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from)
+            .or_else(|| self.tables().find_map(|table| table.requirepass_file.clone()));
+        match file {
+            Some(file) if password.is_none() => daemon::password_file::read(&file).map(Some),
+            _ => Ok(password),
+        }
     }
 }
 

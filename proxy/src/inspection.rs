@@ -5,6 +5,7 @@ use std::path::Path;
 use daemon::{
     config::Inspection,
     env::Env,
+    password_file,
     tls::{Credentials, Role},
 };
 
@@ -16,6 +17,9 @@ impl Options {
         self.security().inspect(Role::Proxy, inspection);
         if let Some(files) = self.client_files() {
             inspection.certificate("tls_cert_file", Credentials::load(files, Env::real().clock));
+        }
+        if let Some(Err(error)) = self.requirepass_file.as_deref().map(password_file::read) {
+            inspection.report("requirepass_file", error);
         }
         if let Err(error) = authorization::initial_users(
             self.aclfile.as_deref(),

@@ -132,8 +132,10 @@ daemon::server_options! {
         #[advanced]
         pub worker_busy_percent: u32 = 80,
         /// Password of the default user; empty: none is set. Users are cluster-wide: a start applies what was edited in
-        /// this option and the next two since this proxy's last start.
+        /// this option and the next three since this proxy's last start.
         pub requirepass: String = String::new(),
+        /// Path of a file whose only line is `requirepass`. It is read at start-up.
+        pub requirepass_file: Option<std::path::PathBuf> = None,
         /// Path of an ACL file in Redis's format. It defines users; ACL LOAD reads it
         /// and ACL SAVE writes it. If unset, both commands are refused.
         pub aclfile: Option<String> = None,
@@ -161,6 +163,9 @@ daemon::server_options! {
         pub config_set: Vec<String> = Vec::new(),
         /// Refuse clients from other machines while the default user has no password.
         pub protected_mode: bool = true,
+        /// Let the first clients wait until all slots are served, so that a reply to PING means that the start is complete.
+        #[advanced]
+        pub accept_when_ready: bool = false,
         /// Maximum number of connected clients.
         pub maxclients: u32 = 10_000,
         /// Close a client after this many idle seconds. 0: never.
@@ -257,6 +262,9 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
             "listen",
             "clients need a listener: write host:port, or set `plain_listen` or `unixsocket`".to_owned(),
         ));
+    }
+    if options.requirepass_file.is_some() && !options.requirepass.is_empty() {
+        problems.push(("requirepass_file", "conflicts with `requirepass`: set only one of them".to_owned()));
     }
     if options.socket_mode().is_none() {
         problems.push(("unixsocketperm", "write permissions in octal, such as \"770\"".to_owned()));

@@ -4,22 +4,25 @@ use admin::names;
 use doctor::{Finding, ProxyAccess, Report, Severity};
 
 use super::{Outcome, Target};
-use crate::styles;
+use crate::{login::read_password, styles};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Password for connecting to the proxies [default: `requirepass` of the server's file].
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
     auth: Option<String>,
+    /// File that holds that password. It overrides --auth.
+    #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
+    password_from_file: Option<String>,
     #[command(flatten)]
     target: Target,
 }
 
-pub(super) async fn run(Args { auth, target }: Args) -> anyhow::Result<Outcome> {
+pub(super) async fn run(Args { auth, password_from_file, target }: Args) -> anyhow::Result<Outcome> {
     let admin = super::admin(&target)?;
     let access = ProxyAccess {
         user: None,
-        password: auth.or_else(|| target.server_file().password()),
+        password: password_from_file.or(auth).or_else(|| target.server_file().password()),
         tls: target.connector(),
         known_addresses: target.proxies(),
     };

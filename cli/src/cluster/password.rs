@@ -7,6 +7,7 @@ use serde::Serialize;
 use topology::{Command, UsersChange};
 
 use super::{Outcome, Target};
+use crate::login::read_password;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -16,6 +17,9 @@ pub(crate) struct Args {
     /// The new password [default: for the default user, that in the server's configuration file; else a random one].
     #[arg(long, env = "MIRAFT_NEW_PASSWORD", hide_env_values = true)]
     password: Option<String>,
+    /// The file that holds the new password. It overrides --password.
+    #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
+    password_from_file: Option<String>,
     /// Let the user run all commands on all keys and channels.
     #[arg(long)]
     all_rights: bool,
@@ -33,9 +37,11 @@ struct Report<'a> {
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
     let (admin, name) = (super::admin(&args.target)?, acl::latin1(args.user.as_bytes()));
-    let configured =
-        args.target.server_file().password().filter(|text| name.as_bytes() == DEFAULT && !text.is_empty());
-    let chosen = args.password.clone().or(configured);
+    let given = args.password_from_file.as_ref().or(args.password.as_ref());
+    let chosen = match given {
+        None if name.as_bytes() == DEFAULT => args.target.server_file().read_password()?,
+        _ => given.cloned(),
+    };
     let password = chosen.clone().unwrap_or_else(random_password);
     ensure!(
         !password.is_empty(),
@@ -60,7 +66,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
     admin.apply(&Command::ChangeUsers(UsersChange { seen: users.revision, rules, anew_but: None })).await?;
 
     let report = Report { user: &args.user, generated: chosen.is_none().then_some(password.as_str()) };
-    let source = if args.password.is_some() { "that you gave" } else { "in the configuration file" };
+    let source = if given.is_some() { "that you gave" } else { "in the configuration file" };
     super::print(&args.target, &report, || {
         format!("the user {} now has the password {}\n", args.user, report.generated.unwrap_or(source))
     })?;

@@ -126,8 +126,7 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
             return Ok(report::comparison(&found, live.json));
         }
         "cutover" => {
-            let (user, password, uses_tls) =
-                (args.login.user.clone(), args.login.password.clone(), args.login.tls);
+            let (user, password, uses_tls) = (args.login.user.clone(), args.login.password(), args.login.tls);
             let back_to = live.back_to.clone().unwrap_or(to);
             let settings = Cutover {
                 back_to,

@@ -18,10 +18,14 @@ pub mod health;
 mod host;
 pub mod http;
 pub mod local;
+#[cfg(test)]
+#[path = "../../raft-rocks/tests/common/lockstep.rs"]
+mod lockstep;
 pub mod logging;
 pub mod memory;
 pub mod meta_client;
 mod movable;
+pub mod password_file;
 pub mod periodic;
 pub mod process;
 pub mod reminder;

@@ -27,8 +27,8 @@ pub struct Ready {
     /// The address of the console, if the server has an HTTP listener.
     pub console: Option<String>,
     pub data_dir: PathBuf,
-    /// True if the meta or storage node obeys anyone on the network.
-    pub is_open: bool,
+    /// True if the meta or storage node obeys anyone on the network, and is to warn of that.
+    pub warns_of_open_ports: bool,
 }
 
 /// A listener of the proxy, as a client on the same machine reaches it.
@@ -68,9 +68,10 @@ pub(crate) fn announce(
             format!("{}://{}/", if proxy.tls_http { "https" } else { "http" }, from_this_machine(listen))
         }),
         data_dir: options.data_dir.clone(),
-        is_open: roles.is_open(),
+        warns_of_open_ports: roles.warns_of_open_ports(),
     });
-    let has_password = proxy.is_some_and(|proxy| !proxy.requirepass.is_empty());
+    let has_password =
+        proxy.is_some_and(|proxy| !proxy.requirepass.is_empty() || proxy.requirepass_file.is_some());
     // The proxy loads the same files, and reports what is wrong with them.
     let secured =
         proxy.and_then(|proxy| env.clone().secured(&proxy.security(), daemon::tls::Role::Proxy).ok());

@@ -135,10 +135,14 @@ impl Roles {
         refuse(problems)
     }
 
-    /// Returns true if the meta or storage node obeys anyone on the network.
-    pub fn is_open(&self) -> bool {
-        self.meta.as_ref().is_some_and(|meta| meta.security().is_open_at(&meta.listen))
-            || self.storage.as_ref().is_some_and(|storage| storage.security().is_open_at(&storage.listen))
+    /// Returns true if the meta or storage node obeys anyone on the network, and is to warn of that.
+    pub fn warns_of_open_ports(&self) -> bool {
+        self.meta
+            .as_ref()
+            .is_some_and(|meta| meta.warn_of_open_ports && meta.security().is_open_at(&meta.listen))
+            || self.storage.as_ref().is_some_and(|storage| {
+                storage.warn_of_open_ports && storage.security().is_open_at(&storage.listen)
+            })
     }
 
     /// Returns the role, key and address of every listener.

@@ -53,6 +53,7 @@ use crate::{
 const READINESS_GRACE: Duration = Duration::from_secs(3);
 /// The time that clients get at shutdown to receive their pending replies.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The addresses that a proxy listens on.
@@ -77,11 +78,14 @@ impl Service for Options {
 }
 
 async fn run_until_stopped(
-    options: Options,
+    mut options: Options,
     env: Env,
     started: Started<Options>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    if let Some(file) = options.requirepass_file.take() {
+        options.requirepass = daemon::password_file::read(&file).context("requirepass_file")?;
+    }
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     let shared = Arc::new(Shared::new(&options, env.clone()));
     shared.connect_own.get_or_init(|| listener::connect_own);
@@ -162,6 +166,9 @@ async fn run_until_stopped(
         spawn_local(setup.clone().spawn_when_needed(number, arrivals, ended.clone()));
     }
     drop(ended);
+    while options.accept_when_ready && !env.parts.is_ready(daemon::tls::Role::Proxy) && !stop.is_cancelled() {
+        sleep(READY_CHECK_INTERVAL).await;
+    }
     for Socket { listener, kind, tls: mode, .. } in listeners {
         let port = Port { kind, mode, tls: tls.clone().filter(|_| mode != PortTls::No) };
         spawn_local(listener::accept(first.clone(), listener, port, closing.clone()));
@@ -372,7 +379,10 @@ mod tests {
     use topology::{Group, GroupId, ProxyId, SlotSet, Version};
 
     use super::*;
-    use crate::routing::{Routes, Topology};
+    use crate::{
+        lockstep::Lockstep,
+        routing::{Routes, Topology},
+    };
 
     #[tokio::test]
     async fn a_proxy_is_ready_while_every_group_answers() {
@@ -401,6 +411,7 @@ mod tests {
 
     #[tokio::test]
     async fn clients_come_until_load_balancers_know_that_the_proxy_stops() {
+        Lockstep::start();
         // This listener never accepts, like a meta node that hangs.
         let meta = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let options = Options {

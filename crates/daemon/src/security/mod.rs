@@ -42,6 +42,8 @@ pub struct Security {
     certificates: Arc<Mutex<Vec<Credentials>>>,
     /// True if other machines see the console of a cluster without a password.
     pub has_open_console: bool,
+    /// True if the operator has declared that ports without authentication are intended.
+    expects_open_ports: bool,
 }
 
 #[derive(Debug)]
@@ -99,7 +101,11 @@ impl Security {
         let (tls, http) = (options.cluster_files(), options.http_files());
         let tls = tls.map(|files| Credentials::load_for(role, files, clock.clone())).transpose()?;
         let http = http.map(|files| Credentials::load(files, clock.clone())).transpose()?;
-        let mut security = Self { has_open_console: !options.protected_console, ..Self::default() };
+        let mut security = Self {
+            has_open_console: !options.protected_console,
+            expects_open_ports: !options.warn_of_open_ports,
+            ..Self::default()
+        };
         tls.iter().chain(&http).for_each(|credentials| security.watch(credentials));
         let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
         let secrets = Some(options.secrets()?).filter(|secrets| !secrets.is_empty());
@@ -129,7 +135,12 @@ impl Security {
     pub(crate) fn warn_if_open(&self, bound: SocketAddr) {
         let is_closed =
             self.inner.as_ref().is_some_and(|own| is_required(&own.tls) || is_required(&own.secret));
-        if !is_closed && !bound.ip().to_canonical().is_loopback() {
+        if is_closed || bound.ip().to_canonical().is_loopback() {
+            return;
+        }
+        if self.expects_open_ports {
+            tracing::info!("port {} requires neither a secret nor a certificate", bound.port());
+        } else {
             tracing::error!("{}", open_warning(&format!("port {}", bound.port())));
         }
     }

@@ -28,7 +28,8 @@ impl RedisSettings {
             "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
                 self.set_own(&name.to_uppercase().replace('-', "_"), &from_dir(&self.dir, one()?));
             }
-            "requirepass" => self.set_for_proxy(name, one()?),
+            "requirepass" => self.set_password(one()?, None),
+            "requirepass-file" => self.set_password("", Some(from_dir(&self.dir, one()?))),
             "unixsocket" => self.set_for_proxy(name, Some(one()?).filter(|path| !path.is_empty())),
             "aclfile" => {
                 self.set_for_proxy(name, Some(from_dir(&self.dir, one()?)).filter(|path| !path.is_empty()))
@@ -134,6 +135,12 @@ impl RedisSettings {
 
     fn set_for_proxy(&mut self, key: &str, value: impl Into<Value>) {
         self.proxy.insert(key.to_owned(), value.into());
+    }
+
+    /// Sets both options for the password, so that either directive overrides both.
+    fn set_password(&mut self, password: &str, file: Option<String>) {
+        self.set_for_proxy("requirepass", password);
+        self.set_for_proxy("requirepass_file", file);
     }
 
     fn ignore(&mut self, name: &str) {

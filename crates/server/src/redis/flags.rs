@@ -11,7 +11,8 @@ use super::{
 
 /// The paragraph of `--help` about redis-server's settings.
 pub(crate) const HELP: &str = "The first argument may be a redis.conf. The flags of redis-server work too, such as --port,\n\
-                               --bind, --dir, --requirepass, --maxmemory and --unixsocket.";
+                               --bind, --dir, --requirepass, --maxmemory and --unixsocket. Other users of the machine can see\n\
+                               a flag, so prefer --requirepass-file FILE for the password.";
 
 /// The arguments after `miraft server`.
 #[derive(Debug, Default)]

@@ -65,8 +65,10 @@ impl RedisSettings {
         source::expand(line.directives.clone(), &mut directives, &mut problems);
         let last = |name: &str| directives.iter().rfind(|it| it.name == name).and_then(|it| it.args.first());
         settings.dir = last("dir").map(PathBuf::from).unwrap_or_default();
-        let has_login =
-            ["requirepass", "aclfile", "user"].into_iter().filter_map(last).any(|value| !value.is_empty());
+        let has_login = ["requirepass", "requirepass-file", "aclfile", "user"]
+            .into_iter()
+            .filter_map(last)
+            .any(|value| !value.is_empty());
         let is_unprotected = last("protected-mode").is_some_and(|value| value.eq_ignore_ascii_case("no"));
         settings.port_defaults.all_interfaces =
             line.file.is_none() && last("bind").is_none() && (has_login || is_unprotected);

@@ -2,10 +2,10 @@
 
 use proxy::Effect;
 
-/// The directives that [`super::directives`] translates.
+/// The directives that [`super::directives`] translates. Miraft adds `requirepass-file` to those of Redis.
 const TRANSLATED: &str = "include port tls-port bind dir loglevel unixsocket unixsocketperm requirepass aclfile user \
     io-threads cluster-announce-ip cluster-announce-port cluster-announce-hostname tls-cert-file tls-key-file \
-    tls-ca-cert-file tls-auth-clients tls-auth-clients-user rename-command";
+    tls-ca-cert-file tls-auth-clients tls-auth-clients-user rename-command requirepass-file";
 
 const REPLICATION: &str =
     "Miraft replicates by itself: name the hosts with --join, and copy a Redis with `miraft import`";
