@@ -12,12 +12,8 @@ if [ -z "${MIRAFT_TEST_BOUNDED:-}" ]; then
     MIRAFT_TEST_BOUNDED=1 exec timeout --kill-after=120 "$SECONDS_MAX" "$0" "$@"
 fi
 
-# shellcheck source=deploy/lib.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=deploy/tests/support.sh
-. "$deploy_dir/tests/support.sh"
-# shellcheck source=deploy/debian.sh
-. "$deploy_dir/debian.sh"
+# shellcheck source=deploy/tests/image.sh
+. "$(dirname "${BASH_SOURCE[0]}")/image.sh"
 layouts=()
 while [ $# -gt 0 ]; do
     case "$1" in
@@ -28,58 +24,7 @@ while [ $# -gt 0 ]; do
 done
 [ ${#layouts[@]} -gt 0 ] || layouts=(servers parts 6node)
 
-# The failure message, saved so that it is printed after the logs.
-failure=
-die() {
-    failure=$*
-    say "$*"
-    exit 1
-}
-
-need() {
-    need_docker
-    docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null ||
-        skip "docker-compose is not installed"
-    command -v redis-cli >/dev/null || skip "redis-cli is not installed (Debian: redis-tools)"
-    need_program
-}
-
-# ---- images --------------------------------------------------------------------------------------
-
-make_image() {
-    local base
-    base=$(make_debian_image "$scratch") || skip "there is no Debian image: $base"
-    step "image $MIRAFT_IMAGE from $binaries"
-    with_lock layers build_image >"$scratch/build.log" 2>&1 ||
-        { tail -n 30 "$scratch/build.log" >&2 && die "the image cannot be built"; }
-}
-
-build_image() {
-    "$deploy_dir/build-image.sh" --prebuilt "$binaries" --build-arg "RUNTIME_IMAGE=$base" || return
-    # The layers below the program are kept for the next run.
-    docker build --file "$deploy_dir/Dockerfile" --target runtime-base --tag miraft-test-layers \
-        --build-arg "RUNTIME_IMAGE=$base" "$deploy_dir/.."
-}
-
 # ---- the environment of the scripts under test ---------------------------------------------------
-
-# is_listening PORT: succeeds if a socket listens on that port, at any address of this machine.
-is_listening() { grep -qsE ":$(printf %04X "$1") 0+:0000 0A " /proc/net/tcp /proc/net/tcp6; }
-
-# Sets `first_port` to the first of 24 free ports, which a lock keeps from other runs until this one ends. They lie above
-# the ports of local clusters and below the kernel's ephemeral range, so nothing takes one while its container is down.
-reserve_ports() {
-    local lock port
-    for first_port in $(seq 32000 24 32744); do
-        exec {lock}<"$(lock_path "ports-$first_port")"
-        flock --nonblock "$lock" || continue
-        for port in $(seq "$first_port" $((first_port + 23))); do
-            ! is_listening "$port" || continue 2
-        done
-        return
-    done
-    die "there are no 24 free ports in a row between 32000 and 32767"
-}
 
 # Overrides every setting (some at the end of this file), so that none of the caller's affects the test.
 set_environment() {
@@ -98,8 +43,7 @@ set_environment() {
 }
 
 clean_up() {
-    local status=$?
-    trap - EXIT
+    local status=$1
     [ -z "${watcher:-}" ] || kill "$watcher" 2>/dev/null || true
     [ -z "${fourth:-}" ] || docker rm --force --volumes "$fourth" >/dev/null
     [ -z "${lone:-}" ] || docker rm --force --volumes "$lone" >/dev/null
@@ -111,9 +55,6 @@ clean_up() {
         compose down --volumes --remove-orphans --timeout 5 >/dev/null 2>&1 || true
     fi
     remove_images "miraft-test:$$-next" "miraft-test:$$"
-    rm -rf "${scratch:?}"
-    [ -z "$failure" ] || echo "FAILED: $failure" >&2
-    exit "$status"
 }
 
 # ---- clients -------------------------------------------------------------------------------------
@@ -122,11 +63,11 @@ clean_up() {
 redis() {
     local port_of="MIRAFT_PORT_$1"
     shift
-    timeout 15 redis-cli "${tls[@]}" -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
+    timeout "$PATIENCE_S" redis-cli "${tls[@]}" -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
 }
 
 # sentinel ARGUMENT…: sends SENTINEL to the published Sentinel port of the first proxy.
-sentinel() { timeout 15 redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_SENTINEL_PORT_1" SENTINEL "$@"; }
+sentinel() { timeout "$PATIENCE_S" redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_SENTINEL_PORT_1" SENTINEL "$@"; }
 
 # inside HOST PORT COMMAND: sends an inline command from a container in the network and prints the reply.
 inside() {
@@ -135,7 +76,7 @@ inside() {
         exec 3<>"/dev/tcp/$1/$2" || exit
         [ -z "$4" ] || { printf "AUTH %s\r\n" "$4" >&3; read -r <&3; }
         printf "%s\r\nQUIT\r\n" "$3" >&3
-        timeout 5 cat <&3' inside "$1" "$2" "$3" "$MIRAFT_PASSWORD" | tr -d '\r'
+        timeout "$5" cat <&3' inside "$1" "$2" "$3" "$MIRAFT_PASSWORD" "$PATIENCE_S" | tr -d '\r'
 }
 
 written=0
@@ -155,7 +96,7 @@ expect_keys() {
         number=$((number + 1))
         expect "value:$number" "$value" "$1:$number"
     done < <(seq -f "GET $1:%g" "$2" |
-        timeout 60 redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}")
+        timeout "$PATIENCE_S" redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}")
     expect "$2" "$number" "keys found"
 }
 
@@ -195,12 +136,6 @@ while_writing() {
 
 # ---- what is checked -----------------------------------------------------------------------------
 
-console_answers() (
-    exec 3<>"/dev/tcp/127.0.0.1/$MIRAFT_ADMIN_PORT_1"
-    printf 'GET /api/cluster HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3
-    [[ $(head -n 1 <&3) == *" $1 "* ]]
-)
-
 check_clients() {
     local proxy outside seen
     step "clients outside and inside"
@@ -208,7 +143,7 @@ check_clients() {
     local console=200
     ! uses_tls || console=403
     [ -z "$MIRAFT_PASSWORD" ] || console=401
-    wait_until 60 "the console answers" console_answers $console || die "the console does not answer $console"
+    wait_until "$PATIENCE_S" "the console answers" console_answers $console || die "the console does not answer $console"
     docker exec "$(container_of "$inner")" miraft-health log-level "$MIRAFT_LOG_LEVEL" || die "the log level stays as it is"
     write 60 1
     read_all 2
@@ -225,7 +160,7 @@ check_clients() {
         seen=$(inside "$proxy" "$MIRAFT_PLAIN_PORT_INSIDE" 'GET key:7' | sed -n 2p)
         expect value:7 "$seen" "the plain listener of $proxy, inside"
     done
-    wait_until 30 "three masters share the slots" has_three_masters || die "not three masters: $(redis 1 CLUSTER NODES)"
+    wait_until "$PATIENCE_S" "three masters share the slots" has_three_masters || die "not three masters: $(redis 1 CLUSTER NODES)"
     check_sentinel
 }
 
@@ -236,11 +171,11 @@ names_second_sentinel() { [[ $(sentinel SENTINELS mymaster) == *$'port\n'"$MIRAF
 check_sentinel() {
     local master
     step "a Sentinel client"
-    wait_until 30 "the Sentinels know each other" names_second_sentinel ||
+    wait_until "$PATIENCE_S" "the Sentinels know each other" names_second_sentinel ||
         die "Sentinels: $(sentinel SENTINELS mymaster)"
     mapfile -t master < <(sentinel GET-MASTER-ADDR-BY-NAME mymaster)
     expect "$MIRAFT_ANNOUNCE_HOST" "${master[0]:-}" "the master's host"
-    expect OK "$(timeout 15 redis-cli "${tls[@]}" -h "${master[0]}" -p "${master[1]}" SET found yes)" \
+    expect OK "$(timeout "$PATIENCE_S" redis-cli "${tls[@]}" -h "${master[0]}" -p "${master[1]}" SET found yes)" \
         "a write to the master"
     expect yes "$(redis 2 GETDEL found)" "the key written to the master"
 }
@@ -271,10 +206,10 @@ check_crashes() {
         crash "$service"
         write 20 2
         revive "$crashed"
-        wait_until 120 "$service is back" is_back "$service"
+        wait_until "$PATIENCE_S" "$service is back" is_back "$service"
         write 10 3
     done
-    wait_until 120 "every slot is served" cluster_serves
+    wait_until "$PATIENCE_S" "every slot is served" cluster_serves
     read_all 1
 }
 
@@ -292,7 +227,7 @@ check_stop_and_start() {
     # Without a layout, the script must find the existing cluster.
     run stop.sh
     expect '' "$(docker ps -aq --filter "$ours")" "containers left"
-    wait_until 30 "the engine reports the end of every process" all_ended
+    wait_until "$PATIENCE_S" "the engine reports the end of every process" all_ended
     kill "$watcher"
     watcher=
     expect "$(services | wc -l)" "$(grep -cx 0 "$scratch/codes")" "processes that ended with status 0"
@@ -307,7 +242,7 @@ check_stop_and_start() {
 check_tls_is_required() {
     local said
     step "TLS is required"
-    said=$(timeout 15 redis-cli -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_PORT_1" PING 2>&1) || true
+    said=$(timeout "$PATIENCE_S" redis-cli -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_PORT_1" PING 2>&1) || true
     [[ $said == *'requires TLS'* ]] || die "a client without TLS gets: $said"
     said=$(docker exec "$(container_of "$inner")" env -u MIRAFT_TLS_CERT_FILE -u MIRAFT_TLS_KEY_FILE \
         -u MIRAFT_TLS_CA_CERT_FILE miraft status --meta 127.0.0.1:7300 2>&1) || true
@@ -326,7 +261,7 @@ check_secret_is_required() {
 # backup ARGUMENT…: runs `miraft backup` in a container, as docs/operating/compose.md says.
 backup() {
     local said
-    said=$(docker exec "$(container_of "$inner")" miraft backup "$@" --meta 127.0.0.1:7300 2>&1) ||
+    said=$(docker exec "$(container_of "$inner")" miraft backup "$@" --meta 127.0.0.1:7300 --timeout-s "$PATIENCE_S" 2>&1) ||
         die "backup $*: $said"
 }
 
@@ -347,7 +282,7 @@ check_s3() {
     lone=$(docker run --detach --network none "${s3_volumes[@]}" "${S3_CREDENTIALS[@]/#/--env=}" \
         --env "MIRAFT_STORAGE_ARCHIVE=$S3_ARCHIVE" "$MIRAFT_IMAGE" miraft server)
     with_s3 "$lone" /s3.sh || die "the S3 server does not start"
-    wait_until 60 "the server is ready" docker exec "$lone" miraft status --meta 127.0.0.1:7300 >/dev/null 2>&1 ||
+    wait_until "$PATIENCE_S" "the server is ready" docker exec "$lone" miraft status --meta 127.0.0.1:7300 >/dev/null 2>&1 ||
         die "the server does not start: $(docker logs --tail 20 "$lone" 2>&1)"
     check_s3_backup "$lone"
     docker rm --force --volumes "$lone" >/dev/null
@@ -377,7 +312,7 @@ check_joining() {
         "${secured[@]}" --volume "$certs_dir/mounted/server:/etc/miraft-tls:ro" \
         --env MIRAFT_SERVER_JOIN=server-1,server-2,server-3 --env MIRAFT_SERVER_ADVERTISE=server-4 \
         --env MIRAFT_PROXY_PROTECTED_MODE=false "$MIRAFT_IMAGE" miraft server --config /etc/miraft/server.toml)
-    wait_until 60 "the fourth server is ready" docker exec "$fourth" miraft-health 2>/dev/null ||
+    wait_until "$PATIENCE_S" "the fourth server is ready" docker exec "$fourth" miraft-health 2>/dev/null ||
         { docker logs "$fourth" >&2 && die "the fourth server is not ready"; }
     [[ $(docker exec "$fourth" miraft-health cluster) =~ storage\ +4\ nodes ]] || die "no fourth storage node"
     expect value:7 "$(inside server-4 6379 'GET key:7' | sed -n 2p)" "a key at the fourth server"
@@ -538,8 +473,11 @@ test_6node() {
     layout_running=
 }
 
-need
-scratch=$(mktemp -d)
+need_docker
+need_compose
+need_client
+need_program
+begin_test
 # The scripts write settings and certificates beside themselves, so a copy of them is tested.
 mkdir "$scratch/copy"
 tar --directory "$deploy_dir/.." --create --exclude deploy/certs --exclude deploy/.env deploy |
@@ -547,9 +485,8 @@ tar --directory "$deploy_dir/.." --create --exclude deploy/certs --exclude deplo
 deploy_dir=$scratch/copy/deploy certs_dir=$scratch/copy/deploy/certs
 export COMPOSE_PROJECT_NAME=miraft-test-$$ MIRAFT_IMAGE=miraft-test:$$ MIRAFT_NODES=3
 ours=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
-trap clean_up EXIT
-trap 'exit 143' TERM INT
+share_processor "$deploy_dir/base.yml"
 reserve_ports
-make_image
+make_image "$MIRAFT_IMAGE"
 for wanted in "${layouts[@]}"; do "test_$wanted"; done
 step "passed"
