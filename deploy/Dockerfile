@@ -3,6 +3,8 @@
 #   runtime            compiles:           docker build -f deploy/Dockerfile -t miraft .
 #   runtime-prebuilt   takes the program:  deploy/build-image.sh --prebuilt DIR
 #
+# --build-arg PROFILE=dev compiles without optimisation, for a first try.
+#
 # The runtime image must have the glibc of the build image, or a newer one; the last step of each
 # target runs the program, so that a mismatch fails here and not at the first start.
 
@@ -13,9 +15,11 @@ ARG RUNTIME_IMAGE=debian:${DEBIAN_RELEASE}-slim
 
 # ---- common to both runtime targets --------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime-base
-# The authorities by which an S3 server is trusted.
-RUN [ -s /etc/ssl/certs/ca-certificates.crt ] || { apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates \
+# The authorities by which an S3 server is trusted, and redis-cli for the health checks that are written for Redis. A
+# base image without apt needs only the authorities.
+RUN { [ -s /etc/ssl/certs/ca-certificates.crt ] && { command -v redis-cli || ! command -v apt-get; }; } \
+    || { apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates redis-tools \
     && rm -rf /var/lib/apt/lists/*; }
 COPY deploy/config /etc/miraft
 COPY deploy/container /usr/local/bin
@@ -24,6 +28,8 @@ RUN groupadd --gid 10001 miraft \
         --shell /usr/sbin/nologin miraft \
     # A new named volume takes its owner from its directory.
     && install -d -o miraft -g miraft -m 0750 /var/lib/miraft /backups \
+    # redis-server keeps its data here, under any user.
+    && install -d -o miraft -g miraft -m 1777 /data \
     # The program picks its role from the name under which it is started.
     && for part in meta storage proxy; do ln -s miraft "/usr/local/bin/miraft-$part"; done \
     # Make the files readable regardless of the checkout's umask.
@@ -31,6 +37,8 @@ RUN groupadd --gid 10001 miraft \
 WORKDIR /var/lib/miraft
 # The root file system is read-only, and `miraft backup` needs scratch space for a whole group.
 ENV TMPDIR=/var/lib/miraft
+# A server tells miraft-health through this file that it is ready.
+ENV MIRAFT_READY_FILE=/dev/shm/miraft-ready
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=5 CMD ["miraft-health"]
 ENTRYPOINT ["miraft-entrypoint"]
 CMD ["miraft", "--help"]
@@ -44,16 +52,30 @@ RUN if [ -e /usr/local/bin/miraft ]; then miraft --version; fi
 USER 10001:10001
 
 # ---- compile -------------------------------------------------------------------------------------
-FROM ${BUILD_IMAGE} AS build
+FROM ${BUILD_IMAGE} AS skeleton
+WORKDIR /src
+COPY . .
+RUN bash deploy/skeleton.sh /skeleton
+
+# This stage sees none of the source, and so stays in the cache when that changes.
+FROM ${BUILD_IMAGE} AS foreign-crates
 RUN apt-get update \
     && apt-get install -y --no-install-recommends build-essential libclang-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
+COPY --from=skeleton /skeleton/ ./
+ARG PROFILE=release
+ENV PROFILE=${PROFILE} CARGO_TARGET_DIR=/target CARGO_INCREMENTAL=0
+RUN cargo build --profile "$PROFILE" --locked -p miraft-cli --bin miraft
+
+FROM foreign-crates AS build
 COPY . .
 # The context has no .git, so the commit for --version comes from outside.
 ARG MIRAFT_COMMIT
-RUN cargo build --release --locked -p miraft-cli --target-dir /target \
-    && install -D -t /out /target/release/miraft \
+# Cargo goes by the times of files, and the source may be older than the build of the skeleton.
+RUN find . -name '*.rs' -exec touch {} + \
+    && cargo build --profile "$PROFILE" --locked -p miraft-cli --bin miraft \
+    && install -D -t /out /target/*/miraft \
     && strip --strip-debug /out/miraft \
     && rm -rf /target
 

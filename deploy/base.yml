@@ -8,8 +8,6 @@
 services:
   process:
     image: ${MIRAFT_IMAGE:-miraft:latest}
-    # Lets `docker compose up` build the image if it is missing.
-    build: {context: .., dockerfile: deploy/Dockerfile, target: runtime}
     restart: unless-stopped
     read_only: true
     cap_drop: [ALL]

@@ -9,6 +9,8 @@
 services:
   meta-1:
     extends: {file: base.yml, service: meta}
+    # Lets `docker compose up` build the image if it is missing, once for all services.
+    build: {context: .., dockerfile: deploy/Dockerfile, target: runtime}
     environment:
       MIRAFT_META_ID: 1
       MIRAFT_META_ADVERTISE: meta-1:7300

@@ -8,6 +8,8 @@
 services:
   server-1:
     extends: {file: base.yml, service: server}
+    # Lets `docker compose up` build the image if it is missing, once for all services.
+    build: {context: .., dockerfile: deploy/Dockerfile, target: runtime}
     environment:
       MIRAFT_SERVER_ADVERTISE: server-1
       MIRAFT_PROXY_LISTEN: 0.0.0.0:${MIRAFT_PORT_1:-6380}

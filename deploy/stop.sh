@@ -43,6 +43,8 @@ is_empty() {
 }
 
 for volume in $(docker volume ls --quiet --filter "label=com.docker.compose.project=$project"); do
+    # In a checkout named miraft, the volumes of compose.yaml have the same project as the layout `parts`.
+    [[ $layout == servers || ! $volume =~ _(server-[1-3]|backups)$ ]] || continue
     if [[ $volume == *_archive ]] && ! is_empty "$volume"; then
         say "the volume with the backups stays; to remove it: docker volume rm $volume"
     else

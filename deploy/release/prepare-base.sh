@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs inside a container of Debian or Ubuntu, whose files then become the base of the released image. It installs the
-# security updates and what Miraft's package depends on, and removes all traces of the machine that made the container.
+# security updates and what the package and the image need, and removes all traces of the machine that made the container.
 #
 # Each argument is SUITE=URL, and names a mirror to use instead of the public one during the installation.
 set -euo pipefail
@@ -21,11 +21,12 @@ public_mirror() {
 
 # write_sources [SUITE=URL]…: replaces apt's sources.
 write_sources() {
-    local suite mirror
+    local suite mirror components=main
+    [ "$ID" != ubuntu ] || components+=' universe'
     rm -f /etc/apt/sources.list.d/*
     for suite in "$VERSION_CODENAME"{,-updates,-security}; do
         mirror=$(printf '%s\n' "$@" | sed -n "s/^$suite=//p")
-        echo "deb ${mirror:-$(public_mirror "$suite")} $suite main"
+        echo "deb ${mirror:-$(public_mirror "$suite")} $suite $components"
     done >/etc/apt/sources.list
 }
 
@@ -33,7 +34,7 @@ export DEBIAN_FRONTEND=noninteractive
 write_sources "$@"
 apt-get update --error-on=any --option Acquire::Languages=none
 apt-get upgrade --yes
-apt-get install --yes --no-install-recommends adduser ca-certificates
+apt-get install --yes --no-install-recommends adduser ca-certificates redis-tools
 
 write_sources
 rm -rf /etc/apt/auth.conf /etc/apt/auth.conf.d/* /etc/machine-id /var/lib/apt/lists/* /var/cache/apt/*

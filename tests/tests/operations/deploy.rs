@@ -88,7 +88,7 @@ fn every_setting_of_the_compose_files_is_in_the_example() {
     let read = |name: &str| fs::read_to_string(deploy().join(name)).unwrap();
     let layouts =
         ["servers.yml", "yml", "6node.yml"].map(|end| read(&format!("docker-compose.{end}"))).concat();
-    let files = layouts + &["base.yml", "lib.sh"].map(read).concat();
+    let files = layouts + &["base.yml", "lib.sh", "../compose.yaml"].map(read).concat();
     let (used, named) = (variables(&files, "${"), variables(&read(".env.example"), "\n#"));
     assert!(!used.is_empty());
     assert_eq!(used, named);
@@ -110,6 +110,22 @@ fn the_compose_layout_of_six_nodes_works() {
 #[ignore = "the other two layouts cover its features"]
 fn the_compose_layout_of_separate_programs_works() {
     run_packing_script("compose.sh", &["parts"]);
+}
+
+#[test]
+fn the_compose_layout_of_the_checkout_works() {
+    run_packing_script("checkout.sh", &[]);
+}
+
+#[test]
+fn the_image_runs_in_place_of_redis() {
+    run_packing_script("in-place-of-redis.sh", &[]);
+}
+
+#[test]
+#[ignore = "compiles the program in a container"]
+fn the_image_compiles_foreign_crates_once() {
+    run_script(&mut Command::new(deploy().join("tests/compile.sh")));
 }
 
 #[test]
