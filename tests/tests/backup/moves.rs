@@ -1,7 +1,12 @@
 //! Restores the moments and copies from before, during and after moves of slots.
 
 use local_cluster::Role;
-use miraft_tests::{cluster::TestCluster, miraft, resp::send_all, wait};
+use miraft_tests::{
+    cluster::TestCluster,
+    miraft,
+    resp::{Value, encode, run, send_all},
+    wait,
+};
 use serde_json::Value as Json;
 use tempfile::tempdir;
 
@@ -41,6 +46,8 @@ async fn every_phase_of_a_move_can_be_restored() {
         ["SELECT 5".to_owned()].into_iter().chain(filler("first", 2000, 256)),
     )
     .await;
+    // XINFO counts a producer's messages only for this many seconds, and the test may outlast the default.
+    send_all(&mut source.connect().await, ["CONFIG SET stream-idmp-duration 86400".to_owned()]).await;
     moments::begin(&source).await;
     // The groups then store the databases under different numbers.
     for (cluster, swap) in [(&source, "SWAPDB 0 5"), (&target, "SWAPDB 5 2")] {
@@ -70,6 +77,42 @@ async fn every_phase_of_a_move_can_be_restored() {
         assert_same(&contents(&target).await, expected);
     }
     backup_alone(&format!("verify --read --archive {}", setup.archive())).await.ok();
+}
+
+#[tokio::test]
+async fn a_stream_forgets_its_producers_by_their_age_and_not_by_a_restore() {
+    let dir = tempdir().unwrap();
+    let setup = Setup::directory(dir.path());
+    let source = setup.start().await;
+    let target = Setup::without_archive().start().await;
+    moments::begin(&source).await;
+    let mut client = source.connect().await;
+    let add = |key| format!("XADD {key} IDMP producer message * f v");
+    let info = "XINFO STREAM brief FULL COUNT 0";
+
+    send_all(&mut client, ["CONFIG SET stream-idmp-duration 86400".to_owned()]).await;
+    let lasting_id = run(&mut client, &add("lasting")).await;
+    send_all(&mut client, ["CONFIG SET stream-idmp-duration 1".to_owned()]).await;
+    // No time passes within a transaction.
+    let transaction = ["MULTI", &add("brief"), info, "EXEC"].map(|command| encode(command.split(' ')));
+    let replies = client.pipeline(&transaction).await.unwrap();
+    let [brief_id, young] = replies[3].items() else { panic!("{replies:?}") };
+    let moment = moments::next(&source).await;
+
+    let has_changed = async || client.run(info).await.unwrap() != *young;
+    wait::until_true("the source forgets the message", TIMEOUT, has_changed).await;
+    let old = client.run(info).await.unwrap();
+    let fields = young.items().chunks(2).zip(old.items().chunks(2));
+    let changed = fields.filter(|(young, old)| young != old).flat_map(|(_, old)| old).map(Value::to_string);
+    assert_eq!(Vec::from_iter(changed), ["pids-tracked", "0", "iids-tracked", "0"]);
+
+    moments::restore(&target, setup.archive(), &moment).await;
+    assert_same(&contents(&target).await, &contents(&source).await);
+    let mut client = target.connect().await;
+    assert_eq!(run(&mut client, &add("lasting")).await, lasting_id);
+    assert_ne!(run(&mut client, &add("brief")).await, brief_id.text());
+    assert_eq!(run(&mut client, "XLEN lasting").await, "1");
+    assert_eq!(run(&mut client, "XLEN brief").await, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -296,9 +296,30 @@ async fn ask_each(
 #[track_caller]
 pub fn assert_same(found: &[String], expected: &[String]) {
     for (found, expected) in found.iter().zip(expected) {
-        assert!(found == expected, "found {found:.300}\ninstead of {expected:.300}");
+        assert!(found == expected, "{}", difference(found, expected));
     }
-    assert_eq!(found.len(), expected.len(), "the number of keys");
+    let unmatched = found.get(expected.len()).or(expected.get(found.len())).map_or("", String::as_str);
+    assert_eq!(found.len(), expected.len(), "the number of keys; only one side has {unmatched:.300}");
+}
+
+/// Describes two lines by their beginning, which names the key, and by the text around their first difference.
+fn difference(found: &str, expected: &str) -> String {
+    let at = found.chars().zip(expected.chars()).take_while(|(found, expected)| found == expected).count();
+    let around = |line: &str| String::from_iter(line.chars().skip(at.saturating_sub(100)).take(300));
+    format!(
+        "{expected:.80} differs at character {at}:\nfound      {}\ninstead of {}",
+        around(found),
+        around(expected)
+    )
+}
+
+#[test]
+fn a_difference_is_shown_with_its_key_however_late_it_comes() {
+    let [found, expected] = [1, 2].map(|count| format!("0 jobs {} count {count}", "é".repeat(1000)));
+    let shown = difference(&found, &expected);
+    for part in ["0 jobs", "character 1014", "count 1\n", "count 2"] {
+        assert!(shown.contains(part), "{shown}");
+    }
 }
 
 /// Panics unless two clusters have the same keys.
