@@ -4,6 +4,8 @@ mod addresses;
 mod formation;
 mod formats;
 mod health;
+#[path = "../../crates/raft-rocks/tests/common/lockstep.rs"]
+mod lockstep;
 mod membership;
 mod recovery;
 mod registration;
@@ -18,7 +20,8 @@ use proto::{
     OwnCluster,
     v1::{GetStateRequest, Heartbeat, MembersRequest, heartbeat},
 };
-use support::{FakeProxy, FakeStore, Metas, ProxyView, TIMEOUT, eventually, is_settled, registration};
+use support::{FakeProxy, FakeStore, Metas, ProxyView, eventually, is_settled, registration};
+use test_kit::TIMEOUT;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use topology::{Change, ClusterState, Command, FORMAT, Proxy, ProxyId, Slot, SlotSet, StoreId};
@@ -63,7 +66,7 @@ async fn one_node_is_a_cluster_too() {
     let mut metas = Metas::start(1, default_options);
     let (_stores, _proxies) = metas.populate(3, 1).await;
     let before = metas.state().await;
-    metas.stop(1);
+    metas.stop(1).await;
     metas.start_node(1);
     let after = metas.until("the state is back", |state| is_settled(state, 1)).await;
     assert_eq!(after.cluster_id, before.cluster_id);
@@ -365,6 +368,7 @@ async fn a_running_node_cannot_be_displaced_by_a_duplicate() {
 
 /// Tests that thousands of changes cause checkpoints, and that a node that was down catches up by snapshot.
 #[tokio::test]
+#[ignore = "full: applies thousands of changes"]
 async fn checkpoints_carry_what_the_log_no_longer_holds() {
     let mut metas = Metas::start(3, default_options);
     metas.state().await;
@@ -383,7 +387,7 @@ async fn checkpoints_carry_what_the_log_no_longer_holds() {
     let received = metas.data_dir(away).join("checkpoint");
     until("the snapshot arrives", || received.exists()).await;
     for id in 1..=3 {
-        metas.stop(id);
+        metas.stop(id).await;
     }
     for id in 1..=3 {
         metas.start_node(id);

@@ -266,7 +266,7 @@ mod tests {
         Connection::new(Box::new(join(io::Cursor::new(bytes.to_vec()), sink())), LIMITS)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn replies_are_read_in_order_until_the_end() {
         let mut connection = answering(b"+OK\r\n-E \xff\r\n:-7\r\n$4\r\na\r\nb\r\n$4\r\nab");
         for expected in [
@@ -282,7 +282,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn other_bytes_and_long_replies_are_foreign() {
         for line in ["HTTP/1\r\n", "\r\n", "*1\r\n", ":x\r\n", "$-1\r\n", "$5\r\n", "+cut"] {
             assert_eq!(answering(line.as_bytes()).reply().await.unwrap(), Reply::Foreign(line.into()));
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(long, Reply::Foreign(b"+much to".into()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_server_that_does_not_answer_or_read_times_out() {
         let (near, mut far) = duplex(32);
         let mut connection = Connection::new(Box::new(near), LIMITS);

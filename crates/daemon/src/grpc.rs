@@ -267,7 +267,10 @@ mod tests {
     use tonic::{Request, Response, Streaming};
 
     use super::*;
-    use crate::env::{Accepted, BoxFuture, advertised};
+    use crate::{
+        env::{Accepted, BoxFuture, advertised},
+        lockstep::Lockstep,
+    };
 
     #[test]
     fn the_advertised_address_can_be_dialled() {
@@ -345,6 +348,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_keepalive_timeout_outlasts_a_busy_server() {
+        Lockstep::start();
         let env = Env::real();
         let busy = KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT + Duration::from_secs(1);
         let listener = Busy(env.net.bind("127.0.0.1:0").await.unwrap(), busy);
@@ -363,6 +367,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_of_another_kind_is_named() {
+        Lockstep::start();
         let env = Env::real();
         let mut listener = env.net.bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();

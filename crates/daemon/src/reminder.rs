@@ -55,7 +55,7 @@ impl Reminder {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_new_reason_is_due_at_once() {
         let mut reminder = Reminder::default();
         let due = ["a", "a", "b", "b"].map(|reason| reminder.is_due_for(reason));
@@ -64,7 +64,7 @@ mod tests {
         assert!(reminder.is_due_for("b"));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn each_time_counts_once() {
         let mut reminder = Reminder::default();
         assert!(!reminder.is_due(), "others have some time first");

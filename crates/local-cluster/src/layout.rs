@@ -242,20 +242,23 @@ fn choose_port(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Mutex, MutexGuard, PoisonError};
+    use std::fs::File;
 
     use super::*;
 
     /// Takes a lock that lets only one test at a time pick ports, because a layout that is not running does
-    /// not reserve them.
-    fn drawing() -> MutexGuard<'static, ()> {
-        static DRAWING: Mutex<()> = Mutex::new(());
-        DRAWING.lock().unwrap_or_else(PoisonError::into_inner)
+    /// not reserve them. A lock on the test program holds among its threads and among its processes.
+    fn drawing() -> File {
+        let program = File::open(std::env::current_exe().unwrap()).unwrap();
+        program.lock().unwrap();
+        program
     }
 
     fn grown(config: &Config) -> anyhow::Result<Layout> {
         let mut layout = Layout::load(&config.dir)?;
-        layout.grow(config, &mut Ports::default())?;
+        // The ports stay reserved against other clusters while the file is synced.
+        let mut reserved = Ports::default();
+        layout.grow(config, &mut reserved)?;
         layout.save(&config.dir)?;
         Ok(layout)
     }

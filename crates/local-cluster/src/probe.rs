@@ -43,7 +43,7 @@ mod tests {
             stream.read_exact(&mut request).await?;
             stream.write_all(answer.as_bytes()).await
         };
-        let (reply_to_ping, served) = tokio::join!(ping(&address), server);
+        let (reply_to_ping, served) = tokio::join!(exchange(&address), server);
         served.and(reply_to_ping)
     }
 

@@ -17,9 +17,10 @@ use std::{
 use bytes::Bytes;
 use common::{
     MemoryMachine,
-    cluster::{Cluster, Node, WAIT, until},
+    cluster::{Cluster, Node, until},
 };
 use raft_rocks::*;
+use test_kit::TIMEOUT;
 
 /// The allocator, which is the same as in the servers.
 #[global_allocator]
@@ -65,7 +66,7 @@ async fn write(rafts: Vec<Raft<MemoryMachine>>, entries: u64) {
 
 /// Retries a write until it succeeds, because a new leader refuses writes until its followers have replied.
 async fn first_write(raft: &Raft<MemoryMachine>) {
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = raft.client_write(Payload(Bytes::from_static(b"first"))).await {
         assert!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -22,30 +22,46 @@ use proto::{
     v1::{RaftFrame, RaftItem, RaftKind, raft_peer_client::RaftPeerClient},
 };
 use raft_rocks::*;
+use test_kit::TIMEOUT;
 use tokio::time::Instant;
 use topology::GroupId;
 
-use crate::common::cluster::{
-    Cluster, GROUP, Gate, Node, WAIT, dial, slow_relay_to, small_log, timings, until,
+use crate::common::{
+    cluster::{Cluster, GROUP, Gate, Node, dial, exclusive_listener, nodes, slow_relay_to, timings, until},
+    lockstep::Lockstep,
 };
 
 #[tokio::test]
 async fn three_nodes_elect_write_and_survive_their_leader() {
     let mut cluster = Cluster::start(3).await;
-    for n in 0..1000 {
+    let count = test_kit::rounds(200, 1000, 1000);
+    for n in 0..count {
         cluster.write(&format!("value {n}")).await;
     }
-    cluster.converge(1000).await;
+    cluster.converge(count).await;
 
     let old = cluster.leader().await;
     cluster.node(old).kill();
     let new = cluster.leader_other_than(old).await;
     assert_ne!(old, new);
     cluster.write("after the failover").await;
-    cluster.converge(1001).await;
+    cluster.converge(count + 1).await;
 
     cluster.node(old).start().await;
-    cluster.converge(1001).await;
+    cluster.converge(count + 1).await;
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "it stands for a thread that gets no core")]
+async fn a_stall_of_the_machine_costs_a_test_neither_its_leader_nor_its_lease() {
+    let cluster = Cluster::start(3).await;
+    cluster.write("first").await;
+    let node = &cluster.nodes[cluster.leader().await as usize - 1];
+    let leader = leads_as(node.raft()).expect("it leads");
+    node.spawn(async { std::thread::sleep(3 * timings().election_max) }).await.expect("stalled");
+    assert!(holds_lease(node.raft(), &leader, timings().election_max));
+    cluster.write("second").await;
+    assert_eq!(leads_as(node.raft()), Some(leader));
 }
 
 #[tokio::test]
@@ -152,8 +168,7 @@ async fn a_node_with_little_room_takes_short_entries() {
 #[tokio::test]
 async fn a_large_entry_may_take_long_and_is_sent_once() {
     const BYTES: usize = 12 << 20;
-    let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
-    let mut nodes = vec![Node::new(1, options.clone(), 1), Node::new(2, options, 1)];
+    let mut nodes = nodes(2);
     for node in &mut nodes {
         node.start().await;
     }
@@ -165,7 +180,7 @@ async fn a_large_entry_may_take_long_and_is_sent_once() {
     let cluster = Cluster { nodes };
     cluster.write("first").await;
     // The group has two members, so the commit needs the entry to cross the slow link.
-    tokio::time::timeout(WAIT, cluster.write(&"x".repeat(BYTES))).await.expect("committed in time");
+    tokio::time::timeout(TIMEOUT, cluster.write(&"x".repeat(BYTES))).await.expect("committed in time");
     let passed = passed.load(Ordering::Relaxed);
     assert!(passed < 2 * BYTES as u64, "{passed} bytes");
 }
@@ -174,7 +189,7 @@ async fn a_large_entry_may_take_long_and_is_sent_once() {
 /// written.
 #[tokio::test]
 async fn a_slow_follower_does_not_keep_the_log() {
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(id, small_log(), 1)).collect();
+    let mut nodes = nodes(3);
     for node in &mut nodes {
         node.start().await;
         node.machine().forget();
@@ -214,7 +229,7 @@ async fn a_slow_follower_does_not_keep_the_log() {
             }
         }
     };
-    assert!(tokio::time::timeout(WAIT, purged).await.is_ok(), "not purged in time: {}", metrics(raft));
+    assert!(tokio::time::timeout(TIMEOUT, purged).await.is_ok(), "not purged in time: {}", metrics(raft));
     writers.iter().for_each(|writer| writer.abort());
     let has_all = || acknowledged().map(|last| last.index) == metrics(raft).last_log_index;
     until("all at the slow one", || has_all().then_some(())).await;
@@ -225,8 +240,7 @@ async fn a_slow_follower_does_not_keep_the_log() {
 #[tokio::test]
 async fn an_old_acknowledgement_does_not_renew_a_lease() {
     const LEASE: Duration = Duration::from_millis(400);
-    let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(id, options.clone(), 1)).collect();
+    let mut nodes = nodes(3);
     for node in &mut nodes {
         node.start().await;
     }
@@ -299,8 +313,13 @@ async fn the_watchdog_dials_each_follower_once_at_its_current_address() {
     // No heartbeat timer runs for this registry and this thread spins, so the watchdog takes the node for
     // busy.
     let stand_in = HeartbeatWatchdog::start(registry, Duration::from_millis(20), &peers).expect("started");
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_millis(500) {
+    let begin = std::time::Instant::now();
+    while dialled.lock().len() < 2 {
+        assert!(begin.elapsed() < TIMEOUT, "the watchdog dials");
+        std::hint::spin_loop();
+    }
+    let dialled_at = std::time::Instant::now();
+    while dialled_at.elapsed() < Duration::from_millis(500) {
         std::hint::spin_loop();
     }
     drop(stand_in);
@@ -332,14 +351,14 @@ async fn the_leaving_callback_runs_before_a_leadership_transfer() {
     let alone = Cluster::start(1).await;
     alone.write("alone").await;
     let day = Duration::from_secs(86_400);
-    transfer_leadership(alone.nodes[0].raft(), day, WAIT, || panic!("there is nobody"), |_| true).await;
+    transfer_leadership(alone.nodes[0].raft(), day, TIMEOUT, || panic!("there is nobody"), |_| true).await;
     let cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
     let old = cluster.leader().await;
     let raft = cluster.nodes[old as usize - 1].raft();
     let led = std::cell::Cell::new(None);
-    transfer_leadership(raft, day, WAIT, || led.set(metrics(raft).current_leader), |_| true).await;
+    transfer_leadership(raft, day, TIMEOUT, || led.set(metrics(raft).current_leader), |_| true).await;
     assert_eq!(led.get(), Some(old));
     assert_ne!(cluster.leader_other_than(old).await, old);
 }
@@ -383,7 +402,7 @@ async fn client_of(cluster: &str, member: &Member) -> PeerNetwork {
 
 async fn is_heard(client: &mut PeerNetwork) -> bool {
     let request = VoteRequest::new(Vote::new(1, 2), None);
-    client.pre_vote(request, RPCOption::new(WAIT)).await.is_ok()
+    client.pre_vote(request, RPCOption::new(TIMEOUT)).await.is_ok()
 }
 
 /// Tests that a node refuses peers of another cluster, which may still dial an address that it has taken
@@ -404,7 +423,8 @@ async fn peers_of_another_cluster_are_refused() {
 
 #[tokio::test]
 async fn an_unreachable_peer_costs_one_request_an_attempt() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    Lockstep::start();
+    let listener = exclusive_listener();
     let addr = listener.local_addr().expect("address").to_string();
     drop(listener);
     let member = Member { store: 1, addr };
@@ -465,7 +485,7 @@ async fn a_malformed_item_closes_only_its_connection() {
         let frames = stream::iter([frame]).chain(stream::pending());
         let mut replies =
             RaftPeerClient::new(channel).exchange(frames).await.expect("connected").into_inner();
-        let end = tokio::time::timeout(Duration::from_secs(30), replies.message()).await.expect("closed");
+        let end = tokio::time::timeout(TIMEOUT, replies.message()).await.expect("closed");
         assert!(!matches!(end, Ok(Some(_))), "{item:?}");
     }
     cluster.write("still there").await;

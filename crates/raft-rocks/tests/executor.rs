@@ -182,7 +182,7 @@ async fn a_stuck_sync_does_not_block_the_runtime() {
     let rescue = {
         let watch = watch.clone();
         std::thread::spawn(move || {
-            std::thread::park_timeout(Duration::from_secs(10));
+            std::thread::park_timeout(test_kit::TIMEOUT);
             watch.stuck.swap(false, Ordering::Relaxed)
         })
     };

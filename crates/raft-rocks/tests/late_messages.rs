@@ -10,12 +10,13 @@ use futures::stream;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use proto::OwnCluster;
 use raft_rocks::*;
+use test_kit::TIMEOUT;
 use topology::GroupId;
 
 use crate::{
     common::{
         MemoryMachine,
-        cluster::{WAIT, dial, timings},
+        cluster::{dial, timings},
         entry, id,
     },
     executor::{Watch, open},
@@ -23,7 +24,7 @@ use crate::{
 
 /// Starts a follower whose leases outlast the test, with the entries 0 and 1 of the leader 1 of term 1.
 async fn follower(dir: &Path, watch: &Arc<Watch>) -> Raft<MemoryMachine> {
-    let config = raft_config(RaftTimings { election_max: 10 * WAIT, ..timings() });
+    let config = raft_config(RaftTimings { election_max: 10 * TIMEOUT, ..timings() });
     let network = Peers::new(dial(), OwnCluster::default()).network(GroupId(1));
     let log = open(dir, watch).group(GroupId(1));
     let raft = Raft::new(9, config, network, log, MemoryMachine::default()).await.expect("started");
@@ -64,7 +65,7 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_after_the_sync() {
     watch.stuck.store(true, Relaxed);
     let sender = raft.clone();
     tokio::spawn(async move { sender.append_entries(append(2)).await });
-    raft.wait(Some(WAIT)).log_index(Some(2), "the entry has arrived").await.expect("in time");
+    raft.wait(Some(TIMEOUT)).log_index(Some(2), "the entry has arrived").await.expect("in time");
     let meta = SnapshotMeta { last_log_id: Some(id(1, 2)), last_membership: StoredMembership::default() };
     let snapshot = Snapshot { meta, snapshot: SnapshotData::new(stream::empty()) };
     let mut installed = raft_handle(raft).install_snapshot(Vote::new_committed(1, 1), snapshot);

@@ -4,16 +4,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use raft_rocks::*;
+use test_kit::TIMEOUT;
 use topology::GroupId;
 
-use crate::common::cluster::{Cluster, GROUP, Gate, Node, WAIT, small_log, timings, until};
+use crate::common::cluster::{Cluster, GROUP, Gate, nodes, timings, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const HOUR_MS: i64 = 3_600_000;
-
-fn nodes(count: u64) -> Vec<Node> {
-    (1..=count).map(|id| Node::new(id, small_log(), 1)).collect()
-}
 
 #[tokio::test]
 async fn a_moved_node_is_dialled_at_its_new_address() {
@@ -62,10 +59,10 @@ async fn leadership_is_not_transferred_to_a_full_node() {
         node.health().set_disk_full(true);
         until("news of a full disk", || (!leader.health().has_room(node.id)).then_some(())).await;
     }
-    transfer_leadership(leader.raft(), DAY, WAIT, || panic!("nobody has room"), has_room).await;
+    transfer_leadership(leader.raft(), DAY, TIMEOUT, || panic!("nobody has room"), has_room).await;
     other.health().set_disk_full(false);
     until("news of room", || leader.health().has_room(other.id).then_some(())).await;
-    transfer_leadership(leader.raft(), DAY, WAIT, || (), has_room).await;
+    transfer_leadership(leader.raft(), DAY, TIMEOUT, || (), has_room).await;
     assert_eq!(cluster.leader_other_than(old).await, other.id);
 }
 
@@ -112,10 +109,11 @@ async fn a_node_at_the_address_of_a_lost_store_counts_as_one_clock() {
 /// remaining follower.
 #[tokio::test]
 async fn a_new_leader_remembers_the_clock_of_the_one_before() {
-    let mut wrong = Node::new(3, small_log(), 1);
+    let mut nodes = nodes(3);
+    let mut wrong = nodes.remove(2);
     wrong.ahead_ms = HOUR_MS as u64;
     wrong.start().await;
-    let mut cluster = Cluster::form(nodes(2)).await;
+    let mut cluster = Cluster::form(nodes).await;
     let (id, member) = wrong.member();
     cluster.nodes.push(wrong);
     cluster.write("first").await;
@@ -150,7 +148,7 @@ async fn a_leader_that_lost_its_vote_has_no_lease() {
     let is_out = |metrics: &RaftMetrics| {
         metrics.committed_membership_config.membership().voter_ids().all(|id| id != old)
     };
-    raft.wait(Some(WAIT)).metrics(is_out, "it has no vote").await.expect("it has no vote");
+    raft.wait(Some(TIMEOUT)).metrics(is_out, "it has no vote").await.expect("it has no vote");
     assert!(!holds_lease(raft, &leader, DAY), "another may lead at any time");
     cluster.leader_other_than(old).await;
     assert!(!holds_lease(raft, &leader, DAY));
@@ -206,7 +204,8 @@ async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
         node.raft().runtime_config().elect(false);
         node.spawn(elect_early(node.raft().clone(), node.registry().clone(), GroupId(GROUP)));
     }
-    let written = tokio::time::Instant::now();
+    // The last node has the earliest time.
+    let written = cluster.nodes[2].spawn(async { tokio::time::Instant::now() }).await.expect("it runs");
     cluster.write("second").await;
     cluster.converge(2).await;
     cluster.node(old).kill();

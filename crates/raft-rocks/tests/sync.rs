@@ -9,9 +9,13 @@ use topology::GroupId;
 
 use crate::common::{append, cluster::until, entry};
 
+fn options() -> LogOptions {
+    LogOptions { segment_bytes: 4 << 20, ..LogOptions::default() }
+}
+
 fn open(disk: &SimDisk) -> LogStore {
     let disk = Arc::new(disk.clone());
-    LogStore::open_on(disk, LogOptions::default(), InlineExecutor::immediate()).expect("opened")
+    LogStore::open_on(disk, options(), InlineExecutor::immediate()).expect("opened")
 }
 
 #[tokio::test]
@@ -30,14 +34,14 @@ async fn appends_and_votes_are_synced_at_once() {
     assert_eq!(open(&disk).group(GroupId(1)).try_get_log_entries(..).await.expect("read").len(), 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sync_acknowledges_nothing_that_was_written_after_it() {
     let disk = SimDisk::default();
     // The simulated delays before a sync, and between the sync and its callbacks.
     let delays = Arc::new(Mutex::new((Duration::ZERO, Duration::ZERO)));
     let of_disk = delays.clone();
     let executor = InlineExecutor::new(move || *of_disk.lock());
-    let store = LogStore::open_on(Arc::new(disk.clone()), LogOptions::default(), executor).expect("opened");
+    let store = LogStore::open_on(Arc::new(disk.clone()), options(), executor).expect("opened");
     let (mut log, mut other) = (store.group(GroupId(1)), store.group(GroupId(2)));
     let syncs = disk.syncs();
     *delays.lock() = (Duration::ZERO, Duration::from_millis(100));

@@ -8,9 +8,10 @@ use openraft::{
 };
 use proto::OwnCluster;
 use raft_rocks::*;
+use test_kit::TIMEOUT;
 use topology::GroupId;
 
-use crate::common::cluster::{Cluster, GROUP, Node, WAIT, dial, small_log};
+use crate::common::cluster::{Cluster, GROUP, Node, dial, nodes};
 
 /// Sends the node a pre-vote and a vote request, and returns for each whether the node replied.
 async fn answers_candidates(node: &Node) -> [bool; 2] {
@@ -19,8 +20,8 @@ async fn answers_candidates(node: &Node) -> [bool; 2] {
     let mut client = network.new_client(id, &member).await;
     // The request has a low term and an empty log, so it cannot win an election.
     let request = || VoteRequest::new(Vote::new(1, 9), None);
-    let would = client.pre_vote(request(), RPCOption::new(WAIT)).await.is_ok();
-    [would, client.vote(request(), RPCOption::new(WAIT)).await.is_ok()]
+    let would = client.pre_vote(request(), RPCOption::new(TIMEOUT)).await.is_ok();
+    [would, client.vote(request(), RPCOption::new(TIMEOUT)).await.is_ok()]
 }
 
 async fn until_it_answers_candidates(node: &Node) {
@@ -29,7 +30,7 @@ async fn until_it_answers_candidates(node: &Node) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(WAIT, answers).await.expect("answered in time");
+    tokio::time::timeout(TIMEOUT, answers).await.expect("answered in time");
 }
 
 #[tokio::test]
@@ -57,9 +58,9 @@ async fn a_possibly_older_copy_neither_votes_nor_leads() {
 
 #[tokio::test]
 async fn a_new_group_forms_while_votes_are_withheld() {
-    let mut node = Node::new(1, small_log(), 1);
-    node.may_be_older_copy = true;
-    let cluster = Cluster::form(vec![node]).await;
+    let mut nodes = nodes(1);
+    nodes[0].may_be_older_copy = true;
+    let cluster = Cluster::form(nodes).await;
     cluster.write("first").await;
     assert_eq!(answers_candidates(&cluster.nodes[0]).await, [true; 2]);
 }

@@ -46,7 +46,7 @@ async fn nodes_form_a_group_in_any_order_and_rejoin_after_losing_their_directory
         .await;
     }
     for id in 1..=3 {
-        metas.stop(id);
+        metas.stop(id).await;
     }
     let ids = three_ids(&metas);
     for id in 1..=3 {

@@ -1,5 +1,5 @@
 //! Test support: meta nodes in threads of this process, and fake storage nodes and proxies. Nodes address one
-//! another by made-up names, which map to free loopback ports.
+//! another by made-up names, which map to free loopback ports. Their time leaves out the stalls of the machine.
 
 mod fakes;
 
@@ -10,11 +10,11 @@ use std::{
     path::PathBuf,
     sync::Arc,
     thread::JoinHandle,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use daemon::{
-    env::{BoxFuture, BoxIo, Clock, Env, Listener, Net},
+    env::{Accepted, BoxFuture, BoxIo, Clock, Env, Listener, Net},
     meta_client::{self, MetaClient, Refused},
     service::Service as _,
 };
@@ -26,14 +26,19 @@ use proto::{
         PromoteRequest, RemoveRequest, meta_admin_client::MetaAdminClient, meta_client as rpc,
     },
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use raft_rocks::Durability;
+use test_kit::TIMEOUT;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    runtime::Handle,
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use topology::{ClusterState, Command, SlotSet};
 
 pub use fakes::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, FakeProxy, FakeStore, ProxyView, registration};
 
-/// The timeout for test conditions, longer than any step takes on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::lockstep::Lockstep;
 
 pub type Admin = MetaAdminClient<tonic::transport::Channel>;
 
@@ -53,8 +58,44 @@ impl Net for Names {
         Box::pin(async move {
             let listener = Env::real().net.bind("127.0.0.1:0").await?;
             self.0.lock().insert(name.to_owned(), listener.local_addr()?);
-            Ok(listener)
+            Ok(Box::new(Named { listener, names: self.clone() }) as Box<dyn Listener>)
         })
+    }
+}
+
+/// A listener whose name ends with it, because a node of another test may get its port next.
+struct Named {
+    listener: Box<dyn Listener>,
+    names: Names,
+}
+
+impl Listener for Named {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        self.listener.accept()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+impl Drop for Named {
+    fn drop(&mut self) {
+        let own = self.listener.local_addr().ok();
+        self.names.0.lock().retain(|_, addr| Some(*addr) != own);
+    }
+}
+
+/// A wall clock that runs with the test's time, and is the same on all runtimes.
+struct TestClock {
+    runtime: Handle,
+    started: Instant,
+}
+
+impl Clock for TestClock {
+    fn now_ms(&self) -> u64 {
+        let _entered = self.runtime.enter();
+        1_800_000_000_000 + self.started.elapsed().as_millis() as u64
     }
 }
 
@@ -76,6 +117,7 @@ struct Node {
 /// A group of meta nodes under test. Nodes are numbered from 1.
 pub struct Metas {
     env: Env,
+    lockstep: Lockstep,
     asking: MetaClient,
     size: u64,
     directory: tempfile::TempDir,
@@ -106,10 +148,12 @@ impl Metas {
 
     /// Creates a group of `size` meta nodes without starting any.
     pub fn prepare(size: u64, tweak: fn(&mut meta::Options)) -> Self {
-        let env = Env { net: Arc::new(Names::default()), ..Env::real() };
+        let lockstep = Lockstep::start();
+        let clock = Arc::new(TestClock { runtime: Handle::current(), started: Instant::now() });
+        let env = Env { clock, net: Arc::new(Names::default()), ..Env::real() };
         let directory = tempfile::tempdir().unwrap();
         let asking = MetaClient::new(env.clone(), (1..=size).map(name).collect());
-        Self { env, asking, size, directory, nodes: HashMap::new(), tweak }
+        Self { env, lockstep, asking, size, directory, nodes: HashMap::new(), tweak }
     }
 
     /// Starts one of the group's initial members.
@@ -176,13 +220,19 @@ impl Metas {
             listen: addr.to_owned(),
             advertise: addr.to_owned(),
             http_listen: Some(http_name(id)),
+            // Slow syncs would move the log to a thread of its own, for which time does not wait.
+            durability: Durability::Os,
             ..options
         };
         (self.tweak)(&mut options);
         let (kill, stop) = (CancellationToken::new(), CancellationToken::new());
         let (killed, stopped, env) = (kill.clone(), stop.clone(), self.env.clone());
+        let lockstep = self.lockstep.clone();
+        let (joined, has_joined) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             daemon::process::block_on(async move {
+                lockstep.join();
+                joined.send(()).unwrap();
                 tokio::select! {
                     ended = options.serve(env, stopped) => ended.expect("a meta node failed"),
                     () = killed.cancelled() => {}
@@ -190,6 +240,7 @@ impl Metas {
             })
             .expect("a runtime");
         });
+        has_joined.recv().unwrap();
         self.nodes.insert(id, Node { thread, kill, stop });
     }
 
@@ -217,9 +268,10 @@ impl Metas {
         panic.downcast_ref::<String>().cloned().unwrap_or_default()
     }
 
-    pub fn stop(&mut self, id: u64) {
+    pub async fn stop(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("a running node");
         node.stop.cancel();
+        eventually("it stops", async || node.thread.is_finished().then_some(())).await;
         node.thread.join().unwrap();
     }
 

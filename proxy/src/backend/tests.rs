@@ -30,6 +30,7 @@ use crate::{
     backend_api::{BlockingOutcome, ReplyTarget, RouteError, Target},
     clients::{ClientInfo, ListenerKind},
     cluster::health::{self, Health},
+    lockstep::Lockstep,
     options::Options,
     routing::{Routes, Topology},
     server::script_reports,
@@ -98,6 +99,8 @@ impl Data for Store {
 
 /// Starts a gRPC server on a free port. Returns its address and a sender that stops it when dropped.
 async fn serve(router: grpc::Router) -> (String, oneshot::Sender<()>) {
+    // A stall must not make the backend give up a connection or resend a batch.
+    Lockstep::start();
     let listener = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let (stop, stopped) = oneshot::channel::<()>();
@@ -547,7 +550,7 @@ async fn run_blpop(
         while outcome != Err(RouteError::Overloaded)
             && received(&store) < attempts + cancel_refusals.len() + 1
         {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         outcome
     };

@@ -206,8 +206,8 @@ fn every_question_of_the_table_is_understood() {
     }
 }
 
-#[test]
-fn a_new_topology_is_the_newest_for_a_moment_only() {
+#[tokio::test(start_paused = true)]
+async fn a_new_topology_is_the_newest_for_a_moment_only() {
     let is_cut_off = |updated_at| {
         let (_writer, receiver) = watch::channel(Topology { updated_at, ..topology(None) });
         shown(Topologies::new(receiver), 7000).is_cut_off()
@@ -216,7 +216,7 @@ fn a_new_topology_is_the_newest_for_a_moment_only() {
     assert!(is_cut_off(Instant::now() - FIRST_LEASE_WAIT));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cluster_info_waits_for_the_first_health_check() {
     let (_writer, receiver) = watch::channel(topology(Some(Instant::now() + HOUR)));
     let health = Health::default();
@@ -235,7 +235,7 @@ async fn cluster_info_waits_for_the_first_health_check() {
 }
 
 // covers: T4
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn past_the_lease_answers_wait_for_a_new_one() {
     let (writer, receiver) = watch::channel(topology(Some(Instant::now())));
     let cluster = shown(Topologies::new(receiver), 7000);
@@ -247,7 +247,7 @@ async fn past_the_lease_answers_wait_for_a_new_one() {
     assert!(matches!(ready(answer), Reply::Verbatim(..)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_meta_the_last_known_topology_is_used() {
     let updated_at = Instant::now() - 2 * SILENCE_MAX;
     let (_writer, receiver) = watch::channel(Topology { updated_at, ..topology(None) });

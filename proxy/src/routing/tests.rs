@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use topology::{ClusterState, Version};
 
 use super::*;
+use crate::lockstep::Lockstep;
 
 /// A fake meta node that grants a lease for every heartbeat and records the acknowledged versions.
 #[derive(Clone)]
@@ -91,6 +92,7 @@ async fn serve(node: MetaNode) -> String {
 // covers: T4
 #[tokio::test]
 async fn the_link_finds_the_leader_of_meta_and_acknowledges_versions() {
+    Lockstep::start();
     let acked = Arc::new(Mutex::new(Vec::new()));
     let state = ClusterState { version: Version(3), ..ClusterState::default() };
     let leading = MetaNode { state, leader: None, acked: acked.clone() };

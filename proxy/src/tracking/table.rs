@@ -336,6 +336,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full: fills the whole table"]
     fn evicted_keys_are_invalidated() {
         let mut table = Table::default();
         table.join(member(1, 0), &[]);

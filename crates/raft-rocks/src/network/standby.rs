@@ -173,7 +173,7 @@ mod tests {
         pace.role == Role::Paused
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_follower_that_was_not_the_first_pauses_while_the_others_commit() {
         let [mut first, mut second, mut third] = followers();
         assert!(!pauses_after(&mut first, request(1, 2, 1)).await);
@@ -187,7 +187,7 @@ mod tests {
         assert!(pauses_after(&mut third, request(2, 3, 2)).await, "it takes over");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_standby_that_a_commit_waited_for_pauses_no_more() {
         let [_stalled, mut standby] = followers();
         assert!(pauses_after(&mut standby, request(1, 2, 1)).await);
@@ -197,7 +197,7 @@ mod tests {
         assert!(standby.followers.0.lock().not_before.is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_only_follower_and_one_that_catches_up_never_pause() {
         let [mut only] = followers();
         only.acknowledged(id(1));

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::Ipv4Addr,
     ops::Range,
     sync::{
         Arc, LazyLock,
@@ -13,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use raft_rocks::*;
 use tempfile::TempDir;
+use test_kit::TIMEOUT;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -27,10 +29,9 @@ use tokio::{
 use tonic::transport::{Endpoint, Server, server::TcpIncoming};
 use topology::GroupId;
 
-use super::MemoryMachine;
+use super::{MemoryMachine, lockstep::Lockstep};
 
 pub const GROUP: u64 = 5;
-pub const WAIT: Duration = Duration::from_secs(20);
 
 /// The common starting point of the wall clocks of all test nodes.
 static BEGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
@@ -44,12 +45,27 @@ pub fn timings() -> RaftTimings {
     }
 }
 
-pub fn small_log() -> LogOptions {
-    LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() }
+/// Returns the options of a log without syncs. Slow ones would move it to a thread of its own, for which time does not wait.
+fn small_log() -> LogOptions {
+    LogOptions { segment_bytes: 1 << 20, durability: Durability::Os, ..LogOptions::default() }
 }
 
 pub fn dial() -> Dial {
     Arc::new(|addr: &str| Ok(Endpoint::from_shared(format!("http://{addr}"))?.connect_lazy()))
+}
+
+/// Creates `count` nodes with one group, whose time leaves out the stalls of the machine.
+pub fn nodes(count: u64) -> Vec<Node> {
+    Lockstep::start();
+    (1..=count).map(|id| Node::new(id, small_log(), 1)).collect()
+}
+
+/// Binds a free port at a loopback address of its own, so that no other test gets that port once it is closed.
+pub fn exclusive_listener() -> std::net::TcpListener {
+    static BOUND: AtomicU64 = AtomicU64::new(0);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let number = 2 + (BOUND.fetch_add(1, Ordering::Relaxed) % 250) as u8;
+    std::net::TcpListener::bind((Ipv4Addr::new(127, high, low, number), 0)).expect("bound")
 }
 
 /// A test node that can be started and killed. It has its own runtime, so that killing it ends all of its
@@ -95,7 +111,7 @@ impl Node {
 
     /// Gives the node a new address, which it uses from its next start on.
     pub fn move_away(&mut self) {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
+        let listener = exclusive_listener();
         self.addr = listener.local_addr().expect("address").to_string();
         self.next = Some(listener);
     }
@@ -114,7 +130,8 @@ impl Node {
         let log = self.log();
         let (id, groups) = (self.id, GROUP..GROUP + self.groups);
         let ahead_ms = self.ahead_ms;
-        let clock = move || 1_700_000_000_000 + ahead_ms + BEGIN.elapsed().as_millis() as u64;
+        let begin = Instant::from_std(*BEGIN);
+        let clock = move || 1_700_000_000_000 + ahead_ms + (Instant::now() - begin).as_millis() as u64;
         let health = NodeHealth::new(Arc::new(clock));
         let registry = Registry::spooling_in(self.dir.path()).with_health(health.clone());
         if self.may_be_older_copy {
@@ -190,6 +207,10 @@ impl Node {
 fn runtime_until(end: oneshot::Receiver<()>) -> Handle {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     let handle = runtime.handle().clone();
+    if let Some(lockstep) = Lockstep::current() {
+        let _entered = handle.enter();
+        lockstep.join();
+    }
     std::thread::spawn(move || {
         // This returns when the sender of `end` is dropped.
         let _ = runtime.block_on(end);
@@ -238,10 +259,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(count: u64) -> Self {
-        Self::start_with(count, 1, small_log()).await
+        Self::form(nodes(count)).await
     }
 
-    /// Starts `count` nodes with `groups` groups. The first node stands for election in every group.
+    /// Starts `count` nodes with `groups` groups, in real time. The first node stands for election in every group.
     pub async fn start_with(count: u64, groups: u64, options: LogOptions) -> Self {
         Self::form((1..=count).map(|id| Node::new(id, options.clone(), groups)).collect()).await
     }
@@ -295,7 +316,7 @@ impl Cluster {
 
     /// Writes a value through the current leader, retrying until it is accepted.
     pub async fn write(&self, value: &str) {
-        let deadline = Instant::now() + WAIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.leader().await;
             let raft = self.nodes[leader as usize - 1].raft();
@@ -304,7 +325,7 @@ impl Cluster {
                 Ok(_) => return,
                 Err(error) => assert!(Instant::now() < deadline, "{error}"),
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -385,7 +406,7 @@ async fn pass_while_open(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut op
 
 /// Polls `condition` until it returns a value, and returns that value. Panics after a timeout.
 pub async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = condition() {
             return value;

@@ -67,6 +67,7 @@ fn local_replies_count_towards_the_output_limit() {
 }
 
 #[test]
+#[ignore = "full: fills the limit on replies"]
 fn local_replies_in_a_transaction_are_bounded() {
     with_worker(Options::default(), async |fixture| {
         let mut client = fixture.connect(ListenerKind::Plain);
@@ -373,6 +374,7 @@ async fn store_long_value(fixture: &Fixture) -> String {
 }
 
 #[test]
+#[ignore = "full: sends a very long pipeline"]
 fn the_commands_of_a_client_that_does_not_read_wait_until_it_does() {
     with_worker(Options::default(), async |fixture| {
         let reply = store_long_value(&fixture).await;

@@ -15,10 +15,10 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread,
-    time::Duration,
 };
 
 use daemon::env::{BoxIo, Env};
+use test_kit::TIMEOUT;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     sync::watch,
@@ -32,12 +32,12 @@ use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::Cluster,
     connection::{Transport, serve},
+    lockstep::Lockstep,
     options::Options,
     routing::{Topologies, Topology},
     worker::{Shared, Worker},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The capacity in bytes of the in-memory pipe between client and proxy.
 const PIPE_BYTES: usize = 256 * 1024;
 
@@ -182,6 +182,7 @@ fn with_worker<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Fi
 fn before_meta<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Fixture>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
+        Lockstep::start();
         test(Rc::new(Fixture::new(options))).await;
     });
 }

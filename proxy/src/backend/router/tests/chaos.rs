@@ -406,7 +406,7 @@ fn run(seed: u64, faults: Faults) {
 }
 
 fn run_all(faults: Faults) {
-    for seed in 0..test_kit::by_tier(60, 1000) {
+    for seed in 0..test_kit::rounds(8, 60, 1000) {
         assert!(std::panic::catch_unwind(|| run(seed, faults)).is_ok(), "seed {seed}, {faults:?}");
     }
 }
