@@ -82,7 +82,7 @@ mod tests {
         let dir = engine.group_dir(group).join("1");
         let manifest = dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim_end());
         let (whole, mut wrong_types) = (fs::read(&manifest).unwrap(), 0);
-        for bit in 0..8 * whole.len() {
+        for bit in (0..8 * whole.len()).step_by(test_kit::rounds(3, 1, 1)) {
             let mut flipped = whole.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             fs::write(&manifest, flipped).unwrap();

@@ -111,6 +111,7 @@ fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsRepo
 mod tests {
     use daemon::{env::Env, meta_client::Update};
     use raft_rocks::{InlineExecutor, RaftMetrics, SimDisk};
+    use test_kit::TIMEOUT;
     use topology::{ClusterState, Command, StoreId};
 
     use super::*;
@@ -118,8 +119,6 @@ mod tests {
         Blocking, Options, TestSwitches,
         node::{reconcile::Reconciler, replica_config},
     };
-
-    const WAIT: Duration = Duration::from_secs(30);
 
     /// Returns the report of one replica in a group of `stores` nodes, of which only this one runs.
     async fn reported(stores: u64) -> ReplicaReport {
@@ -155,7 +154,7 @@ mod tests {
         let is_ready = move |metrics: &RaftMetrics| {
             metrics.last_log_index.is_some() && metrics.last_applied.is_some() == is_alone
         };
-        replica.raft().wait(Some(WAIT)).metrics(is_ready, "it is ready").await.expect("it is ready");
+        replica.raft().wait(Some(TIMEOUT)).metrics(is_ready, "it is ready").await.expect("it is ready");
         report_of(&replica, &config.log)
     }
 

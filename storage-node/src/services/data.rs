@@ -134,9 +134,11 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::lockstep::Lockstep;
 
     #[tokio::test]
     async fn proxies_of_another_cluster_are_refused() {
+        Lockstep::start();
         let env = Env::real();
         let listener = env.net.bind("127.0.0.1:0").await.expect("bound");
         let addr = listener.local_addr().expect("address").to_string();

@@ -7,6 +7,7 @@ use raft_rocks::{
     ApplyItem, Entry, EntryPayload, InlineExecutor, LogId, Payload, RaftSnapshotBuilder, RaftStateMachine,
     SimDisk, Snapshot, SnapshotData, committed_leader_id,
 };
+use test_kit::TIMEOUT;
 use topology::{GroupId, ReplicaId, Slot};
 
 use super::{checkpoints::LOG_KEPT, *};
@@ -15,7 +16,6 @@ use crate::{
     node::{TestSwitches, replica_config},
 };
 
-const WAIT: Duration = Duration::from_secs(30);
 const SEGMENT_BYTES: u64 = 4 << 10;
 const CHECKPOINT_BYTES: u64 = 2 * SEGMENT_BYTES;
 
@@ -43,7 +43,7 @@ async fn alone(config: &ReplicaConfig, group: GroupId) -> Replica {
     let replica = Replica::start(config, group, ReplicaId(1)).await.expect("started");
     replica.initialize(BTreeMap::from([(1, Member::default())])).await.expect("formed");
     let leads = |metrics: &raft_rocks::RaftMetrics| metrics.current_leader == Some(1);
-    replica.raft.wait(Some(WAIT)).metrics(leads, "it leads").await.expect("it leads");
+    replica.raft.wait(Some(TIMEOUT)).metrics(leads, "it leads").await.expect("it leads");
     replica
 }
 
@@ -66,7 +66,7 @@ async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(WAIT, freed).await.expect("old segments are freed");
+    tokio::time::timeout(TIMEOUT, freed).await.expect("old segments are freed");
     // On a nearly full disk, the replicas purge as much of the log as possible.
     config.disk_space.set(0);
     let freed = async {
@@ -74,7 +74,7 @@ async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(WAIT, freed).await.expect("all but the open segment is freed");
+    tokio::time::timeout(TIMEOUT, freed).await.expect("all but the open segment is freed");
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn a_replica_stops_when_its_database_keeps_refusing_writes() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(WAIT, ended).await.expect("it ends");
+    tokio::time::timeout(TIMEOUT, ended).await.expect("it ends");
 }
 
 /// Applies one entry for each number in `keys` to the state machine, as Raft would.
@@ -163,7 +163,7 @@ async fn a_failed_replica_refuses_further_batches() {
     for id in 1..=3 {
         replica.submit(Incoming::new(Batch { id, group: 1, ..Batch::default() }, sink.clone()));
         let answer = std::future::poll_fn(|cx| sink.poll_message(cx));
-        let answer = tokio::time::timeout(WAIT, answer).await.expect("answered");
+        let answer = tokio::time::timeout(TIMEOUT, answer).await.expect("answered");
         assert_ne!(answer.replies[0].refusal, 0);
     }
     assert!(replica.has_failed() && !replica.is_serving());

@@ -9,13 +9,14 @@ use proto::v1::{
     Heartbeat, RegisterProxyRequest, RegisterProxyResponse, WatchEvent,
     meta_server::{Meta, MetaServer},
 };
+use test_kit::TIMEOUT;
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status, Streaming};
 use topology::{ClusterState, Command, Start, StoreId};
 
 use super::*;
+use crate::lockstep::Lockstep;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const NAME: &str = "node";
 
 /// A fake meta node with a real cluster state. It places all groups on the first store that registers.
@@ -100,6 +101,7 @@ struct Node {
 impl Node {
     /// Creates a node that holds a replica, so that meta depends on its data directory.
     async fn with_data() -> Self {
+        Lockstep::start();
         let (meta, env) = (FakeMeta::default(), Env::real());
         let place = tempfile::tempdir().expect("temporary directory");
         let options = Options {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use daemon::env::Env;
 use raft_rocks::{InlineExecutor, Payload, RaftMetrics, SimDisk};
+use test_kit::TIMEOUT;
 use topology::{Command, GroupId, ReplicaId};
 
 use super::*;
@@ -13,7 +14,6 @@ use crate::{
     node::{replica_config, running::start_known_replicas},
 };
 
-const WAIT: Duration = Duration::from_secs(30);
 const STORE: u64 = 7;
 
 fn apply(state: &mut ClusterState, commands: impl IntoIterator<Item = Command>) {
@@ -67,7 +67,7 @@ fn groups(replicas: &Replicas) -> Vec<u64> {
 
 async fn until_applied(replica: &Replica) {
     let applied = |metrics: &RaftMetrics| metrics.last_applied.is_some();
-    replica.raft().wait(Some(WAIT)).metrics(applied, "it has formed").await.expect("it has formed");
+    replica.raft().wait(Some(TIMEOUT)).metrics(applied, "it has formed").await.expect("it has formed");
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn a_replica_that_failed_is_started_again() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(WAIT, restarted).await.expect("started again");
+    tokio::time::timeout(TIMEOUT, restarted).await.expect("started again");
 }
 
 #[tokio::test]
@@ -128,7 +128,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(WAIT, freed).await.expect("all but the open segment is freed");
+    tokio::time::timeout(TIMEOUT, freed).await.expect("all but the open segment is freed");
 
     replica.stop(false).await.expect("stopped");
     drop((replica, replicas, reconciler, config));
@@ -140,7 +140,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(WAIT, restarted).await.expect("started again");
+    tokio::time::timeout(TIMEOUT, restarted).await.expect("started again");
     assert_eq!(groups(&replicas), [successor]);
     assert_eq!(config.log.recovered_groups(), [GroupId(successor)]);
 }

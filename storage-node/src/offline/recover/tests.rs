@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use raft_rocks::{ChangeMembers, Member, Payload};
 use tempfile::TempDir;
+use test_kit::TIMEOUT;
 use topology::{GroupId, ReplicaId};
 
 use super::*;
@@ -13,7 +14,6 @@ use crate::{
     node::replica_config,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP: GroupId = GroupId(5);
 const REPLICA: u64 = 7;
 

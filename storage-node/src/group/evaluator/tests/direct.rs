@@ -1,9 +1,10 @@
 //! Tests the reads that a proxy in the same process executes on its own thread.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use commands::{Id, wire::FLAG_TRACKED};
 use proto::v1::Batch;
+use tokio::{task::yield_now, time::timeout};
 
 use super::{Command, Leader, TIMEOUT, encoded, reply, text, until};
 use crate::group::{Incoming, ReplyQueue, Thread};
@@ -35,8 +36,16 @@ async fn a_direct_read_sees_acknowledged_writes_and_overtakes_no_batch() {
     leader.lent().await;
     assert_eq!(leader.read_directly(&[GET]).unwrap(), "$1\r\n1\r\n");
     let write = leader.send(2, 1, &[(Id::Set, 0, &["k", "2"])]);
-    // The write passes through the inbox, the pending entry and the log.
-    until(|| leader.read_directly(&[GET]).inspect(|value| assert_eq!(value, "$1\r\n2\r\n")).is_some()).await;
+    // The write passes through the inbox, the pending entry and the log. A pause between two reads would skip stages.
+    let first_answer = async {
+        loop {
+            match leader.read_directly(&[GET]) {
+                Some(value) => return value,
+                None => yield_now().await,
+            }
+        }
+    };
+    assert_eq!(timeout(TIMEOUT, first_answer).await.unwrap(), "$1\r\n2\r\n");
     assert_eq!(text(reply(&write).await), "+OK\r\n");
 }
 
@@ -61,9 +70,9 @@ async fn reads_that_may_take_long_or_leave_state_are_declined() {
 #[tokio::test]
 async fn an_expired_key_is_left_to_the_log() {
     let leader = Leader::start().await;
-    leader.write(1, Id::Set, &["k", "1", "PX", "1000"]).await;
+    leader.write(1, Id::Set, &["k", "1", "PX", "100000"]).await;
     leader.lent().await;
-    leader.clock.0.fetch_add(2000, Ordering::Relaxed);
+    leader.clock.set_ahead_by(200_000);
     assert_eq!(leader.read_directly(&[GET]), None);
     assert_eq!(leader.read(Id::Get, &["k"]).await, "$-1\r\n");
 }

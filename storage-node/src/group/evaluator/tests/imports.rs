@@ -1,8 +1,7 @@
 //! Tests of the steps of a live import.
 
-use std::sync::atomic::Ordering;
-
 use commands::{Id, wire};
+use daemon::env::Clock as _;
 use planted::Bug;
 use prost::Message as _;
 use proto::v1::{ImportPhase, ImportStep, MarkerRequest, PhaseChange, marker_request::Step};
@@ -102,9 +101,9 @@ async fn a_failing_command_rolls_its_step_back() {
 async fn only_the_origin_deletes_an_expired_key() {
     assert_only_broken_by(Bug::ImportedKeyExpires, async |leader| {
         leader.follow().await;
-        let soon = (leader.clock.0.load(Ordering::Relaxed) + 100_000).to_string();
+        let soon = (leader.clock.now_ms() + 100_000).to_string();
         leader.import_step(3, 0, &[(Id::Set, &["n", "7", "PXAT", &soon])]).await;
-        leader.clock.0.fetch_add(200_000, Ordering::Relaxed);
+        leader.clock.set_ahead_by(200_000);
         assert_eq!(leader.read(Id::Get, &["n"]).await, "$-1\r\n");
         leader.import_step(4, 1, &[INCR, (Id::Persist, &["n"])]).await;
         leader.read(Id::Get, &["n"]).await == "$1\r\n8\r\n"

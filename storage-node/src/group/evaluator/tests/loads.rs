@@ -1,11 +1,10 @@
 //! Tests the steps of a restore, and the marker that fences them.
 
-use std::sync::atomic::Ordering;
-
 use commands::{
     Id,
     wire::{FLAG_BLOCK, put_bytes},
 };
+use daemon::env::Clock as _;
 use datatypes::{key, record::encode_string};
 use proto::v1::{
     Refusal, RestoreBegin, RestoreLoad, RestoreRequest, RestoreSignal, RestoreState, restore_request::Step,
@@ -89,7 +88,7 @@ async fn a_loading_group_refuses_clients_and_expires_nothing() {
     leader.write(2, Id::Del, &["k"]).await;
     leader.step(1, leader.begin("a").await).await.unwrap();
     assert_eq!(reply(&blocked).await.refusal, i32::from(Refusal::NotLeader));
-    leader.step(1, string("k", Some(leader.clock.0.load(Ordering::Relaxed) - 1))).await.unwrap();
+    leader.step(1, string("k", Some(leader.clock.now_ms() - 1))).await.unwrap();
     assert!(leader.read(Id::Get, &["k"]).await.starts_with("-LOADING"));
     assert!(leader.write(3, Id::Flushall, &[]).await.starts_with("-LOADING"));
     assert!(leader.read(Id::Figures, &[]).await.starts_with('*'));

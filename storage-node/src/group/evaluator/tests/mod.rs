@@ -1,5 +1,8 @@
 //! Tests that send batches to a group with a single replica and check the replies.
+//!
+//! Time stands still while a command runs, unless a test of time slices starts its leader in real time.
 
+mod clock;
 mod databases;
 mod direct;
 mod hold;
@@ -13,50 +16,40 @@ mod sessions;
 mod time;
 mod transactions;
 
-use std::{
-    collections::BTreeMap,
-    future::poll_fn,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    task::Poll,
-    time::Duration,
-};
+use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use commands::{
     Id,
     wire::{self, FLAG_BLOCK, FLAG_TRACKED, FLAG_TRY},
 };
-use daemon::env::{Clock, Env};
+use daemon::env::{Clock as _, Env};
 use planted::Planted;
 use proto::v1::{Batch, BatchReply, DataReply, Refusal};
 use raft_rocks::{ChangeMembers, Member};
 use tempfile::TempDir;
-use tokio::time::timeout;
+use test_kit::TIMEOUT;
+use tokio::time::{sleep, timeout};
 use topology::{ClusterState, Format, GroupId, Namespaces, ReplicaId, SlotSet};
 
+use self::clock::TestClock;
 use crate::{
     group::{Desired, Incoming, Replica, ReplicaConfig, ReplyQueue},
+    lockstep::Lockstep,
     node::{TestSwitches, replica_config},
-    options::Options,
+    options::{Durability, Options},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A test clock that changes only when the test sets it.
-struct ManualClock(AtomicU64);
-
-impl Clock for ManualClock {
-    fn now_ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+/// The pause between two checks of a condition.
+const POLL: Duration = Duration::from_millis(1);
+/// A script that runs for many time slices.
+const SLOW_SCRIPT: &str = "local begun = os.clock() while os.clock() - begun < 0.1 do end";
+/// The length of a value whose LCS with itself outlasts a time slice.
+const SLOW_LCS_BYTES: usize = if cfg!(debug_assertions) { 1200 } else { 6000 };
 
 struct Leader {
     replica: Replica,
     config: ReplicaConfig,
-    clock: Arc<ManualClock>,
+    clock: Arc<TestClock>,
     dir: TempDir,
 }
 
@@ -74,15 +67,20 @@ impl Leader {
     }
 
     async fn start_planted(format: u32, options: Options, planted: Planted) -> Self {
-        let desired =
-            Desired { version: 1, format: Format(format), slots: SlotSet::all(), ..Desired::default() };
-        Self::start_group(GroupId(1), desired, options, planted).await
+        Lockstep::start();
+        Self::start_group(GroupId(1), all_slots(format), options, planted).await
+    }
+
+    /// Starts a leader whose long commands are suspended after each time slice.
+    async fn start_in_real_time(options: Options) -> Self {
+        Self::start_group(GroupId(1), all_slots(topology::FORMAT), options, Planted::default()).await
     }
 
     async fn start_group(group: GroupId, desired: Desired, options: Options, planted: Planted) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
-        let options = Options { data_dir: dir.path().to_owned(), ..options };
+        let clock = Arc::new(TestClock::new(1_700_000_000_000));
+        // Slow syncs would move the log to a thread of its own, where a commit may take any time.
+        let options = Options { data_dir: dir.path().to_owned(), durability: Durability::Os, ..options };
         let env = Env { clock: clock.clone(), ..Env::real() };
         let config =
             replica_config(options, &env, TestSwitches { planted, ..TestSwitches::default() }).unwrap();
@@ -144,6 +142,10 @@ fn encoded(commands: &[Command<'_>]) -> Vec<u8> {
     encoded
 }
 
+fn all_slots(format: u32) -> Desired {
+    Desired { version: 1, format: Format(format), slots: SlotSet::all(), ..Desired::default() }
+}
+
 fn member(id: u64) -> Member {
     Member { store: id, addr: "127.0.0.1:1".to_owned() }
 }
@@ -151,7 +153,7 @@ fn member(id: u64) -> Member {
 async fn until(condition: impl Fn() -> bool) {
     let wait = async {
         while !condition() {
-            tokio::task::yield_now().await;
+            sleep(POLL).await;
         }
     };
     timeout(TIMEOUT, wait).await.expect("the condition becomes true");
@@ -189,7 +191,7 @@ async fn batches_behind_a_stuck_entry_are_refused() {
 
 #[tokio::test]
 async fn a_command_served_by_an_unfinished_batch_is_refused_on_stop() {
-    let leader = Leader::start().await;
+    let leader = Leader::start_in_real_time(Options::default()).await;
     let popper = leader.send(5, 1, &[(Id::Blpop, FLAG_BLOCK, &["k", "0"])]);
     let eval: &[&str] = &["while true do end", "0"];
     let busy = leader.send(6, 1, &[(Id::Rpush, 0, &["k", "x"]), (Id::Eval, 0, eval)]);
@@ -241,7 +243,7 @@ async fn a_read_does_not_wait_for_the_other_reads_of_its_batch() {
 
 #[tokio::test]
 async fn a_long_value_is_kept_though_the_next_batch_changes_it_and_is_lost() {
-    let leader = Leader::start().await;
+    let leader = Leader::start_in_real_time(Options::default()).await;
     let value = "x".repeat(2000);
     let set = leader.send(5, 1, &[(Id::Set, 0, &["k", &value])]);
     let eval: &[&str] = &["while true do end", "0"];
@@ -254,8 +256,8 @@ async fn a_long_value_is_kept_though_the_next_batch_changes_it_and_is_lost() {
 
 #[tokio::test]
 async fn a_long_transaction_is_suspended_and_stays_atomic() {
-    let leader = Leader::start().await;
-    let value = "ab".repeat(2000);
+    let leader = Leader::start_in_real_time(Options::default()).await;
+    let value = "ab".repeat(SLOW_LCS_BYTES / 2);
     leader.write(4, Id::Set, &["long", &value]).await;
     let incr: Command<'_> = (Id::Incr, 0, &["n"]);
     let slow: Command<'_> = (Id::Lcs, 0, &["long", "long", "LEN"]);
@@ -269,7 +271,7 @@ async fn a_long_transaction_is_suspended_and_stays_atomic() {
     assert_eq!(text(reply(&before).await), "+OK\r\n");
     let is_answered = poll_fn(|cx| Poll::Ready(exec.poll_message(cx).is_ready())).await;
     assert!(!is_answered, "what came before does not wait for it");
-    let expected = format!("*15\r\n:1\r\n{}:2\r\n:3\r\n", ":4000\r\n".repeat(12));
+    let expected = format!("*15\r\n:1\r\n{}:2\r\n:3\r\n", format!(":{SLOW_LCS_BYTES}\r\n").repeat(12));
     assert_eq!(text(reply(&exec).await), expected);
     assert_eq!(text(reply(&after).await), ":4\r\n");
 }
@@ -349,10 +351,10 @@ async fn a_failed_read_only_script_does_not_wait_for_an_entry() {
 
 #[tokio::test]
 async fn a_key_read_and_changed_in_one_batch_is_invalidated_after_the_reply() {
-    let leader = Leader::start().await;
+    let leader = Leader::start_in_real_time(Options::default()).await;
     leader.write(4, Id::Set, &["k", "old"]).await;
     let _before = leader.send(5, 1, &[(Id::Set, 0, &["other", "1"])]);
-    let slow: &[&str] = &["for i = 1, 3e7 do end", "0"];
+    let slow: &[&str] = &[SLOW_SCRIPT, "0"];
     let (get, set) = ((Id::Get, FLAG_TRACKED, &["k"][..]), (Id::Set, 0, &["k", "new"][..]));
     let batch = leader.send(6, 1, &[get, set, (Id::Eval, 0, slow)]);
     let mut is_answered = false;
@@ -368,8 +370,8 @@ async fn a_key_read_and_changed_in_one_batch_is_invalidated_after_the_reply() {
 
 #[tokio::test]
 async fn an_evicted_key_is_invalidated_after_the_reply() {
-    let leader = Leader::start().await;
-    leader.write(4, Id::Set, &["long", &"ab".repeat(3000)]).await;
+    let leader = Leader::start_in_real_time(Options::default()).await;
+    leader.write(4, Id::Set, &["long", &"ab".repeat(SLOW_LCS_BYTES / 2)]).await;
     // The transaction's first read outlasts a time slice, and its second read tracks a key so large that all
     // other tracked keys are evicted.
     let large = "x".repeat(1 << 20);
@@ -390,7 +392,11 @@ async fn a_leader_without_quorum_decides_nothing_about_sessions_and_slots() {
     leader.lose_quorum().await;
     let not_leader = i32::from(Refusal::NotLeader);
     let out_of_order = || leader.send(5, 4, &[(Id::Set, 0, &["k", "v"])]);
-    let cut_off = async { while reply(&out_of_order()).await.refusal != not_leader {} };
+    let cut_off = async {
+        while reply(&out_of_order()).await.refusal != not_leader {
+            sleep(POLL).await;
+        }
+    };
     timeout(TIMEOUT, cut_off).await.expect("its lease ends");
     leader.replica.set_desired(Desired { version: 2, ..Desired::default() });
     let popper = leader.send(6, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
@@ -411,7 +417,7 @@ async fn a_leader_with_an_older_topology_than_the_log_keeps_the_members() {
     let reach = async |expected: &[u64]| {
         while members() != expected {
             leader.replica.drive_membership().await.unwrap();
-            tokio::task::yield_now().await;
+            sleep(POLL).await;
         }
     };
     assign(9, &[1, 2]);
@@ -450,7 +456,8 @@ async fn swapdb_is_refused_while_a_namespace_rule_is_being_added() {
 
 #[tokio::test]
 async fn a_script_ends_though_the_clock_stands_still() {
-    let leader = Leader::start_with(Options { script_limit_ms: 50, ..Options::default() }).await;
+    let leader = Leader::start_in_real_time(Options { script_limit_ms: 50, ..Options::default() }).await;
+    leader.clock.stop();
     let stopped = leader.write(5, Id::Eval, &["while true do end", "0"]).await;
     assert!(stopped.starts_with('-'), "{stopped}");
 }
@@ -464,8 +471,8 @@ async fn an_expired_key_is_deleted_in_the_log_before_the_reply() {
     leader.write(7, Id::Hpexpire, &["h", "200000", "FIELDS", "1", "a"]).await;
     let applied_ms = || leader.replica.shared().state.lock().applied.time_ms;
     for (id, args, nothing) in [(Id::Get, &["k"][..], "$-1\r\n"), (Id::Hget, &["h", "a"], "$-1\r\n")] {
-        // Advance well past the expiry, because group time keeps running while the test clock stands still.
-        let now = leader.clock.0.fetch_add(150_000, Ordering::Relaxed) + 150_000;
+        leader.clock.set_ahead_by(150_000);
+        let now = leader.clock.now_ms();
         assert_eq!(leader.read(id, args).await, nothing);
         assert!(applied_ms() >= now, "{args:?}");
     }
@@ -550,7 +557,7 @@ async fn blocked_xreadgroup_creates_its_consumer_and_fails_when_the_stream_expir
     assert!(seen().await.contains("alice"));
     let reader = leader.send(7, 1, &[(Id::Xreadgroup, FLAG_BLOCK, read)]);
     assert_eq!(leader.write(8, Id::Pexpire, &["k", "50"]).await, ":1\r\n");
-    leader.clock.0.fetch_add(100, Ordering::Relaxed);
+    leader.clock.set_ahead_by(100);
     let replied = text(reply(&reader).await);
     assert!(replied.starts_with("-NOGROUP"), "{replied}");
 }

@@ -1,7 +1,7 @@
 //! Tests the rules of moves that only a rare order of events puts to use, which the simulation seldom reaches. Each
 //! scenario also runs with the planted bug that breaks its rule.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use commands::Id;
 use datatypes::key;
@@ -124,7 +124,7 @@ async fn a_group_expires_no_key_in_slots_that_it_does_not_serve() {
         source.write(5, Id::Set, &[MOVING, "v", "EX", "100"]).await;
         source.write(6, Id::Set, &["staying", "v", "EX", "200"]).await;
         source.give().await;
-        source.clock.0.fetch_add(300_000, Ordering::Relaxed);
+        source.clock.set_ahead_by(300_000);
         let is_stored = |name: &str| {
             source.replica.shared().state.lock().get(&key::head(0, name.as_bytes())).unwrap().is_some()
         };

@@ -26,12 +26,13 @@ impl Leader {
 #[tokio::test]
 async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
     let leader = Leader::start_with(Options { session_idle_s: 1, ..Options::default() }).await;
-    let right_ms = leader.clock.0.fetch_add(HOUR_MS, Ordering::Relaxed);
+    let right_ms = leader.clock.now_ms();
+    leader.clock.set_ahead_by(HOUR_MS);
     leader.write(5, Id::Psetex, &["ahead", &MINUTE_MS.to_string(), "v"]).await;
     let (ahead_ms, _) = leader.xadd(6).await;
     assert!(ahead_ms >= right_ms + HOUR_MS);
 
-    leader.clock.0.store(right_ms, Ordering::Relaxed);
+    leader.clock.set_back_by(HOUR_MS);
     until(|| leader.time_ms() < right_ms + MINUTE_MS).await;
     let left_ms = leader.number(Id::Pttl, "ahead").await;
     assert!(left_ms > HOUR_MS, "it expires when that clock would have said so: {left_ms}");
@@ -46,7 +47,7 @@ async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
     }
     assert_eq!(leader.xadd(9).await, (ahead_ms, 1), "ids only rise");
 
-    leader.clock.0.store(right_ms + 2 * MINUTE_MS, Ordering::Relaxed);
+    leader.clock.set_ahead_by(2 * MINUTE_MS);
     assert_eq!(leader.read(Id::Exists, &["in", "at", "ahead"]).await, ":1\r\n");
     // Sessions that were last active under the wrong clock must not be kept for an extra hour.
     until(|| leader.replica.shared().state.lock().sessions.len() == 0).await;
@@ -55,23 +56,42 @@ async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
 #[tokio::test]
 async fn setting_time_back_invalidates_caches_and_refuses_blocked_commands() {
     let leader = Leader::start().await;
-    let right_ms = leader.clock.0.fetch_add(HOUR_MS, Ordering::Relaxed);
+    leader.clock.set_ahead_by(HOUR_MS);
     let reader = leader.send(0, 0, &[(Id::Get, FLAG_TRACKED, &["k"])]);
     assert_eq!(text(reply(&reader).await), "$-1\r\n");
     let popper = leader.send(5, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
     assert_eq!(leader.read(Id::Exists, &["list"]).await, ":0\r\n");
-    leader.clock.0.store(right_ms, Ordering::Relaxed);
+    leader.clock.set_back_by(HOUR_MS);
     assert!(message(&reader).await.changes[0].everything);
     assert_eq!(reply(&popper).await.refusal, i32::from(Refusal::NotLeader));
+}
+
+#[tokio::test]
+async fn a_stall_refuses_a_blocked_command_only_if_the_clock_has_missed_it() {
+    for (is_stopped, expected) in [(false, Refusal::None), (true, Refusal::NotLeader)] {
+        let leader = Leader::start_in_real_time(Options::default()).await;
+        let popper = leader.send(5, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
+        assert_eq!(leader.read(Id::Exists, &["list"]).await, ":0\r\n");
+        if is_stopped {
+            leader.clock.stop();
+        }
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(5)).await;
+        tokio::time::resume();
+        assert!(leader.replica.leads_alone(), "the lease of the only voter never ends");
+        leader.write(6, Id::Rpush, &["list", "job"]).await;
+        assert_eq!(reply(&popper).await.refusal(), expected);
+    }
 }
 
 /// Older builds could not read the entry that sets group time back.
 #[tokio::test]
 async fn time_is_not_set_back_while_there_are_earlier_builds() {
     let leader = Leader::start_in(1, Options::default()).await;
-    let right_ms = leader.clock.0.fetch_add(HOUR_MS, Ordering::Relaxed);
+    let right_ms = leader.clock.now_ms();
+    leader.clock.set_ahead_by(HOUR_MS);
     leader.write(5, Id::Set, &["k", "v"]).await;
-    leader.clock.0.store(right_ms, Ordering::Relaxed);
+    leader.clock.set_back_by(HOUR_MS);
     leader.write(6, Id::Set, &["k", "w"]).await;
     assert!(leader.time_ms() >= right_ms + HOUR_MS);
     assert_eq!(leader.replica.shared().state.lock().applied.format.0, 1);

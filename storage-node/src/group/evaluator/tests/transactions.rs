@@ -13,17 +13,16 @@ fn transaction(commands: &[Command<'_>]) -> Vec<u8> {
 /// The writes before the transaction are proposed and settled while it is suspended, or are a part of its batch.
 #[tokio::test]
 async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
-    let leader = Leader::start().await;
+    let leader = Leader::start_in_real_time(Options::default()).await;
     let (long, other) = ("x".repeat(2000), "y".repeat(2000));
     leader.replica.shared().node.disk_space.set(128 << 10);
     let before = leader.send(5, 1, &[(Id::Set, 0, &["a", "before"])]);
-    let slow = "local begun = os.clock() while os.clock() - begun < 0.1 do end";
     let refused = transaction(&[
         (Id::Set, 0, &["a", "1"]),
         (Id::Set, 0, &["b", &other]),
         (Id::Set, 0, &["b", &other]),
         (Id::Set, 0, &["c", "1"]),
-        (Id::Eval, 0, &[slow, "0"]),
+        (Id::Eval, 0, &[SLOW_SCRIPT, "0"]),
         (Id::Flushdb, 0, &[]),
         (Id::Set, 0, &["a", "2"]),
         (Id::Setrange, 0, &["d", "100000", "x"]),
@@ -40,7 +39,7 @@ async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
     assert_eq!(leader.read(Id::Get, &["a"]).await, "$6\r\nbefore\r\n");
     assert_eq!(leader.read(Id::Get, &["b"]).await, format!("$2000\r\n{long}\r\n"));
     assert_eq!(leader.read(Id::Dbsize, &[]).await, ":3\r\n");
-    let digest = scripting::sha1_hex(slow.as_bytes());
+    let digest = scripting::sha1_hex(SLOW_SCRIPT.as_bytes());
     let forgotten = leader.write(7, Id::Evalsha, &[&digest, "0"]).await;
     assert!(forgotten.starts_with("-NOSCRIPT"), "{forgotten}");
 }

@@ -47,6 +47,8 @@ fn scan(
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(test_kit::rounds(32, 256, 256)))]
+
     #[test]
     fn a_page_finds_keys_whatever_they_share(steps in prop::collection::vec((any::<bool>(), "(aaaaaa)?[\\x00a]{0,7}"), 1..100)) {
         let (mut pairs, mut model) = (Pairs::default(), Vec::<Vec<u8>>::new());

@@ -227,7 +227,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: test_kit::by_tier(40, 400), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::rounds(4, 40, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn counts_and_sizes_equal_those_of_a_full_scan(steps in prop::collection::vec(step(), 1..40)) {

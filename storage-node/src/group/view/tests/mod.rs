@@ -333,7 +333,7 @@ fn log_id(index: u64) -> raft_rocks::LogId {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::rounds(8, 60, 60), ..ProptestConfig::default() })]
 
     #[test]
     fn layers_behave_like_one_map(steps in steps()) {

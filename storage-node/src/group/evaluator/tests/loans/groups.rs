@@ -1,13 +1,11 @@
 //! Three groups whose letters the test carries, loses or repeats. The keys `b`, `c` and `a` are in groups 1, 2 and 3.
 
 use proto::v1::{Letter, letter::Body};
-use tokio::time::sleep;
 
 use super::super::*;
 use crate::group::{Destination, Directory};
 
 const IDS: [u64; 3] = [1, 2, 3];
-const POLL: Duration = Duration::from_millis(1);
 /// A time in which every letter is repeated.
 const A_WHILE: Duration = Duration::from_millis(350);
 
@@ -52,6 +50,12 @@ pub fn arrived(replies: &ReplyQueue) -> Option<BatchReply> {
 
 impl Groups {
     pub async fn start() -> Self {
+        Lockstep::start();
+        Self::start_without_lockstep().await
+    }
+
+    /// Starts the groups, and leaves the test's time as it is.
+    pub async fn start_without_lockstep() -> Self {
         let (mut leaders, mut outgoing) = (BTreeMap::new(), Vec::new());
         for id in IDS {
             let leader =
@@ -73,6 +77,7 @@ impl Groups {
         let Leader { replica, config, clock, dir } = self.leaders.remove(&group).unwrap();
         replica.stop(false).await.unwrap();
         drop(replica);
+        until(|| !config.engine.is_open(GroupId(group))).await;
         let replica = Replica::start(&config, GroupId(group), ReplicaId(1)).await.unwrap();
         replica.set_desired(desired(group));
         until(|| replica.is_serving()).await;

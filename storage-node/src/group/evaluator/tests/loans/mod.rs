@@ -2,6 +2,8 @@
 
 mod groups;
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use datatypes::Random;
 use proto::v1::letter::Body;
@@ -43,7 +45,7 @@ async fn a_lender_does_not_touch_a_lent_key_however_long_it_waits_and_whoever_le
     assert_eq!(text(reply(&replies).await), PUT_OFF);
     groups.restart(3).await;
     let (lender, mut full) = (groups.leader(3), desired(3));
-    lender.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    lender.clock.set_ahead_by(120_000);
     (full.settings.maxmemory, full.settings.maxmemory_policy) = (1, EvictionPolicy::AllkeysRandom);
     lender.replica.set_desired(full);
     groups.carry_a_while(STORED_RETURNS).await;
@@ -182,7 +184,7 @@ async fn an_attempt_that_misses_a_key_leaves_no_trace_even_in_pcall() {
 
 #[tokio::test]
 async fn a_reply_is_not_committed_without_its_return_when_a_long_script_follows() {
-    let mut groups = Groups::start().await;
+    let mut groups = Groups::start_without_lockstep().await;
     let first = groups.submit(1, in_line(incr(5, "a")));
     let _busy = groups.submit(1, in_line(run(6, any_slots(Id::Eval, &["while true do end", "1", "a"]))));
     groups.carry_until(NONE, |groups| groups.last(LENDS)).await;
@@ -254,7 +256,7 @@ async fn increments_count_once_while_letters_are_lost_repeated_and_overtaken() {
     const KEYS: [&str; 3] = ["a", "b", "c"];
     let (mut groups, mut random) = (Groups::start().await, Random::new(1));
     let (mut counts, mut running, mut waiting) = (BTreeMap::<&str, Vec<u64>>::new(), Vec::new(), Vec::new());
-    let mut sessions = 1..=test_kit::by_tier(120, 3000);
+    let mut sessions = 1..=test_kit::rounds(40, 120, 3000);
     loop {
         while running.len() < 6
             && let Some(session) = sessions.next()
@@ -304,6 +306,7 @@ async fn increments_count_once_while_letters_are_lost_repeated_and_overtaken() {
 }
 
 #[tokio::test]
+#[ignore = "full: needs two large sets"]
 async fn many_single_records_of_a_large_value_are_read_in_few_requests() {
     let mut groups = Groups::start().await;
     let members = Vec::from_iter((0..20_000).map(|number| format!("{number:050}")));
