@@ -48,6 +48,11 @@ impl<'a> Args<'a> {
     pub fn from(&self, index: usize) -> &'a [&'a [u8]] {
         self.items.get(index..).unwrap_or_default()
     }
+
+    /// Returns the arguments from `index` on, or a syntax error if there is none.
+    pub fn one_or_more(&self, index: usize) -> Result<&'a [&'a [u8]], CommandError> {
+        self.at(index).map(|_| self.from(index))
+    }
 }
 
 /// Parses an argument as a signed 64-bit integer.

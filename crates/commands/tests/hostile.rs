@@ -235,11 +235,24 @@ proptest! {
     }
 }
 
-/// Feeds 64 MiB of reproducible random bytes to the batch decoder and, as arguments, to every command.
+#[test]
+fn a_write_to_an_array_without_a_value_is_refused() {
+    let calls: [(_, &[&[u8]]); 3] =
+        [("arinsert", &[b"k"]), ("arring", &[b"k", b"3"]), ("arset", &[b"k", b"0"])];
+    for (name, args) in calls {
+        let spec = table::all().find(|spec| spec.full_name == name).unwrap();
+        assert!(
+            matches!(Shard::default().execute(spec, args), Err(commands::CommandError::Syntax)),
+            "{name}"
+        );
+    }
+}
+
+/// Feeds up to 64 MiB of reproducible random bytes to the batch decoder and, as arguments, to every command.
 #[test]
 fn random_bytes_do_no_harm() {
     let rows: Vec<_> = table::all().filter(|spec| is_executed_alone(spec)).collect();
-    for seed in 1..=1024 {
+    for seed in 1..=test_kit::rounds(64, 256, 1024) {
         let noise = noise(seed, 64 << 10);
         let mut shard = Shard::default();
         for command in wire::commands(&noise) {
@@ -272,6 +285,7 @@ fn repeated(words: &[&'static [u8]], more: &[&'static [u8]], times: usize) -> Ve
 
 /// Checks that short commands whose result would exhaust a node's memory or time are refused up front.
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn commands_with_huge_results_are_refused_up_front() {
     let mut shard = Shard::default();
     shard.run(&[b"ZADD", b"z", b"0", &[b'x'; 100_000]]);

@@ -12,7 +12,8 @@ use crate::{Args, Cx};
 
 /// Executes `ARINSERT key value [value …]`, and returns the index of the last value.
 pub fn arinsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, values) = (args.at(0)?, args.from(1));
+    let key = args.at(0)?;
+    let values = args.one_or_more(1)?;
     let mut keyspace = keyspace(kv, cx);
     let mut array = edit_or_create(&mut keyspace, key)?;
     let first = array.array().next;
@@ -32,11 +33,12 @@ pub fn arring(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let size = parse_i64(args.at(1)?).ok_or(Specific("ERR invalid size"))?;
     let size =
         u64::try_from(size).ok().filter(|&size| size > 0).ok_or(Specific("ERR size must be positive"))?;
+    let values = args.one_or_more(2)?;
     let mut keyspace = keyspace(kv, cx);
     let mut array = edit_or_create(&mut keyspace, args.at(0)?)?;
     resize(&mut array, size)?;
     let mut next = array.array().next;
-    for value in args.from(2) {
+    for value in values {
         array.set(next % size, Bytes::copy_from_slice(value))?;
         next = next % size + 1;
     }

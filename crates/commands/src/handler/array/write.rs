@@ -10,7 +10,8 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `ARSET key index value [value …]`, and returns the number of indices that were not in use.
 pub fn arset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (first, values) = (index(args.at(1)?)?, args.from(2));
+    let first = index(args.at(1)?)?;
+    let values = args.one_or_more(2)?;
     if values.len() as u64 - 1 > INDEX_MAX - first {
         return Err(CommandError::Specific("ERR array index overflow"));
     }
