@@ -121,6 +121,7 @@ check_tarball() {
     expect miraft "$(readlink "$root/bin/miraft-proxy")" "the link miraft-proxy"
     [ -s "$root/share/man/man1/miraft-server.1" ] || die "a manual page is missing"
     cmp "$deploy_dir/../LICENSE" "$root/share/doc/miraft/LICENSE" || die "the licence is missing"
+    cmp "$deploy_dir/../NOTICE" "$root/share/doc/miraft/NOTICE" || die "the credits are missing"
     grep -q '^librocksdb-sys-' "$root/share/doc/miraft/THIRD-PARTY-NOTICES" || die "the notices lack RocksDB"
     ! grep '^turmoil-' "$root/share/doc/miraft/THIRD-PARTY-NOTICES" || die "the notices name a library of the tests"
 }

@@ -81,7 +81,7 @@ pub fn line(time_ms: u64, db: u8, caller: &dyn Display, argv: &[&[u8]]) -> Vec<u
     out
 }
 
-/// Appends `text` in double quotes, escaped like Redis's `sdscatrepr`.
+/// Appends `text` in double quotes, with the escapes that Redis's MONITOR prints.
 fn quote(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     for &byte in text {

@@ -88,7 +88,7 @@ fn locked(addresses: String) -> Fault {
     let what = format!("the doctor is not logged in at {addresses}, or may not run CLUSTER there");
     Fault::unknown(what)
         .because("its view of the cluster could not be checked")
-        .next("give the password with --auth or REDISCLI_AUTH")
+        .next("give the password with --password-file, --auth or REDISCLI_AUTH")
 }
 
 fn encrypted(address: &str, why: &str) -> Fault {

@@ -2,7 +2,7 @@
 //!
 //! The record is a set-associative table of key hashes with a bounded size. A full bucket drops its coldest key, so
 //! a key that the table lacks counts as at least as cold as any other in its bucket. A leader knows only the
-//! accesses since it became leader. The LFU counter is that of Redis (`evict.c`): it grows logarithmically, and
+//! accesses since it became leader. The LFU counter behaves as redis.conf describes: it grows logarithmically, and
 //! decays by the minute.
 
 use std::hash::BuildHasher;
