@@ -4,8 +4,6 @@ mod addresses;
 mod formation;
 mod formats;
 mod health;
-#[path = "../../crates/raft-rocks/tests/common/lockstep.rs"]
-mod lockstep;
 mod membership;
 mod recovery;
 mod registration;

@@ -44,9 +44,6 @@ mod export;
 mod forward;
 mod inspection;
 mod local;
-#[cfg(test)]
-#[path = "../../crates/raft-rocks/tests/common/lockstep.rs"]
-mod lockstep;
 mod options;
 mod pubsub;
 mod renames;

@@ -17,9 +17,6 @@ mod backup;
 mod engine;
 mod events;
 mod group;
-#[cfg(test)]
-#[path = "../../crates/raft-rocks/tests/common/lockstep.rs"]
-mod lockstep;
 mod node;
 mod offline;
 mod options;

@@ -244,18 +244,17 @@ impl Drop for TestCluster {
     }
 }
 
-/// Configures a cluster to let a command wait for a minute before it fails.
-pub fn long_deadline(config: Config) -> Config {
+/// Configures a cluster whose commands wait for a minute, and whose leaders outlast a stall of several seconds.
+fn long_timeouts(mut config: Config) -> Config {
+    for role in [Role::Meta, Role::Storage] {
+        config = config.option(role, "election_min_ms", 2000).option(role, "election_max_ms", 2500);
+    }
     config.option(Role::Proxy, "deadline_ms", 60_000)
 }
 
-/// Configures a cluster with a long deadline, and groups whose leaders outlast a stall of several seconds.
-fn long_timeouts(config: Config) -> Config {
-    long_deadline(config).option(Role::Storage, "election_min_ms", 2500).option(
-        Role::Storage,
-        "election_max_ms",
-        3000,
-    )
+/// Configures long timeouts in the quick tier, whose unoptimised servers miss the product's own on a busy machine.
+pub fn long_timeouts_if_quick(config: Config) -> Config {
+    if test_kit::rounds(true, false, false) { long_timeouts(config) } else { config }
 }
 
 /// Configures a cluster to spread its keys over three groups instead of one.

@@ -2,7 +2,7 @@
 
 use local_cluster::Role;
 use miraft_tests::{
-    cluster::{TestCluster, long_deadline, one_server},
+    cluster::{TestCluster, long_timeouts_if_quick, one_server},
     keys::Keys,
     resp::{Connection, Value, encode, play},
     wait,
@@ -13,7 +13,7 @@ use test_kit::TIMEOUT;
 #[tokio::test]
 async fn a_killed_leader_loses_and_repeats_no_increment() {
     const INCREMENTS: usize = 2000;
-    let mut cluster = TestCluster::start_for_faults(long_deadline).await;
+    let mut cluster = TestCluster::start_for_faults(long_timeouts_if_quick).await;
     let (leader, [other, _]) = cluster.leader_and_others("orders").await;
     let mut client = Connection::open(&other).await.unwrap();
     let half = encode(["INCR", "orders"]).repeat(INCREMENTS / 2);
@@ -33,7 +33,7 @@ async fn a_killed_leader_loses_and_repeats_no_increment() {
 
 #[tokio::test]
 async fn all_servers_restart_after_a_crash_with_all_keys() {
-    let mut cluster = TestCluster::start_for_faults(long_deadline).await;
+    let mut cluster = TestCluster::start_for_faults(long_timeouts_if_quick).await;
     let mut keys = Keys::default();
     keys.write(&cluster.plain()).await;
     cluster.crash_and_restart();

@@ -14,7 +14,7 @@ use std::{fs, sync::atomic::Ordering::Relaxed};
 
 use local_cluster::{Config, LocalCluster, MemberId};
 use miraft_tests::{
-    cluster::{TestCluster, long_deadline, separate, three_groups},
+    cluster::{TestCluster, long_timeouts_if_quick, separate, three_groups},
     formats::{Installation, stored, unpack},
     load::{Load, Plan},
     resp::{Connection, Value},
@@ -67,7 +67,7 @@ async fn opened(archive: &str) -> TestCluster {
     TestCluster::start_for_faults(|config| {
         unpack(archive, &config.dir);
         let size = if archive.contains("/one") { 1 } else { 3 };
-        Config { servers: archive.contains("/servers"), ..long_deadline(config).with_servers(size) }
+        Config { servers: archive.contains("/servers"), ..long_timeouts_if_quick(config).with_servers(size) }
     })
     .await
 }
@@ -141,7 +141,7 @@ fn every_release_has_left_data() {
 /// Returns true if this tier opens the stored cluster. The quick tier opens one of each release.
 fn is_in_tier(archive: &str) -> bool {
     let releases = fs::read_to_string(stored("releases.txt")).unwrap().replace(' ', "/");
-    let is_sample = releases.lines().any(|release| archive.ends_with(&format!("/{release}/three-killed")));
+    let is_sample = releases.lines().any(|release| archive.ends_with(&format!("/{release}/one")));
     test_kit::rounds(is_sample, true, true)
 }
 
@@ -176,7 +176,8 @@ async fn stored_clusters_open_and_serve_everything() {
 async fn stored_backups_restore_everything() {
     for archive in archives(".").into_iter().filter(|archive| is_backup(archive)) {
         eprintln!("{archive}");
-        let (backup, cluster) = (tempfile::tempdir().unwrap(), TestCluster::start().await);
+        let backup = tempfile::tempdir().unwrap();
+        let cluster = TestCluster::start_with(|config| config.with_servers(test_kit::rounds(1, 3, 3))).await;
         unpack(&archive, backup.path());
         let at = backup.path().display();
         let is_encrypted = archive.ends_with("/backup");

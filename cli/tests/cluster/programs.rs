@@ -27,7 +27,7 @@ async fn the_quick_build_gives_a_first_try_and_warns_against_measuring() {
     let dir = tempfile::tempdir().unwrap();
     let (output, writer) = std::io::pipe().unwrap();
     let _dev = tokio::process::Command::new(MIRAFT)
-        .args(["dev", "--port", "0", "--plain-port", "0"])
+        .args(["dev", "--servers", "1", "--port", "0", "--plain-port", "0"])
         .current_dir(&dir)
         .stdout(writer.try_clone().unwrap())
         .stderr(writer)

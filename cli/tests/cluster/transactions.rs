@@ -171,7 +171,7 @@ async fn no_increment_is_lost(addresses: &[String]) {
 // covers: R1, R2
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_outlives_its_leader_whole_and_a_watch_does_not() {
-    let mut cluster = TestCluster::start_for_faults(miraft_tests::cluster::long_deadline).await;
+    let mut cluster = TestCluster::start_for_faults(miraft_tests::cluster::long_timeouts_if_quick).await;
     let (leader, others) = cluster.leader_and_others("{k}a").await;
     let mut client = Connection::open(&others[0]).await.unwrap();
     play(&mut client, "SET {k}a 0 => OK\nWATCH {k}a => OK").await;

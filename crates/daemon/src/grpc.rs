@@ -263,14 +263,12 @@ mod tests {
         data_server::{Data, DataServer},
         meta_admin_client::MetaAdminClient,
     };
+    use test_kit::lockstep::Lockstep;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tonic::{Request, Response, Streaming};
 
     use super::*;
-    use crate::{
-        env::{Accepted, BoxFuture, advertised},
-        lockstep::Lockstep,
-    };
+    use crate::env::{Accepted, BoxFuture, advertised};
 
     #[test]
     fn the_advertised_address_can_be_dialled() {

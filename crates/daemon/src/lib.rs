@@ -18,9 +18,6 @@ pub mod health;
 mod host;
 pub mod http;
 pub mod local;
-#[cfg(test)]
-#[path = "../../raft-rocks/tests/common/lockstep.rs"]
-mod lockstep;
 pub mod logging;
 pub mod memory;
 pub mod meta_client;

@@ -22,13 +22,12 @@ use proto::{
     v1::{RaftFrame, RaftItem, RaftKind, raft_peer_client::RaftPeerClient},
 };
 use raft_rocks::*;
-use test_kit::TIMEOUT;
+use test_kit::{TIMEOUT, lockstep::Lockstep};
 use tokio::time::Instant;
 use topology::GroupId;
 
-use crate::common::{
-    cluster::{Cluster, GROUP, Gate, Node, dial, exclusive_listener, nodes, slow_relay_to, timings, until},
-    lockstep::Lockstep,
+use crate::common::cluster::{
+    Cluster, GROUP, Gate, Node, dial, exclusive_listener, nodes, slow_relay_to, timings, until,
 };
 
 #[tokio::test]

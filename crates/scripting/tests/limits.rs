@@ -237,6 +237,7 @@ fn copies_of_one_large_string_are_bounded() {
 /// Checks that large tables can be converted without exhausting the limited number of references that Rust
 /// can hold.
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn large_values_pass() {
     let mut local = MemoryServer::default();
     let script = "local t = {} for i = 1, 50000 do t[i] = 'x' .. i t['k' .. i] = {i} end

@@ -33,6 +33,7 @@ impl Supervisor for AlwaysSuspend {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn slicing_does_not_change_replies() {
     let mut failures = Vec::new();
     // The supervisor is polled every 16 steps, so try each of the 16 offsets.

@@ -62,7 +62,7 @@ const VALUES: &str = "local ring, deep, wide = {}, {}, {} ring[1] = ring \
     for i = 1, 200 do deep = {deep} wide[i] = i end";
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: test_kit::cases(256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn fuzz_values_through_the_bridge(

@@ -38,7 +38,7 @@ use topology::{ClusterState, Command, SlotSet};
 
 pub use fakes::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, FakeProxy, FakeStore, ProxyView, registration};
 
-use crate::lockstep::Lockstep;
+use test_kit::lockstep::Lockstep;
 
 pub type Admin = MetaAdminClient<tonic::transport::Channel>;
 

@@ -16,6 +16,7 @@ use proto::v1::{
     Batch, BatchReply, Changed, DataReply, DataRequest, Refusal,
     data_server::{Data, DataServer},
 };
+use test_kit::lockstep::Lockstep;
 use tokio::{
     sync::{Notify, oneshot},
     task::{LocalSet, spawn_local},
@@ -30,7 +31,6 @@ use crate::{
     backend_api::{BlockingOutcome, ReplyTarget, RouteError, Target},
     clients::{ClientInfo, ListenerKind},
     cluster::health::{self, Health},
-    lockstep::Lockstep,
     options::Options,
     routing::{Routes, Topology},
     server::script_reports,

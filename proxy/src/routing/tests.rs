@@ -12,13 +12,13 @@ use proto::v1::{
     RegisterStorageResponse, WatchEvent,
     meta_server::{Meta, MetaServer},
 };
+use test_kit::lockstep::Lockstep;
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use topology::{ClusterState, Version};
 
 use super::*;
-use crate::lockstep::Lockstep;
 
 /// A fake meta node that grants a lease for every heartbeat and records the acknowledged versions.
 #[derive(Clone)]

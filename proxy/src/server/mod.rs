@@ -371,6 +371,7 @@ async fn drain_clients(shared: &Shared) {
 
 #[cfg(test)]
 mod tests {
+    use test_kit::lockstep::Lockstep;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         sync::{oneshot, watch},
@@ -379,10 +380,7 @@ mod tests {
     use topology::{Group, GroupId, ProxyId, SlotSet, Version};
 
     use super::*;
-    use crate::{
-        lockstep::Lockstep,
-        routing::{Routes, Topology},
-    };
+    use crate::routing::{Routes, Topology};
 
     #[tokio::test]
     async fn a_proxy_is_ready_while_every_group_answers() {

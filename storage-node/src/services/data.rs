@@ -131,10 +131,10 @@ impl Drop for DataHandler {
 mod tests {
     use daemon::{env::Env, grpc};
     use proto::v1::{data_client::DataClient, data_server::DataServer};
+    use test_kit::lockstep::Lockstep;
     use tonic::Code;
 
     use super::*;
-    use crate::lockstep::Lockstep;
 
     #[tokio::test]
     async fn proxies_of_another_cluster_are_refused() {

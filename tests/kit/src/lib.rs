@@ -1,6 +1,8 @@
 //! Helpers for the tests of all crates. This crate depends on no part of the product.
 
 pub mod fuzzer;
+#[cfg(feature = "lockstep")]
+pub mod lockstep;
 mod noise;
 mod skips;
 
@@ -32,7 +34,7 @@ pub fn by_tier<T>(normal: T, slow: T) -> T {
     if rounds(false, false, true) { slow } else { normal }
 }
 
-/// Returns the number of cases that a property test runs in this tier, out of the slow tier's `all`.
+/// Returns the number of cases that a random test runs in this tier, out of the slow tier's `all`.
 pub fn cases(all: u32) -> u32 {
     rounds(all.div_ceil(16), all.div_ceil(4), all)
 }

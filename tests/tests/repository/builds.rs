@@ -35,6 +35,7 @@ fn units(command: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn one_crate_has_the_features_of_the_whole_workspace() {
     let shared = units("test --workspace");
     let tests = members().into_iter().map(|member| format!("test -p {member} -p workspace-hack"));

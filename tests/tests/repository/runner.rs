@@ -131,10 +131,13 @@ fn every_test_is_in_a_tier() {
 fn the_weights_name_tests_that_exist() {
     let config = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
     let sources = all_sources();
+    let items: Vec<&str> = (sources.iter().filter(|(path, _)| path.contains("tests")))
+        .flat_map(|(_, text)| text.lines().filter(|line| line.contains("fn ") || line.contains("mod ")))
+        .collect();
     let names = config.split("test(").skip(1).flat_map(|rest| rest.split(')').next().unwrap().split("::"));
     let exists = |name: &str| {
         let declarations = [format!("fn {name}"), format!("mod {name}")];
-        sources.iter().any(|(_, text)| declarations.iter().any(|words| text.contains(words)))
+        items.iter().any(|line| declarations.iter().any(|words| line.contains(words)))
     };
     expect_none(
         "names in .config/nextest.toml",

@@ -13,6 +13,7 @@ fn ones(shard: &mut Shard, command: &str, key: &str, numbers: std::ops::Range<u3
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn false_positives_stay_within_the_error_rate_and_there_are_no_false_negatives() {
     const ADDED: u32 = 20_000;
     const PROBED: u32 = 200_000;

@@ -159,11 +159,19 @@ fn drawn(names: &[String], draws: usize) -> Vec<usize> {
     times.into_values().collect()
 }
 
+fn named(count: usize, tag: &str) -> Vec<String> {
+    (0..count).map(|i| format!("{tag}key:{i}")).collect()
+}
+
 #[test]
 fn random_keys_are_drawn_fairly() {
-    let named = |count: usize, tag: &str| (0..count).map(|i| format!("{tag}key:{i}")).collect::<Vec<_>>();
     let few = drawn(&named(10, ""), 100);
     assert!(few.iter().all(|times| (60..150).contains(times)), "{few:?}");
+}
+
+#[test]
+#[ignore = "draws 160,000 random keys"]
+fn thousands_of_random_keys_are_drawn_fairly() {
     // Keys spread over slots are picked by slot, and some slots are reached only as the next non-empty slot.
     let many = drawn(&named(3000, ""), 20);
     let (never, most) = (many.iter().filter(|times| **times == 0).count(), many.iter().max());

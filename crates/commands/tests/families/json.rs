@@ -93,6 +93,7 @@ fn nothing_nests_deeper_than_it_can_be_read() {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn a_path_that_finds_a_part_often_does_not_multiply_it() {
     let mut shard = with(&format!("[{{\"a\":\"{}\"}}]", "x".repeat(100_000)));
     let often = format!("$[{}0]", "0,".repeat(20_000));
@@ -115,6 +116,7 @@ fn a_path_that_finds_a_part_often_does_not_multiply_it() {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn repeated_matches_have_a_work_limit() {
     let mut shard = with(&format!("[[{}0]]", "0,".repeat(100_000)));
     let often = format!("$[{}0]", "0,".repeat(20_000));

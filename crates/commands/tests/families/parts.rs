@@ -146,7 +146,7 @@ fn documents_in_parts_behave_as_whole_ones() {
         "$.new",
         "$[",
     ];
-    for seed in 0..test_kit::by_tier(3, 24) {
+    for seed in 0..test_kit::rounds(1, 2, 24) {
         let mut pair = Pair::new(seed);
         for step in 0..150 {
             if step % 50 == 0 || pair.run("EXISTS d") == Reply::Int(0) {
@@ -266,6 +266,7 @@ fn a_long_value_of_an_earlier_format_gets_its_parts_when_it_is_written() {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn renamed_values_survive_flushes_and_swaps_of_their_old_place() {
     let many = |each: &str| (0..150).map(|n| each.replace('#', &n.to_string())).collect::<Vec<_>>().join(" ");
     let long = "x".repeat(70);
@@ -357,6 +358,7 @@ fn a_sorted_set_costs_pages_and_not_members() {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn a_sorted_set_of_an_earlier_format_gets_its_pages_in_slices() {
     let mut pair = Pair::new(0);
     pair.0[0].kv.format = Some(Format(3));

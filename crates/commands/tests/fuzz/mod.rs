@@ -31,7 +31,7 @@ fn report_of(bug: fn(&[u8], usize)) -> String {
         len == rest.len()
     };
     let samples = vec![vec![part('r', b"\x02\0\0\0"), part('r', "ab")]];
-    let fuzzer = Fuzzer { samples, dictionary: &[b"a"], cases: 1000, bytes_max: 100 };
+    let fuzzer = Fuzzer { samples, dictionary: &[b"a"], cases: 16_000, bytes_max: 100 };
     *panic::catch_unwind(|| fuzzer.run(check)).unwrap_err().downcast().unwrap()
 }
 

@@ -83,6 +83,12 @@ fn sorted(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn fuzz_resp_replies() {
+    // Without optimisation, the deepest reply needs the stack of a server's thread, which is larger than that of a test.
+    let thread = std::thread::Builder::new().name("fuzz_resp_replies".to_owned()).stack_size(8 << 20);
+    thread.spawn(parse_changed_replies).unwrap().join().unwrap();
+}
+
+fn parse_changed_replies() {
     let samples = [
         "*5\r\n+OK\r\n-ERR no\r\n:-12\r\n$2\r\nab\r\n*2\r\n$-1\r\n*0\r\n",
         "*6\r\n_\r\n,1.5\r\n#t\r\n(123\r\n=6\r\ntxt:hi\r\n!2\r\nno\r\n",

@@ -216,6 +216,7 @@ fn regular_expressions_do_not_search_for_ever() {
 }
 
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn the_work_of_many_paths_is_bounded() {
     let document = Document::read(format!("[{}]", vec!["1"; 90_000].join(",")).as_bytes()).unwrap();
     let refused = (0..2000).find(|_| document.values(&path("$[*]")) == Err(JsonError::TooMuchWork));
@@ -257,6 +258,7 @@ fn deletion_keeps_the_order_of_remaining_values() {
 
 /// Deletes two million array elements, which would take hours if each deletion shifted the rest.
 #[test]
+#[ignore = "full: computes for several seconds"]
 fn many_elements_are_removed_at_once() {
     let mut document = Document::read(format!("[{}0]", "1,0,".repeat(2_000_000)).as_bytes()).unwrap();
     let found = document.locations(&path("$[?(@ == 1)]"), |_| true).unwrap();

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use raft_rocks::*;
 use tempfile::TempDir;
-use test_kit::TIMEOUT;
+use test_kit::{TIMEOUT, lockstep::Lockstep};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -29,7 +29,7 @@ use tokio::{
 use tonic::transport::{Endpoint, Server, server::TcpIncoming};
 use topology::GroupId;
 
-use super::{MemoryMachine, lockstep::Lockstep};
+use super::MemoryMachine;
 
 pub const GROUP: u64 = 5;
 

@@ -2,7 +2,6 @@
 #![allow(dead_code)]
 
 pub mod cluster;
-pub mod lockstep;
 
 use std::{
     io,

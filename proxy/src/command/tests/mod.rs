@@ -18,7 +18,7 @@ use std::{
 };
 
 use daemon::env::{BoxIo, Env};
-use test_kit::TIMEOUT;
+use test_kit::{TIMEOUT, lockstep::Lockstep};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     sync::watch,
@@ -32,7 +32,6 @@ use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::Cluster,
     connection::{Transport, serve},
-    lockstep::Lockstep,
     options::Options,
     routing::{Topologies, Topology},
     worker::{Shared, Worker},

@@ -9,13 +9,12 @@ use proto::v1::{
     Heartbeat, RegisterProxyRequest, RegisterProxyResponse, WatchEvent,
     meta_server::{Meta, MetaServer},
 };
-use test_kit::TIMEOUT;
+use test_kit::{TIMEOUT, lockstep::Lockstep};
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status, Streaming};
 use topology::{ClusterState, Command, Start, StoreId};
 
 use super::*;
-use crate::lockstep::Lockstep;
 
 const NAME: &str = "node";
 

@@ -51,8 +51,8 @@ pub struct Fuzzer<'a> {
     pub samples: Vec<Vec<Part>>,
     /// Byte strings that mean something to the parser.
     pub dictionary: &'a [&'a [u8]],
-    /// The number of cases in a run without a time.
-    pub cases: u64,
+    /// The number of cases in a run of the slow tier without a time.
+    pub cases: u32,
     /// The maximum size of an input, in bytes.
     pub bytes_max: usize,
 }
@@ -69,7 +69,9 @@ impl Fuzzer<'_> {
         }
         let (mut mutator, mut kept) = (Mutator::new(seed, self), Vec::<Vec<Part>>::new());
         let (started, mut cases, mut accepted) = (Instant::now(), 0, 0);
-        while seconds.map_or(cases < self.cases, |seconds| started.elapsed().as_secs() < seconds) {
+        while seconds.map_or(cases < u64::from(crate::cases(self.cases)), |seconds| {
+            started.elapsed().as_secs() < seconds
+        }) {
             let parents = if kept.is_empty() || mutator.below(2) == 0 { &self.samples } else { &kept };
             let parent = mutator.pick(parents);
             let input = mutator.child_of(parent);

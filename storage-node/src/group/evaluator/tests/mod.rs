@@ -27,14 +27,13 @@ use planted::Planted;
 use proto::v1::{Batch, BatchReply, DataReply, Refusal};
 use raft_rocks::{ChangeMembers, Member};
 use tempfile::TempDir;
-use test_kit::TIMEOUT;
+use test_kit::{TIMEOUT, lockstep::Lockstep};
 use tokio::time::{sleep, timeout};
 use topology::{ClusterState, Format, GroupId, Namespaces, ReplicaId, SlotSet};
 
 use self::clock::TestClock;
 use crate::{
     group::{Desired, Incoming, Replica, ReplicaConfig, ReplyQueue},
-    lockstep::Lockstep,
     node::{TestSwitches, replica_config},
     options::{Durability, Options},
 };
