@@ -39,8 +39,8 @@ impl TestCluster {
 
     /// Starts three servers, or what `change` makes of that configuration, and waits until they are ready.
     pub async fn start_with(change: impl FnOnce(Config) -> Config) -> Self {
-        Self::start_for_faults(|config| change(test_kit::by_tier(long_timeouts(config.clone()), config)))
-            .await
+        let timeouts = test_kit::by_tier::<fn(Config) -> Config>(long_timeouts, std::convert::identity);
+        Self::start_for_faults(|config| timeouts(change(config))).await
     }
 
     /// Starts a cluster like [`Self::start_with`], but with the product's timeouts.
@@ -245,11 +245,18 @@ impl Drop for TestCluster {
 }
 
 /// Configures a cluster whose commands wait for a minute, and whose leaders outlast a stall of several seconds.
+/// Options that the configuration already has stay in force.
 fn long_timeouts(mut config: Config) -> Config {
-    for role in [Role::Meta, Role::Storage] {
-        config = config.option(role, "election_min_ms", 2000).option(role, "election_max_ms", 2500);
+    let given = std::mem::take(&mut config.options);
+    for (role, voters) in [(Role::Meta, config.meta), (Role::Storage, config.nodes)] {
+        // A lone voter stays the leader anyway, and would only start later.
+        if voters > 1 {
+            config = config.option(role, "election_min_ms", 2000).option(role, "election_max_ms", 2500);
+        }
     }
-    config.option(Role::Proxy, "deadline_ms", 60_000)
+    config = config.option(Role::Proxy, "deadline_ms", 60_000);
+    config.options.extend(given);
+    config
 }
 
 /// Configures long timeouts in the quick tier, whose unoptimised servers miss the product's own on a busy machine.

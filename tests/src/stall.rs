@@ -32,7 +32,7 @@ impl StallMeter {
         let file = tempfile::tempfile().unwrap();
         thread::spawn(move || {
             while let Some(rounds) = shared.upgrade() {
-                thread::sleep(interval);
+                thread::park_timeout(interval);
                 file.write_all_at(b"x", 0).and_then(|()| file.sync_data()).unwrap();
                 let mut rounds = rounds.lock();
                 rounds.longest = rounds.longest.max(rounds.last_end.elapsed());

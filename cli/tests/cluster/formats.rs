@@ -67,7 +67,7 @@ async fn opened(archive: &str) -> TestCluster {
     TestCluster::start_for_faults(|config| {
         unpack(archive, &config.dir);
         let size = if archive.contains("/one") { 1 } else { 3 };
-        Config { servers: archive.contains("/servers"), ..long_timeouts_if_quick(config).with_servers(size) }
+        Config { servers: archive.contains("/servers"), ..long_timeouts_if_quick(config.with_servers(size)) }
     })
     .await
 }

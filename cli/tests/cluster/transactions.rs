@@ -146,12 +146,13 @@ async fn in_resp3(address: &str) {
 /// Runs optimistic WATCH increments from many clients through both proxies, and checks that every
 /// acknowledged one was applied.
 async fn no_increment_is_lost(addresses: &[String]) {
+    let increments = test_kit::rounds(5, 25, 25);
     let workers = (0..8).map(|number| {
         let address = addresses[number % addresses.len()].clone();
         tokio::spawn(async move {
             let mut client = Connection::open(&address).await.unwrap();
             let mut done = 0;
-            while done < 25 {
+            while done < increments {
                 client.run("WATCH {n}counter").await.unwrap();
                 let read = client.run("GET {n}counter").await.unwrap().text();
                 let next = read.parse::<u64>().unwrap_or_default() + 1;
@@ -165,7 +166,7 @@ async fn no_increment_is_lost(addresses: &[String]) {
         worker.await.unwrap();
     }
     let mut client = Connection::open(&addresses[0]).await.unwrap();
-    assert_eq!(run(&mut client, "GET {n}counter").await, "200");
+    assert_eq!(run(&mut client, "GET {n}counter").await, (8 * increments).to_string());
 }
 
 // covers: R1, R2

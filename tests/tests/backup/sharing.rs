@@ -38,7 +38,7 @@ impl Machines {
             config.variables.extend(variables);
             config
         };
-        let cluster = TestCluster::start_with(configure).await;
+        let cluster = TestCluster::start_for_faults(configure).await;
         (machines, cluster)
     }
 

@@ -36,7 +36,7 @@ async fn keys_go_to_another_server_with_their_expiry() {
     let target = cluster.plain_addresses()[0].clone();
     let mut there = Connection::open(&target).await.unwrap();
     run(&mut there, &["SELECT", ELSEWHERE]).await;
-    for (at, address) in super::cluster.client_addresses().iter().enumerate() {
+    for (at, address) in cluster.client_addresses().iter().enumerate() {
         let mut here = Connection::open(address).await.unwrap();
         let key = |name: &str| format!("{{migrate{at}}}{name}");
         let (text, list, hash) = (key("text"), key("list"), key("hash"));
@@ -113,7 +113,7 @@ async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
     let cluster = TestCluster::start_with(all_masters).await;
     let target = cluster.cluster_addresses()[1].clone();
     let (host, port) = target.split_once(':').unwrap();
-    for address in super::cluster.client_addresses() {
+    for address in cluster.client_addresses() {
         let mut here = Connection::open(&address).await.unwrap();
         run(&mut here, &["SET", "{same}key", "value"]).await;
         let is_plain = cluster.plain_addresses().contains(&address);
