@@ -41,10 +41,25 @@ select_programs() {
     mapfile -t selection < <(printf '%s\n' "${targets[@]}" | sort -u)
 }
 
-# Prints the tests that only the slow tier runs, each with its reason.
-slow_tests() {
+# Prints the tests that cargo ignores, each with its reason.
+ignored_tests() {
     grep -rh --include='*.rs' --exclude-dir=target -A 1 '^ *#\[ignore = ' . |
-        sed -n '/ignore = "full: /d; /ignore = /{N;s/.*ignore = "\(.*\)".*fn \(\w*\).*/  \2: \1/p}' | sort
+        sed -n '/ignore = /{N;s/.*ignore = "\(.*\)".*fn \(\w*\).*/  \2: \1/p}' | sort
+}
+
+slow_tests() { ignored_tests | grep -v ': full: '; }
+
+# Turns lines of ignored_tests into a filter of nextest.
+as_filter() { echo "test(/(^|::)($(cut -d : -f 1 | xargs | tr ' ' '|'))\$/)"; }
+
+# Prints nextest's filter for the full tier. With MIRAFT_AFTER_QUICK=1 it leaves out the crates' tests that the quick tier
+# has run, except the random ones, which now get more rounds.
+full_filter() {
+    local added='all()'
+    if [ "${MIRAFT_AFTER_QUICK:-0}" != 0 ]; then
+        added="rdeps(miraft-tests) | test(/random|fuzz|hostile|model|chaos/) | $(ignored_tests | as_filter)"
+    fi
+    echo "($added) - $(slow_tests | as_filter)"
 }
 
 # summarise LOG SKIPS: lists the slowest, skipped and failed tests of nextest's log, and ends with the counts.
@@ -161,7 +176,7 @@ run_tests() {
     if [ "${MIRAFT_SLOW_TESTS:-0}" != 0 ]; then
         options+=(--profile=slow --run-ignored=all)
     elif ! $is_basic && [[ ${options[*]} != *--run-ignored* ]]; then
-        options+=(--run-ignored=all -E "not test(/::($(slow_tests | cut -d : -f 1 | xargs | tr ' ' '|'))\$/)")
+        options+=(--run-ignored=all -E "$(full_filter)")
     fi
     build_tested_programs "$tier" "${selection[*]}"
     for filter in "${filters[@]}"; do

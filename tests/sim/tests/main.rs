@@ -39,7 +39,7 @@ fn suite(seeds: u64, arguments: &[&str]) -> Suite {
 #[test]
 fn seeds_are_fine_and_repeat_themselves() {
     // The first seeds run twice, and must give the same trace.
-    let (repeated, seeds) = by_tier((4, 18), (30, 100));
+    let (repeated, seeds) = by_tier((3, 9), (30, 100));
     let mut verdicts = run(&Suite { repeats: 2, ..suite(repeated, &[]) });
     verdicts.extend(run(&Suite { seeds: (repeated + 1..=seeds).collect(), ..suite(0, &[]) }));
     let bad: Vec<&Verdict> = verdicts.iter().filter(|verdict| !verdict.is_fine()).collect();
@@ -87,7 +87,7 @@ fn one_wrong_clock_of_the_two_that_start_after_a_power_loss_expires_no_key_early
 
 #[test]
 fn slots_move_under_all_faults() {
-    let seeds = by_tier(6, 30);
+    let seeds = by_tier(4, 30);
     let verdicts = run(&suite(seeds, &["--moves", "yes"]));
     let moves = |verdict: &Verdict| match verdict {
         Verdict::Fine(report) => report.moves,
