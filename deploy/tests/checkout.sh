@@ -10,12 +10,12 @@ set -euo pipefail
 [ "${1:-}" != --prebuilt ] || binaries=${2:?a directory}
 
 in_root() (
-    cd "$scratch/root" || exit
+    cd "$scratch/clone" || exit
     if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi
 )
 
 clean_up() {
-    if [ -d "$scratch/root" ]; then
+    if [ -d "$scratch/clone" ]; then
         [ "$1" = 0 ] || in_root logs --no-color --tail 40 >&2 || true
         in_root down --volumes --timeout 0 >/dev/null 2>&1 || true
     fi
@@ -35,12 +35,12 @@ set_environment() {
 }
 
 copy_checkout() {
-    mkdir -p "$scratch/root/deploy"
-    cp "$deploy_dir/../compose.yaml" "$scratch/root/"
-    cp "$deploy_dir"/*.yml "$scratch/root/deploy/"
-    share_processor "$scratch/root/deploy/base.yml"
+    mkdir -p "$scratch/clone/deploy"
+    cp "$deploy_dir/../compose.yaml" "$scratch/clone/"
+    cp "$deploy_dir"/*.yml "$scratch/clone/deploy/"
+    share_processor "$scratch/clone/deploy/base.yml"
     # The build fails unless the root is its context.
-    printf 'FROM %s AS runtime\nCOPY compose.yaml /\n' "miraft-test:$$-prebuilt" >"$scratch/root/deploy/Dockerfile"
+    printf 'FROM %s AS runtime\nCOPY compose.yaml /\n' "miraft-test:$$-prebuilt" >"$scratch/clone/deploy/Dockerfile"
 }
 
 redis() { timeout "$PATIENCE_S" redis-cli "$@"; }
