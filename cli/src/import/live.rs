@@ -61,8 +61,7 @@ pub(super) struct Args {
     /// Let `check`, `status` and `compare` print JSON.
     #[arg(long)]
     json: bool,
-    /// Let `close` proceed without asking, and `cutover` with an origin that cannot reach the cluster or count its writes,
-    /// or whose skipped or unchecked data the way back may destroy.
+    /// Let `close` proceed without asking, and `cutover` with an origin that cannot reach the cluster or count its writes.
     #[arg(long)]
     yes: bool,
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use admin::names;
 use import::live::{
-    Checked, Comparison, Method, Name, Phase, Status, Way,
+    Checked, Comparison, Method, Name, Phase, SKIPPED_DATA, Status, Way,
     machine::{Dirty, Notes},
 };
 use serde_json::json;
@@ -103,6 +103,9 @@ pub(super) fn status(status: &Status, seen: Option<&str>, as_json: bool) -> Outc
         }
         if *skipped > 0 {
             println!("{skipped} keys and commands were left out, as asked");
+        }
+        if status.has_skipped() && status.way_back().is_some() {
+            println!("note: {SKIPPED_DATA}");
         }
         if *stray_writes > 0 && problem.is_none() {
             println!(

@@ -129,7 +129,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
         warnings.push("the messages of PUBLISH at the origin are not passed on to the cluster: move subscribers together with the publishers".to_owned());
     }
     if !origin.plan.skipped_keys.is_empty() || !origin.plan.skipped.is_empty() {
-        warnings.push(warnings::SKIPPED_KEYS.to_owned());
+        warnings.push(warnings::SKIPPED_DATA.to_owned());
     }
     let may_be_replica = follows && !layout.is_cluster && own.number("miraft_groups") == 1;
     warnings.extend(warnings::cut_over(first, info, may_be_replica).await?);

@@ -208,6 +208,6 @@ pub async fn compare(
 ) -> anyhow::Result<Comparison> {
     let mut sides = Sides::open(origin, cluster).await?;
     let found = sides.compare(sample, show).await?;
-    let hides_libraries = sides.hides_libraries().await?;
-    Ok(Comparison { libraries: sides.compare_libraries().await?, hides_libraries, ..found })
+    let libraries = sides.compare_libraries().await?;
+    Ok(Comparison { libraries, hides_libraries: sides.hides_libraries().await?, ..found })
 }

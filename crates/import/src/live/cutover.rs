@@ -26,7 +26,7 @@ use super::{
     notifications::own_key,
     role::{self, Login, NO_ONE, NOBODY, PAUSE_WRITES},
     sides::{APPROACH, PAUSE, Sides, until},
-    warnings::{SKIPPED_KEYS, UNCHECKED_LIBRARIES, lacking_for_fence},
+    warnings::{SKIPPED_DATA, UNCHECKED_LIBRARIES, lacking_for_fence},
 };
 
 /// The time for which an origin must be without writes before its writers count as stopped.
@@ -46,8 +46,7 @@ pub struct Cutover {
     pub uses_tls: bool,
     /// True if the operator has confirmed that no application writes to the origin.
     pub has_no_writers: bool,
-    /// True if the operator accepts an origin that cannot reach the cluster, does not count its writes, or has data
-    /// that the cluster lacks and the way back may destroy.
+    /// True if the operator accepts an origin that cannot reach the cluster, or does not count its writes.
     pub is_forced: bool,
     /// True if the origin's configuration file must stay as it is.
     pub keeps_file: bool,
@@ -80,12 +79,12 @@ pub async fn cut_over(
     if sides.status.is_unfinished() {
         sides.check_ready().await?;
     }
-    let is_unchecked = sides.seen[0].role == Role::Master && sides.hides_libraries().await?;
     let mut switched = match way {
         Way::Replica => sides.switch_to_replica(settings).await?,
         Way::Client => sides.switch_to_client(settings).await?,
     };
-    switched.warnings.extend(sides.status.has_skipped().then(|| SKIPPED_KEYS.to_owned()));
+    switched.warnings.extend(sides.status.has_skipped().then(|| SKIPPED_DATA.to_owned()));
+    let is_unchecked = sides.hides_libraries().await.unwrap_or(true);
     switched.warnings.extend(is_unchecked.then(|| UNCHECKED_LIBRARIES.to_owned()));
     Ok(switched)
 }
@@ -185,7 +184,7 @@ impl Sides<'_> {
     ) -> anyhow::Result<Option<String>> {
         if self.seen[0].role != Role::Master {
             self.demote(login, false).await?;
-        } else if let Err(error) = self.check_paused(settings).await {
+        } else if let Err(error) = self.check_paused().await {
             return Err(error.context(self.give_up(false).await.unwrap_or(UNDECIDED)));
         } else if let Err(error) = self.demote_master(settings, login).await {
             return Err(error.context(self.give_up(true).await.unwrap_or(UNDECIDED)));
@@ -236,15 +235,11 @@ impl Sides<'_> {
         Ok("the origin goes on taking writes")
     }
 
-    async fn check_paused(&mut self, settings: &Cutover) -> anyhow::Result<()> {
+    async fn check_paused(&mut self) -> anyhow::Result<()> {
         self.catch_up(PAUSE).await?;
         ensure!(self.seen[0].role == Role::Master, "the origin has become a replica: repeat the cut-over");
         self.check_counts().await?;
-        self.check_libraries().await?;
-        if !settings.is_forced {
-            self.check_left_out(Way::Replica).await?;
-        }
-        Ok(())
+        self.check_libraries().await
     }
 
     async fn demote_master(&mut self, settings: &Cutover, login: &Login) -> anyhow::Result<()> {
@@ -329,7 +324,7 @@ impl Sides<'_> {
         sleep(QUIET).await;
         self.check_unwritten(&before).await?;
         let began = Instant::now();
-        let finished = self.take_over_unfenced(settings, &before, way_back).await;
+        let finished = self.take_over_unfenced(&before, way_back).await;
         if !self.status.is_scan() {
             self.unpause().await;
         }
@@ -373,12 +368,7 @@ impl Sides<'_> {
     }
 
     /// Finishes the import of an origin whose writers have stopped, unless it has taken writes since it was seen `before`.
-    async fn take_over_unfenced(
-        &mut self,
-        settings: &Cutover,
-        before: &[Server],
-        way_back: WayBack,
-    ) -> anyhow::Result<()> {
+    async fn take_over_unfenced(&mut self, before: &[Server], way_back: WayBack) -> anyhow::Result<()> {
         const UNCHANGED: &str = "the cluster does not take writes yet";
         for link in self.servers.links().filter(|_| !self.status.is_scan()) {
             // The pause keeps keys from expiring. An origin may lack it.
@@ -396,9 +386,6 @@ impl Sides<'_> {
         );
         self.check_counts().await.context(UNCHANGED)?;
         self.check_libraries().await.context(UNCHANGED)?;
-        if !settings.is_forced {
-            self.check_left_out(Way::Client).await.context(UNCHANGED)?;
-        }
         self.status = self.cluster.keep_copy(&self.status).await?;
         let deletions = if self.status.is_scan() { self.delete_own_keys().await? } else { 0 };
         let since = cursor::stamp_at(self.origin.env.clock.now_ms());

@@ -23,7 +23,7 @@ use super::{
 use crate::replay::named;
 
 /// The name by which `--skip` leaves the libraries out.
-pub(super) const FUNCTION: &str = "function";
+const FUNCTION: &str = "function";
 /// The number of times that libraries which seem to differ are read again.
 const ROUNDS: usize = 2;
 
@@ -32,6 +32,7 @@ type Codes = BTreeSet<(String, Bytes)>;
 
 /// A library of the cluster.
 struct Library {
+    /// The code, if it was asked for.
     code: Bytes,
     functions: Vec<String>,
 }
@@ -40,9 +41,11 @@ fn field(pairs: &[Reply], name: &str) -> Reply {
     pairs.chunks_exact(2).find(|pair| text(&pair[0]) == name).map_or(Reply::Null, |pair| pair[1].clone())
 }
 
-async fn in_cluster(cluster: &mut Cluster) -> anyhow::Result<BTreeMap<String, Library>> {
+/// Returns the libraries that FUNCTION LIST shows with these options.
+async fn in_cluster(cluster: &mut Cluster, options: &[&str]) -> anyhow::Result<BTreeMap<String, Library>> {
+    let words = Vec::from_iter(["FUNCTION", "LIST"].iter().chain(options).map(|word| word.as_bytes()));
     let mut libraries = BTreeMap::new();
-    for pairs in items(cluster.call(&[b"FUNCTION", b"LIST", b"WITHCODE"]).await?).into_iter().map(items) {
+    for pairs in items(cluster.call(&words).await?).into_iter().map(items) {
         let described = items(field(&pairs, "functions"));
         let functions = described.into_iter().map(|it| text(&field(&items(it), "name"))).collect();
         let code = bytes(&field(&pairs, "library_code"));
@@ -130,7 +133,7 @@ impl Work {
     /// Counts the libraries that are equal on both sides as imported, because Miraft 0.12 has not noted their names.
     pub async fn recognize_libraries(&self, status: &Status) -> anyhow::Result<()> {
         let mut cluster = self.cluster.clone();
-        let mut ours = in_cluster(&mut cluster).await?;
+        let mut ours = in_cluster(&mut cluster, &["WITHCODE"]).await?;
         if status.notes.libraries.is_empty()
             && !ours.is_empty()
             && let Some(theirs) = self.origin_libraries().await?
@@ -156,9 +159,11 @@ impl Work {
         let _changing = self.progress.changing_libraries.lock().await;
         let (name, code) = named(code);
         let mut cluster = self.cluster.clone();
-        let mut ours = in_cluster(&mut cluster).await?;
+        let mut ours = in_cluster(&mut cluster, &[]).await?;
+        ours.remove(&name);
         let mut imported = self.status().await?.notes.libraries;
-        let earlier = ours.remove(&name).map(|library| library.code);
+        let mut matching = in_cluster(&mut cluster, &["LIBRARYNAME", name.as_str(), "WITHCODE"]).await?;
+        let earlier = matching.remove(&name).map(|library| library.code);
         let is_equal = earlier.as_ref() == Some(&code);
         if !imported.contains(&name) {
             if earlier.is_some() && !is_equal {
@@ -227,9 +232,9 @@ impl Work {
 }
 
 impl Sides<'_> {
-    /// Returns true if the origin may have libraries, and does not show them.
+    /// Returns true if the origin may have libraries, and has not shown them to the last comparison.
     pub async fn hides_libraries(&mut self) -> anyhow::Result<bool> {
-        if at_origin(&mut self.servers).await?.is_some() {
+        if !self.refuses_dump {
             return Ok(false);
         }
         let infos = self.servers.infos("all").await?;
@@ -238,24 +243,15 @@ impl Sides<'_> {
             .any(|info| info.number("redis_version") >= 7 && info.text("number_of_libraries") != "0"))
     }
 
-    /// Returns the names of the origin's libraries that were left out, unless the cluster has identical ones.
-    pub async fn skipped_libraries(&mut self) -> anyhow::Result<Vec<String>> {
-        if !self.status.skips_libraries() {
-            return Ok(Vec::new());
-        }
-        let mut theirs = at_origin(&mut self.servers).await?.unwrap_or_default();
-        let ours = in_cluster(self.cluster).await?;
-        theirs.retain(|(name, code)| ours.get(name).is_none_or(|it| it.code != *code));
-        Ok(theirs.into_iter().map(|(name, _)| name).collect())
-    }
-
-    /// Returns the names of the libraries that differ now. Those that the origin never had count only `with_own`.
+    /// Returns the names of the libraries that differ now. Those that were never to be copied count only `with_own`.
     pub async fn different_libraries(&mut self, with_own: bool) -> anyhow::Result<Vec<String>> {
-        if self.status.skips_libraries() {
+        if self.status.skips_libraries() && !with_own {
             return Ok(Vec::new());
         }
-        let Some(theirs) = at_origin(&mut self.servers).await? else { return Ok(Vec::new()) };
-        let ours = in_cluster(self.cluster).await?;
+        let theirs = at_origin(&mut self.servers).await?;
+        self.refuses_dump = theirs.is_none();
+        let Some(theirs) = theirs else { return Ok(Vec::new()) };
+        let ours = in_cluster(self.cluster, &["WITHCODE"]).await?;
         let imported = self.cluster.status().await?.notes.libraries;
         let mut names = BTreeSet::from_iter(theirs.iter().map(|(name, _)| name.clone()));
         names.extend(ours.keys().filter(|&name| with_own || imported.contains(name)).cloned());

@@ -23,7 +23,6 @@ mod digest;
 mod follow;
 mod halt;
 mod job;
-mod left_out;
 mod libraries;
 mod link;
 mod loader;
@@ -64,4 +63,5 @@ pub use self::{
     role::ORIGIN_USER,
     saved::SavedFiles,
     sides::{continues_copy, lag_test, other_master, problem_at_origin},
+    warnings::SKIPPED_DATA,
 };

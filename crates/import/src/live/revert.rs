@@ -141,7 +141,8 @@ impl Sides<'_> {
             let failed = failures.checked_sub(self.status.notes.failures).unwrap_or(failures);
             ensure!(
                 failed == 0,
-                "{failed} of the cluster's commands have failed at the origin: see its log, and `miraft import compare`"
+                "{failed} of the cluster's commands have failed at the origin: see its log and `miraft import compare`, \
+                 and give up what only the origin has with `miraft import back --replace`"
             );
         }
         // A hash whose fields have all expired counts on only one side, so different counts prove nothing yet.

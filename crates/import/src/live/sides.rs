@@ -28,6 +28,8 @@ pub(super) struct Sides<'a> {
     /// The states of the cluster and of the origin's servers, as they were last observed.
     pub status: Status,
     pub seen: Vec<Server>,
+    /// True if the origin has refused FUNCTION DUMP when the libraries were last compared.
+    pub refuses_dump: bool,
 }
 
 impl<'a> Sides<'a> {
@@ -36,7 +38,8 @@ impl<'a> Sides<'a> {
         origin.recall(&status);
         let layout = origin.discover().await?;
         let servers = Servers::of(origin, &layout).await?;
-        let mut sides = Self { origin, layout, servers, cluster, status, seen: Vec::new() };
+        let mut sides =
+            Self { origin, layout, servers, cluster, status, seen: Vec::new(), refuses_dump: false };
         sides.observe().await.map(|()| sides)
     }
 

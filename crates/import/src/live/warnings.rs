@@ -30,11 +30,12 @@ const FENCE: [(&str, &[&str], &[&str]); 3] = [
     ("REPLICAOF", &["REPLICAOF", "", "check"], &["not an integer", "master port", "primary port"]),
 ];
 
-pub(super) const SKIPPED_KEYS: &str = "the way back does not spare skipped keys: after the cut-over, FLUSHDB, FLUSHALL, SWAPDB or a \
-    write to such a name in the cluster also changes them at the origin, so deny those to the cluster's users until \
-    `miraft import close`";
-pub(super) const UNCHECKED_LIBRARIES: &str = "the origin's function libraries were not checked, because it refuses FUNCTION DUMP, \
-    and on the way back any change of the cluster's libraries deletes those that the cluster lacks";
+/// The warning for an import that leaves something out.
+pub const SKIPPED_DATA: &str = "only the origin has the skipped data, and the way back repeats the cluster's commands there: \
+    FLUSHDB, FLUSHALL, SWAPDB or a write to a skipped name in the cluster changes that data too, so deny those to the \
+    cluster's users until `miraft import close`";
+pub(super) const UNCHECKED_LIBRARIES: &str = "the origin's function libraries were not checked, because it refuses FUNCTION DUMP: \
+    load any that the cluster lacks";
 
 /// Returns the sentence for something that could not be checked, because a server has refused `command`.
 pub(super) fn unchecked(what: &str, server: &str, command: &str) -> String {

@@ -6,6 +6,8 @@
 //! FF 05 01  →  ( length:varint library )*          libraries as `scripting::Library` encodes them
 //! ```
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use commands::{Id, wire};
 use datatypes::{
@@ -49,20 +51,45 @@ pub fn adopt(view: &mut dyn KvMut, assigned: &AssignedLibraries) -> Result<bool,
     Ok(true)
 }
 
-/// Appends the commands that give another server these libraries, if there is a journal.
-pub fn append_to_journal(view: &mut dyn Observer, assigned: &AssignedLibraries) {
+/// Appends the commands that give another server these libraries, if there is a journal. With the `earlier` libraries, the
+/// commands touch only those that have changed: the origin of an import may have others, which the cluster never had.
+pub fn append_to_journal(view: &mut dyn Observer, assigned: &AssignedLibraries, earlier: Option<&[u8]>) {
     if !view.write_rules().has_journal {
         return;
     }
-    view.append_to_journal(0, Id::FunctionFlush as u16, &[b"FUNCTION", b"FLUSH"]);
-    let mut rest = &assigned.encoded[..];
-    while let Ok(library) = wire::take_bytes(&mut rest).and_then(Library::decode) {
-        view.append_to_journal(
-            0,
-            Id::FunctionLoad as u16,
-            &[b"FUNCTION", b"LOAD", b"REPLACE", &library.code],
-        );
+    if earlier.is_none() {
+        view.append_to_journal(0, Id::FunctionFlush as u16, &[b"FUNCTION", b"FLUSH"]);
     }
+    let earlier = by_name(earlier.unwrap_or_default());
+    let present = by_name(&assigned.encoded);
+    for (name, old) in &earlier {
+        // A function must leave its library before another one can take its name.
+        let has_all = |new: &Library| old.functions.iter().all(|info| new.function(&info.name).is_some());
+        if !present.get(name).is_some_and(has_all) {
+            // The server may lack the library. A placeholder keeps the deletion from failing there.
+            let placeholder =
+                format!("#!lua name={name}\nredis.register_function('__miraft__{name}', function() end)");
+            append_load(view, placeholder.as_bytes());
+            view.append_to_journal(0, Id::FunctionDelete as u16, &[b"FUNCTION", b"DELETE", name.as_bytes()]);
+        }
+    }
+    for (name, new) in &present {
+        if earlier.get(name) != Some(new) {
+            append_load(view, &new.code);
+        }
+    }
+}
+
+fn append_load(view: &mut dyn Observer, code: &[u8]) {
+    view.append_to_journal(0, Id::FunctionLoad as u16, &[b"FUNCTION", b"LOAD", b"REPLACE", code]);
+}
+
+fn by_name(mut encoded: &[u8]) -> BTreeMap<String, Library> {
+    let mut libraries = BTreeMap::new();
+    while let Ok(library) = wire::take_bytes(&mut encoded).and_then(Library::decode) {
+        libraries.insert(library.name_text(), library);
+    }
+    libraries
 }
 
 /// Returns the version of the libraries in the applied state, or 0 if it cannot be read.

@@ -82,12 +82,16 @@ impl Assignment {
         pending.effects().begin_batch();
         let entry_seq = pending.entry_seq();
         let mut view = pending.view(state);
-        let wrote = libraries::adopt(&mut view, assigned);
+        let earlier = view.has_way_back().then(|| libraries::encoded(&mut view)).transpose();
+        let (wrote, earlier) = match earlier {
+            Ok(earlier) => (libraries::adopt(&mut view, assigned), earlier),
+            Err(error) => (Err(error), None),
+        };
         // Every group adopts the libraries, and one journal has them.
         if matches!(wrote, Ok(true))
             && state.applied.slots.iter().next().is_some_and(|slot| slot.number() == 0)
         {
-            libraries::append_to_journal(&mut view, assigned);
+            libraries::append_to_journal(&mut view, assigned, earlier.as_deref());
         }
         if view.is_overfull() {
             view.discard();

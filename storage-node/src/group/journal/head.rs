@@ -113,6 +113,10 @@ impl Head {
         }
     }
 
+    pub fn has_way_back(&self) -> bool {
+        self.way_back.is_some()
+    }
+
     /// Returns true if the server at the end of the way back lacks the command.
     pub fn refuses(&self, id: u16) -> bool {
         self.way_back.as_ref().is_some_and(|it| it.lacking.binary_search(&id).is_ok())

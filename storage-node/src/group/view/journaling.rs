@@ -8,6 +8,11 @@ use topology::{SLOT_COUNT, namespace::name_of};
 use super::{Scope, View};
 
 impl View<'_> {
+    /// Returns true if the journal goes to the origin of an import.
+    pub fn has_way_back(&self) -> bool {
+        self.overlay.journal.head.has_way_back()
+    }
+
     /// Appends a command in the stored database `db`. One on a shard gets the name of its namespace, and one on whole
     /// databases the slots that it has covered, unless those are all.
     pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {

@@ -154,15 +154,15 @@ async fn skipped_keys_stay_at_the_origin_and_make_no_copied_key() {
     import(proxy, &skips).await.unwrap();
     play(new, "LRANGE list 0 -1 => [x]").await;
 
-    assert_refused(import(proxy, "cutover").await, "skipped keys (other:*, vectorset)");
-    assert!(import(proxy, "cutover --yes").await.unwrap().contains("does not spare skipped keys"));
+    let warning = "only the origin has the skipped data";
+    assert!(import(proxy, "cutover").await.unwrap().contains(warning));
+    assert!(import(proxy, "status").await.unwrap_or_else(|text| text).contains(warning));
     play(old, "REPLICAOF NO ONE => OK").await;
     assert_refused(import(proxy, "cutover").await, "other:*, vectorset");
     import(proxy, "close --yes").await.unwrap();
     play(new, "FLUSHALL => OK").await;
     import(proxy, &format!("scan {skips}")).await.unwrap();
-    assert_refused(import(proxy, "cutover --writers-stopped").await, "skipped keys (other:*, vectorset)");
-    for words in ["cutover --writers-stopped --yes", "back --replace", "revert"] {
+    for words in ["cutover --writers-stopped", "back --replace", "revert"] {
         import(proxy, words).await.unwrap();
     }
     play(old, "EXISTS a list other:a other:list vectors => 5").await;

@@ -81,17 +81,33 @@ async fn a_library_of_the_cluster_gives_way_only_when_it_is_deleted() {
 async fn clients_load_libraries_if_those_of_the_origin_are_skipped() {
     let (_redis, cluster) = copied("", " --skip function").await;
     assert_eq!(load(&mut connect(&cluster.plain()).await, "ported", "f").await, "ported");
-    assert_refused(import(&cluster.plain(), "cutover").await, "skipped ones (first, gone)");
-    import(&cluster.plain(), "cutover --yes").await.unwrap();
+    import(&cluster.plain(), "cutover").await.unwrap();
 }
 
 #[tokio::test]
-async fn unchecked_libraries_need_consent_and_a_pattern_without_keys_does_not() {
-    let (redis, cluster) = copied("", " --skip-keys none*").await;
-    let (proxy, old) = (cluster.plain(), &mut connect(&redis.address).await);
-    play(old, "ACL SETUSER default -function|dump => OK").await;
-    assert!(import(&proxy, "compare").await.unwrap().contains("were not checked"));
-    assert_refused(import(&proxy, "cutover").await, "were not checked");
-    play(old, "FUNCTION FLUSH => OK").await;
-    import(&proxy, "cutover").await.unwrap();
+async fn the_way_back_touches_only_the_libraries_that_change() {
+    for verb in ["", "scan "] {
+        let (redis, cluster) = copied(verb, " --skip function").await;
+        let proxy = cluster.plain();
+        import(&proxy, "cutover --writers-stopped").await.unwrap();
+        let new = &mut connect(&proxy).await;
+        load(new, "brief", "b").await;
+        // The origin has `brief`, and has never had `own`.
+        play(new, "FUNCTION FLUSH => OK").await;
+        load(new, "late", "k").await;
+        load(new, "late", "l").await;
+        import(&proxy, "revert").await.unwrap();
+        let script = "FCALL f 0 => first\nFCALL g 0 => gone\nFCALL l 0 => late\n\
+                      FUNCTION LIST LIBRARYNAME brief => []\nFUNCTION LIST LIBRARYNAME own => []";
+        play(&mut connect(&redis.address).await, script).await;
+    }
+}
+
+#[tokio::test]
+async fn unchecked_libraries_are_named_and_do_not_stop_the_cut_over() {
+    let (redis, cluster) = copied("", "").await;
+    play(&mut connect(&redis.address).await, "ACL SETUSER default -function|dump => OK").await;
+    for step in ["compare", "cutover"] {
+        assert!(import(&cluster.plain(), step).await.unwrap().contains("were not checked"), "{step}");
+    }
 }
