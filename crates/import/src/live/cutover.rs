@@ -144,6 +144,7 @@ impl Sides<'_> {
         if !is_first {
             rules::resume_replica(&self.status, &self.seen[0], self.origin.plan.accepts_empty)?;
             self.check_databases().await?;
+            self.limit_databases().await?;
         }
         let way_back = dialect::way_back(self.link()).await?;
         self.note([Note::RdbVersion(dialect::rdb_version(&way_back))]).await?;

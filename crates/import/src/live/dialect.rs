@@ -3,15 +3,17 @@
 //! The journal's own forms are those of Redis 7.0. An option that an application chooses and the origin lacks needs no
 //! translation: its command fails there, and the keys are then rewritten by their values.
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use commands::{Handler, Id, Spec, rdb_export};
 use datatypes::rdb::{self, Value};
-use proto::v1::WayBack;
+use proto::v1::{ImportPhase::ImportFinished, MarkerRequest, WayBack};
 use resp::Reply;
 
 use super::{
+    cluster::phase_change,
     link::{Link, Refused, items},
+    machine::Note,
     page::Change,
     servers::Servers,
     sides::Sides,
@@ -97,17 +99,35 @@ async fn database_count(link: &mut Link) -> anyhow::Result<Option<u8>> {
 }
 
 impl Sides<'_> {
-    /// Fails if the origin lacks a database that has keys in the cluster, or that clients may write to since the cut-over.
-    /// A copy with such a database would end the origin's process.
-    pub async fn check_databases(&mut self) -> anyhow::Result<()> {
-        let Some(count) = database_count(self.link()).await? else { return Ok(()) };
+    /// Returns a sentence if the origin lacks a database that has keys in the cluster, or that clients may write to since the
+    /// cut-over. A copy with such a database would end the origin's process, and a write would go to another database.
+    pub async fn lacking_databases(&mut self) -> anyhow::Result<Option<String>> {
+        let Some(count) = database_count(self.link()).await? else { return Ok(None) };
         let used = self.cluster.link().await?.info("keyspace").await?.databases();
         let needed = used.into_iter().map(|db| db + 1).fold(self.status.notes.databases, u64::max);
-        ensure!(
-            needed <= u64::from(count),
-            "the origin has {count} databases, and the way back needs {needed}: restart it with `databases {needed}`, and \
-             repeat the command"
-        );
+        Ok((needed > u64::from(count)).then(|| {
+            format!(
+                "the origin has {count} databases, and the way back needs {needed}: restart it with `databases {needed}`, \
+                 and run `miraft import back`"
+            )
+        }))
+    }
+
+    pub async fn check_databases(&mut self) -> anyhow::Result<()> {
+        self.lacking_databases().await?.map_or(Ok(()), |problem| Err(anyhow!(problem)))
+    }
+
+    /// Makes the cluster refuse writes to the databases that the origin lacks, if Miraft 0.12 has opened the way back.
+    pub async fn limit_databases(&mut self) -> anyhow::Result<()> {
+        if self.status.access == ImportFinished
+            && self.status.notes.databases == 0
+            && let Some(count) = database_count(self.link()).await?
+        {
+            let way_back = WayBack { databases: count.into(), ..WayBack::default() };
+            let change = phase_change(self.status.attempt, ImportFinished, ImportFinished, Some(way_back));
+            let notes = Note::encode([Note::Databases(count.into())]);
+            self.cluster.mark(MarkerRequest { notes, ..change }).await?;
+        }
         Ok(())
     }
 }

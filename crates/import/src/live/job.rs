@@ -119,12 +119,13 @@ impl Work {
     async fn claim_way_back(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut sides = Sides::open(&self.origin, cluster).await?;
         sides.check_databases().await?;
-        let Sides { status, seen, layout, .. } = sides;
-        let mut notes = self.origin.notes(&layout).to_vec();
-        if let Resume::Refill(permit) = rules::resume_client(&status, &seen, self.origin.plan.accepts_empty)?
-        {
-            notes.extend(rules::client_refill(permit, &seen));
+        let mut notes = self.origin.notes(&sides.layout).to_vec();
+        let resume = rules::resume_client(&sides.status, &sides.seen, self.origin.plan.accepts_empty)?;
+        if let Resume::Refill(permit) = resume {
+            notes.extend(rules::client_refill(permit, &sides.seen));
         }
+        sides.limit_databases().await?;
+        drop(sides);
         self.claim(cluster, notes).await
     }
 

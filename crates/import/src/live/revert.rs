@@ -128,6 +128,7 @@ impl Sides<'_> {
     async fn freeze_and_check(&mut self, way: Way) -> anyhow::Result<()> {
         rules::revert(&self.status, &self.seen)?;
         self.catch_up(APPROACH).await?;
+        let has_databases = self.check_databases().await.is_ok();
         if way == Way::Replica {
             self.await_rewrite().await?;
         }
@@ -146,7 +147,7 @@ impl Sides<'_> {
             );
         }
         // A hash whose fields have all expired counts on only one side, so different counts prove nothing yet.
-        let is_proven = is_proven && self.check_counts().await.is_ok();
+        let is_proven = is_proven && has_databases && self.check_counts().await.is_ok();
         let found = self.compare(is_proven.then_some(SAMPLE), &|_| {}).await?;
         let evicts = self.servers.infos("stats").await?.iter().any(|info| info.number("evicted_keys") > 0);
         let first = if evicts { "raise its `maxmemory`, at which it has evicted keys, " } else { "" };

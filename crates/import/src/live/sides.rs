@@ -161,7 +161,12 @@ pub(super) async fn complete_scan(
 
 /// Looks at the origin, and returns the reason why it does not follow the cluster or has not taken over, if it shows one.
 pub async fn problem_at_origin(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Option<String>> {
-    let Sides { status, seen, .. } = Sides::open(origin, cluster).await?;
+    let mut sides = Sides::open(origin, cluster).await?;
+    let lacking = match sides.status.way_back() {
+        Some(_) => sides.lacking_databases().await.unwrap_or_default(),
+        None => None,
+    };
+    let Sides { status, seen, .. } = sides;
     if status.is_unfinished() {
         let is_demoted = status.is_master_of(&seen[0]) && status.is_copy_of(&seen);
         return Ok((status.is_copied() && is_demoted).then(|| ImportReport::IN_CUTOVER.to_owned()));
@@ -172,6 +177,7 @@ pub async fn problem_at_origin(origin: &Origin, cluster: &mut Cluster) -> anyhow
             Some(format!("both sides take writes, because the origin is a master; {refusal}"))
         }
         (Some(refusal), _) => Some(refusal.to_string()),
+        (None, _) if lacking.is_some() => lacking,
         (None, Role::Replica { master, is_linked: false }) => Some(format!(
             "the origin has no link to {master}: if that lasts, run `miraft import back` with --back-to HOST:PORT"
         )),

@@ -138,6 +138,12 @@ impl Execution<'_> {
             view.finish(Ok(if is_step { Reply::OK } else { Reply::Bulk(state().encode_to_vec().into()) }));
         if evaluated.0.is_ok() && phase != earlier {
             self.enter(phase, earlier, request.step);
+        } else if evaluated.0.is_ok()
+            && let Some(Step::Change(change)) = &request.step
+            && change.from() == ImportFinished
+            && let Some(way_back) = &change.way_back
+        {
+            self.pending.journal_and_effects().0.limit_databases(way_back.databases);
         }
         evaluated
     }

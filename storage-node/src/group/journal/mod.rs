@@ -267,6 +267,13 @@ impl Journal {
         }
     }
 
+    /// Sets the number of databases at the end of a way back that is open.
+    pub fn limit_databases(&mut self, count: u32) {
+        if let Some(way_back) = &mut self.edit().way_back {
+            way_back.databases = count.try_into().unwrap_or(0);
+        }
+    }
+
     /// Deletes the oldest records once there are an eighth too many, and all once nobody needs them.
     pub fn trim(
         &mut self,

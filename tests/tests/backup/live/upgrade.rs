@@ -1,6 +1,11 @@
 //! An import that the last release has begun goes on after a rolling upgrade.
 
-use miraft_tests::{cluster::TestCluster, formats::Installation, resp::play, wait};
+use miraft_tests::{
+    cluster::TestCluster,
+    formats::Installation,
+    resp::{play, run},
+    wait,
+};
 
 use super::{TIMEOUT, await_reply, connect, import, importing, origin};
 
@@ -9,7 +14,7 @@ use super::{TIMEOUT, await_reply, connect, import, importing, origin};
 async fn servers_with_an_open_import_are_upgraded_one_at_a_time() {
     for is_cut_over in [false, true] {
         let Some(programs) = Installation::of_last_release() else { return };
-        let redis = origin("", &[]).await.unwrap();
+        let redis = origin("", &["--databases", "2"]).await.unwrap();
         let mut cluster = TestCluster::start_with(|config| programs.configure(importing(config))).await;
         let proxy = cluster.plain();
         let url = format!("redis://{}", redis.address);
@@ -38,6 +43,7 @@ async fn servers_with_an_open_import_are_upgraded_one_at_a_time() {
             import(&proxy, &url).await.unwrap();
             import(&proxy, "cutover").await.unwrap();
         }
+        assert!(run(&mut connect(&proxy).await, "MOVE n 2").await.contains("this database"));
         play(&mut connect(&proxy).await, "INCR n => 5").await;
         await_reply(&mut connect(&redis.address).await, "GET n", "5").await;
         import(&proxy, "revert").await.unwrap();

@@ -338,18 +338,21 @@ pub fn revert(status: &Status, servers: &[Server]) -> Result<Revert, Refusal> {
         ..Source::default()
     });
     let has_all = |server: &Server| returned.as_ref().is_none_or(|source| server.continues(source));
+    let has_kept_keys = evictions(status, servers) == 0;
     match (status.phase(), servers) {
         (Phase::None | Phase::Loading | Phase::Following, _) => Err(Refusal::NoWayBack),
         (Phase::Finished(Way::Replica) | Phase::Returning(Way::Replica), [server])
             if matches!(resume_replica(status, server, false)?, Resume::Continue) =>
         {
-            Ok(Revert::HandOver { proves: true })
+            Ok(Revert::HandOver { proves: has_kept_keys })
         }
         (Phase::Finished(Way::Client) | Phase::Returning(Way::Client), _)
             if matches!(resume_client(status, servers, false)?, Resume::Continue) =>
         {
             let is_watched = !notes.processes.is_empty() && notes.writes.is_some();
-            Ok(Revert::HandOver { proves: is_watched && has_no_other_writer(status, servers) })
+            Ok(Revert::HandOver {
+                proves: has_kept_keys && is_watched && has_no_other_writer(status, servers),
+            })
         }
         (Phase::Finished(_) | Phase::Returning(_), _) => Err(Refusal::NotFollowing(names(servers))),
         (Phase::Returned(Way::Replica), [server]) if has_all(server) => match &server.role {
@@ -379,5 +382,23 @@ pub fn divergence(status: &Status, servers: &[Server]) -> Option<Refusal> {
         }
         Phase::Returned(_) => revert(status, servers).err(),
         Phase::None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_that_has_evicted_keys_is_compared_in_full() {
+        let mut status = Status { access: ImportPhase::ImportFinished, ..Status::default() };
+        status.notes.cursor = Some(commands::StreamId::MIN);
+        let mut servers = [Server { process: "a".into(), writes: Some(0), evicted: 5, ..Server::default() }];
+        for note in client_begins(&servers) {
+            status.notes.set(note);
+        }
+        assert_eq!(revert(&status, &servers), Ok(Revert::HandOver { proves: true }));
+        servers[0].evicted += 1;
+        assert_eq!(revert(&status, &servers), Ok(Revert::HandOver { proves: false }));
     }
 }
