@@ -12,15 +12,6 @@ impl ImportReport {
     pub const IN_REVERT: &str = "both sides may refuse writes, because a return has begun and not ended: unless \
                                  `miraft import revert` is still running, repeat it";
 
-    /// Returns the subcommand of `miraft import` that has begun a switch and not ended it.
-    pub fn open_switch(&self) -> Option<&'static str> {
-        match &*self.problem {
-            Self::IN_CUTOVER => Some("cutover"),
-            Self::IN_REVERT => Some("revert"),
-            _ => None,
-        }
-    }
-
     /// Returns true if one side should follow the other and does not, or if the wrong side has taken writes.
     pub fn has_problem(&self) -> bool {
         self.silent_ms.is_some_and(|ms| ms >= IMPORT_STALLED_AFTER_MS || !self.problem.is_empty())

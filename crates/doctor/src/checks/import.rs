@@ -11,7 +11,7 @@ use crate::{
 pub(super) fn progressing(seen: &Collected) -> CheckResult {
     let Some(report) = seen.health()?.import(seen.state()?) else { return Ok(Vec::new()) };
     let origin = &report.origin;
-    if let Some(step) = report.open_switch() {
+    if let Some(step) = &report.open_switch {
         let fault = Fault::error(format!("both the cluster and {origin} may refuse writes"))
             .because(format!("`miraft import {step}` has begun and not ended"))
             .next(format!("repeat `miraft import {step}`, unless it is still running"));

@@ -57,14 +57,22 @@ impl Marker {
         let silent_ms = (!self.has_returned()).then(|| time_ms.saturating_sub(self.heartbeat_ms));
         // An origin that is promoted again gets another id than the one with which it has called.
         let is_demoted = !note("caller").is_empty() && note("caller") == note("id:0");
-        let problem = match self.phase {
+        let (open_switch, problem) = match self.phase {
             Phase::Following if is_demoted && note("stopped").is_empty() => {
-                ImportReport::IN_CUTOVER.to_owned()
+                (Some("cutover".to_owned()), ImportReport::IN_CUTOVER.to_owned())
             }
-            Phase::Returning if !self.has_returned() => ImportReport::IN_REVERT.to_owned(),
-            _ => note("problem"),
+            Phase::Returning if !self.has_returned() => {
+                (Some("revert".to_owned()), ImportReport::IN_REVERT.to_owned())
+            }
+            _ => (None, note("problem")),
         };
-        let report = ImportReport { phase: self.phase().into(), origin: note("origin"), problem, silent_ms };
+        let report = ImportReport {
+            phase: self.phase().into(),
+            origin: note("origin"),
+            problem,
+            silent_ms,
+            open_switch,
+        };
         (self.phase() != ImportPhase::NoImport).then_some(report)
     }
 }
@@ -88,7 +96,7 @@ mod tests {
             marker.notes.insert(name.into(), value.into());
             let report = marker.report(0).unwrap();
             assert_eq!(
-                (report.open_switch(), report.has_problem()),
+                (report.open_switch.as_deref(), report.has_problem()),
                 (switch, switch.is_some()),
                 "{report:?}"
             );
