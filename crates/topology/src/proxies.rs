@@ -55,7 +55,7 @@ pub fn host_of(address: &str) -> &str {
 
 /// The distance from a proxy to a storage node, nearest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Distance {
+pub(crate) enum Distance {
     Beside,
     SameHost,
     Remote,
@@ -65,6 +65,17 @@ impl Proxy {
     /// Returns true if clients may be sent to this proxy: it is live, and has not begun to stop.
     pub fn is_available(&self) -> bool {
         self.live && !self.stopping
+    }
+
+    /// Returns the distance to the storage node with this address.
+    pub(crate) fn distance_to(&self, address: &str) -> Distance {
+        if self.details.local_storage == address {
+            Distance::Beside
+        } else if self.announce_host == host_of(address) {
+            Distance::SameHost
+        } else {
+            Distance::Remote
+        }
     }
 }
 
@@ -77,11 +88,7 @@ impl ClusterState {
         is_eligible: impl Fn(&Proxy) -> bool,
     ) -> Option<(&ProxyId, &Proxy)> {
         let address = leader.and_then(|store| self.stores.get(&store)).map(|node| node.rpc_addr.as_str());
-        let distance = |proxy: &Proxy| match address {
-            Some(address) if proxy.details.local_storage == address => Distance::Beside,
-            Some(address) if proxy.announce_host == host_of(address) => Distance::SameHost,
-            _ => Distance::Remote,
-        };
+        let distance = |proxy: &Proxy| address.map_or(Distance::Remote, |it| proxy.distance_to(it));
         let eligible = self.proxies.iter().filter(|(_, proxy)| proxy.is_available() && is_eligible(proxy));
         eligible.min_by_key(|(_, proxy)| {
             (distance(proxy), proxy.slots.is_empty(), &proxy.announce_host, proxy.announce_port)

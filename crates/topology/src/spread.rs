@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, SlotSet, StoreId, host_of};
+use crate::{
+    ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, SlotSet, StoreId, proxies::Distance,
+};
 
 /// The parts of a group's slots that the proxy beside its leader gets, and one whose server leads nothing. The leader's
 /// server gets fewer, because it also executes the commands of all the others.
@@ -102,11 +104,9 @@ impl ClusterState {
 
     /// Returns the store that a proxy names as its own, or else those on its host.
     fn stores_beside(&self, proxy: &Proxy) -> BTreeSet<StoreId> {
-        let is_beside = |address: &str| match proxy.details.local_storage.as_str() {
-            "" => proxy.announce_host == host_of(address),
-            own => own == address,
-        };
-        self.present_stores().filter(|id| is_beside(&self.stores[id].rpc_addr)).collect()
+        let farthest =
+            if proxy.details.local_storage.is_empty() { Distance::SameHost } else { Distance::Beside };
+        self.present_stores().filter(|id| proxy.distance_to(&self.stores[id].rpc_addr) <= farthest).collect()
     }
 }
 
