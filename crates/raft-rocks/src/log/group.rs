@@ -16,7 +16,7 @@ use super::{
     segments,
     store::Handle,
 };
-use crate::types::{Entry, EntryPayload, IOFlushed, LogId, Payload, TypeConfig, Vote};
+use crate::types::{Entry, EntryPayload, IOFlushed, LogId, TypeConfig, Vote};
 
 /// The most entries that [`GroupLog::read_some`] looks up while it keeps the group from appending.
 const READ_ENTRIES_MAX: u64 = 256;
@@ -80,6 +80,20 @@ impl GroupLog {
 
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = self.group.state.lock().read(start, end, bytes_max);
+        self.load(found)
+    }
+
+    /// Reads the first entries in `start..end` for the state machine.
+    fn read_to_apply(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let bytes_max = self.store.shared.options.read_bytes_max;
+        if !self.defers_payloads {
+            return self.read(start, end, bytes_max);
+        }
+        let found = self.group.state.lock().read_without_payloads(start, end, bytes_max);
+        self.load(found)
+    }
+
+    fn load(&self, found: Vec<Lookup>) -> io::Result<Vec<Entry>> {
         let segments = &self.store.shared.segments;
         let load = |found| match found {
             Lookup::Cached(entry) => Ok(entry),
@@ -141,14 +155,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
                 if from > start {
                     tokio::task::yield_now().await;
                 }
-                let mut entries = log.read(from, end, log.store.shared.options.read_bytes_max)?;
-                for entry in &mut entries {
-                    if log.defers_payloads
-                        && let EntryPayload::Normal(payload) = &mut entry.payload
-                    {
-                        *payload = Payload::default();
-                    }
-                }
+                let entries = log.read_to_apply(from, end)?;
                 let next = entries.last().map(|entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(entries.into_iter().map(Ok)), next)))
             }

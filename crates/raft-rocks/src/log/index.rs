@@ -33,6 +33,8 @@ impl Location {
 struct IndexEntry {
     leader: CommittedLeaderId,
     location: Location,
+    /// True unless the entry is blank or a membership.
+    is_normal: bool,
 }
 
 /// The result of looking up an entry: the cached entry itself, or its location on disk.
@@ -136,9 +138,10 @@ impl GroupState {
             "the term of entry {} goes back",
             entry.log_id
         );
+        let is_normal = matches!(entry.payload, EntryPayload::Normal(_));
         self.push(
             entry.log_id,
-            IndexEntry { leader: entry.log_id.leader_id, location: Location::default() },
+            IndexEntry { leader: entry.log_id.leader_id, location: Location::default(), is_normal },
         )?;
         self.cached_bytes += memory_bytes(&entry.payload);
         self.cached.push_back(entry.payload.clone());
@@ -146,8 +149,8 @@ impl GroupState {
     }
 
     /// Adds an entry that recovery found on disk to the index.
-    pub fn recover(&mut self, id: LogId, location: Location) -> io::Result<()> {
-        self.push(id, IndexEntry { leader: id.leader_id, location })?;
+    pub fn recover(&mut self, id: LogId, location: Location, is_normal: bool) -> io::Result<()> {
+        self.push(id, IndexEntry { leader: id.leader_id, location, is_normal })?;
         self.add_bytes(location);
         Ok(())
     }
@@ -243,6 +246,21 @@ impl GroupState {
         }
         found
     }
+
+    /// Looks up entries as [`Self::read`] does, but gives each normal one an empty payload, which needs no disk.
+    pub fn read_without_payloads(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Lookup> {
+        let mut found = self.read(start, end, bytes_max);
+        for item in &mut found {
+            let log_id = match item {
+                Lookup::Cached(entry) => entry.log_id,
+                Lookup::Written(id, _) => *id,
+            };
+            if self.slots[(log_id.index - self.first) as usize].is_normal {
+                *item = Lookup::Cached(Entry { log_id, payload: EntryPayload::Normal(Default::default()) });
+            }
+        }
+        found
+    }
 }
 
 #[cfg(test)]
@@ -274,6 +292,16 @@ mod tests {
         let last = state.last().unwrap();
         assert!(state.has(last) && !state.has(id(last.index + 1)));
         assert!(!state.has(LogId::new(crate::committed_leader_id(99, 1), last.index)));
+    }
+
+    #[test]
+    fn a_deferred_payload_is_not_read_from_the_disk() {
+        let mut state = GroupState::default();
+        let location = Location { segment: 1, offset: 0, bytes: 148 };
+        state.recover(id(1), location, true).unwrap();
+        state.recover(id(2), location, false).unwrap();
+        let found = state.read_without_payloads(1, 3, usize::MAX);
+        assert!(matches!(found[..], [Lookup::Cached(_), Lookup::Written(..)]));
     }
 
     #[test]

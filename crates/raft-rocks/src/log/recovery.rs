@@ -187,8 +187,8 @@ impl Replay {
             Kind::Blank | Kind::Normal | Kind::Membership => {
                 let location =
                     Location { segment, offset: offset as u32, bytes: header.record_bytes() as u32 };
-                let is_in_order =
-                    group.last().is_none_or(|last| last < id) && group.recover(id, location).is_ok();
+                let is_in_order = group.last().is_none_or(|last| last < id)
+                    && group.recover(id, location, header.kind == Kind::Normal).is_ok();
                 if !is_in_order {
                     return Err(corrupt(segment, offset, "entry out of order").into());
                 }
