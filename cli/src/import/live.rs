@@ -61,7 +61,7 @@ pub(super) struct Args {
     /// Let `check`, `status` and `compare` print JSON.
     #[arg(long)]
     json: bool,
-    /// Let `close` proceed without asking, and `cutover` with an origin that cannot reach the cluster or count its writes.
+    /// Let `close` proceed without asking, and `cutover` with an origin that cannot reach the cluster.
     #[arg(long)]
     yes: bool,
 }

@@ -46,7 +46,7 @@ pub struct Cutover {
     pub uses_tls: bool,
     /// True if the operator has confirmed that no application writes to the origin.
     pub has_no_writers: bool,
-    /// True if the operator accepts an origin that cannot reach the cluster, or does not count its writes.
+    /// True if the operator accepts an origin that cannot reach the cluster.
     pub is_forced: bool,
     /// True if the origin's configuration file must stay as it is.
     pub keeps_file: bool,
@@ -81,7 +81,7 @@ pub async fn cut_over(
     }
     let mut switched = match way {
         Way::Replica => sides.switch_to_replica(settings).await?,
-        Way::Client => sides.switch_to_client(settings).await?,
+        Way::Client => sides.switch_to_client().await?,
     };
     switched.warnings.extend(sides.status.has_skipped().then(|| SKIPPED_DATA.to_owned()));
     let is_unchecked = sides.hides_libraries().await.unwrap_or(true);
@@ -306,10 +306,16 @@ impl Sides<'_> {
         self.catch_up(APPROACH).await
     }
 
-    async fn switch_to_client(&mut self, settings: &Cutover) -> anyhow::Result<Switched> {
-        let warning = "nothing keeps the origin from taking writes, which `miraft import status` would report: take the \
-                       permission to write from the application's users there";
-        let mut switched = Switched { warnings: vec![warning.to_owned()], ..Switched::default() };
+    async fn switch_to_client(&mut self) -> anyhow::Result<Switched> {
+        let notice = match rules::writes(&self.seen) {
+            Some(_) => "`miraft import status` would report",
+            None => "go unnoticed because it has no `INFO commandstats`",
+        };
+        let warning = format!(
+            "nothing keeps the origin from taking writes, which {notice}: take the permission to write from the \
+             application's users there"
+        );
+        let mut switched = Switched { warnings: vec![warning], ..Switched::default() };
         let plan = ImportPlan { method: Method::Back.into(), ..self.origin.plan.clone() };
         if !self.status.is_unfinished() {
             return self.cluster.start(&plan).await.map(|()| switched);
@@ -317,10 +323,6 @@ impl Sides<'_> {
         let way_back =
             WayBack { is_cluster: self.layout.is_cluster, ..dialect::way_back(self.link()).await? };
         let before = self.seen.clone();
-        ensure!(
-            rules::writes(&before).is_some() || settings.is_forced,
-            "the origin has no `INFO commandstats`, so writes to it would go unnoticed: add --yes if you are sure that there are none"
-        );
         // A pause would hide the writers.
         sleep(QUIET).await;
         self.check_unwritten(&before).await?;

@@ -295,7 +295,7 @@ pub fn refill_client(status: &Status, servers: &[Server], is_confirmed: bool) ->
         0 if was_reset(status, servers) => {
             Some(Loss::Uncounted("the origin's statistics were reset".to_owned()))
         }
-        0 if status.notes.processes.is_empty() => loss_of_keys(servers),
+        0 if status.notes.processes.is_empty() || status.notes.writes.is_none() => loss_of_keys(servers),
         0 => None,
         count => Some(Loss::StrayWrites(count)),
     };
@@ -388,6 +388,19 @@ pub fn divergence(status: &Status, servers: &[Server]) -> Option<Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_origin_that_does_not_count_its_writes_is_refilled_only_with_consent() {
+        let mut status = Status { access: ImportPhase::ImportFinished, ..Status::default() };
+        status.notes.cursor = Some(commands::StreamId::MIN);
+        let servers = [Server { process: "a".into(), writes: None, keys: 3, ..Server::default() }];
+        for note in client_begins(&servers) {
+            status.notes.set(note);
+        }
+        assert!(matches!(resume_client(&status, &servers, false), Ok(Resume::Continue)));
+        assert!(refill_client(&status, &servers, false).is_err());
+        assert!(refill_client(&status, &servers, true).is_ok());
+    }
 
     #[test]
     fn an_origin_that_has_evicted_keys_is_compared_in_full() {
