@@ -12,7 +12,8 @@ use std::{collections::VecDeque, ops::Range};
 use bytes::Bytes;
 use commands::wire::Outcome;
 use foldhash::HashMap;
-use topology::Slot;
+use smallvec::SmallVec;
+use topology::{GroupId, Slot};
 
 use self::{
     command::{Command, Stage},
@@ -78,6 +79,8 @@ struct Client<S> {
     lone_end: u64,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
     answered_at_ms: u64,
+    /// The groups of the runs that are in flight, or were last. Their long scripts hold up the client's other commands.
+    last_groups: SmallVec<[GroupId; 4]>,
     is_due: bool,
 }
 
@@ -96,6 +99,7 @@ impl<S> Default for Client<S> {
             line_run: 0..0,
             lone_end: 0,
             answered_at_ms: 0,
+            last_groups: SmallVec::new(),
             is_due: false,
         }
     }

@@ -132,10 +132,13 @@ impl<S: Recipient> Planner<'_, S> {
             entry.deadline_ms = self.client.answered_at_ms + limit_ms;
         }
         // Deadlines are suspended behind a script, and a command that has waited there may need a further step.
-        if entry.deadline_ms < self.now_ms + limit_ms / 2
-            && router.by_group.keys().any(|group| router.runs_script(self.now_ms, *group))
-        {
-            entry.deadline_ms = self.now_ms + limit_ms / 2;
+        if entry.deadline_ms < self.now_ms + limit_ms / 2 {
+            let queues = command.slots.iter().filter_map(|&slot| router.queue_of_slot(slot).ok());
+            let mut groups =
+                queues.map(|at| router.queues[at].group).chain(self.client.last_groups.iter().copied());
+            if groups.any(|group| router.runs_script(self.now_ms, group)) {
+                entry.deadline_ms = self.now_ms + limit_ms / 2;
+            }
         }
         if entry.deadline_ms <= self.now_ms {
             return Err(RouteError::Timeout);
@@ -415,6 +418,9 @@ impl<S: Recipient> Planner<'_, S> {
                 push(Entry { mark, ..command.entry.with(sink) }, &encoded);
             }
         });
+        let group = self.router.queues[queue].group;
+        client.last_groups.retain(|other| client.in_flight > 0 && *other != group);
+        client.last_groups.push(group);
         client.in_flight += run.len();
     }
 }

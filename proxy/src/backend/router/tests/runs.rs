@@ -299,6 +299,24 @@ fn a_pipeline_is_late_only_if_none_of_its_commands_is_answered_for_a_deadline() 
     assert_eq!(worker.answers[1..], [(2, Err(RouteError::Unknown)), (3, Err(RouteError::Timeout))]);
 }
 
+#[test]
+fn a_long_script_extends_only_the_deadlines_of_the_clients_that_it_holds_up() {
+    for is_held_up in [true, false] {
+        let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+        worker.submit(Id::Incr, "b");
+        let batches = worker.sends(&["1: b"]);
+        worker.now_ms = DEADLINE_MS;
+        worker.router.script_running(worker.now_ms, GroupId(if is_held_up { 1 } else { 2 }));
+        worker.answer(&batches[0], &[PUT_OFF]);
+        if is_held_up {
+            worker.sends(&["1 line: b"]);
+        } else {
+            worker.sends(&[]);
+            assert_eq!(worker.answers, [(1, Err(RouteError::Timeout))]);
+        }
+    }
+}
+
 fn slots_of(keys: &str) -> SlotSet {
     SlotSet::from_slots(keys.split(' ').map(|key| slot_of(key.as_bytes())))
 }
