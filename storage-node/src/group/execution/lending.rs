@@ -32,6 +32,9 @@ const LISTED_BYTES: usize = 9;
 
 /// Returns the records of a range, up to the first that begins after `bytes`.
 fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<LoanStretch, StoreError> {
+    if range.listed_db.is_none() && key::parse_part(&range.from).is_none() {
+        return head_stretch(view, range);
+    }
     let own = view.databases().0.to_vec();
     let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
     let outward = Renumbering { from: inward.to, to: inward.from };
@@ -74,10 +77,8 @@ fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<Lo
                 break;
             }
         }
-    } else if key::parse_part(&from).is_some() {
+    } else {
         _ = scan(view, &from, &to)?;
-    } else if let Some(head) = view.get(&from)? {
-        _ = visit(&from, &outward.value(&from, head)?);
     }
     match stop {
         Some(name) if range.is_backward => range.from = [&name[..], &[0]].concat().into(),
@@ -85,6 +86,39 @@ fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<Lo
         None => {}
     }
     Ok(LoanStretch { range: Some(range), pairs: pairs.into(), ..LoanStretch::default() })
+}
+
+/// Returns the head record with which a range begins, or its outline if that suffices.
+fn head_stretch(view: &mut View<'_>, range: LoanRange) -> Result<LoanStretch, StoreError> {
+    let mut stretch = LoanStretch::default();
+    if let Some(head) = head_of(view, &range.from)? {
+        let is_long = range.head_bytes_max > 0 && head.len() > range.head_bytes_max as usize;
+        let outline = if is_long { Record::decode(head.clone())?.outline() } else { None };
+        stretch.is_outline = outline.is_some();
+        stretch.pairs = pair(&range.from, &outline.unwrap_or(head));
+    }
+    Ok(LoanStretch { range: Some(range), ..stretch })
+}
+
+/// Encodes one record for a stretch.
+fn pair(name: &[u8], value: &[u8]) -> Bytes {
+    let mut pair = Vec::with_capacity(name.len() + value.len() + 2 * size_of::<u32>());
+    put_bytes(&mut pair, name);
+    put_bytes(&mut pair, value);
+    pair.into()
+}
+
+/// Adds guessed head records to an answer while it has at most `bytes_max`. An unreadable one ends them without an error.
+fn add_guesses(view: &mut View<'_>, found: &mut Vec<LoanStretch>, guesses: Vec<LoanRange>, bytes_max: usize) {
+    let mut total = bytes_of(found);
+    for range in guesses {
+        let Ok(stretch) = head_stretch(view, range) else { return };
+        total += stretch.pairs.len();
+        if total > bytes_max {
+            return;
+        }
+        found.push(LoanStretch { is_guess: true, ..stretch });
+    }
 }
 
 /// Returns the first records of each range, about `bytes` in all. Where the ranges are dense, they become one long scan.
@@ -128,12 +162,9 @@ fn first_stretches(
     head: Option<&Bytes>,
 ) -> Result<Vec<LoanStretch>, StoreError> {
     let range = |from: Bytes, to: Vec<u8>| LoanRange { from, to: to.into(), ..LoanRange::default() };
-    let mut pairs = Vec::new();
-    if let Some(head) = head {
-        [name, head].into_iter().for_each(|bytes| put_bytes(&mut pairs, bytes));
-    }
+    let pairs = head.map(|head| pair(name, head)).unwrap_or_default();
     let only_head = Some(range(name.clone(), [&name[..], &[0]].concat()));
-    let mut stretches = vec![LoanStretch { range: only_head, pairs: pairs.into(), ..LoanStretch::default() }];
+    let mut stretches = vec![LoanStretch { range: only_head, pairs, ..LoanStretch::default() }];
     if let Some(parts) = head.cloned().map(Record::decode).transpose()?.and_then(|record| record.parts(name))
     {
         let all = range(Bytes::copy_from_slice(&parts.from), parts.to.to_vec());
@@ -245,15 +276,30 @@ impl Execution<'_> {
     /// Returns the further records of a loan that its home asks for.
     pub fn read_lent(
         &mut self,
-        LoanRead { loan, ranges, bytes, bytes_max }: LoanRead,
+        LoanRead { loan, ranges, bytes, bytes_max, guesses, guess_bytes_max }: LoanRead,
     ) -> Result<LoanRecords, StoreError> {
         let bytes_max = if bytes_max == 0 { READ_BYTES_MAX } else { READ_BYTES_MAX.min(bytes_max as usize) };
+        let time_ms = self.time_ms;
+        self.pending.settings().no_touch = false;
         let stretches = self.reading(|view| match &loan {
             Some(loan) if ranges.is_empty() && key::parse_head(&loan.key).is_some() => {
                 let head = head_of(view, &loan.key)?;
                 first_stretches(view, &loan.key, head.as_ref())
             }
-            _ => stretches(view, ranges, bytes_max.min(bytes as usize), bytes_max),
+            _ => {
+                let mut found = stretches(view, ranges, bytes_max.min(bytes as usize), bytes_max)?;
+                for range in found.iter().filter(|it| !it.pairs.is_empty()).filter_map(|it| it.range.as_ref())
+                {
+                    if let Some(head) = key::parse_head(&range.from).filter(|_| range.listed_db.is_none()) {
+                        view.record_write(
+                            &key::in_database(&range.from, view.databases().stored(head.db)),
+                            time_ms,
+                        );
+                    }
+                }
+                add_guesses(view, &mut found, guesses, bytes_max.min(guess_bytes_max as usize));
+                Ok(found)
+            }
         })?;
         Ok(LoanRecords {
             loan,

@@ -185,6 +185,7 @@ impl Loans {
         match self.home.look_up(name, detail) {
             Lookup::Known(value) => {
                 self.misses.read_bytes += value.as_ref().map_or(0, |value| name.len() + value.len());
+                self.home.note_use(name, detail);
                 return Ok(value);
             }
             Lookup::Gap(gap) => self.misses.add_gap(gap),

@@ -6,20 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use commands::{Id, args::is, wire};
+use datatypes::key;
 use proto::v1::{LoanRange, LoanRead};
 use tokio::time::Instant;
 
-use super::{Loans, Misses, Ticket, Work, group_named_by};
+use super::{
+    Directory, Loans, Misses, Ticket, Work, group_named_by,
+    home::{Detail, HEAD_BYTES, KEYS_MIN, SHORT_BYTES, head_range},
+};
 
 /// The least and the most bytes that one request for further records asks for, if there is room.
 pub(super) const READ_BYTES: (usize, usize) = (16 << 10, 16 << 20);
 /// The bytes that a request asks for on account of each gap.
 const GAP_BYTES: usize = 64;
-/// The bytes that a loan counts as without its records, and the bytes of values that any loan may carry.
+/// The bytes that a loan counts as without its records.
 const LOAN_BYTES: usize = 640;
-const SHARE_BYTES_MIN: usize = 128;
-/// The number of keys that a run may borrow under any limit. The smallest server has room for them.
-const KEYS_MIN: usize = 100_000;
+/// The most keys that a run borrows singly if it reads no value. Whole groups cost it far less.
+const BLIND_KEYS_MAX: usize = 10_000;
+/// The most named keys whose head records a wide run requests at once, and the most bytes of their names.
+pub(super) const NAMED_MAX: usize = 16 << 10;
+const NAMED_BYTES_MAX: usize = 1 << 20;
 /// The divisor that gives the *window*: the bytes that may be requested at once, however much is held.
 const WINDOW_DIVISOR: usize = 8;
 /// The number of requests after which a value is read ahead, and the most bytes and ranges that this takes.
@@ -31,9 +37,12 @@ const AHEAD_RANGES_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Charge {
     /// True if the run is expected to read no value. A wrong guess costs only a request.
-    is_blind: bool,
+    pub is_blind: bool,
     /// True if the run would borrow more than its limit.
     pub is_refused: bool,
+    /// The keys of other groups that a wide run names and has yet to request, and the length beyond which it takes outlines.
+    named: Vec<Bytes>,
+    head_bytes_max: u32,
 }
 
 /// Returns true if a command needs only the outlines of its keys.
@@ -58,14 +67,14 @@ impl Charge {
             command.each_inner(&mut |spec, inner| are_blind &= is_blind(spec.id, &inner.args));
             are_blind
         });
-        Self { is_blind, is_refused: false }
+        Self { is_blind, ..Self::default() }
     }
 
     /// Returns the bytes of values that a loan may carry if it is one of `open` ones. The nth oldest thus has at most an nth
     /// of the window, so that all together have a few windows.
     pub fn share(&self, bytes_max: usize, open: usize) -> u32 {
         let share = if self.is_blind { 0 } else { bytes_max / WINDOW_DIVISOR / open };
-        share.clamp(SHARE_BYTES_MIN, READ_BYTES.1) as u32
+        share.clamp(SHORT_BYTES, READ_BYTES.1) as u32
     }
 }
 
@@ -74,6 +83,79 @@ impl Loans {
     pub(super) fn are_too_many<'a>(&self, names: impl ExactSizeIterator<Item = &'a Bytes>) -> bool {
         let most = (self.home.bytes_max / LOAN_BYTES).max(KEYS_MIN);
         names.len() > most && names.filter(|name| !self.is_own(name)).count() > most
+    }
+
+    /// Returns true if a run names so many keys of other groups that it borrows those groups instead.
+    pub(super) fn needs_groups(&self, ticket: Ticket, named: &[Bytes]) -> bool {
+        if named.len() > BLIND_KEYS_MAX && self.line.run(ticket).charge.is_blind {
+            return named.iter().filter(|name| !self.is_own(name)).count() > BLIND_KEYS_MAX;
+        }
+        self.are_too_many(named.iter())
+    }
+
+    /// Makes a run claim the groups of the sorted keys that it names, or refuses it if their head records cannot fit.
+    pub(super) fn claim_groups_of(
+        &mut self,
+        ticket: Ticket,
+        mut named: Vec<Bytes>,
+        directory: &Directory,
+        now: Instant,
+    ) {
+        named.retain(|name| !self.is_own(name));
+        let bytes =
+            named.iter().map(Bytes::len).sum::<usize>() + named.len().saturating_sub(KEYS_MIN) * HEAD_BYTES;
+        if bytes > self.home.bytes_max && self.refuse(ticket) {
+            return;
+        }
+        if !std::mem::replace(&mut self.line.run_mut(ticket).is_wide, true) {
+            self.line.forget_claims(ticket);
+        }
+        let by_slot = named.chunk_by(|one, next| key::slot_of_head(one) == key::slot_of_head(next));
+        self.claim_widely(ticket, by_slot.map(|names| names[0].clone()).collect(), directory);
+        self.allow_for(ticket, named.len(), now);
+        let charge = &mut self.line.run_mut(ticket).charge;
+        charge.head_bytes_max =
+            if charge.is_blind { 1 } else { charge.share(self.home.bytes_max, named.len()) };
+        charge.named = named;
+    }
+
+    /// Requests the head records of the next keys that a wide run names. Returns false if none is left. Each key is requested
+    /// once, and an attempt misses those that have not come or have gone back.
+    pub(super) fn read_named(&mut self, ticket: Ticket, now: Instant) -> bool {
+        let charge = &mut self.line.run_mut(ticket).charge;
+        let mut by_loan = BTreeMap::<Bytes, Vec<LoanRange>>::new();
+        let (mut count, mut bytes) = (0, 0);
+        while count < NAMED_MAX && bytes < NAMED_BYTES_MAX {
+            let Some(name) = charge.named.pop() else { break };
+            if let Some(loan) = self.home.group_lacking(&name, Detail::Outline) {
+                by_loan.entry(loan.clone()).or_default().push(head_range(&name, charge.head_bytes_max));
+                count += 1;
+                bytes += name.len();
+            }
+        }
+        if count == 0 {
+            return false;
+        }
+        let bytes_max = (self.room() / by_loan.len()) as u64;
+        for (loan, ranges) in by_loan {
+            self.home.read(
+                &loan,
+                LoanRead { ranges, bytes_max, ..LoanRead::default() },
+                &mut self.outbox,
+                now,
+            );
+        }
+        self.allow_for(ticket, count, now);
+        true
+    }
+
+    pub(super) fn window(&self) -> usize {
+        self.home.bytes_max / WINDOW_DIVISOR
+    }
+
+    /// Returns the bytes that may be requested now.
+    fn room(&self) -> usize {
+        self.home.bytes_max.saturating_sub(self.home.bytes()).max(self.window())
     }
 
     pub(super) fn borrowed_bytes(&self, ticket: Ticket) -> usize {
@@ -156,17 +238,17 @@ impl Loans {
         }
         let loans = Vec::from_iter(by_loan.keys().cloned());
         by_loan.retain(|loan, _| !self.home.is_reading(loan));
-        let window = self.home.bytes_max / WINDOW_DIVISOR;
-        let room = self.home.bytes_max.saturating_sub(self.home.bytes()).max(window);
+        let room = self.room();
         let count = by_loan.len().min(room / READ_BYTES.0).max(1);
         // An attempt gets as much again as it has read, so that all attempts together cost a multiple of the last.
         let wanted = misses.read_bytes.max(misses.gap_count * GAP_BYTES) / count;
-        let spare = window.min(AHEAD_BYTES_MAX).saturating_sub(self.home.bytes()) / count;
+        let spare = self.window().min(AHEAD_BYTES_MAX).saturating_sub(self.home.bytes()) / count;
         for (loan, mut ranges) in by_loan.into_iter().take(count) {
             let ahead = self.read_ahead(&loan, &mut ranges, wanted.max(bytes_min), spare);
             let bytes_max = (room / count) as u64;
             let bytes = (ahead.min(READ_BYTES.1) as u64).min(bytes_max / 2);
-            self.home.read(&loan, LoanRead { loan: None, ranges, bytes, bytes_max }, &mut self.outbox, now);
+            let read = LoanRead { ranges, bytes, bytes_max, ..LoanRead::default() };
+            self.home.read(&loan, read, &mut self.outbox, now);
         }
         loans
     }

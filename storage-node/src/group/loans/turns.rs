@@ -25,8 +25,8 @@ const PIPED_BYTES_MAX: u64 = 8 << 20;
 const PIPED_MEMORY_DIVISOR: u64 = 8;
 /// The most claims of a run that stands aside which are checked in each pass. More are checked only when it loses patience.
 const RECHECKED_MAX: usize = 1024;
-const STILL_READING: &str = "TRYAGAIN The script was still reading keys of other groups at its deadline: \
-                             declare its keys, give them a hash tag, or raise deadline_ms";
+const STILL_READING: &str = "TRYAGAIN The command was still reading keys of other groups at its deadline: \
+                             use fewer keys, give them a hash tag, or raise deadline_ms";
 
 /// The decision about a run in one pass over the line.
 pub enum Step {
@@ -83,7 +83,9 @@ impl Loans {
             // The trees of claims take sorted names much faster.
             named.sort_unstable();
             named.dedup();
-            if !self.are_too_many(named.iter()) || !self.refuse(ticket) {
+            if self.needs_groups(ticket, &named) {
+                self.claim_groups_of(ticket, named, directory, now);
+            } else {
                 self.claim_keys(ticket, named);
             }
         }
@@ -142,7 +144,7 @@ impl Loans {
 
     fn claim_missed(&mut self, ticket: Ticket, misses: Misses, directory: &Directory, now: Instant) {
         let Some(mut loans) = self.read_missed(ticket, &misses, now) else { return };
-        let Misses { mut keys, gaps, breadth, .. } = misses;
+        let Misses { mut keys, gaps, gap_count, breadth, .. } = misses;
         let reads = !loans.is_empty();
         let is_wide = self.line.run(ticket).is_wide;
         let claims_before = self.line.run(ticket).claims().len();
@@ -169,6 +171,9 @@ impl Loans {
         if has_new_claims || reads {
             run.note_progress(now);
             let new_keys = run.claims().len().saturating_sub(claims_before);
+            if is_wide {
+                self.allow_for(ticket, gap_count, now);
+            }
             self.count_waste(ticket, new_keys, directory);
             if self.are_too_many(self.line.run(ticket).claims()) {
                 self.refuse(ticket);
@@ -244,7 +249,7 @@ impl Loans {
             return Step::Fail(CommandError::OverMemoryLimit(bytes_max).into());
         }
         if !is_paused && self.has_all_claims(ticket) {
-            return Step::Try;
+            return if self.read_named(ticket, now) { Step::Wait } else { Step::Try };
         }
         let is_impatient = !is_paused && self.line.run_mut(ticket).loses_patience(self.timeouts, now);
         let may_be_hopeless = !silent.is_empty() && now >= self.line.run(ticket).expected_by();

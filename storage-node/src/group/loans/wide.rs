@@ -1,4 +1,4 @@
-//! *Wide* runs: scripts and transactions that have kept missing keys, and now claim whole groups (ADR 86).
+//! *Wide* runs: those that claim whole groups, because they have kept missing keys (ADR 86) or name very many (ADR 91).
 //!
 //! A script of such a run is not rolled back when it lacks a record of a held group. It waits in the middle of its call while
 //! the home reads the record, which takes no commit. Invariants:
@@ -12,7 +12,10 @@ use commands::{Id, wire};
 use datatypes::key;
 use tokio::time::Instant;
 
-use super::{Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, group_named_by};
+use super::{
+    Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, allowance, charge::NAMED_MAX,
+    group_named_by,
+};
 use crate::group::execution::is_script;
 
 /// The waste from which on a run is wide. A void attempt adds 1, or `FEW_KEYS_WASTE` if it spends a commit on few keys.
@@ -63,6 +66,11 @@ impl Loans {
             }
         }
         has_new
+    }
+
+    /// Lets a wide run keep its groups for the time that this many records may take. Its few claims would allow it no time.
+    pub(super) fn allow_for(&mut self, ticket: Ticket, records: usize, now: Instant) {
+        self.line.run_mut(ticket).note_progress(now + allowance(records.min(NAMED_MAX)) / 2);
     }
 
     /// Returns the name that a wide run claims for a key. It is that of a move's target once the source has come without the slot.

@@ -9,7 +9,10 @@ use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanStretc
 use tokio::time::Instant;
 use topology::SlotSet;
 
-use super::Home;
+use super::{
+    Home,
+    heads::{Detail, HEAD_BYTES, Heads, SHORT_BYTES, head_range},
+};
 use crate::group::{
     loans::{
         Outbox, REPEAT_AFTER, allowance,
@@ -24,6 +27,8 @@ use crate::group::{
 const SLOWEST_RATE: u64 = 10 << 10;
 /// The most bytes of other answers for which a request waits. A full mailbox drops answers, which must come before the deadline.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
+/// The number of keys that a run may borrow under any limit. The smallest server has room for them.
+pub const KEYS_MIN: usize = 100_000;
 
 /// Returns the time after which a letter of this size, or one that is answered with it, is sent again.
 pub(super) fn repeat_after(bytes: u64) -> Duration {
@@ -43,7 +48,9 @@ pub(super) struct Held {
     head: Head,
     /// The bytes of the key's first records that the lender has kept back, until anything is requested.
     withheld_bytes: usize,
-    /// All other records. Most loans have none, and so allocate no tree.
+    /// The head records, if all keys of a group are lent.
+    pub heads: Heads,
+    /// The parts of large values. Most loans have none, and so allocate no tree.
     records: Fetched,
     /// The names, types and expiry times of the keys of each database, if all keys of a group are lent.
     listings: BTreeMap<u8, Fetched>,
@@ -75,13 +82,6 @@ pub struct Gap {
     pub range: LoanRange,
 }
 
-/// The part of a head record that a command needs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Detail {
-    Outline,
-    Whole,
-}
-
 /// The result of looking up a borrowed record.
 pub enum Lookup {
     Known(Option<Bytes>),
@@ -95,6 +95,7 @@ impl Held {
             id: lend.loan.as_ref().map_or(0, |loan| loan.id),
             head: if lend.outline.is_empty() { Head::Unknown } else { Head::Outline(lend.outline.clone()) },
             withheld_bytes: lend.withheld_bytes as usize,
+            heads: Heads::default(),
             records: Fetched::default(),
             listings: BTreeMap::new(),
             slots: SlotSet::from_bytes(&lend.slots),
@@ -112,7 +113,8 @@ impl Held {
     /// Returns a record of the loan with the name `loan`, or `None` if it has not arrived.
     fn get(&self, loan: &[u8], name: &[u8], detail: Detail) -> Option<Option<Bytes>> {
         match &self.head {
-            _ if name != loan => self.records.get(name),
+            _ if key::parse_head(name).is_none() => self.records.get(name),
+            _ if name != loan => self.heads.get(name, detail),
             Head::Known(head) => Some(head.clone()),
             Head::Outline(outline) if detail == Detail::Outline => Some(Some(outline.clone())),
             Head::Outline(_) | Head::Unknown => None,
@@ -120,11 +122,11 @@ impl Held {
     }
 
     /// Returns true if all records of a range have arrived.
-    fn has(&self, loan: &Bytes, range: &LoanRange) -> bool {
+    fn has(&self, loan: &Bytes, range: &LoanRange, detail: Detail) -> bool {
         let covers = |fetched: &Fetched| fetched.covers(&range.from, &range.to);
         match range.listed_db {
             Some(db) => self.listings.get(&(db as u8)).is_some_and(covers),
-            None if range.from == *loan => matches!(self.head, Head::Known(_)),
+            None if key::parse_head(&range.from).is_some() => self.get(loan, &range.from, detail).is_some(),
             None => covers(&self.records),
         }
     }
@@ -135,10 +137,11 @@ impl Held {
         let backlog = charged.min(BACKLOG_BYTES_MAX) as u64;
         let bytes =
             |read: &LoanRead| if read.ranges.is_empty() { read.bytes.max(backlog) } else { read.bytes };
+        let keys = |read: &LoanRead| loans + (read.ranges.len() + read.guesses.len()) / 4;
         let (read, sent_at) = self
             .read
             .as_mut()
-            .filter(|(read, at)| now >= *at + repeat_after(bytes(read)) + allowance(loans))?;
+            .filter(|(read, at)| now >= *at + repeat_after(bytes(read)) + allowance(keys(read)))?;
         *sent_at = now;
         Some(Body::Read(read.clone()))
     }
@@ -147,6 +150,12 @@ impl Held {
 /// Returns the bytes that a request counts as until it is answered. Only the size of withheld records is known before.
 fn charge_of(read: &LoanRead) -> usize {
     if read.ranges.is_empty() { read.bytes as usize } else { 0 }
+}
+
+/// Counts a further head record of a whole group, whose name and value have these bytes. Returns its charge.
+fn charge_head(count: &mut usize, bytes: usize) -> usize {
+    *count += 1;
+    if *count > KEYS_MIN { bytes + HEAD_BYTES } else { bytes }
 }
 
 fn pairs(encoded: &Bytes) -> impl Iterator<Item = (Bytes, Bytes)> {
@@ -160,7 +169,7 @@ fn gap(loan: &Bytes, (from, to): (&[u8], &[u8]), direction: Direction, listed_db
         (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to), direction == Direction::Backward);
     Gap {
         loan: loan.clone(),
-        range: LoanRange { from, to, is_backward, listed_db: listed_db.map(u32::from) },
+        range: LoanRange { from, to, is_backward, listed_db: listed_db.map(u32::from), head_bytes_max: 0 },
     }
 }
 
@@ -283,17 +292,24 @@ impl Home {
         let charged = held.read.take().map_or(0, |(read, _)| charge_of(&read));
         held.bytes -= charged;
         self.bytes -= charged;
-        for LoanStretch { range, pairs: encoded, token, has_existed } in stretches {
+        for LoanStretch { range, pairs: encoded, token, has_existed, is_outline, is_guess } in stretches {
             let Some(range) = range.filter(|range| range.from < range.to) else { continue };
             if !token.is_empty() {
                 held.tokens.insert(range.from.clone(), (token, has_existed));
             }
-            if held.has(&loan.key, &range) {
+            let detail = if is_outline { Detail::Outline } else { Detail::Whole };
+            if held.has(&loan.key, &range, detail) {
                 continue;
             }
-            // A script can ask a whole group for any number of absent keys, whose names stay in memory.
-            let bytes =
-                encoded.len() + group_named_by(&loan.key).map_or(0, |_| range.from.len() + range.to.len());
+            let is_head = range.listed_db.is_none() && key::parse_head(&range.from).is_some();
+            let bytes = if is_head && range.from != loan.key {
+                let record = pairs(&encoded).next().map(|(_, record)| record);
+                let added = held.heads.add(&range.from, record.as_deref(), detail, is_guess);
+                added.map_or(0, |bytes| charge_head(&mut self.charged_heads, bytes))
+            } else {
+                // A script can ask a whole group for any number of absent parts, whose names stay in memory.
+                encoded.len() + group_named_by(&loan.key).map_or(0, |_| range.from.len() + range.to.len())
+            };
             held.bytes += bytes;
             self.bytes += bytes;
             if let Some(db) = range.listed_db {
@@ -309,10 +325,47 @@ impl Home {
             }
             if range.from == loan.key {
                 held.head = Head::Known(pairs(&encoded).next().map(|(_, head)| head));
-            } else {
+            } else if !is_head {
                 held.records.add(range.from, range.to, pairs(&encoded));
             }
         }
+    }
+
+    /// Returns the memory of the guessed records that no command has used.
+    pub fn unused_bytes(&self) -> usize {
+        self.held_groups().map(|(_, held)| held.heads.unused_bytes).sum()
+    }
+
+    /// Charges a head record that a command has read, if it was only guessed so far.
+    pub fn note_use(&mut self, name: &[u8], detail: Detail) {
+        let of_groups = self.asks.iter_mut().rev().take_while(|(loan, _)| group_named_by(loan).is_some());
+        for held in of_groups.filter_map(|(_, ask)| ask.held.as_deref_mut()) {
+            if held.heads.unused_bytes > 0
+                && key::slot_of_stored(name).is_some_and(|slot| held.slots.contains(slot))
+                && self.written.layer.peek(name).is_none()
+                && let Some(bytes) = held.heads.note_use(name, detail)
+            {
+                let bytes = charge_head(&mut self.charged_heads, bytes);
+                held.bytes += bytes;
+                self.bytes += bytes;
+            }
+        }
+    }
+
+    /// Returns true if a command has needed the head record of a key of a whole group, and it has at least this detail.
+    pub fn is_used(&self, name: &[u8], detail: Detail) -> bool {
+        self.holding(name).is_some_and(|(_, held)| held.heads.is_used(name, detail))
+    }
+
+    /// Returns the name of the held group of a key whose head record has not arrived with this detail.
+    pub fn group_lacking(&self, name: &[u8], detail: Detail) -> Option<&Bytes> {
+        let (loan, held) = self.holding(name)?;
+        (group_named_by(loan).is_some() && held.heads.get(name, detail).is_none()).then_some(loan)
+    }
+
+    /// Counts a miss in a whole group, and returns the number of keys that its request may guess.
+    pub fn take_credit(&mut self, loan: &[u8]) -> usize {
+        self.asks.get_mut(loan).and_then(|ask| ask.held.as_mut()).map_or(0, |held| held.heads.take_credit())
     }
 
     /// Returns a head record or part. The parts of a value that was not lent are those that were written.
@@ -339,11 +392,17 @@ impl Home {
         if let Some(value) = held.and_then(|held| held.get(loan, name, detail)) {
             return Lookup::Known(value);
         }
-        let end = match part {
-            Some(part) => key::parts(name, part.id).to.to_vec(),
-            None => [name, &[0]].concat(),
-        };
-        Lookup::Gap(gap(loan, (name, &end), Direction::Forward, None))
+        if let Some(part) = part {
+            return Lookup::Gap(gap(
+                loan,
+                (name, &key::parts(name, part.id).to[..]),
+                Direction::Forward,
+                None,
+            ));
+        }
+        let takes_outline = detail == Detail::Outline && group_named_by(loan).is_some();
+        let range = head_range(name, if takes_outline { SHORT_BYTES as u32 } else { 0 });
+        Lookup::Gap(Gap { loan: loan.clone(), range })
     }
 
     /// Visits parts of one value. Returns the gap at which the scan has had to stop.

@@ -1,5 +1,6 @@
 //! The home's side of loans: its open asks, the keys that it holds, and the keys for which its blocked commands wait.
 
+mod heads;
 mod held;
 mod returns;
 
@@ -14,7 +15,10 @@ use proto::v1::{LoanAsk, LoanAwait, LoanLend, LoanName, LoanRecall, LoanReturn, 
 use tokio::time::Instant;
 use topology::GroupId;
 
-pub use self::held::{Detail, Gap, Lookup};
+pub use self::{
+    heads::{Detail, HEAD_BYTES, SHORT_BYTES, head_range},
+    held::{Gap, KEYS_MIN, Lookup},
+};
 use self::{
     held::{Held, Owner},
     returns::StoredReturn,
@@ -66,6 +70,8 @@ pub struct Home {
     /// The bytes that are charged for all held keys, and the most that one command may borrow.
     bytes: usize,
     pub bytes_max: usize,
+    /// The number of charged head records of whole groups.
+    charged_heads: usize,
     /// The owner of each borrowed large value, by the prefix of its parts.
     owners: BTreeMap<[u8; key::PART_PREFIX], Owner>,
     pub written: Written,
@@ -198,6 +204,7 @@ impl Home {
         let held = ask.held?;
         assert!(self.written.is_empty(), "no loan ends while borrowed keys are changed");
         self.bytes = self.bytes.checked_sub(held.bytes).expect("the home counts the bytes of each loan");
+        self.charged_heads -= held.heads.charged;
         assert!(self.bytes == 0 || !self.asks.is_empty(), "only loans are counted");
         self.changed.is_all |= group_named_by(name).is_some();
         held.large_values.iter().for_each(|prefix| _ = self.owners.remove(prefix));

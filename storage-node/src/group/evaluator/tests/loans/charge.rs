@@ -76,7 +76,7 @@ async fn a_command_that_shares_the_loan_of_an_outline_gets_the_value_from_any_le
 #[tokio::test]
 async fn too_many_keys_or_bytes_are_refused_before_they_are_requested() {
     let mut groups = start_filled().await;
-    for (count, request) in [(100_001, ASKS), (KEYS, READS)] {
+    for (count, request) in [(130_000, ASKS), (KEYS, READS)] {
         let refusal = groups.execute(1, run(0, on_keys(Id::Mget, &[], count)), NONE).await;
         assert!(refusal.contains("command_memory_bytes"), "{refusal:.99}");
         assert_eq!(groups.last(request), None);
@@ -106,4 +106,29 @@ async fn a_script_that_fails_at_each_missed_field_gets_the_hash_without_borrowin
     let sum = "local sum = 0 for i = 1, 2000 do sum = sum + #redis.call('HGET', 'a', i) end return sum";
     assert_eq!(groups.execute(1, run(6, any_slots(Id::Eval, &[sum, "1", "a"])), NONE).await, ":1000000\r\n");
     assert_eq!(groups.last(WIDE_ASKS), None);
+}
+
+#[tokio::test]
+async fn a_script_that_holds_a_group_borrows_no_value_that_it_deletes() {
+    let mut groups = start_filled().await;
+    // The counters make the run wide. Single loans would carry the values.
+    let delete = "for i = 1, 10 do assert(redis.call('INCR', '{a}n' .. i) > 1) end
+        for i = 0, 299 do assert(redis.call('DEL', '{a}' .. i) == 1) end return 1";
+    let counters = (1..=10).flat_map(|at| any_slots(Id::Incr, &[&format!("{{a}}n{at}")]));
+    groups.ask(3, run(4, counters.collect())).await;
+    assert_eq!(groups.execute(1, run(5, any_slots(Id::Eval, &[delete, "0"])), NONE).await, ":1\r\n");
+    assert!(carried(&groups) < VALUE_BYTES);
+    assert_eq!(groups.execute(3, run(6, on_keys(Id::Exists, &[], KEYS)), NONE).await, ":0\r\n");
+}
+
+#[tokio::test]
+async fn a_command_with_very_many_keys_borrows_their_group_from_any_leader() {
+    let mut groups = start_filled().await;
+    let replies = groups.submit(1, in_line(run(5, on_keys(Id::Del, &[], 20_000))));
+    groups.carry_until(READS, |groups| groups.last(READS)).await;
+    groups.restart(3).await;
+    assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), format!(":{KEYS}\r\n"));
+    assert!(carried(&groups) < VALUE_BYTES);
+    assert_eq!(groups.execute(1, run(6, on_keys(Id::Exists, &[], 101_000)), NONE).await, ":0\r\n");
+    assert!(groups.last(|body| ASKS(body) && !WIDE_ASKS(body)).is_none());
 }
