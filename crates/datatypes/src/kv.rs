@@ -174,4 +174,7 @@ pub trait Savepoints: KvMut {
     fn begin_wait(&mut self) -> bool {
         false
     }
+
+    /// Shows the store the strings in the reply of a command that was allowed to wait. Later keys may be derived from them.
+    fn note_strings(&mut self, _strings: &mut dyn Iterator<Item = &[u8]>) {}
 }

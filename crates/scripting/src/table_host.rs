@@ -505,7 +505,11 @@ impl Host for TableHost<'_> {
 
     fn call_or_wait(&mut self, argv: &[&[u8]], call: Call) -> Option<Reply> {
         let may_wait = self.kv.prepare_wait();
-        self.try_call(argv, call, may_wait)
+        let reply = self.try_call(argv, call, may_wait)?;
+        if may_wait && !matches!(reply, Reply::Bulk(_)) {
+            self.kv.note_strings(&mut *strings(&reply));
+        }
+        Some(reply)
     }
 
     fn take_refusal(&mut self) -> Option<Vec<u8>> {
@@ -523,6 +527,19 @@ impl Host for TableHost<'_> {
 
     fn log(&mut self, level: LogLevel, text: &[u8]) {
         (self.log)(level, text);
+    }
+}
+
+/// Returns the bulk strings of a reply at any depth, in their order.
+fn strings(reply: &Reply) -> Box<dyn Iterator<Item = &[u8]> + '_> {
+    match reply {
+        Reply::Bulk(string) => Box::new(std::iter::once(&string[..])),
+        Reply::Bulks(_, bulks) => Box::new(bulks.iter()),
+        Reply::Array(items) | Reply::Set(items) => Box::new(items.iter().flat_map(strings)),
+        Reply::Map(pairs) => {
+            Box::new(pairs.iter().flat_map(|(field, value)| [field, value]).flat_map(strings))
+        }
+        _ => Box::new(std::iter::empty()),
     }
 }
 

@@ -247,7 +247,8 @@ impl Loans {
             let ahead = self.read_ahead(&loan, &mut ranges, wanted.max(bytes_min), spare);
             let bytes_max = (room / count) as u64;
             let bytes = (ahead.min(READ_BYTES.1) as u64).min(bytes_max / 2);
-            let read = LoanRead { ranges, bytes, bytes_max, ..LoanRead::default() };
+            let mut read = LoanRead { ranges, bytes, bytes_max, ..LoanRead::default() };
+            self.add_guesses(&loan, &mut read, count);
             self.home.read(&loan, read, &mut self.outbox, now);
         }
         loans

@@ -15,6 +15,7 @@ pub mod changes;
 mod charge;
 mod delays;
 mod fetched;
+mod guesses;
 mod home;
 mod lender;
 mod line;

@@ -14,7 +14,9 @@ use super::{
     Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of,
     changed::Changed,
     charge::{Charge, READ_BYTES},
-    group_named_by, is_of,
+    group_named_by,
+    guesses::Lists,
+    is_of,
     wide::Waiting,
 };
 use crate::group::{queues::Incoming, store::effects::EffectsBuilder};
@@ -56,6 +58,8 @@ pub struct Turn {
     pub is_out_of_memory: bool,
     pub is_disk_full: bool,
     pub(super) waiting: Waiting,
+    /// The lists from which the keys of a wide run are guessed.
+    pub(super) lists: Lists,
 }
 
 impl Loans {
@@ -284,6 +288,7 @@ impl Loans {
         let room = self.line.run(ticket).claims().map(|name| self.home.lacks_room(name));
         let (is_out_of_memory, is_disk_full) = room.fold((false, false), |a, b| (a.0 || b.0, a.1 || b.1));
         self.misses = Misses::default();
+        let window = self.window();
         let run = self.line.run_mut(ticket);
         if run.discoveries >= 2 {
             run.kept_time.get_or_insert(time + Duration::from_micros(ticket.id % 1000));
@@ -291,7 +296,14 @@ impl Loans {
         let (seed, kept_time) = (ticket.seed(), run.kept_time);
         let waiting =
             if run.is_wide && !self.lender.has_loans() { Waiting::Allowed } else { Waiting::Forbidden };
-        self.turn = Some(Turn { ticket, failure, seed, kept_time, is_out_of_memory, is_disk_full, waiting });
+        let lists = match &run.work {
+            Some(Work::Batch(incoming)) if run.is_wide && !run.charge.is_blind => {
+                Lists::of(&incoming.batch.commands, window)
+            }
+            _ => Lists::default(),
+        };
+        self.turn =
+            Some(Turn { ticket, failure, seed, kept_time, is_out_of_memory, is_disk_full, waiting, lists });
         run.work.take()
     }
 

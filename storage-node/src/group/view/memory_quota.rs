@@ -86,6 +86,14 @@ impl MemoryQuota {
         Self { counters, floor: counters.map_or(0, Counters::held), bytes }
     }
 
+    /// Runs `work` without counting its memory towards this quota, which must be that of the running command.
+    pub fn exempt(&mut self, work: impl FnOnce()) {
+        let before = self.counters.map_or(0, Counters::held);
+        work();
+        self.floor = self.floor.wrapping_add(self.counters.map_or(0, Counters::held).wrapping_sub(before));
+        RUNNING.set(Some(*self));
+    }
+
     pub fn is_used_up(&self) -> bool {
         !self.grants(0)
     }

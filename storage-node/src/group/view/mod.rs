@@ -643,6 +643,10 @@ impl Savepoints for View<'_> {
         waits
     }
 
+    fn note_strings(&mut self, strings: &mut dyn Iterator<Item = &[u8]>) {
+        self.quota.exempt(|| self.overlay.loans.note_strings(strings));
+    }
+
     fn is_overfull(&self) -> bool {
         self.overfull || self.turn.is_refused()
     }

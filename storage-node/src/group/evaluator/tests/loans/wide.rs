@@ -7,12 +7,13 @@ use super::*;
 const KEYS: usize = 40;
 const READS: fn(&Body) -> bool = |body| matches!(body, Body::Read(_));
 const RECORDS: fn(&Body) -> bool = |body| matches!(body, Body::Records(_));
-/// Lua code that increments a key, and fails if it is missing.
+/// Lua code that increments a key, and fails if it is missing. Its name has the number twice, so that it is not guessed.
 const VISIT: &str = "local sum = 0
-    local function visit(i) local n = redis.call('INCR', ARGV[1] .. i) assert(n > 1) sum = sum + n end";
+    local function name(i) return ARGV[1] .. i .. ':' .. i end
+    local function visit(i) local n = redis.call('INCR', name(i)) assert(n > 1) sum = sum + n end";
 
 async fn fill(groups: &Groups, group: u64, tag: &str) {
-    let sets = (1..=KEYS).flat_map(|number| any_slots(Id::Set, &[&format!("{tag}{number}"), "1"]));
+    let sets = (1..=KEYS).flat_map(|number| any_slots(Id::Set, &[&format!("{tag}{number}:{number}"), "1"]));
     groups.ask(group, run(1, sets.collect())).await;
 }
 
@@ -45,7 +46,7 @@ async fn a_script_borrows_few_keys_singly_wherever_it_calls_its_commands() {
     let steps = [
         "visit(i)",
         "assert(pcall(visit, i))",
-        "assert(not pcall(redis.call, 'LLEN', ARGV[1] .. i)) visit(i)",
+        "assert(not pcall(redis.call, 'LLEN', name(i))) visit(i)",
         "coroutine.wrap(visit)(i)",
         // A script cannot be suspended in a callback, and a later wait must not hide the miss.
         "if i % 20 == 19 then pcall(string.gsub, 'x', 'x', function() visit(i) end) else visit(i) end",
@@ -155,4 +156,30 @@ async fn a_transaction_finds_the_keys_of_all_its_scripts_without_borrowing_a_gro
     let ids = Vec::from_iter((1..=KEYS).map(|id| format!(":{id}\r\n"))).concat();
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), format!("*{KEYS}\r\n{ids}"));
     assert_eq!(groups.last(READS), None);
+}
+
+#[tokio::test]
+async fn a_script_gets_listed_and_counted_keys_in_few_requests() {
+    let mut groups = Groups::start().await;
+    let fill = "for i = 1, 1000 do
+        local id = redis.sha1hex(tostring(i))
+        redis.call('RPUSH', 'a', id) redis.call('MSET', '{a}:' .. id .. ':n', i, '{a}' .. i, i) end";
+    groups.ask(3, run(4, any_slots(Id::Eval, &[fill, "0"]))).await;
+    let loops = [
+        "for _, id in ipairs(redis.call('LRANGE', 'a', 0, -1)) do add('{a}:' .. id .. ':n') end",
+        "for i = 1000, 1, -1 do add('{a}' .. i) assert(not redis.call('GET', '{a}absent' .. i)) end",
+    ];
+    for (session, body) in (5..).zip(loops) {
+        let script = format!(
+            "local sum = 0 local function add(key) sum = sum + redis.call('GET', key) end {body} return sum"
+        );
+        groups.sent.clear();
+        assert_eq!(
+            groups.execute(1, run(session, any_slots(Id::Eval, &[&script, "0"])), NONE).await,
+            ":500500\r\n"
+        );
+        let requests =
+            groups.sent.iter().filter(|(_, letter)| letter.body.as_ref().is_some_and(READS)).count();
+        assert!(requests < 50, "{requests} requests: {body}");
+    }
 }
