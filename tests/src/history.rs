@@ -9,9 +9,12 @@
 //! - *unknown*: neither. The operation may take effect at any later time, or never.
 //!
 //! The operations of one client with the same start time are a pipeline, and must take effect in the order of recording.
+//! Between different keys, that is checked only if no client sets them.
 
 mod check;
+mod counters;
 mod model;
+mod pipeline;
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -19,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::resp::Value;
 pub use check::{Summary, Violation};
+pub use pipeline::Pipeline;
 
 /// The error codes that guarantee that a command was not executed and never will be.
 const REFUSALS: [&str; 6] = ["BUSY", "CLUSTERDOWN", "TRYAGAIN", "OVERLOADED", "MISCONF", "OOM"];
@@ -161,7 +165,7 @@ impl History {
         tallies
     }
 
-    /// Checks that the history of every key is linearizable.
+    /// Checks that the history of every key is linearizable, and that pipelines keep their order.
     pub fn check(&self) -> Result<Summary, Violation> {
         check::check(&self.entries)
     }

@@ -1,7 +1,8 @@
 //! Checks linearizability key by key: a history is linearizable if and only if the history of each key is.
+//! The [`counters`] are checked together, because the order of a pipeline over several keys does not divide in that way.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     fmt,
     time::Duration,
 };
@@ -9,12 +10,14 @@ use std::{
 use porcupine_rs::{CheckResult, check_operations_info_timeout, check_operations_timeout};
 use tokio::time::Instant;
 
-use super::{Entry, Operation, Outcome, model};
+use super::{Entry, Operation, Outcome, counters, model};
 
 /// The timeout for checking one key. A key with a thousand operations takes milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of operations printed for a violation.
 const SHOWN_MAX: usize = 60;
+/// The maximum number of concurrent operations on all counters that are printed beside them.
+const CONCURRENT_SHOWN_MAX: usize = 400;
 
 type Checked = porcupine_rs::Operation<model::Key>;
 
@@ -53,10 +56,31 @@ pub(super) fn check(entries: &[Entry]) -> Result<Summary, Violation> {
     }
     let unknown = entries.iter().filter(|entry| entry.outcome == Outcome::Unknown).count();
     let summary = Summary { keys: keys.len(), operations: entries.len(), unknown };
+    keys.retain(|_, entries| entries.iter().any(|entry| matches!(entry.operation, Operation::Set(_))));
+    check_counters(entries.iter().filter(|entry| !keys.contains_key(entry.key.as_str())).collect(), start)?;
     for (key, entries) in keys {
         check_key(key, &entries, start)?;
     }
     Ok(summary)
+}
+
+fn check_counters(mut entries: Vec<&Entry>, start: Instant) -> Result<(), Violation> {
+    entries.sort_by_key(|entry| entry.called);
+    let Some(around) = counters::first_without_place(&entries) else { return Ok(()) };
+    let stuck = entries[around];
+    let own = Vec::from_iter((0..entries.len()).filter(|&at| entries[at].key == stuck.key));
+    let first = own.partition_point(|&at| at < around).saturating_sub(SHOWN_MAX / 2);
+    let mut shown = BTreeSet::from_iter(own.into_iter().skip(first).take(SHOWN_MAX));
+    let overlaps =
+        |at: &usize| entries[*at].called <= stuck.returned && stuck.called <= entries[*at].returned;
+    shown.extend((0..entries.len()).filter(overlaps).take(CONCURRENT_SHOWN_MAX));
+    let with_key =
+        |at: usize| format!("{:<16} {}", entries[at].key, line(&checked(entries[at], start), at == around));
+    Err(Violation {
+        key: stuck.key.clone(),
+        history: shown.into_iter().map(with_key).collect(),
+        gave_up: false,
+    })
 }
 
 fn check_key(key: &str, entries: &[&Entry], start: Instant) -> Result<(), Violation> {
@@ -151,23 +175,28 @@ fn line(operation: &Checked, has_no_place: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Value;
+    use crate::{resp::Value, rng::Rng};
 
     /// One operation of a test history: (client, operation, outcome, start in ms, end in ms).
     type Row = (u32, Operation, Outcome, u64, u64);
 
     fn verdict(rows: &[Row]) -> Result<Summary, Violation> {
+        verdict_with_keys(&"k".repeat(rows.len()), rows)
+    }
+
+    /// Checks rows whose keys are the letters of `keys`.
+    fn verdict_with_keys(keys: &str, rows: &[Row]) -> Result<Summary, Violation> {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let entry = |&(client, operation, outcome, called, returned): &Row| Entry {
+        let entry = |(&(client, operation, outcome, called, returned), key): (&Row, char)| Entry {
             client,
-            key: "k".to_owned(),
+            key: key.to_string(),
             operation,
             outcome,
             called: at(called),
             returned: at(returned),
         };
-        check(&rows.iter().map(entry).collect::<Vec<_>>())
+        check(&rows.iter().zip(keys.chars()).map(entry).collect::<Vec<_>>())
     }
 
     use Operation::{Get, Incr, Set};
@@ -190,6 +219,42 @@ mod tests {
         assert!(verdict(&[read, write]).is_err());
         assert!(verdict(&[write, read]).is_ok());
         assert!(verdict(&[write, (1, Get, Done(None), 0, 1)]).is_err());
+    }
+
+    #[test]
+    fn a_later_write_that_is_seen_without_the_earlier_one_is_found() {
+        let write = (1, Incr, Done(Some(1)), 0, 9);
+        let seen = (2, Get, Done(Some(1)), 1, 2);
+        for missed in [(2, Get, Done(None), 1, 2), (3, Get, Done(None), 3, 4)] {
+            assert!(verdict_with_keys("abba", &[write, write, seen, missed]).is_err());
+            assert!(verdict_with_keys("abab", &[write, write, seen, missed]).is_ok());
+        }
+        assert!(verdict_with_keys("abba", &[write, write, seen, (3, Get, Done(None), 1, 2)]).is_ok());
+    }
+
+    #[test]
+    fn the_check_of_counters_agrees_with_the_search() {
+        let mut rng = Rng::new(1, "counters");
+        let start = Instant::now();
+        let mut linearizable = 0;
+        for _ in 0..2000 {
+            let entries = [0; 4].map(|_| {
+                let client = rng.below(4) as u32;
+                let called = start + Duration::from_millis(2 * u64::from(client));
+                Entry {
+                    client,
+                    key: "k".to_owned(),
+                    operation: *rng.pick(&[Get, Incr]),
+                    outcome: *rng.pick(&[Done(None), Done(Some(1)), Done(Some(2)), Unknown, Refused]),
+                    called,
+                    returned: called + Duration::from_millis(3),
+                }
+            });
+            let is_found = check_key("k", &entries.each_ref(), start).is_ok();
+            assert_eq!(check(&entries).is_ok(), is_found, "{entries:#?}");
+            linearizable += usize::from(is_found);
+        }
+        assert!(linearizable > 100);
     }
 
     #[test]
