@@ -211,6 +211,16 @@ impl TestCluster {
         .await;
     }
 
+    /// Returns the number of commands that the storage nodes, which must all run, have executed in bundles.
+    pub async fn bundled_commands(&self) -> u64 {
+        let mut sum = 0;
+        for address in self.addresses(Role::Storage, Listener::Http) {
+            let read = async || metrics::http_get(&address, "/metrics").await;
+            sum += metrics::bundled_commands(&wait::until("the metrics are read", TIMEOUT, read).await);
+        }
+        sum
+    }
+
     /// Runs the `miraft` command line with the space-separated arguments `words` against this cluster's meta
     /// nodes.
     pub fn miraft(&self, words: &str) -> Result<String, String> {

@@ -61,6 +61,15 @@ pub async fn sum(address: &str, metric: &str) -> io::Result<u64> {
         .ok_or_else(|| io::Error::other(format!("there is no metric {metric}")))
 }
 
+/// Returns the number of commands that a storage node with these metrics has executed in bundles.
+pub fn bundled_commands(text: &str) -> u64 {
+    let mut names = text.lines().filter_map(|line| line.split(['{', ' ']).next());
+    names
+        .find(|name| name.ends_with("bundled_commands_total"))
+        .and_then(|name| sum_in(text, name))
+        .unwrap_or(0)
+}
+
 fn sum_in(text: &str, metric: &str) -> Option<u64> {
     let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(metric));
     series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).reduce(|sum, value| sum + value)

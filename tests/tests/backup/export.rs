@@ -245,17 +245,19 @@ fn number_in(file: &[u8], key: &str) -> u64 {
     str::from_utf8(&file[at..at + 8]).unwrap().parse().unwrap()
 }
 
-/// Sets the keys to 1, 2, 3 and so on, each only after the reply for the previous one, until `stop` is cancelled.
-async fn write_in_turn(mut client: Connection, keys: [String; 3], stop: CancellationToken) {
-    for number in (1..).take_while(|_| !stop.is_cancelled()) {
-        for key in &keys {
-            assert_eq!(run(&mut client, &format!("SET {key} #{number:08}")).await, "OK");
-        }
+/// Sets the keys to 1, 2, 3 and so on, in pipelines of `depth` commands, until `stop` is cancelled.
+async fn write_in_turn(mut client: Connection, keys: [String; 3], depth: usize, stop: CancellationToken) {
+    let mut sent = 0;
+    while !stop.is_cancelled() {
+        let sets =
+            Vec::from_iter((sent..sent + depth).map(|at| format!("SET {} #{:08}", keys[at % 3], at / 3 + 1)));
+        send_all(&mut client, sets).await;
+        sent += depth;
     }
 }
 
 /// Takes `count` different exports under load, and checks that none has a write without the one before it.
-async fn assert_instants(cluster: &TestCluster, count: usize) {
+async fn assert_instants(cluster: &TestCluster, count: usize, depth: usize) {
     let (client, stop) = (&mut cluster.connect().await, CancellationToken::new());
     // The tags b, c and a lie in the first, second and last third of the slots.
     let orders = ["bca", "acb", "cab", "bac", "abc", "cba"];
@@ -263,7 +265,7 @@ async fn assert_instants(cluster: &TestCluster, count: usize) {
     let mut writers = Vec::new();
     for keys in &chains {
         send_all(client, keys.iter().map(|key| format!("SET {key} #00000000"))).await;
-        writers.push(tokio::spawn(write_in_turn(cluster.connect().await, keys.clone(), stop.clone())));
+        writers.push(tokio::spawn(write_in_turn(cluster.connect().await, keys.clone(), depth, stop.clone())));
     }
     let mut seen = Vec::new();
     while seen.len() < count {
@@ -290,8 +292,15 @@ async fn every_export_under_load_is_one_instant() {
         let cluster =
             TestCluster::start_with(|config| three_groups(config).option(Role::Storage, "reads", reads))
                 .await;
-        assert_instants(&cluster, 10).await;
+        assert_instants(&cluster, 10, 1).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_has_a_prefix_of_each_bundled_pipeline() {
+    let cluster = TestCluster::start_with(three_groups).await;
+    assert_instants(&cluster, 5, 50).await;
+    assert!(cluster.bundled_commands().await > 0);
 }
 
 /// The commands have a fast connection, and one connection of each export is slow. So whole writes could pass
@@ -311,7 +320,7 @@ async fn an_export_is_one_instant_although_the_groups_are_reached_at_different_t
     let cluster = TestCluster::start_prepared(behind_relay, connect).await;
     play(&mut cluster.connect().await, "DBSIZE => 0").await;
     IS_READY.store(true, SeqCst);
-    assert_instants(&cluster, 10).await;
+    assert_instants(&cluster, 10, 1).await;
 }
 
 /// A redis-cli that has received the start of an export, and whose output nobody reads. Dropping it kills it.

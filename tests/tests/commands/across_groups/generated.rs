@@ -39,20 +39,33 @@ const ACTIONS: [&str; 12] = [
     "LMOVE list:# list:all LEFT RIGHT",
 ];
 
+pub fn seed() -> u64 {
+    std::env::var("MIRAFT_FUZZ_SEED").map_or(1, |seed| seed.parse().expect("a number"))
+}
+
 /// A connection to a cluster of one group, and one to a cluster of three.
-struct Pair {
+pub struct Pair {
     one: Connection,
     three: Connection,
 }
 
 impl Pair {
+    /// Starts both clusters, and connects to them.
+    pub async fn start() -> (Self, [TestCluster; 2]) {
+        let one =
+            TestCluster::start_with(|config| one_server(config).option(Role::Proxy, "deadline_ms", 60_000))
+                .await;
+        let three = start().await;
+        (Self { one: one.connect().await, three: three.connect().await }, [one, three])
+    }
+
     async fn both(&mut self, commands: &[Vec<u8>]) -> [Vec<Value>; 2] {
         let (one, three) = tokio::join!(self.one.pipeline(commands), self.three.pipeline(commands));
         [one.unwrap(), three.unwrap()]
     }
 
     /// Sends commands to both clusters, compares the replies, and returns the first error among them.
-    async fn compare(&mut self, commands: &[Vec<u8>]) -> Option<String> {
+    pub async fn compare(&mut self, commands: &[Vec<u8>]) -> Option<String> {
         let [one, three] = self.both(commands).await;
         for ((one, three), command) in one.iter().zip(&three).zip(commands) {
             assert_same(one, three, command);
@@ -60,7 +73,7 @@ impl Pair {
         one.iter().find_map(Value::first_error).map(str::to_owned)
     }
 
-    async fn run(&mut self, line: &str) {
+    pub async fn run(&mut self, line: &str) {
         assert_eq!(self.compare(&[encode(line.split(' '))]).await, None);
     }
 
@@ -74,7 +87,7 @@ impl Pair {
         self.run(&format!("RPUSH ids {}", ids.join(" "))).await;
     }
 
-    async fn compare_data(&mut self) {
+    pub async fn compare_data(&mut self) {
         let [keys, others] = self.both(&[encode(["KEYS", "*"])]).await.map(|replies| {
             let mut keys = Vec::from_iter(replies[0].items().iter().map(Value::text));
             keys.sort();
@@ -85,6 +98,8 @@ impl Pair {
         let reads = keys.iter().map(String::as_str).map(|key| match key.split(':').next() {
             Some("hash") => encode(["EVAL_RO", READ_HASH, "1", key]),
             Some("list" | "ids") => encode(["LRANGE", key, "0", "-1"]),
+            Some("zset") => encode(["ZRANGE", key, "0", "-1", "WITHSCORES"]),
+            Some("stream") => encode(["XRANGE", key, "-", "+"]),
             _ => encode(["GET", key]),
         });
         assert_eq!(self.compare(&Vec::from_iter(reads)).await, None);
@@ -143,11 +158,8 @@ fn transaction(script: &str, size: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
 
 #[tokio::test]
 async fn generated_scripts_and_transactions_do_the_same_on_one_group_and_on_three() {
-    let one =
-        TestCluster::start_with(|config| one_server(config).option(Role::Proxy, "deadline_ms", 60_000)).await;
-    let three = start().await;
-    let mut pair = Pair { one: one.connect().await, three: three.connect().await };
-    let seed = std::env::var("MIRAFT_FUZZ_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let (mut pair, _clusters) = Pair::start().await;
+    let seed = seed();
     let mut rng = Rng::new(seed, "scripts");
     let mut failed = 0;
     for size in by_tier(vec![4, 60, 1000], [4, 15, 60, 300, 1000, 5000].repeat(5)) {

@@ -1,5 +1,6 @@
 //! Tests commands whose keys are in several groups. With three groups, the tags `{a}`, `{b}` and `{c}` are in different ones.
 
+mod bundles;
 mod endless_scripts;
 mod failures;
 mod found_keys;

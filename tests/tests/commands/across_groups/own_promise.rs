@@ -17,11 +17,10 @@ async fn write(client: &mut Connection) {
 #[tokio::test]
 async fn a_fast_user_or_connection_borrows_no_keys_while_its_neighbour_does() {
     let cluster = TestCluster::start_with(|config| {
-        three_groups(one_server(config)).option(Role::Proxy, "deadline_ms", 60_000).option(
-            Role::Meta,
-            "gather",
-            false,
-        )
+        three_groups(one_server(config))
+            .option(Role::Proxy, "deadline_ms", 60_000)
+            .option(Role::Meta, "gather", false)
+            .option(Role::Proxy, "bundle_commands", 0)
     })
     .await;
     let address = &cluster.addresses(Role::Storage, Listener::Http)[0];
