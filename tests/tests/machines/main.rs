@@ -11,6 +11,7 @@ mod large_values;
 mod machines;
 mod model;
 mod nemesis;
+mod pipelines;
 mod progress;
 mod promises;
 mod storm;

@@ -23,7 +23,7 @@ use crate::{
         ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, ask, connect, others,
     },
     model::{self, Outcome},
-    nemesis,
+    nemesis, pipelines,
     progress::RECOVERY,
     workload::{Workload, read_back},
 };
@@ -122,8 +122,13 @@ async fn the_guarantees_hold_with_everything_on() {
         };
         let clients =
             ALL.map(|host| large_values::client(workload, host, Rng::new(seed, &format!("large {host}"))));
-        let ((), (), (), seen) =
-            tokio::join!(faults, workload.follow_chain(), changes::client(workload), join_all(clients));
+        let (.., seen) = tokio::join!(
+            faults,
+            workload.follow_chain(),
+            changes::client(workload),
+            pipelines::clients(workload, seed),
+            join_all(clients)
+        );
         assert!(seen.iter().all(|seen| seen.renamed > 0 && seen.expired > 0), "{seen:?}");
     })
     .await;
