@@ -22,7 +22,7 @@ use super::{
 };
 use miraft_tests::{
     chain,
-    history::{History, Operation, Outcome},
+    history::{History, Operation, Outcome, Pipeline},
     resp::{Value, encode},
 };
 
@@ -31,12 +31,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const POLL: Duration = Duration::from_millis(20);
 pub(super) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(300);
 /// The time after which clients rotate to new keys, so that each key's history stays short.
-pub(super) const EPOCH_MS: u64 = 4_000;
+const EPOCH_MS: u64 = 4_000;
 /// The id of the first read-only client. Read-only clients can detect stale reads from a deposed leader, on
 /// which a writing client would just block.
 const FIRST_READER: u32 = 5;
 const REGISTERS: usize = 3;
 const COUNTERS: usize = 3;
+/// The number of counters that long pipelines use, including those of single commands. Any three neighbours are in both
+/// halves of the slots.
+const PIPED_COUNTERS: usize = 8;
+const TWIN_PAIRS: usize = 2;
 /// The TTL of the keys written with SET, in seconds: longer than a run, but shorter than the largest clock
 /// error. A key that expires early thus shows up as a lost write.
 const LIFE_S: &str = "3600";
@@ -77,6 +81,8 @@ impl Phase {
 /// The state shared by the clients and the driver, which all run on one thread.
 pub struct Shared {
     pub seed: u64,
+    /// True if the clients also send long pipelines over several groups.
+    pipelines: bool,
     /// The host:port of each meta node.
     pub metas: Vec<String>,
     /// The host of each proxy.
@@ -107,9 +113,10 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the shared state for the clients of `cluster`.
-    pub fn new(seed: u64, cluster: &Cluster, trace: Trace) -> Rc<Self> {
+    pub fn new(seed: u64, pipelines: bool, cluster: &Cluster, trace: Trace) -> Rc<Self> {
         Rc::new(Self {
             seed,
+            pipelines,
             metas: cluster.meta_addrs(),
             proxies: cluster.of(Role::Proxy).map(|proxy| proxy.name.clone()).collect(),
             registers: RefCell::default(),
@@ -240,6 +247,18 @@ impl Client {
         are_done
     }
 
+    /// Runs a pipeline over several keys and records its outcomes. Returns true if all operations succeeded.
+    async fn ask_many(&mut self, pipeline: &Pipeline) -> bool {
+        let called = self.shared.moment();
+        let replies = self.pipeline(pipeline.commands()).await.unwrap_or_default();
+        let mut are_done = true;
+        for (key, operation, outcome) in pipeline.outcomes(&replies) {
+            self.shared.record(self.id, key, operation, called, outcome);
+            are_done &= matches!(outcome, Outcome::Done(_));
+        }
+        are_done
+    }
+
     /// Encodes an operation. Some become writes that change nothing, but would if they ran again after another write.
     fn command(&self, key: &str, operation: Operation) -> Vec<u8> {
         let mut words = operation.command(key);
@@ -275,9 +294,14 @@ pub async fn storm(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         sleep(POLL).await;
     }
     while shared.phase.get().has_load() {
-        let (key, operation) = choose(id, &mut rng, &mut written);
-        let well = client.ask(&key, &operation.pipeline(rng.one_in(6))).await;
-        let pause = if well { Duration::from_millis(rng.range(0, 12)) } else { PAUSE_AFTER_ERROR };
+        // A long pipeline earns a long pause, so that it takes the place of other work.
+        let (well, pause_ms_max) = if shared.pipelines && rng.one_in(8) {
+            (client.ask_many(&long_pipeline(id, &mut rng)).await, 120)
+        } else {
+            let (key, operation) = choose(id, &mut rng, &mut written);
+            (client.ask(&key, &operation.pipeline(rng.one_in(6))).await, 12)
+        };
+        let pause = if well { Duration::from_millis(rng.range(0, pause_ms_max)) } else { PAUSE_AFTER_ERROR };
         sleep(pause).await;
     }
     Ok(())
@@ -324,6 +348,26 @@ pub async fn follow_chain(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         sleep(CHAIN_PAUSE).await;
     }
     Ok(())
+}
+
+/// Returns the first key of a random pair of twins.
+pub(super) fn twin_key(rng: &mut Rng) -> String {
+    format!("twin:{}:{}", elapsed_ms() / EPOCH_MS, rng.below(TWIN_PAIRS))
+}
+
+/// Returns a pipeline that changes its group at least four times, unless slots have moved.
+fn long_pipeline(id: u32, rng: &mut Rng) -> Pipeline {
+    let epoch = elapsed_ms() / EPOCH_MS;
+    let first = rng.below(PIPED_COUNTERS);
+    let numbers = first..first + 3 + rng.below(4);
+    let keys = Vec::from_iter(numbers.map(|number| format!("counter:{epoch}:{}", number % PIPED_COUNTERS)));
+    let mut pipeline = Pipeline::random(&keys, rng.range(5, 13), id < FIRST_READER, rng);
+    if rng.one_in(3) {
+        // Twins are often lent, which cuts a bundled pipeline short.
+        pipeline.push(&twin_key(rng), Operation::Get);
+        pipeline.push(&keys[0], if id < FIRST_READER { Operation::Incr } else { Operation::Get });
+    }
+    pipeline
 }
 
 fn choose(id: u32, rng: &mut Rng, written: &mut i64) -> (String, Operation) {

@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-use daemon::{checked_file, config::Options, service::Service as _};
+use daemon::{checked_file, config::Options, http::Parts, service::Service as _, tls};
+use miraft_tests::cluster::metrics;
 use planted::Planted;
 use raft_rocks::{InlineExecutor, SimDisk};
 use serde::{Deserialize, Serialize};
@@ -89,6 +90,8 @@ pub struct Process {
     older: RefCell<Option<SimDisk>>,
     starts: Cell<u64>,
     stop: RefCell<CancellationToken>,
+    /// The roles of the latest start, which have the metrics.
+    parts: RefCell<Parts>,
 }
 
 impl Process {
@@ -110,6 +113,7 @@ impl Process {
             older: RefCell::default(),
             starts: Cell::new(0),
             stop: RefCell::default(),
+            parts: RefCell::default(),
         })
     }
 
@@ -214,6 +218,7 @@ struct Common {
     seed: u64,
     trace: Trace,
     planted: Planted,
+    bundle_commands: u16,
     /// The host:port of each meta node.
     metas: Vec<String>,
     observer: Observer,
@@ -231,6 +236,7 @@ impl Cluster {
         seed: u64,
         layout: Layout,
         planted: Planted,
+        bundle_commands: u16,
         trace: &Trace,
         root: &Path,
     ) -> Self {
@@ -244,7 +250,8 @@ impl Cluster {
         let metas = processes.iter().filter(|process| process.has(Role::Meta));
         let metas = metas.map(|process| format!("{}:{META_PORT}", process.name)).collect();
         let observer = Observer { counts: Default::default(), trace: trace.clone() };
-        let common = Rc::new(Common { seed, trace: trace.clone(), planted, metas, observer });
+        let common =
+            Rc::new(Common { seed, trace: trace.clone(), planted, bundle_commands, metas, observer });
         for process in processes.iter().cloned() {
             let common = common.clone();
             sim.host(process.name.clone(), move || live(process.clone(), common.clone()));
@@ -265,6 +272,13 @@ impl Cluster {
         *self.common.observer.counts.lock()
     }
 
+    /// Returns the number of commands that the running replicas have executed in bundles since their start.
+    pub fn bundled_commands(&self) -> u64 {
+        let texts =
+            self.processes.iter().filter_map(|process| process.parts.borrow().metrics(tls::Role::Storage));
+        texts.map(|text| metrics::bundled_commands(&text)).sum()
+    }
+
     pub fn names(&self) -> Vec<&str> {
         self.processes.iter().map(|process| process.name.as_str()).collect()
     }
@@ -277,6 +291,7 @@ async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
     let stop = CancellationToken::new();
     process.stop.replace(stop.clone());
     let env = env::env(common.seed, &process.name, start, process.skew.clone(), common.trace.clone());
+    process.parts.replace(env.parts.clone());
     let log_disk = |disk: &SimDisk, name: &str| {
         let mut rng = Rng::new(common.seed, &format!("{}/{start}/{name}", process.name));
         Some((disk.clone(), InlineExecutor::new(move || disk_delays(&mut rng))))
@@ -390,6 +405,7 @@ fn proxy_options(process: &Process, common: &Common) -> proxy::Options {
         meta: common.metas.clone(),
         protected_mode: false,
         deadline_ms: PROXY_DEADLINE_MS,
+        bundle_commands: common.bundle_commands.into(),
         report_activity: false,
         ..proxy::Options::default()
     }

@@ -14,8 +14,8 @@
 //! and a meta node in one process, with the in-memory channel and direct reads. Their meta nodes have configured ids,
 //! and a disk that is never lost, because a meta node that picks its own id needs a thread.
 //!
-//! A run ends with three checks: every key's history is linearizable, the replicas of each group contain the
-//! same data after the faults have ended, and no process exited unexpectedly. Two runs of a seed must also
+//! A run ends with three checks: the history is linearizable in the order of its pipelines, the replicas of each group contain
+//! the same data after the faults have ended, and no process exited unexpectedly. Two runs of a seed must also
 //! produce the same [`trace`]; otherwise the simulation itself is broken.
 //!
 //! After the recovery, the clients work again in a calm period, in which no command may fail or time out ([`progress`]).

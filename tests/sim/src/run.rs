@@ -48,6 +48,10 @@ pub struct Plan {
     pub menu: Menu,
     /// True if slots move between groups while the clients work.
     pub moves: bool,
+    /// True if the clients also send long pipelines over several groups.
+    pub pipelines: bool,
+    /// The value of the proxies' option of this name.
+    pub bundle_commands: u16,
     /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
     pub planted: Planted,
     /// An optional file that gets one line per event, for comparing two runs that diverged.
@@ -66,6 +70,8 @@ pub struct Report {
     pub unknown: usize,
     /// The number of calls in the calm period, none of which may fail.
     pub calm_calls: usize,
+    /// The number of bundled commands, without those whose replica has since been restarted or removed.
+    pub bundled: u64,
     pub in_memory: InMemory,
     pub faults: u64,
     /// The number of moves of slots that were completed.
@@ -107,6 +113,7 @@ pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
     };
     let mut world = World::new(plan, root, trace.clone());
     let lived = world.live();
+    let bundled = world.bundled;
     let (simulated_ms, remains) = (world.now_ms(), world.end());
     determinism::leave();
     let verdict = lived.and_then(|()| remains.judge());
@@ -120,6 +127,7 @@ pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
         operations: history.len(),
         unknown: history.unknown(),
         calm_calls: remains.shared.progress.calls.get(),
+        bundled,
         in_memory: remains.cluster.in_memory(),
         faults: remains.faults,
         moves: remains.shared.moves.get(),
@@ -174,6 +182,7 @@ struct World<'a> {
     sim: Sim<'a>,
     cluster: Cluster,
     nemesis: Nemesis,
+    bundled: u64,
     shared: Rc<Shared>,
 }
 
@@ -187,8 +196,16 @@ impl World<'_> {
             .tcp_capacity(SOCKET_CAPACITY)
             .enable_random_order()
             .build();
-        let cluster = Cluster::start(&mut sim, plan.seed, plan.layout, plan.planted, &trace, root);
-        let shared = Shared::new(plan.seed, &cluster, trace.clone());
+        let cluster = Cluster::start(
+            &mut sim,
+            plan.seed,
+            plan.layout,
+            plan.planted,
+            plan.bundle_commands,
+            &trace,
+            root,
+        );
+        let shared = Shared::new(plan.seed, plan.pipelines, &cluster, trace.clone());
         sim.client("clients", run_clients(shared.clone(), plan.moves));
         let nemesis = Nemesis::new(plan.seed, plan.menu, trace);
         Self {
@@ -198,6 +215,7 @@ impl World<'_> {
             sim,
             cluster,
             nemesis,
+            bundled: 0,
             shared,
         }
     }
@@ -278,6 +296,7 @@ impl World<'_> {
         self.shared.phase.set(Phase::Ending);
         self.recover(|_, clients_done| clients_done)?;
         self.step_to(self.now_ms() + QUIET_MS)?;
+        self.bundled = self.cluster.bundled_commands();
         self.cluster.of(Role::Store).for_each(|store| store.stop());
         self.step_until("stopping the storage nodes", STOPPING_MS, |world, _| {
             world.cluster.of(Role::Store).all(|store| !world.sim.is_host_running(store.name.as_str()))

@@ -9,8 +9,7 @@ use tokio::time::sleep;
 use topology::{SLOT_COUNT, slot_of};
 
 use super::{
-    client::{Client, EPOCH_MS, PAUSE_AFTER_ERROR, POLL, Phase, Shared},
-    env::elapsed_ms,
+    client::{Client, PAUSE_AFTER_ERROR, POLL, Phase, Shared, twin_key},
     rng::Rng,
 };
 use miraft_tests::{
@@ -18,7 +17,6 @@ use miraft_tests::{
     resp::{Value, encode},
 };
 
-const PAIRS: usize = 2;
 /// The number of keys that a script finds one by one, which is enough to make it borrow whole groups.
 const STEPS: usize = 24;
 const INCREMENT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}";
@@ -123,7 +121,7 @@ pub async fn run(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         sleep(POLL).await;
     }
     while shared.phase.get().has_load() {
-        let key = format!("twin:{}:{}", elapsed_ms() / EPOCH_MS, rng.below(PAIRS));
+        let key = twin_key(&mut rng);
         let twin = twin_of(&key);
         let order = |rng: &mut Rng| if rng.one_in(2) { [&*key, &*twin] } else { [&*twin, &*key] };
         let well = if rng.one_in(8) {

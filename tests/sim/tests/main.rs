@@ -52,6 +52,8 @@ fn seeds_are_fine_and_repeat_themselves() {
     assert!(answered > 1_000 * seeds as usize, "only {answered} operations had an answer");
     let had_calm = |verdict: &Verdict| matches!(verdict, Verdict::Fine(report) if report.calm_calls > 100);
     assert!(verdicts.iter().all(had_calm), "{verdicts:#?}");
+    let has_bundled = |verdict: &&Verdict| matches!(verdict, Verdict::Fine(report) if report.bundled > 0);
+    assert!(2 * verdicts.iter().filter(has_bundled).count() > verdicts.len(), "{verdicts:#?}");
 }
 
 #[test]

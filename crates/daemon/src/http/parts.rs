@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use prometheus_client::registry::Registry;
+use prometheus_client::{encoding::text::encode_registry, registry::Registry};
 
 use crate::{
     host::Clock,
@@ -78,6 +78,14 @@ impl Parts {
     /// Returns true if the role runs and can do its work.
     pub fn is_ready(&self, role: Role) -> bool {
         self.all().iter().any(|part| part.role == role && part.readiness.get())
+    }
+
+    /// Returns the metrics of a role in the text format, if it runs.
+    pub fn metrics(&self, role: Role) -> Option<String> {
+        let part = self.all().into_iter().rfind(|part| part.role == role)?;
+        let mut text = String::new();
+        encode_registry(&mut text, &part.registry).ok()?;
+        Some(text)
     }
 
     pub(super) fn set_public(&self) {

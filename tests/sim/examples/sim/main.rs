@@ -1,12 +1,15 @@
 //! The command line of the simulation. Developers run it directly, and tests run it as a child process.
 //!
 //! ```text
-//! sim run --seed N [--layout parts|servers] [--fault F] [--menu M] [--moves yes] [--seconds S] [--calm S] [--trace FILE]
+//! sim run --seed N [--layout parts|servers] [--fault F] [--menu M] [--moves yes] [--seconds S] [--calm S]
+//!         [--bundles N] [--trace FILE]
 //! sim suite [--seeds N] [--from N] [--jobs N] [--once] [the arguments of run]
 //! ```
 //!
 //! F is a planted [`Bug`], such as `stale-read`. Each selects the menu of faults that provokes it.
 //! `--seconds` is the duration of the faults, and `--calm` that of the load without faults that follows.
+//! `--bundles` sets the proxies' `bundle_commands`, which the seed chooses otherwise. A run with a planted bug has long
+//! pipelines only with this argument.
 //!
 //! `run` prints a report as JSON. Set `RUST_LOG` to see the logs of the simulated servers on standard error.
 
@@ -38,6 +41,8 @@ const CALM_MS: u64 = 6_000;
 const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(300);
 /// The real time without any use of the processor after which a simulation counts as hanging.
 const STANDSTILL_MAX: Duration = Duration::from_secs(120);
+/// The values of `bundle_commands` that the seeds take in turn. Their count shares no factor with the period of the layouts.
+const BUNDLE_COMMANDS: [u16; 5] = [0, 1, 4, 1, 8];
 const HANGS: i32 = 3;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -114,7 +119,15 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     let mut planted = Planted::default();
     let mut menu = None;
     let mut calm_ms = CALM_MS;
-    if let Some(fault) = arguments.value("--fault")? {
+    let fault = arguments.value("--fault")?;
+    let bundles = arguments.number("--bundles")?;
+    let pipelines = fault.is_none() || bundles.is_some();
+    let bundle_commands = match bundles {
+        Some(given) => u16::try_from(given).context("--bundles is too large")?,
+        None if pipelines => BUNDLE_COMMANDS[seed as usize % BUNDLE_COMMANDS.len()],
+        None => 0,
+    };
+    if let Some(fault) = fault {
         let (bug, provoking) = match fault.as_str() {
             "stale-read" => (Bug::StaleRead, Menu::Partitions),
             "fsync-lie" => (Bug::FsyncLie, Menu::PowerLoss),
@@ -167,7 +180,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     let moves = arguments.value("--moves")?.is_some_and(|word| word == "yes");
     arguments.end()?;
     let menu = menu.unwrap_or(if moves { Menu::Mixed } else { Menu::All });
-    Ok(Plan { seed, storm_ms, calm_ms, layout, menu, moves, planted, trace_file })
+    Ok(Plan { seed, storm_ms, calm_ms, layout, menu, moves, pipelines, bundle_commands, planted, trace_file })
 }
 
 fn run_suite(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
@@ -197,12 +210,13 @@ fn cores() -> usize {
 fn show(verdict: &Verdict) {
     match verdict {
         Verdict::Fine(report) => println!(
-            "seed {}: fine; {:?}, {} operations, {} of unknown outcome, {} calm calls, {} faults, {} moves, {} s, trace {:016x}",
+            "seed {}: fine; {:?}, {} operations, {} of unknown outcome, {} calm calls, {} bundled, {} faults, {} moves, {} s, trace {:016x}",
             report.seed,
             report.layout,
             report.operations,
             report.unknown,
             report.calm_calls,
+            report.bundled,
             report.faults,
             report.moves,
             report.simulated_ms / 1_000,
