@@ -73,7 +73,10 @@ def measure_large(args: argparse.Namespace) -> None:
         ("a script over {:,} listed keys", listed_keys, [5000, 50_000]),
         ("MSET of {:,} keys", mset, [100_000]),
     ]
-    for name, prepare, sizes in commands:
+    for name, prepare, all_sizes in commands:
+        sizes = [size for size in all_sizes if args.rows.search(name.format(size))]
+        if not sizes:
+            continue
         # A command that has failed may still be at work, so each kind gets new clusters.
         with cluster(args, 3, meta_groups=3, meta_gather="false") as three, cluster(args, 3) as one:
             meters = Meter(three), Meter(one)

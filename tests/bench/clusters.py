@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import http.client
 import json
+import os
 import random
 import statistics
 import subprocess
@@ -77,6 +78,7 @@ class Cluster:
     def fill(self, keys: int) -> None:
         """Sets the keys that redis-benchmark chooses from."""
         client = self.bench.connect(self.servers[0])
+        client.run("CLIENT", "ACROSS-GROUPS", "FAST")
         for first in range(0, keys, 1000):
             numbers = range(first, min(keys, first + 1000))
             client.run("MSET", *(word for number in numbers for word in (f"key:{number:012}", VALUE)))
@@ -137,16 +139,19 @@ def cluster(
 ) -> Iterator[Cluster]:
     """Runs `count` servers with `options` as variables, and each within `memory_bytes` unless that is 0.
 
-    In an option, {host} stands for the server's address.
+    In an option, {host} stands for the server's address. The servers also inherit the options of their roles from
+    this process's environment.
     """
     network = network or random_network()
     hosts = [f"{network}.{number + 1}" for number in range(count)]
     ports = {"META_LISTEN": 7300, "STORAGE_LISTEN": 7400, "PROXY_LISTEN": 6379, "PROXY_PLAIN_LISTEN": PLAIN_PORT}
     ports["SERVER_HTTP_LISTEN"] = 8080
+    roles = ("MIRAFT_META_", "MIRAFT_STORAGE_", "MIRAFT_PROXY_")
+    inherited = {name: value for name, value in os.environ.items() if name.startswith(roles)}
     with open_bench(args) as bench:
         servers = []
         for host in hosts:
-            variables = {f"MIRAFT_{name}": f"{host}:{port}" for name, port in ports.items()}
+            variables = inherited | {f"MIRAFT_{name}": f"{host}:{port}" for name, port in ports.items()}
             for name, value in options.items():
                 variables[f"MIRAFT_{name.upper()}"] = str(value).replace("{host}", host)
             command = [bench.miraft, "server", "--join", ",".join(hosts[:3]), "--advertise", host]

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what several groups gain and cost, and how a move between them affects clients.
 
-    tests/bench/groups.py --bin DIR --redis FILE [--only single,large,…] [--rounds 3] [--chart FILE]
+    tests/bench/groups.py --bin DIR --redis FILE [--only single,large,…] [--rows REGEX] [--rounds 3] [--chart FILE]
 
 These parts run by default, and print log entries and CPU time:
 
@@ -18,10 +18,13 @@ across   commands with keys in three groups, beside the same commands with a has
 jobs     Celery, rq and BullMQ without hash tags on three groups, beside one group
 moves    a split of three servers, beside a restore and beside a lone client
 idle     the cost of each idle replica
+
+Options in the environment, such as MIRAFT_PROXY_BUNDLE_COMMANDS=0, apply to all servers.
 """
 
 import argparse
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -122,6 +125,7 @@ def main() -> None:
     parts |= {"moves": measure_moves, "idle": measure_idle}
     parser = argument_parser(__doc__)
     parser.add_argument("--only", default=",".join(usual), help="the measurements to make")
+    parser.add_argument("--rows", type=re.compile, default="", help="a pattern for the rows of `servers` and `large`")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=2_000_000, help="keys in the cluster that is split")
     parser.add_argument("--chart", type=Path, help="an SVG file for the gains of the part `single`")

@@ -199,6 +199,9 @@ def measure_servers(args: argparse.Namespace) -> None:
         for order, test in (("strict", SET), ("strict", GET), ("fast", SET)):
             grown.bench.connect(grown.servers[0]).run("CONFIG", "SET", "across-groups", order)
             for depth in (16, 64):
+                name = f"{test.split()[0]}, `{order}` pipelines of {depth}"
+                if not args.rows.search(name):
+                    continue
                 rounds = in_turns(args.rounds, *(partial(pipelines_cost, meter, test, depth) for meter in meters))
                 rates, gain = both(rounds, lambda it: it.rate), ratio(rounds, lambda it: it.rate)
-                print_costs(f"{test.split()[0]}, `{order}` pipelines of {depth}", rounds, rates, f"{gain:.2f}")
+                print_costs(name, rounds, rates, f"{gain:.2f}")
