@@ -11,7 +11,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     )?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("miraft_descriptor.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    let mut builder = tonic_prost_build::configure().bytes(".").btree_map(".miraft.v1.Figures");
+    let mut builder = tonic_prost_build::configure()
+        .bytes(".")
+        .boxed(".miraft.v1.Batch.share")
+        .btree_map(".miraft.v1.Figures");
     // These messages are plain figures, and appear as they are in the JSON of the console.
     for name in [
         "Sample",

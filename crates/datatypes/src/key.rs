@@ -68,6 +68,8 @@ pub enum System {
     Import = 18,
     /// `FF 13`: the facts about the cluster that a leader needs.
     Facts = 19,
+    /// `FF 14 …`: the bookings and verdicts of bundles.
+    Bundle = 20,
 }
 
 impl System {

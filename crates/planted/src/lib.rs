@@ -44,6 +44,10 @@ pub enum Bug {
     FollowerNotPutOff,
     /// Makes a new leader forget the stored returns.
     ReturnOnlyInMemory,
+    /// Reports the booking of a share without logging it.
+    BookingOnlyInMemory,
+    /// Executes the commands of a share although another group has cut their run before them.
+    CutOnlyInOwnGroup,
     /// Accepts the steps of a proxy whose import another has taken over.
     ReplacedImporter,
     /// Stores the position of an import in a later step than its commands.

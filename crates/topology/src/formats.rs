@@ -92,6 +92,8 @@ pub enum Feature {
     OwnPromises,
     /// A line may put off a whole run, whose commands the proxy then sends one by one.
     DividedRuns,
+    /// Groups book the shares of bundles, and execute them by the verdicts of a home.
+    Bundles,
 }
 
 impl Feature {
@@ -125,6 +127,7 @@ impl Feature {
             | Self::JournalParts
             | Self::ReservedKeys
             | Self::OwnPromises
+            | Self::Bundles
             | Self::DividedRuns => 13,
         })
     }

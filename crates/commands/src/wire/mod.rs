@@ -12,6 +12,7 @@
 //! The arguments exclude the command's name, which `id` stands for. Varints are those of [`varint`].
 //! Decoding borrows from the batch and never allocates from a declared count.
 
+pub mod bundle;
 mod outcome;
 
 use datatypes::{database, varint};
