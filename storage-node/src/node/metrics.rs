@@ -178,6 +178,11 @@ const READINGS: [Reading; 20] = [
     counter("miraft_storage_group_lent_keys", "Keys lent to other groups", |r| {
         r.shared().stats.lent_keys.load(Ordering::Relaxed)
     }),
+    counter(
+        "miraft_storage_group_bundled_commands",
+        "Commands executed in bundles of ordered pipelines",
+        |r| r.shared().stats.bundled_commands.load(Ordering::Relaxed),
+    ),
     gauge("miraft_storage_group_line_length", "Runs of commands that wait for keys", |r| {
         r.shared().stats.runs_in_line.load(Ordering::Relaxed)
     }),

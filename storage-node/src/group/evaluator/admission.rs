@@ -56,6 +56,9 @@ impl Evaluator {
             }
             return self.evaluate(state, incoming);
         }
+        if self.meets_booking(&incoming.batch) {
+            return self.attach_to_booking(incoming);
+        }
         self.make_room_for(&incoming.batch);
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
@@ -72,6 +75,9 @@ impl Evaluator {
             let withdrawn = seq + 1..=incoming.batch.withdraws_through.min(seq + WITHDRAWN_MAX);
             let is_withdrawal = incoming.batch.commands.is_empty();
             self.session_seqs.set(session, seq);
+            if incoming.batch.share.is_some() {
+                return self.book(state, incoming);
+            }
             self.evaluate(state, incoming);
             withdrawn.filter(|_| is_withdrawal).for_each(|seq| self.consume(session, seq));
         } else if seq > last {

@@ -143,10 +143,11 @@ impl Evaluator {
         // The batch may have met the damage. Its effects are never proposed, and the next leader executes it.
         if self.shared.must_stop() {
             self.pending.loans().misses = Default::default();
-            return incoming.refuse(Refusal::NotLeader, 0, 0);
+            return incoming.abandon(0);
         }
         let loans = self.pending.loans();
         let is_in_line = loans.turn.is_some();
+        let is_share = loans.lender.bookings.is_running();
         if !is_in_line && !loans.line.is_empty() && !matches!(executed, Executed::Missed) {
             // The batch withdraws an earlier attempt, or has done its work.
             loans.is_due |= loans.line.remove_session(incoming.batch.session);
@@ -186,6 +187,9 @@ impl Evaluator {
             Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
         };
         let Incoming { batch, sink, done, due, stopwatch } = incoming;
+        if is_share {
+            self.end_share(&batch);
+        }
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
         let is_unlogged = may_skip_log
@@ -200,7 +204,7 @@ impl Evaluator {
                 batch.session
             );
             self.proposals.count_commands(commands);
-            if !is_in_line {
+            if !is_in_line && !is_share {
                 self.shared.node.commit_delay.arrived(commands, Instant::now());
             }
             self.log_unlogged(batch.session, batch.acked_seq);

@@ -51,7 +51,8 @@ impl Evaluator {
     pub(super) fn answer_hold(&mut self) {
         let Some(hold) = self.hold.as_mut().filter(|_| self.proposals.is_empty()) else { return };
         // The state of the lender might lack a write that this group has committed.
-        if !hold.yields && self.pending.loans().home.has_returns() {
+        let loans = self.pending.loans();
+        if !hold.yields && (loans.home.has_returns() || loans.has_open_verdicts()) {
             self.hold = None;
             return;
         }

@@ -23,7 +23,7 @@ use crate::{
     engine::EngineError,
     group::{
         EntrySeq,
-        loans::{Misses, group_named_by},
+        loans::{Bookings, Misses, Verdicts, group_named_by},
         store::state::GroupState,
     },
 };
@@ -59,10 +59,12 @@ fn ask_of(LoanName { key, ask, .. }: LoanName) -> LoanAsk {
 }
 
 impl Evaluator {
-    /// Reads the loans and the stored returns from a state that has applied the whole log.
+    /// Reads the loans, stored returns, bookings and verdicts from a state that has applied the whole log.
     pub(super) fn load_loans(&mut self, state: &GroupState) -> Result<(), EngineError> {
         let (loans, now) = (self.pending.loans(), Instant::now());
         loans.lender.load(state, now)?;
+        loans.lender.bookings = Bookings::load(state, now)?;
+        loans.verdicts = Verdicts::load(state, now)?;
         if !self.shared.settings.planted.has(Bug::ReturnOnlyInMemory) {
             loans.home.load(state, now)?;
         }
@@ -87,6 +89,10 @@ impl Evaluator {
             }
             Joining::Begun(_) | Joining::Done => {}
         }
+        self.has_joined()
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
         matches!(self.letters.joining, Joining::Done)
     }
 
@@ -101,11 +107,13 @@ impl Evaluator {
         let (from, now) = (GroupId(from), Instant::now());
         let facts = self.role.facts().clone();
         let is_timely = time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS;
+        let hands_over =
+            matches!(body, Some(Body::Lend(_) | Body::GiveBack(_) | Body::Report(_) | Body::Verdicts(_)));
         // A key that has expired in one group must not be alive in the other.
-        if is_timely && matches!(body, Some(Body::Lend(_) | Body::GiveBack(_))) {
+        if is_timely && hands_over {
             self.time.raise_to(time_ms);
         }
-        if matches!(body, Some(Body::Lend(_) | Body::GiveBack(_))) {
+        if hands_over {
             self.pending.journal().raise(stamp);
         }
         let (groups, loans) = ((self.shared.group, &facts.directory), self.pending.loans());
@@ -163,6 +171,11 @@ impl Evaluator {
             }
             Some(Body::Recall(recall)) => loans.home.recalled(from, recall, &mut loans.outbox),
             Some(Body::Script(script)) => self.relay_script(from, &script),
+            Some(Body::Report(report)) => loans.verdicts.receive(from, report, now),
+            Some(Body::Verdicts(verdicts)) => {
+                let (loans, effects) = self.pending.loans_and_effects();
+                loans.lender.bookings.receive(from, verdicts, effects);
+            }
             Some(Body::Done(number)) => loans.home.confirm(number),
             // The key is borrowed even if nobody waits any more, because that ends its reservation.
             Some(Body::Wake(head)) if key::parse_head(&head).is_some() => {

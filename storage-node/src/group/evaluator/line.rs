@@ -48,7 +48,9 @@ impl Evaluator {
         if repeats {
             self.repeat_letters(&state);
         }
-        let is_complete = self.execute_line(&state);
+        let mut is_complete = self.execute_line(&state);
+        // Bundles come second, because a stream of them could fill every entry.
+        is_complete &= self.suspended.is_none() && self.advance_bundles(&state, repeats);
         if self.suspended.is_none() {
             self.pending.loans().borrow(&self.role.facts().directory, Instant::now());
             self.lend(&state, repeats);
@@ -167,6 +169,7 @@ impl Evaluator {
     /// Refuses the batches in the line, because this replica does not lead or cannot prove that it does.
     pub(super) fn refuse_line(&mut self, leader_hint: u64) {
         self.shared.stats.runs_in_line.store(0, Relaxed);
+        self.pending.loans().lender.bookings.refuse_all(leader_hint);
         self.pending
             .loans()
             .line

@@ -89,8 +89,10 @@ impl Evaluator {
         let state = shared.state.lock();
         let before = self.assignment.in_force(&state.applied).slots.clone();
         let loans = self.pending.loans();
-        let (has_lent, has_returns) =
-            (loans.lender.has_loans(), loans.home.has_returns() || loans.home.has_changes());
+        let (has_lent, has_returns) = (
+            loans.lender.has_loans(),
+            loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts(),
+        );
         let is_importing = self.pending.settings().import != ImportPhase::NoImport;
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
         let mut view = self.pending.view(&state);

@@ -16,6 +16,7 @@
 mod admission;
 mod adoption;
 mod batches;
+mod bundles;
 mod conversion;
 mod direct;
 mod expiry;
@@ -316,6 +317,7 @@ impl Evaluator {
         let Some(entry) = self.proposals.settle_first() else { return };
         let entry_seq = entry.entry_seq;
         self.pending.settle(entry_seq, &entry.written);
+        self.pending.loans().release_bookings(entry_seq);
         self.suspended.iter_mut().for_each(|suspended| suspended.settle(entry_seq));
         let now = Instant::now();
         self.shared.node.commit_delay.answered(entry.commands, proposed_at, now);

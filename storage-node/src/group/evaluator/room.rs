@@ -91,7 +91,7 @@ impl Evaluator {
     }
 
     /// Returns true if `room` takes the pending entry and further `bytes` of loans, and otherwise notes the lack.
-    fn fits(&mut self, bytes: u64, room: u64) -> bool {
+    pub(super) fn fits(&mut self, bytes: u64, room: u64) -> bool {
         let fits = room > self.pending.len() as u64 + bytes;
         if !fits {
             self.pending.loans().statuses.lacked_room_at = Some(Instant::now());

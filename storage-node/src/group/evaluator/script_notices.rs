@@ -79,6 +79,11 @@ impl Evaluator {
             sinks.append(&mut self.script_notices.sinks);
         } else {
             self.script_notices.sinks.retain(|sink| !sink.is_closed());
+            for (_, incoming) in self.pending.loans().lender.bookings.waiting().filter(|(of, _)| *of == home)
+            {
+                add_sink(&mut sinks, &incoming.sink);
+                add_sink(&mut self.script_notices.sinks, &incoming.sink);
+            }
             for ticket in self.wait_for_script(home, &script.lenders) {
                 if let Some(Work::Batch(incoming)) = &self.pending.loans().line.run(ticket).work {
                     add_sink(&mut sinks, &incoming.sink);

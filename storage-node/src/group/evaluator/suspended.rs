@@ -179,7 +179,7 @@ impl Evaluator {
     pub(super) fn drop_suspended(&mut self, leader_hint: u64) {
         if let Some(suspended) = self.suspended.take() {
             suspended.notify(self.shared.group, true);
-            suspended.incoming.refuse(Refusal::NotLeader, leader_hint, 0);
+            suspended.incoming.abandon(leader_hint);
         }
     }
 }

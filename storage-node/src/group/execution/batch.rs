@@ -160,7 +160,9 @@ impl Execution<'_> {
     /// Executes the batch, skipping the commands that are already answered.
     pub fn run(mut self) -> Executed {
         let batch = &self.incoming.batch;
-        if let Err(refusal) = self.routing.check(&batch.commands) {
+        if !self.is_share
+            && let Err(refusal) = self.routing.check(&batch.commands)
+        {
             return Executed::Refused(refusal);
         }
         if batch.follows.is_empty() && self.pending.has_lent() && uses_keys(&batch.commands) {
@@ -238,6 +240,10 @@ impl Execution<'_> {
             let Ok(command) = command else { break };
             let follows = || batch.follows.get(done.commands as usize) == Some(&1);
             if done.is_put_off && follows() && !self.shared.settings.planted.has(Bug::FollowerNotPutOff) {
+                done.put_off();
+                continue;
+            }
+            if self.is_share && self.pending.loans().lender.bookings.defers(batch, done.commands as usize) {
                 done.put_off();
                 continue;
             }

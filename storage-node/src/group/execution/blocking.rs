@@ -147,7 +147,7 @@ impl Execution<'_> {
             for (home, head) in &self.observers.awaited.woken[before..] {
                 let loans = self.pending.loans();
                 // A home that has the key would not ask for it.
-                if loans.lender.home_of(head) != Some(*home) {
+                if loans.lender.borrower_of(head) != Some(*home) {
                     loans.reserve(head, *home, self.time_ms);
                 }
             }
@@ -158,7 +158,7 @@ impl Execution<'_> {
     pub fn add_awaiting(&mut self, home: GroupId, LoanAwait { key, head }: &LoanAwait) {
         self.observers.awaited.add(key.clone(), home, tokio::time::Instant::now());
         // A home that has borrowed the key may know a later value than this group.
-        let has_key = self.pending.loans().lender.home_of(key) == Some(home);
+        let has_key = self.pending.loans().lender.borrower_of(key) == Some(home);
         if !has_key && self.head_for_home(key).is_ok_and(|stored| stored != *head) {
             let woken_before = self.observers.awaited.woken.len();
             self.observers.awaited.changed(key);

@@ -173,6 +173,8 @@ impl Executor {
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&facts.settings);
         pending.loans().follow_slots(assignment.slots);
+        let is_share = pending.loans().lender.bookings.is_running();
+        let command_time_ms = pending.loans().bundle_time_ms().map_or(time_ms, |ms| ms.min(time_ms));
         let turn = pending.loans().turn.as_ref();
         let disk_bytes =
             if turn.is_some_and(|turn| turn.is_disk_full) { 0 } else { shared.node.disk_space.bytes() };
@@ -191,6 +193,8 @@ impl Executor {
             pending,
             observers,
             time_ms,
+            command_time_ms,
+            is_share,
             ttl_margin_ms: self.latest_ms.saturating_sub(time_ms),
             slot_states: &self.slot_states,
             routing: Routing::new(
@@ -238,8 +242,11 @@ pub struct Execution<'a> {
     state: &'a GroupState,
     pending: &'a mut Pending,
     observers: &'a mut Observers,
-    /// The group time, in milliseconds, that all commands of this slice see.
+    /// The group time of this slice, in milliseconds, and the time that its commands see. That of a bundle may be earlier.
     time_ms: u64,
+    command_time_ms: u64,
+    /// True if the batch is the share of a bundle, whose keys were checked when it was booked.
+    is_share: bool,
     /// The milliseconds by which group time may still jump ahead.
     ttl_margin_ms: u64,
     slot_states: &'a SlotStates,
@@ -328,7 +335,7 @@ impl Execution<'_> {
     /// Returns the context for one command, with a fresh random seed.
     fn context(&mut self, command: &WireCommand<'_>) -> Cx {
         Cx {
-            now_ms: self.time_ms,
+            now_ms: self.command_time_ms,
             ttl_margin_ms: self.ttl_margin_ms,
             has_read_time: false,
             db: command.database(),

@@ -112,7 +112,9 @@ impl Loans {
         let is_of_group = group_named_by(name).is_some();
         let is_there = match self.is_own(name) {
             true => {
-                self.lender.home_of(name).is_none() || !is_of_group && self.planted.has(Bug::LentKeyIsUsed)
+                self.lender.home_of(name).is_none()
+                    || self.precedes_bookings(name, ticket)
+                    || !is_of_group && self.planted.has(Bug::LentKeyIsUsed)
             }
             false => self
                 .home

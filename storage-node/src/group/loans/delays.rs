@@ -48,7 +48,9 @@ impl Statuses {
     pub fn note(&mut self, from: GroupId, body: Option<&Body>, now: Instant) {
         match body {
             Some(Body::Status(status)) => _ = self.heard.insert(from, (*status, now)),
-            Some(Body::Ask(_) | Body::Read(_) | Body::Recall(_)) => _ = self.owed.insert(from),
+            Some(Body::Ask(_) | Body::Read(_) | Body::Recall(_) | Body::Report(_)) => {
+                _ = self.owed.insert(from)
+            }
             _ => {}
         }
     }
@@ -78,8 +80,10 @@ impl Loans {
         let silent_home = self
             .lender
             .loans()
-            .find(|(_, home, since)| !self.is_recent(*since, now) && self.status_of(*home, now).is_none())
-            .map(|(_, home, _)| home.0);
+            .map(|(_, home, since)| (home, since))
+            .chain(self.lender.bookings.oldest())
+            .find(|(home, since)| !self.is_recent(*since, now) && self.status_of(*home, now).is_none())
+            .map(|(home, _)| home.0);
         let status =
             LoanStatus { last_room, lacks_room: last_room.is_some() && self.lacks_room(now), silent_home };
         self.statuses.sent_at = Some(now);

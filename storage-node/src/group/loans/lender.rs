@@ -4,7 +4,10 @@
 //! FF 0F name  →  home:u64le  ask:u64le  id:u64le
 //! ```
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
 
 use bytes::Bytes;
 use datatypes::System;
@@ -14,8 +17,8 @@ use tokio::time::Instant;
 use topology::GroupId;
 
 use super::{
-    Directory, Ids, Line, Outbox, REPEAT_AFTER, Ticket, Timeouts, all_keys_of, allowance, changed::Changed,
-    group_named_by,
+    Bookings, Directory, Ids, Line, Outbox, REPEAT_AFTER, Ticket, Timeouts, all_keys_of, allowance,
+    changed::Changed, group_named_by,
 };
 use crate::{
     engine::EngineError,
@@ -65,6 +68,10 @@ pub struct Lender {
     /// The asks for each key. No list is empty.
     asks: BTreeMap<Bytes, SmallVec<[WaitingAsk; 1]>>,
     pub(super) changed: Changed,
+    /// The booked keys count as lent.
+    pub bookings: Bookings,
+    /// The requested keys that were found booked since a booking last ended.
+    found_booked: BTreeSet<Bytes>,
     /// The time until which nothing is lent.
     paused_until: Option<Instant>,
     pub(super) timeouts: Timeouts,
@@ -98,9 +105,10 @@ impl Lender {
         self.loans.is_empty() && self.asks.is_empty()
     }
 
+    /// Returns true if a key is lent or booked.
     #[inline]
     pub fn has_loans(&self) -> bool {
-        !self.loans.is_empty()
+        !self.loans.is_empty() || self.bookings.has_keys()
     }
 
     /// Returns each lent key with its home and the time since which this leader knows the loan.
@@ -118,12 +126,30 @@ impl Lender {
     }
 
     /// Returns the group to which one of this group's keys is lent. For the name of all keys, that is the oldest loan's.
-    pub fn home_of(&self, name: &[u8]) -> Option<GroupId> {
+    pub fn borrower_of(&self, name: &[u8]) -> Option<GroupId> {
         match group_named_by(name) {
             Some(_) => self.loans.values().min_by_key(|loan| loan.since),
             None => self.loans.get(name).or_else(|| self.loan_of_all()),
         }
         .map(|loan| loan.home)
+    }
+
+    /// Returns the group to which one of this group's keys is lent, or for which it is booked.
+    pub fn home_of(&self, name: &[u8]) -> Option<GroupId> {
+        self.borrower_of(name).or_else(|| self.bookings.home_of(name))
+    }
+
+    pub(super) fn is_lent_or_requested(&self, name: &[u8]) -> bool {
+        self.loans.contains_key(name) || self.asks.contains_key(name)
+    }
+
+    pub(super) fn is_paused(&self, now: Instant) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+
+    /// Makes the next pass look at the requests that have waited for bookings.
+    pub(super) fn retry_booked(&mut self) {
+        std::mem::take(&mut self.found_booked).iter().for_each(|name| self.changed.note(name));
     }
 
     pub fn has(&self, name: &LoanName) -> bool {
@@ -222,7 +248,10 @@ impl Lender {
 
     /// Returns the wish for all keys, or nobody's while a loan is stuck, so that a dead home does not stop the other loans.
     fn unless_stuck(&self, wish: Ticket, now: Instant) -> Ticket {
-        let is_stuck = || self.loans.values().any(|loan| loan.is_stuck(self.timeouts, now));
+        let is_stuck = || {
+            self.loans.values().any(|loan| loan.is_stuck(self.timeouts, now))
+                || self.bookings.oldest().is_some_and(|(_, since)| now >= since + self.timeouts.stuck())
+        };
         if wish == Ticket::YOUNGEST || is_stuck() { Ticket::YOUNGEST } else { wish }
     }
 
@@ -242,6 +271,10 @@ impl Lender {
         // The name of all keys comes last, so it is not lent beside an older ask for a single key.
         for name in names {
             let Some(ask) = self.oldest_ask(name) else { continue };
+            if self.bookings.home_of(name).is_some() {
+                self.found_booked.insert(name.clone());
+                continue;
+            }
             let is_free = match group_named_by(name) {
                 Some(_) => self.loans.is_empty() && ask.ticket < line.oldest_of_all(),
                 None => !self.loans.contains_key(name) && ask.ticket < line.oldest(name),

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Ticket, Timeouts, allowance, changed::Changed, charge::Charge, group_named_by};
+use super::{Ticket, Timeouts, allowance, bundles::Waiter, changed::Changed, charge::Charge, group_named_by};
 use crate::group::queues::Incoming;
 
 /// The most runs in the line, and the most bytes of their commands.
@@ -58,6 +58,8 @@ pub struct Run {
     /// The claim that was last found missing.
     pub missing: Bytes,
     pub(super) charge: Charge,
+    /// Present if the run waits only for the bookings from before its arrival.
+    pub(super) waiter: Option<Waiter>,
     pub entered_at: Instant,
     pub deadline: Option<Instant>,
     /// The time of the run's last progress, and the number of times that it has lost its patience.
@@ -159,6 +161,7 @@ impl Line {
             dropped: None,
             missing: Bytes::new(),
             charge: Charge::default(),
+            waiter: None,
             entered_at: now,
             deadline: None,
             progressed_at: now,
@@ -241,6 +244,11 @@ impl Line {
     /// Returns the ticket of the oldest run that does not stand aside.
     pub fn oldest_of_all(&self) -> Ticket {
         self.runs().find(|(_, run)| !run.is_aside()).map_or(Ticket::YOUNGEST, |(ticket, _)| ticket)
+    }
+
+    /// Returns true if a run claims the key that further bookings could keep waiting.
+    pub(super) fn stops_booking(&self, name: &[u8]) -> bool {
+        self.claims.get(name).is_some_and(|tickets| tickets.iter().any(|it| self.runs[it].waiter.is_none()))
     }
 
     pub fn is_firmly_claimed(&self, name: &[u8]) -> bool {

@@ -10,6 +10,7 @@
 //! - The oldest run loses no key unless it steps aside, so there is no deadlock and no starvation.
 
 mod attempt;
+mod bundles;
 mod changed;
 pub mod changes;
 mod charge;
@@ -39,6 +40,7 @@ use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
 
 pub use self::{
     attempt::{Access, Breadth, Misses},
+    bundles::{Bookings, Selection, Verdicts},
     home::{Detail, Home},
     lender::Lender,
     line::{Line, Work},
@@ -154,7 +156,7 @@ impl Directory {
     }
 }
 
-/// A leader's part in all loans. Only the lender's loans and the home's stored returns outlast the leadership.
+/// A leader's part in all loans. Only loans, stored returns, bookings and verdicts outlast the leadership.
 #[derive(Default)]
 pub struct Loans {
     group: GroupId,
@@ -164,6 +166,7 @@ pub struct Loans {
     pub home: Home,
     pub lender: Lender,
     pub reserved: Reserved,
+    pub verdicts: Verdicts,
     pub ids: Ids,
     pub outbox: Outbox,
     pub statuses: delays::Statuses,
@@ -222,9 +225,13 @@ impl Loans {
         is_due
     }
 
-    /// Returns true if the group takes part in no loan, and no run waits.
+    /// Returns true if the group takes part in no loan or bundle, and no run waits.
     pub fn is_idle(&self) -> bool {
-        self.line.is_empty() && self.home.is_idle() && self.lender.is_idle() && self.reserved.is_empty()
+        self.line.is_empty()
+            && self.home.is_idle()
+            && self.lender.is_idle()
+            && self.reserved.is_empty()
+            && !self.has_bundles()
     }
 
     fn is_own(&self, name: &[u8]) -> bool {
@@ -237,7 +244,9 @@ impl Loans {
             self.lender.pause_until(now + self.timeouts.pause());
             self.is_due = true;
         }
-        if line && !self.home.has_stuck_return(self.timeouts, now) {
+        let has_stuck_verdict =
+            self.verdicts.oldest().is_some_and(|since| now >= since + self.timeouts.stuck());
+        if line && !has_stuck_verdict && !self.home.has_stuck_return(self.timeouts, now) {
             self.line_paused_until = Some(now + self.timeouts.pause());
         }
     }
@@ -249,6 +258,6 @@ impl Loans {
     }
 
     pub fn resume_line(&mut self) {
-        self.is_due |= self.line_paused_until.take().is_some() && !self.line.is_empty();
+        self.is_due |= self.line_paused_until.take().is_some() && !self.line.is_empty() || self.has_bundles();
     }
 }

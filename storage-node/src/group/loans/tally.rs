@@ -98,6 +98,16 @@ impl Tally {
                 (StuckLoan { home: home.0, age_ms: 0, slot, loans }, since)
             },
         );
+        if self.oldest.is_none()
+            && let Some((home, since)) = lender.bookings.oldest()
+            && since.elapsed() >= lender.timeouts.stuck()
+        {
+            let loans = lender.bookings.key_count(home) as u64;
+            self.oldest = Some((
+                StuckLoan { home: home.0, age_ms: 0, slot: lender.bookings.first_slot(home), loans },
+                since,
+            ));
+        }
     }
 
     pub fn stuck_loan(&self, now: Instant) -> Option<StuckLoan> {

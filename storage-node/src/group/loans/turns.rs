@@ -79,6 +79,7 @@ impl Loans {
             let wait = Duration::from_millis(wait_ms).saturating_sub(self.timeouts.latency);
             run.deadline = now.checked_add(wait).filter(|_| wait_ms > 0);
             run.charge = Charge::of(&commands);
+            run.waiter = self.lender.bookings.waiter(&commands);
             let mut named = Vec::new();
             let blocks = |id| commands::by_id(id).is_some_and(|spec| spec.timeout.is_some());
             for command in wire::commands(&commands).map_while(Result::ok).filter(|it| !blocks(it.id)) {

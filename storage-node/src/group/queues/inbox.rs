@@ -35,6 +35,12 @@ impl Incoming {
         id.is_some_and(|id| [Id::StopScript as u16, Id::LibraryStats as u16].contains(&id))
     }
 
+    /// Refuses a batch whose execution is discarded. The next leader executes a booked share even if it is not resent.
+    pub fn abandon(self, leader_hint: u64) {
+        let refusal = if self.batch.share.is_some() { Refusal::UnknownOutcome } else { Refusal::NotLeader };
+        self.refuse(refusal, leader_hint, 0);
+    }
+
     pub fn refuse(self, refusal: Refusal, leader_hint: u64, topology_version: u64) {
         self.sink.push(refused(self.batch.id, refusal, leader_hint, topology_version));
     }

@@ -59,6 +59,8 @@ pub struct GroupStats {
     /// The runs that have left the line, and the sum of their times there.
     pub line_runs: AtomicU64,
     pub line_us: AtomicU64,
+    /// The commands that were executed by the verdict on a bundle.
+    pub bundled_commands: AtomicU64,
 }
 
 /// The services of the storage node that a replica uses.

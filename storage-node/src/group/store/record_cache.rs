@@ -126,8 +126,11 @@ impl CachedRecords {
 
     /// Records the value that RocksDB has for a key.
     pub fn set(&self, stored: &Key, value: &Value) {
-        // The expiry index is only scanned, and a record of the journal is read once.
-        if stored.starts_with(&System::Expiry.prefix()) || stored.starts_with(&System::Journal.key(1)) {
+        // The expiry index and the records of bundles are only scanned, and a record of the journal is read once.
+        if stored.starts_with(&System::Expiry.prefix())
+            || stored.starts_with(&System::Journal.key(1))
+            || stored.starts_with(&System::Bundle.prefix())
+        {
             return;
         }
         if value.get().is_some_and(|value| stored.len() + value.len() < self.cache.record_bytes_max) {

@@ -223,7 +223,8 @@ impl Pending {
     }
 
     pub fn waiting_in_line(&self) -> impl Iterator<Item = &crate::group::queues::Incoming> {
-        self.overlay.loans.line.batches()
+        let shares = self.overlay.loans.lender.bookings.waiting().map(|(_, incoming)| incoming);
+        self.overlay.loans.line.batches().chain(shares)
     }
 
     /// Returns true if the suspended script waits for records of other groups.
