@@ -191,6 +191,10 @@ daemon::server_options! {
         /// Maximum time that a command waits for the leader of its group, in milliseconds.
         #[advanced]
         pub deadline_ms: u64 = 10_000,
+        /// Minimum number of commands in ordered pipelines over several groups from which a worker sends them
+        /// in bundles. 0: it never does.
+        #[advanced]
+        pub bundle_commands: usize = 32,
         /// Commands slower than this many microseconds enter the slow log. Negative: the slow log is off.
         #[advanced]
         pub slowlog_slower_us: i64 = 10_000,

@@ -171,6 +171,7 @@ async fn run_until_stopped(
         meta,
         identity,
         deadline_ms,
+        bundle_commands: options.bundle_commands,
         closing: closing.clone(),
     };
     let (ended, mut endings) = mpsc::channel::<()>(1);
@@ -228,6 +229,7 @@ struct WorkerSetup {
     meta: MetaClient,
     identity: LinkOptions,
     deadline_ms: u64,
+    bundle_commands: usize,
     closing: CancellationToken,
 }
 
@@ -236,6 +238,7 @@ impl WorkerSetup {
     fn serve(&self, number: usize, mut arrivals: mpsc::UnboundedReceiver<Arrival>) -> Rc<Worker> {
         let limits = Limits {
             deadline_ms: self.deadline_ms,
+            bundle_commands: self.bundle_commands,
             late_us: self.shared.settings.slower_us.clone(),
             ..Limits::default()
         };

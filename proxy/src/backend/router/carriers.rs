@@ -67,6 +67,9 @@ impl<S: Recipient> BatchRouter<S> {
             return;
         }
         pool.idle.push(at);
+        if self.queues[at].share.take().is_some() {
+            self.shares.remove(at);
+        }
         self.has_released = true;
         match self.by_group.get(&group).map(|&own| self.queues.get_disjoint_mut([at, own])) {
             Some(Ok([carrier, own])) => carrier.park(Some(own)),

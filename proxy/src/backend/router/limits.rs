@@ -26,6 +26,8 @@ pub struct Limits {
     pub queued_bytes_max: usize,
     /// The time in milliseconds after which an unanswered command fails.
     pub deadline_ms: u64,
+    /// The number of commands in ordered pipelines over several groups from which on they go in bundles; 0 for never.
+    pub bundle_commands: usize,
     /// The latency in microseconds from which a command is reported as slow; negative disables the reports.
     pub late_us: Arc<AtomicI64>,
 }
@@ -42,6 +44,7 @@ impl Default for Limits {
             queued_bytes_congested: (queue_bytes / 4).min(64 << 20),
             queued_bytes_max: queue_bytes.min(256 << 20),
             deadline_ms: 10_000,
+            bundle_commands: 0,
             late_us: Arc::new(AtomicI64::new(-1)),
         }
     }

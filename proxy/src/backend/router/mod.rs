@@ -23,6 +23,7 @@ mod placement;
 mod queue;
 mod replies;
 mod runs;
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +44,7 @@ use self::{
     carriers::Carriers,
     placement::Held,
     queue::{MessageBuilder, Queue},
+    shares::Shares,
 };
 pub use self::{
     limits::Limits,
@@ -142,6 +144,7 @@ pub struct BatchRouter<S> {
     /// The clients whose earlier commands are in the queue of a route that has lost slots since.
     held: BTreeMap<ClientId, Held<S>>,
     carriers: Carriers,
+    shares: Shares,
     /// The promise across groups, if commands must be sent in runs.
     across_groups: Option<AcrossGroups>,
     /// The commands from before there were runs that the sequencer must take over, with their encodings.
@@ -172,6 +175,7 @@ impl<S: Recipient> BatchRouter<S> {
             by_route: Vec::new(),
             held: BTreeMap::new(),
             carriers: Carriers::default(),
+            shares: Shares::default(),
             across_groups: None,
             unmarked: Vec::new(),
             has_released: false,

@@ -10,7 +10,7 @@
 mod recovery;
 
 use bytes::Bytes;
-use proto::v1::{Batch, SlotRanges};
+use proto::v1::{Batch, Share, SlotRanges};
 use topology::{GroupId, SlotSet, StoreId, Version};
 
 use self::recovery::DRAIN_MS;
@@ -125,6 +125,8 @@ pub(super) struct Queue<S> {
     pub is_busy: bool,
     /// True if the group's last reply said that it reads from its disk.
     pub uses_disk: bool,
+    /// The part in a bundle that the batch of a carrier has.
+    pub share: Option<Box<Share>>,
     /// The bytes of write batches in flight from which on no further one is sent, if there is such a limit.
     write_bytes_max: Option<usize>,
     session: WriteSession,
@@ -155,6 +157,7 @@ impl<S: Recipient> Queue<S> {
             is_cut_off: false,
             is_busy: false,
             uses_disk: false,
+            share: None,
             write_bytes_max: None,
             session: WriteSession::new(session),
             leader: LeaderTracker::new(RETRY_DELAYS),
@@ -372,6 +375,7 @@ impl<S: Recipient> Queue<S> {
             is_only_attempt: !is_in_doubt,
             follows,
             takes_early_replies: true,
+            share: self.share.clone(),
             line_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
             ..Batch::default()

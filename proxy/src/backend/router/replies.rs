@@ -18,6 +18,15 @@ impl<S: Recipient> BatchRouter<S> {
         let Some(queue) = self.queues.get_mut(at) else { return };
         // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = queue.position(reply.id) else { return };
+        if queue.share.is_some() {
+            if reply.refusal == i32::from(Refusal::None) {
+                self.share_ended(now_ms, at, reply.replies.is_empty());
+            } else if reply.refusal() == Refusal::DiskFull && !queue.unanswered[position].is_in_doubt() {
+                // The share's reads and deletions may still succeed on their own.
+                self.share_ended(now_ms, at, true);
+            }
+        }
+        let queue = &mut self.queues[at];
         if reply.early.is_some() {
             self.executed_early(now_ms, at, position, reply);
         } else if reply.is_unlogged && queue.follows_write(position) {

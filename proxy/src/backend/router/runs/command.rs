@@ -13,6 +13,9 @@ use crate::{
     backend_api::{Outgoing, Target},
 };
 
+/// The most bytes of a bundled command, which is logged twice, and of a reply that does not pause the bundles.
+pub const BUNDLED_BYTES_MAX: usize = 64 << 10;
+
 /// The progress of a command.
 #[derive(Debug, Default)]
 pub enum Stage {
@@ -53,6 +56,8 @@ pub struct Command<S> {
     pub is_joined: bool,
     /// True if the command needs what only the group of its target is known to store: a script, or the position of an import.
     pub needs_target: bool,
+    /// True if the command can be in a bundle, provided that its keys are in one group.
+    pub is_bookable: bool,
     pub stage: Stage,
     /// The named slots that are left for later while the command is in flight for the others.
     rest: SlotSet,
@@ -64,6 +69,7 @@ impl<S> Command<S> {
     pub fn new(entry: Entry<S>, encoded: Vec<u8>) -> Self {
         let (mut slots, mut class, mut is_joined, mut needs_target) =
             (SmallVec::new(), Class::Pinned, false, false);
+        let mut is_bookable = false;
         if let Some(Ok(command)) = wire::commands(&encoded).next() {
             command.each_key(&mut |_, name| slots.push(slot_of(name)));
             if !command.slots.is_empty() {
@@ -87,9 +93,23 @@ impl<S> Command<S> {
                 _ => Class::Pinned,
             };
             is_joined = command.flags & wire::FLAG_JOINED != 0;
+            is_bookable = matches!(class, Class::Read | Class::Keyed)
+                && encoded.len() <= BUNDLED_BYTES_MAX
+                && command.is_bookable();
         }
         let (rest, weight) = (SlotSet::default(), encoded.len() + size_of::<Self>());
-        Self { entry, encoded, slots, class, is_joined, needs_target, stage: Stage::Ready, rest, weight }
+        Self {
+            entry,
+            encoded,
+            slots,
+            class,
+            is_joined,
+            needs_target,
+            is_bookable,
+            stage: Stage::Ready,
+            rest,
+            weight,
+        }
     }
 
     pub fn is_waiting(&self) -> bool {

@@ -3,6 +3,7 @@
 //! A group *puts off* a command whose keys are not at hand, together with the rest of its run. So the client's next run must
 //! wait for the results, and the commands are kept here until they have been executed. [`plan`] chooses each run.
 
+mod bundles;
 mod command;
 mod homes;
 mod plan;
@@ -16,7 +17,8 @@ use smallvec::SmallVec;
 use topology::{GroupId, Slot};
 
 use self::{
-    command::{Command, Stage},
+    bundles::{Bundler, Bundling},
+    command::{BUNDLED_BYTES_MAX, Command, Stage},
     homes::Heat,
     plan::Planner,
 };
@@ -77,6 +79,7 @@ struct Client<S> {
     line_run: Range<u64>,
     /// The number of the first command after the last run that a line has put off as a whole. Those before it go one by one.
     lone_end: u64,
+    bundling: Bundling,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
     answered_at_ms: u64,
     /// The groups of the runs that are in flight, or were last. Their long scripts hold up the client's other commands.
@@ -98,6 +101,7 @@ impl<S> Default for Client<S> {
             piped_in_line: 0,
             line_run: 0..0,
             lone_end: 0,
+            bundling: Bundling::default(),
             answered_at_ms: 0,
             last_groups: SmallVec::new(),
             is_due: false,
@@ -112,6 +116,7 @@ pub struct Sequencer<S> {
     due: Vec<ClientId>,
     stalled: Vec<ClientId>,
     heat: Heat,
+    bundler: Bundler,
     /// The sum of the clients' `piped_in_line`.
     piped_in_lines: usize,
     pub counts: RunCounts,
@@ -125,6 +130,7 @@ impl<S> Default for Sequencer<S> {
             due: Vec::new(),
             stalled: Vec::new(),
             heat: Heat::default(),
+            bundler: Bundler::default(),
             piped_in_lines: 0,
             counts: RunCounts::default(),
             spare_replies: Vec::new(),
@@ -135,7 +141,7 @@ impl<S> Default for Sequencer<S> {
 impl<S: Recipient> Sequencer<S> {
     /// Returns true if `plan` has work to do.
     pub fn is_due(&self) -> bool {
-        !self.due.is_empty()
+        !self.due.is_empty() || self.bundler.is_due
     }
 
     /// Accepts a command. It is sent by the next `plan`, so that the commands of a pipeline form a run.
@@ -164,6 +170,7 @@ impl<S: Recipient> Sequencer<S> {
 
     /// Makes the stalled clients due, so that their deadlines are checked.
     pub fn wake_stalled(&mut self) {
+        self.bundler.wake();
         for id in std::mem::take(&mut self.stalled) {
             self.wake(id);
         }
@@ -192,7 +199,7 @@ impl<S: Recipient> Sequencer<S> {
             std::mem::replace(&mut router.effects.replies, std::mem::take(&mut self.spare_replies));
         for (Numbered { sink, number }, result) in results.drain(..) {
             let reply = match number {
-                Some(number) => self.accept(now_ms, (number, sink), result),
+                Some(number) => self.accept(router, now_ms, (number, sink), result),
                 None => Some((sink, result)),
             };
             router.effects.replies.extend(reply.map(|(sink, result)| (Numbered::without_run(sink), result)));
@@ -203,12 +210,20 @@ impl<S: Recipient> Sequencer<S> {
     /// Records the result of a command of a run. Returns it if it is the client's reply.
     fn accept(
         &mut self,
+        router: &mut Router<S>,
         now_ms: u64,
         (number, sink): (u64, S),
         result: Result<Bytes, RouteError>,
     ) -> Option<(S, Result<Bytes, RouteError>)> {
         let client = self.wake(sink.client());
         client.in_flight -= 1;
+        let is_bundled = client.bundling.is_in_flight();
+        match &result {
+            Err(_) if is_bundled => client.bundling.give_up(),
+            // The replies of all clients in a share must fit into one entry.
+            Ok(reply) if is_bundled && reply.len() > BUNDLED_BYTES_MAX => router.shares.pause(now_ms),
+            _ => {}
+        }
         let command = &mut client.commands[(number - client.first) as usize];
         let mut is_part_done = false;
         command.stage = match (std::mem::take(&mut command.stage), &result) {
@@ -217,6 +232,7 @@ impl<S: Recipient> Sequencer<S> {
             (Stage::Confirming(_), Ok(_)) => Stage::Ready,
             (_, Ok(answer)) if let Some(outcome) = Outcome::of_run(answer) => match outcome {
                 Outcome::Stamped { stamp, reply } => Stage::Stamped(stamp, reply),
+                _ if is_bundled => Stage::Ready,
                 _ => Stage::PutOff,
             },
             (_, Ok(reply)) if command.has_rest() && !reply.starts_with(b"-") => {
@@ -246,16 +262,26 @@ impl<S: Recipient> Sequencer<S> {
 
     /// Gives the router the next runs of the clients that are due.
     pub fn plan(&mut self, router: &mut Router<S>, now_ms: u64) {
+        let mut unsent = Vec::new();
         for id in self.due.drain(..) {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             client.is_due = false;
             let (heat, counts, piped_in_lines) = (&mut self.heat, &mut self.counts, &mut self.piped_in_lines);
-            if (Planner { id, client, router, heat, counts, piped_in_lines, now_ms }).plan().is_err() {
+            let bundler = &mut self.bundler;
+            if (Planner { id, client, router, heat, bundler, counts, piped_in_lines, now_ms }).plan().is_err()
+            {
                 self.stalled.push(id);
             }
             if client.commands.is_empty() {
                 self.clients.remove(&id);
+            } else if client.bundling.is_queued {
+                unsent.extend(self.bundler.send(&mut self.clients, router, true, now_ms));
             }
+        }
+        self.bundler.is_due = false;
+        unsent.extend(self.bundler.send(&mut self.clients, router, false, now_ms));
+        for id in unsent {
+            self.wake(id);
         }
     }
 

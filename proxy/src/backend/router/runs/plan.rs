@@ -1,4 +1,4 @@
-//! Chooses the next runs of one client, and their ways: the ordinary batch of a group, a double read, or a line.
+//! Chooses the next runs of one client, and their ways: the ordinary batch of a group, a double read, a bundle, or a line.
 //!
 //! A command is *exclusive* if it must keep its order with all others of its client. Its run is then the only one in flight.
 //! Other commands only keep their order within a route, which has one run in flight.
@@ -11,6 +11,7 @@ use topology::Slot;
 
 use super::{
     Client, Numbered, Router,
+    bundles::Bundler,
     command::{Class, Command, Stage},
     homes::Heat,
 };
@@ -24,11 +25,11 @@ use crate::{
 
 /// The most commands that one plan looks at, and the most that go to a line together.
 const WINDOW_MAX: usize = 1024;
-const LINE_MAX: usize = 128;
+pub const LINE_MAX: usize = 128;
 /// The number of consecutive commands of one route that are worth a round trip, whatever follows them.
-const LONG_PIECE: usize = 32;
+pub const LONG_PIECE: usize = 32;
 /// The most pieces, each of one route, in which a pipeline is faster than in a line, and than in a double read.
-const WRITE_PIECES_MAX: usize = 3;
+pub const WRITE_PIECES_MAX: usize = 3;
 const READ_PIECES_MAX: usize = 2;
 /// The number of failed double reads after which the reads go piece by piece. Only a divided one then goes to a line, whose
 /// loans would make other double reads fail.
@@ -41,8 +42,8 @@ const PIPED_IN_LINES_MAX: usize = 128;
 pub struct Stalled;
 
 /// A command's index among its client's, and the index of the queue of all its slots if they have the same.
-type Placed = (usize, Option<usize>);
-type Window = SmallVec<[Placed; 16]>;
+pub type Placed = (usize, Option<usize>);
+pub type Window = SmallVec<[Placed; 16]>;
 
 /// The form in which the commands of a run are sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +58,7 @@ pub struct Planner<'a, S> {
     pub client: &'a mut Client<S>,
     pub router: &'a mut Router<S>,
     pub heat: &'a mut Heat,
+    pub bundler: &'a mut Bundler,
     pub counts: &'a mut RunCounts,
     pub piped_in_lines: &'a mut usize,
     pub now_ms: u64,
@@ -64,7 +66,12 @@ pub struct Planner<'a, S> {
 
 impl<S: Recipient> Planner<'_, S> {
     pub fn plan(mut self) -> Result<(), Stalled> {
+        if self.client.bundling.is_queued {
+            return Ok(());
+        }
         if self.client.in_flight == 0 {
+            self.drop_answered();
+            self.end_bundled_run();
             *self.piped_in_lines -= std::mem::take(&mut self.client.piped_in_line);
         }
         loop {
@@ -221,7 +228,7 @@ impl<S: Recipient> Planner<'_, S> {
     }
 
     /// Returns how many of the first commands begin within `bytes_max`.
-    fn fitting(&self, run: &[Placed], bytes_max: usize) -> usize {
+    pub(super) fn fitting(&self, run: &[Placed], bytes_max: usize) -> usize {
         let mut bytes = 0;
         let has_room = |&&(at, _): &&Placed| {
             let command = &self.client.commands[at];
@@ -233,7 +240,7 @@ impl<S: Recipient> Planner<'_, S> {
     }
 
     /// Returns the longest start of `window` with at most `length` commands that leaves no divided read incomplete.
-    fn whole_reads<'w>(&self, window: &'w [Placed], length: usize) -> &'w [Placed] {
+    pub(super) fn whole_reads<'w>(&self, window: &'w [Placed], length: usize) -> &'w [Placed] {
         let is_followed = |&(at, _): &Placed| {
             self.client.commands.get(at + 1).is_some_and(|it| it.is_joined && it.is_waiting())
         };
@@ -282,6 +289,9 @@ impl<S: Recipient> Planner<'_, S> {
             }
         }
         self.client.is_exclusive = true;
+        if self.join_bundle(&window) {
+            return Ok(());
+        }
         let has_failed_read = self.client.first < self.client.failed_read_end;
         let spares_line = has_failed_read || *self.piped_in_lines >= PIPED_IN_LINES_MAX;
         let needs_line = |&&(at, queue): &&Placed| {

@@ -1,0 +1,108 @@
+//! The carriers that have the shares of bundles, and the cancellation of a bundle (ADR 90).
+
+use proto::v1::Share;
+use topology::GroupId;
+
+use super::{BatchRouter, Recipient, batch::Entry, queue::Queue};
+use crate::backend_api::RouteError;
+
+/// The shortest and the longest time without new bundles after one was cancelled.
+const PAUSE_MS_MIN: u64 = 4;
+const PAUSE_MS_MAX: u64 = 2000;
+
+/// The shares of one worker that are not answered.
+#[derive(Debug, Default)]
+pub(super) struct Shares {
+    /// The index of each carrier, and the time at which it got its share.
+    carriers: Vec<(usize, u64)>,
+    /// The last pause, which doubles with each cancelled bundle, and its end.
+    pause_ms: u64,
+    paused_until_ms: u64,
+}
+
+impl Shares {
+    pub fn is_paused(&self, now_ms: u64) -> bool {
+        now_ms < self.paused_until_ms
+    }
+
+    /// Stops new bundles for the longest time.
+    pub fn pause(&mut self, now_ms: u64) {
+        self.paused_until_ms = now_ms + PAUSE_MS_MAX;
+    }
+
+    pub fn remove(&mut self, carrier: usize) {
+        self.carriers.retain(|(at, _)| *at != carrier);
+    }
+}
+
+impl<S: Recipient> BatchRouter<S> {
+    /// Makes the next commands of an idle carrier one batch, which is this share.
+    pub(super) fn begin_share(&mut self, now_ms: u64, carrier: usize, share: Share) {
+        let queue = &mut self.queues[carrier];
+        assert!(queue.is_carrier() && queue.is_idle(), "a share has a session of its own");
+        queue.share = Some(Box::new(share));
+        queue.backlog.batch_bytes_max = usize::MAX;
+        self.shares.carriers.push((carrier, now_ms));
+    }
+
+    /// Returns the time of the last bundle that this home has not answered.
+    pub(super) fn last_bundle_ms(&self, home: GroupId) -> Option<u64> {
+        let is_of_home =
+            |it: &Queue<S>| it.group == home && it.share.as_ref().is_some_and(|it| it.home == home.0);
+        self.shares
+            .carriers
+            .iter()
+            .rfind(|(at, _)| is_of_home(&self.queues[*at]))
+            .map(|(_, sent_ms)| *sent_ms)
+    }
+
+    /// Returns the groups that owe the reply to a share which is cancelled or past its deadline. They would delay further bundles.
+    pub(super) fn late_groups(&self) -> impl Iterator<Item = GroupId> {
+        let queues = self.shares.carriers.iter().map(|(at, _)| &self.queues[*at]);
+        queues
+            .filter(|queue| queue.unanswered.iter().any(|batch| !batch.is_awaited()))
+            .map(|queue| queue.group)
+    }
+
+    /// Notes the outcome of the share of carrier `at`. If it `is_cancelled`, no group executes its share, so all commands of the
+    /// bundle are planned again at once.
+    pub(super) fn share_ended(&mut self, now_ms: u64, at: usize, is_cancelled: bool) {
+        if !is_cancelled {
+            self.shares.pause_ms = 0;
+            return;
+        }
+        if self.queues[at].unanswered.iter().any(|batch| batch.is_awaited()) {
+            self.shares.pause_ms = (2 * self.shares.pause_ms).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+            self.shares.paused_until_ms = self.shares.paused_until_ms.max(now_ms + self.shares.pause_ms);
+        }
+        let bundle_of = |at: usize| self.queues[at].share.as_ref().map(|share| share.bundle);
+        let carriers = self.shares.carriers.iter().map(|(carrier, _)| *carrier);
+        for carrier in Vec::from_iter(carriers.filter(|carrier| bundle_of(*carrier) == bundle_of(at))) {
+            self.take_share_back(carrier);
+            if carrier != at {
+                self.advance(now_ms, carrier);
+            }
+        }
+    }
+
+    /// Returns the commands of a share to the sequencer. A batch that was sent stays, to use up its sequence number.
+    fn take_share_back(&mut self, carrier: usize) {
+        let queue = &mut self.queues[carrier];
+        let replies = &mut self.effects.replies;
+        let earlier = replies.len();
+        let mut take_back = |entries: &mut [Entry<S>]| {
+            replies.extend(
+                entries.iter_mut().filter_map(|it| Some((it.sink.take()?, Err(RouteError::Scattered)))),
+            );
+        };
+        queue.backlog.edit_batches(|batch| {
+            take_back(&mut batch.entries);
+            self.queued_bytes -= std::mem::take(batch).weight();
+        });
+        for batch in queue.unanswered.iter_mut() {
+            take_back(&mut batch.commands.entries);
+            self.queued_bytes -= batch.withdraw_if_abandoned();
+        }
+        queue.backlog.answered(&replies[earlier..]);
+    }
+}
