@@ -144,6 +144,8 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "hidden-expiry" => (Bug::HiddenExpiry, Menu::Mixed),
             "missed-slots" => (Bug::MissedSlots, Menu::Mixed),
             "lent-key-is-used" => (Bug::LentKeyIsUsed, Menu::Mixed),
+            "booking-only-in-memory" => (Bug::BookingOnlyInMemory, Menu::Mixed),
+            "cut-only-in-own-group" => (Bug::CutOnlyInOwnGroup, Menu::Mixed),
             "follower-not-put-off" => (Bug::FollowerNotPutOff, Menu::Mixed),
             "return-only-in-memory" => (Bug::ReturnOnlyInMemory, Menu::Mixed),
             other => bail!("no fault is called {other}"),

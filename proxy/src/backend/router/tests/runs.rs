@@ -1,5 +1,7 @@
 //! Tests of the sequencer against scripted replies. The keys `b` and `f` are in group 1, and `a` and `d` in group 2.
 
+mod bundles;
+
 use commands::Id;
 use proto::v1::{Batch, BatchReply, Refusal};
 use topology::{AcrossGroups, FORMAT, SlotSet, slot_of};
@@ -103,7 +105,13 @@ impl Worker {
             format!(
                 "{}{}: {}",
                 batch.group,
-                if batch.line_wait_ms > 0 { " line" } else { "" },
+                if batch.share.is_some() {
+                    " share"
+                } else if batch.line_wait_ms > 0 {
+                    " line"
+                } else {
+                    ""
+                },
                 keys.join(",")
             )
         };

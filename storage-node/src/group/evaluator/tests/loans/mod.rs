@@ -1,6 +1,7 @@
 //! Tests the invariants of loans at the moments at which they are hardest to keep.
 
 mod blocked;
+mod bundles;
 mod charge;
 mod delays;
 mod distances;
