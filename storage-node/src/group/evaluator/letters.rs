@@ -69,6 +69,10 @@ impl Evaluator {
             loans.home.load(state, now)?;
         }
         (loans.is_due, self.letters.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
+        if loans.lender.bookings.has_keys() {
+            // A booking of an earlier evaluator may have been applied since the first half of a double read.
+            self.pending.stamps().note_all();
+        }
         Ok(())
     }
 
