@@ -144,7 +144,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 20] = [
+const READINGS: [Reading; 21] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
