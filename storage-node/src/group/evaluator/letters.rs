@@ -175,7 +175,13 @@ impl Evaluator {
             }
             Some(Body::Recall(recall)) => loans.home.recalled(from, recall, &mut loans.outbox),
             Some(Body::Script(script)) => self.relay_script(from, &script),
-            Some(Body::Report(report)) => loans.verdicts.receive(from, report, now),
+            Some(Body::Report(mut report)) => {
+                if !is_timely {
+                    // A verdict would precede the booking in that group's time, so the bundles count as late.
+                    report.bookings.iter_mut().for_each(|booking| booking.deadline_ms = 0);
+                }
+                loans.verdicts.receive(from, report, now);
+            }
             Some(Body::Verdicts(verdicts)) => {
                 let (loans, effects) = self.pending.loans_and_effects();
                 loans.lender.bookings.receive(from, verdicts, effects);

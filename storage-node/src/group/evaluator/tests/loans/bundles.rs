@@ -140,3 +140,16 @@ async fn a_move_waits_for_the_bookings_and_stops_further_ones() {
     outcome(&mut groups, &booked).await;
     assert!(give(&groups).await);
 }
+
+#[tokio::test]
+async fn a_bundle_is_cancelled_if_its_verdict_would_precede_a_booking_in_time() {
+    let mut groups = start().await;
+    groups.leader(3).clock.set_ahead_by(120_000);
+    let first = groups.submit(1, share(incr(5, "b"), 0));
+    // At the home's time, this lock would have expired before it is granted.
+    let second = groups.submit(3, share(run(5, any_slots(Id::Set, &["a", "1", "EX", "60"])), 1));
+    for replies in [first, second] {
+        let cancelled = outcome(&mut groups, &replies).await;
+        assert!(cancelled.refusal() == Refusal::None && cancelled.replies.is_empty());
+    }
+}
