@@ -68,7 +68,9 @@ impl Evaluator {
         let share = incoming.batch.share.as_deref().expect("the batch is a share");
         let &Share { bundle, home, .. } = share;
         let knows_home = self.role.facts().directory.groups.iter().any(|(group, _)| group.0 == home);
-        let is_taken = knows_home && self.takes_share(bundle, incoming.batch.commands.len());
+        let is_taken = knows_home
+            && !self.pending.loans().has_stuck_booking(GroupId(home), Instant::now())
+            && self.takes_share(bundle, incoming.batch.commands.len());
         self.pending.loans().is_due = true;
         let Some(selection) = is_taken.then(|| self.select(state, &incoming.batch, GroupId(home))).flatten()
         else {

@@ -153,6 +153,11 @@ impl Bookings {
         self.all.iter().find(|booking| !booking.keys.is_empty()).map(|booking| (booking.home, booking.since))
     }
 
+    /// Returns the time since which this leader knows the oldest booking for a home.
+    pub(super) fn oldest_for(&self, home: GroupId) -> Option<Instant> {
+        self.all.iter().find(|booking| booking.home == home).map(|booking| booking.since)
+    }
+
     /// Returns the number of a slot in which the oldest share for this home names a key.
     pub fn first_slot(&self, home: GroupId) -> Option<u32> {
         let (_, incoming) = self.waiting().find(|(of, _)| *of == home)?;

@@ -99,6 +99,11 @@ impl Loans {
         self.lender.is_paused(now) || self.lender.is_lent_or_requested(&all) || self.line.stops_booking(&all)
     }
 
+    /// Returns true if a booking for this home is overdue, so that further ones would only tie up more keys.
+    pub fn has_stuck_booking(&self, home: GroupId, now: Instant) -> bool {
+        self.lender.bookings.oldest_for(home).is_some_and(|since| now >= since + self.timeouts.stuck())
+    }
+
     /// Returns true if no loan, run, reservation or other home keeps a key from being booked for `home`.
     pub fn may_book(&self, name: &[u8], home: GroupId) -> bool {
         !self.lender.is_lent_or_requested(name)

@@ -153,3 +153,17 @@ async fn a_bundle_is_cancelled_if_its_verdict_would_precede_a_booking_in_time() 
         assert!(cancelled.refusal() == Refusal::None && cancelled.replies.is_empty());
     }
 }
+
+#[tokio::test]
+async fn a_home_that_does_not_answer_gets_no_further_keys() {
+    let mut groups = start().await;
+    let stuck = commit(&mut groups, incr(5, "a")).await;
+    for _ in 0..8 {
+        groups.carry_a_while(VERDICTS).await;
+    }
+    let declined = reply(&groups.submit(3, share(incr(6, "d"), 1))).await;
+    assert!(declined.refusal() == Refusal::None && declined.replies.is_empty());
+    assert_eq!(groups.ask(3, get("d")).await, "$-1\r\n");
+    outcome(&mut groups, &stuck).await;
+    commit(&mut groups, incr(7, "d")).await;
+}
