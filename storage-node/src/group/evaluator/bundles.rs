@@ -139,6 +139,7 @@ impl Evaluator {
         let (loans, effects) = self.pending.loans_and_effects();
         if repeats {
             loans.lender.bookings.repeat(&self.role.facts().directory);
+            loans.lender.bookings.forget_removed(&self.role.facts().directory, effects);
             loans.verdicts.repeat(&self.role.facts().directory, effects);
         }
         loans.send_reports(now);

@@ -306,6 +306,14 @@ impl Bookings {
         }
     }
 
+    /// Deletes the counters of the removed homes that have no booking left.
+    pub fn forget_removed(&mut self, directory: &Directory, effects: &mut EffectsBuilder) {
+        let is_gone = |home: GroupId| directory.is_removed(home) && self.all.iter().all(|it| it.home != home);
+        for (home, _) in self.homes.extract_if(.., |home, _| is_gone(*home)) {
+            effects.delete(&Kind::Done.key(home.0));
+        }
+    }
+
     /// Returns the oldest share whose verdict is the next of its home, and skips the verdicts without a booking. The batch has
     /// no commands if its bundle is cancelled.
     pub fn next_decided(&mut self, effects: &mut EffectsBuilder) -> Option<(u64, &Batch)> {

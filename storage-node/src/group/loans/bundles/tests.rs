@@ -160,3 +160,17 @@ fn the_removal_of_a_home_cancels_its_bookings() {
     bookings.repeat(&Directory { next_id: 3, ..Directory::default() });
     assert!(bookings.next_decided(&mut EffectsBuilder::default()).unwrap().1.commands.is_empty());
 }
+
+#[test]
+fn the_counter_of_a_removed_home_is_deleted_after_its_last_booking() {
+    let mut bookings = Bookings::default();
+    let directory = Directory { next_id: 3, ..Directory::default() };
+    let effects = &mut EffectsBuilder::default();
+    book(&mut bookings, 7, "a", 0);
+    execute(&mut bookings, commits(0, &[7]));
+    bookings.forget_removed(&directory, effects);
+    assert!(effects.is_empty());
+    bookings.release(1);
+    bookings.forget_removed(&directory, effects);
+    assert!(!effects.is_empty() && bookings.is_idle());
+}
