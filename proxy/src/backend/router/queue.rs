@@ -128,7 +128,7 @@ pub(super) struct Queue<S> {
     /// The part in a bundle that the batch of a carrier has.
     pub share: Option<Box<Share>>,
     /// The bytes of write batches in flight from which on no further one is sent, if there is such a limit.
-    write_bytes_max: Option<usize>,
+    pub write_bytes_max: Option<usize>,
     session: WriteSession,
     /// The session with the other group of the route's move.
     other_session: Option<(GroupId, WriteSession)>,
@@ -203,6 +203,11 @@ impl<S: Recipient> Queue<S> {
 
     pub fn is_idle(&self) -> bool {
         self.unanswered.is_empty() && self.backlog.is_empty()
+    }
+
+    /// Returns true if commands wait for a further attempt.
+    pub fn is_recovering(&self) -> bool {
+        self.phase != Phase::Open && !self.is_idle()
     }
 
     pub fn has_commands_of(&self, client: ClientId) -> bool {
@@ -334,6 +339,12 @@ impl<S: Recipient> Queue<S> {
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
     fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
         let (is_in_doubt, is_carrier) = (self.unanswered[at].is_in_doubt(), self.is_carrier());
+        // A client that got UNKNOWN has gone on, so the later deadlines of the others must not let its bundle commit.
+        if self.share.is_some()
+            && self.unanswered[at].commands.entries.iter().any(|entry| entry.sink.is_none())
+        {
+            self.unanswered[at].request_withdrawal();
+        }
         let withdraws_rest =
             (at..self.unanswered.len()).all(|at| self.unanswered[at].withdrawal != Withdrawal::None);
         let batch = self.unanswered.mark_sent(at);

@@ -45,22 +45,31 @@ impl<S: Recipient> BatchRouter<S> {
         self.shares.carriers.push((carrier, now_ms));
     }
 
-    /// Returns the time of the last bundle that this home has not answered.
-    pub(super) fn last_bundle_ms(&self, home: GroupId) -> Option<u64> {
+    /// Returns the times of the bundles that this home has not answered, oldest first.
+    pub(super) fn open_bundles_ms(&self, home: GroupId) -> impl Iterator<Item = u64> {
         let is_of_home =
-            |it: &Queue<S>| it.group == home && it.share.as_ref().is_some_and(|it| it.home == home.0);
+            move |it: &Queue<S>| it.group == home && it.share.as_ref().is_some_and(|it| it.home == home.0);
         self.shares
             .carriers
             .iter()
-            .rfind(|(at, _)| is_of_home(&self.queues[*at]))
+            .filter(move |(at, _)| is_of_home(&self.queues[*at]))
             .map(|(_, sent_ms)| *sent_ms)
     }
 
-    /// Returns the groups that owe the reply to a share which is cancelled or past its deadline. They would delay further bundles.
+    /// Returns false if the open bundles of a home may have all the writes that a shared `maxmemory` allows in flight.
+    pub(super) fn has_room_for_bundle(&self, home: &Queue<S>) -> bool {
+        home.write_bytes_max.is_none_or(|bytes_max| {
+            let bytes = self.open_bundles_ms(home.group).count() * home.backlog.batch_bytes_max;
+            bytes < bytes_max * self.routes.state.groups.len()
+        })
+    }
+
+    /// Returns the groups with a share that must be resent, is cancelled or is past its deadline. They would delay further
+    /// bundles, and as their home tie up the keys of other groups.
     pub(super) fn late_groups(&self) -> impl Iterator<Item = GroupId> {
         let queues = self.shares.carriers.iter().map(|(at, _)| &self.queues[*at]);
         queues
-            .filter(|queue| queue.unanswered.iter().any(|batch| !batch.is_awaited()))
+            .filter(|queue| queue.is_recovering() || queue.unanswered.iter().any(|batch| !batch.is_awaited()))
             .map(|queue| queue.group)
     }
 

@@ -14,7 +14,7 @@ use topology::{Feature, Format, GroupId, Version};
 use super::{
     Client, Numbered, Router,
     command::Stage,
-    plan::{LINE_MAX, LONG_PIECE, Placed, Planner, WRITE_PIECES_MAX, Window},
+    plan::{LINE_MAX, LONG_PIECE, Placed, Planner, Stalled, WRITE_PIECES_MAX, Window},
 };
 use crate::{
     backend::router::{
@@ -30,6 +30,8 @@ const WAIT_MS_MAX: u64 = 200;
 /// The time for which a worker keeps bundling after it had enough piped commands. Clients whose replies come together would
 /// otherwise begin each round with loans.
 const KEEP_MS: u64 = 100;
+/// The distance between two cuts below which a run is faster piece by piece.
+const CUT_DISTANCE_MIN: usize = 6;
 
 /// One client's part in bundles. The positions are numbers of its commands.
 #[derive(Default)]
@@ -94,7 +96,7 @@ impl Bundler {
         let mut unsent = Vec::new();
         self.by_home.retain(|&home, bundle| {
             let has_turn =
-                || router.last_bundle_ms(home).is_none_or(|sent_ms| now_ms >= sent_ms + WAIT_MS_MAX);
+                || router.open_bundles_ms(home).max().is_none_or(|sent_ms| now_ms >= sent_ms + WAIT_MS_MAX);
             if !bundle.is_full && (more_may_join || !has_turn()) {
                 return true;
             }
@@ -134,6 +136,9 @@ impl Bundle {
                 places.entry((*queue)?).or_default().push(place(number, index));
             }
         }
+        if router.late_groups().any(|late| places.keys().any(|&queue| router.queues[queue].group == late)) {
+            return None;
+        }
         let carriers =
             Vec::from_iter(places.keys().map_while(|&queue| Some((queue, router.take_carrier(queue)?))));
         if carriers.len() < places.len() {
@@ -161,7 +166,10 @@ fn send_run<S: Recipient>(
     now_ms: u64,
 ) {
     assert_eq!(client.in_flight, 0, "a bundled run is the only one in flight");
+    client.last_groups.clear();
     for &(queue, carrier) in carriers {
+        // The run waits for every group of its bundle.
+        client.last_groups.push(router.queues[queue].group);
         router.submit_run(now_ms, carrier, true, |push| {
             let mut mark = Mark::Begins;
             for &(at, _) in run.iter().filter(|placed| placed.1 == Some(queue)) {
@@ -179,13 +187,27 @@ fn send_run<S: Recipient>(
 }
 
 impl<S: Recipient> Planner<'_, S> {
+    /// Returns true if the client has a short pipeline of bookable commands while other clients fill bundles. Its claims in a
+    /// line would cut their runs, which would then go to lines and cut further ones.
+    pub(super) fn spares_bundles(&self) -> bool {
+        let Client { commands, bundling, .. } = &*self.client;
+        self.bundler.piped - bundling.piped >= self.router.limits.bundle_commands.max(1)
+            && commands.len() <= LINE_MAX
+            && commands.iter().all(|command| command.is_bookable)
+    }
+
     /// Ends the client's last run, all of whose results have come. The command at which it was cut goes alone to the wait queue
     /// of its group. If cuts are frequent, the rest goes without a bundle.
     pub(super) fn end_bundled_run(&mut self) {
+        let was_bundled = self.client.bundling.is_in_flight();
+        if was_bundled && self.bundler.piped >= self.router.limits.bundle_commands {
+            self.bundler.busy_until_ms = self.now_ms + KEEP_MS;
+        }
+        let distance_min = if was_bundled && self.spares_bundles() { CUT_DISTANCE_MIN } else { LINE_MAX };
         let Client { bundling, first, commands, lone_end, .. } = &mut *self.client;
         self.bundler.piped -= std::mem::take(&mut bundling.piped);
         if (bundling.unbundled_end..bundling.end).contains(first) {
-            if bundling.last_cut.replace(*first).is_some_and(|last| *first < last + LINE_MAX as u64) {
+            if bundling.last_cut.replace(*first).is_some_and(|last| *first < last + distance_min as u64) {
                 bundling.give_up();
             } else {
                 commands[0].stage = Stage::PutOff;
@@ -198,45 +220,51 @@ impl<S: Recipient> Planner<'_, S> {
 
     /// Returns the first commands of the window if they can be in a bundle, and no other way is as cheap.
     fn run_to_bundle<'w>(&self, window: &'w [Placed]) -> Option<&'w [Placed]> {
+        let start = &window[..window.len().min(LONG_PIECE)];
+        if !start.iter().any(|(at, _)| self.client.commands[*at].entry.write)
+            || start.iter().all(|placed| placed.1 == start[0].1)
+        {
+            return None;
+        }
         let router = &*self.router;
         let late: SmallVec<[GroupId; 4]> = router.late_groups().collect();
         // The route of a move is no group.
         let takes_share = |queue: usize| {
             let queue = &router.queues[queue];
-            queue.route == queue.group && !late.contains(&queue.group)
+            queue.route == queue.group && !queue.is_recovering() && !late.contains(&queue.group)
         };
         let is_bookable = |&&(at, queue): &&Placed| {
             let command = &self.client.commands[at];
             command.is_bookable && matches!(command.stage, Stage::Ready) && queue.is_some_and(takes_share)
         };
         let run = self.whole_reads(window, window.iter().take_while(is_bookable).count());
-        let start = &run[..run.len().min(LONG_PIECE)];
-        let is_worthwhile = (run.len() == window.len() || run.len() >= LONG_PIECE)
-            && start.iter().any(|(at, _)| self.client.commands[*at].entry.write)
-            && start.iter().any(|placed| placed.1 != start[0].1);
+        let is_worthwhile = run.len() >= start.len();
         let run = &run[..self.fitting(run, router.queues[run.first()?.1?].backlog.batch_bytes_max)];
         (is_worthwhile && run.chunk_by(|one, next| one.1 == next.1).nth(WRITE_PIECES_MAX).is_some())
             .then_some(run)
     }
 
     /// Adds the first commands of the window to the bundle of their home. Returns false if they must go another way.
-    pub(super) fn join_bundle(&mut self, window: &[Placed]) -> bool {
+    pub(super) fn join_bundle(&mut self, window: &[Placed]) -> Result<bool, Stalled> {
         let piped_min = self.router.limits.bundle_commands;
         let is_allowed = piped_min > 0
             && window.len() > WRITE_PIECES_MAX
             && self.client.first >= self.client.bundling.unbundled_end
             && !self.router.shares.is_paused(self.now_ms)
             && Format(self.router.routes.state.format).allows(Feature::Bundles);
-        let Some(run) = is_allowed.then(|| self.run_to_bundle(window)).flatten() else { return false };
+        let Some(run) = is_allowed.then(|| self.run_to_bundle(window)).flatten() else { return Ok(false) };
         self.client.bundling.piped = run.len();
         self.bundler.piped += run.len();
         if self.bundler.piped >= piped_min {
             self.bundler.busy_until_ms = self.now_ms + KEEP_MS;
         } else if self.now_ms >= self.bundler.busy_until_ms {
-            return false;
+            return Ok(false);
         }
         let queues = run.iter().filter_map(|placed| placed.1).map(|queue| &self.router.queues[queue]);
         let home = queues.min_by_key(|queue| queue.group).expect("a run has commands");
+        if !self.router.has_room_for_bundle(home) {
+            return Err(Stalled);
+        }
         let version = self.router.routes.version;
         let empty = || Bundle { version, runs: Vec::new(), commands: 0, bytes: 0, is_full: false };
         let bundle = self.bundler.by_home.entry(home.group).or_insert_with(empty);
@@ -246,6 +274,6 @@ impl<S: Recipient> Planner<'_, S> {
         bundle.is_full = bundle.commands >= FULL_COMMANDS || bundle.bytes >= home.backlog.batch_bytes_max;
         self.client.bundling.is_queued = true;
         self.counts.piped_across_groups += run.len() as u64;
-        true
+        Ok(true)
     }
 }

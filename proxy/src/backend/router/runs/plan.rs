@@ -37,6 +37,8 @@ const FAILED_READS_MAX: u8 = 2;
 /// The number of piped commands in lines from which on further pipelines go piece by piece. A line saves a few clients their
 /// round trips, but many would wait for each other's keys there.
 const PIPED_IN_LINES_MAX: usize = 128;
+/// The most commands that are put off together and go to a line one by one, because a lone command cuts no bundle.
+const LONE_MAX: usize = 4;
 
 /// The error for a client that must wait until the router releases it or a carrier.
 pub struct Stalled;
@@ -289,17 +291,19 @@ impl<S: Recipient> Planner<'_, S> {
             }
         }
         self.client.is_exclusive = true;
-        if self.join_bundle(&window) {
+        if self.join_bundle(&window)? {
             return Ok(());
         }
         let has_failed_read = self.client.first < self.client.failed_read_end;
-        let spares_line = has_failed_read || *self.piped_in_lines >= PIPED_IN_LINES_MAX;
+        let spares_bundles = self.spares_bundles();
+        let spares_line = has_failed_read || spares_bundles || *self.piped_in_lines >= PIPED_IN_LINES_MAX;
         let needs_line = |&&(at, queue): &&Placed| {
             queue.is_none() || matches!(self.client.commands[at].stage, Stage::PutOff) || self.is_divided(at)
         };
         let for_line = if spares_line { window.iter().take_while(needs_line).count() } else { window.len() };
         if matches!(self.client.commands[0].stage, Stage::PutOff) {
-            return self.send_to_line(&window[..for_line]);
+            let length = if spares_bundles && for_line <= LONE_MAX { 1 } else { for_line };
+            return self.send_to_line(&window[..length]);
         }
         let is_read =
             |(at, queue): &&Placed| queue.is_some() && self.client.commands[*at].class == Class::Read;

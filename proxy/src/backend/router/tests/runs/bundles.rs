@@ -89,3 +89,93 @@ fn one_cancelled_share_frees_the_whole_bundle_and_a_silent_group_gets_no_further
         worker.has_answered_all();
     }
 }
+
+fn refuse(worker: &mut Worker, batch: &Batch, refusal: Refusal) {
+    let reply = BatchReply { id: batch.id, refusal: refusal.into(), ..BatchReply::default() };
+    worker.router.reply(worker.now_ms, reply);
+}
+
+#[test]
+fn a_share_is_withdrawn_once_one_of_its_clients_has_got_unknown() {
+    let mut worker = bundling(FORMAT, 4);
+    worker.submit(Id::Incr, PIPELINE);
+    worker.origin = 2;
+    worker.now_ms = DEADLINE_MS / 2;
+    worker.submit(Id::Incr, PIPELINE);
+    for share in worker.sends(&["1 share: b,f,b,f", "2 share: a,d,a,d"]) {
+        refuse(&mut worker, &share, Refusal::UnknownOutcome);
+    }
+    worker.now_ms = DEADLINE_MS;
+    worker.router.tick(worker.now_ms);
+    worker.exchange(&["1 share: ", "2 share: "], &[OK]);
+    assert_eq!(worker.answers, [2, 4, 1, 3].map(|number| (number, Err(RouteError::Unknown))));
+    worker.sends(&["2 line: a,b,d,f"]);
+}
+
+#[test]
+fn a_run_that_has_waited_behind_a_script_in_its_bundle_is_not_late() {
+    let mut worker = bundling(FORMAT, 4);
+    worker.submit(Id::Incr, PIPELINE);
+    let shares = worker.sends(&SHARES);
+    worker.now_ms = 2 * DEADLINE_MS;
+    worker.router.script_running(worker.now_ms, GroupId(1));
+    worker.router.reply(worker.now_ms, BatchReply { id: shares[0].id, ..BatchReply::default() });
+    worker.exchange(&["2 line: a,b,d,f"], &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn a_home_without_a_leader_gets_no_further_bundle() {
+    let mut worker = bundling(FORMAT, 4);
+    worker.submit(Id::Incr, PIPELINE);
+    let shares = worker.sends(&SHARES);
+    worker.origin = 2;
+    worker.submit(Id::Incr, PIPELINE);
+    worker.sends(&[]);
+    refuse(&mut worker, &shares[0], Refusal::NotLeader);
+    worker.now_ms = DEADLINE_MS / 2;
+    worker.sequencer.wake_stalled();
+    worker.sends(&["2: a", SHARES[0]]);
+}
+
+#[test]
+fn a_shared_maxmemory_limits_the_bundles_in_flight() {
+    let mut worker = bundling(FORMAT, 4);
+    for queue in &mut worker.router.queues {
+        queue.write_bytes_max = Some(queue.backlog.batch_bytes_max / 2);
+    }
+    worker.submit(Id::Incr, PIPELINE);
+    let shares = worker.sends(&SHARES);
+    worker.origin = 2;
+    worker.now_ms = DEADLINE_MS / 2;
+    worker.submit(Id::Incr, PIPELINE);
+    worker.sends(&[]);
+    shares.iter().for_each(|share| worker.answer(share, &[OK]));
+    worker.exchange(&SHARES, &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn beside_bundles_a_short_pipeline_goes_to_lines_only_one_by_one() {
+    let mut worker = bundling(FORMAT, 4);
+    worker.submit(Id::Incr, PIPELINE);
+    worker.sends(&SHARES);
+    worker.origin = 2;
+    worker.submit(Id::Incr, "b,f,a");
+    worker.exchange(&["1: b,f"], &[PUT_OFF]);
+    for batch in ["1 line: b", "1 line: f", "2: a"] {
+        worker.exchange(&[batch], &[OK]);
+    }
+}
+
+#[test]
+fn a_worker_keeps_bundling_after_a_slow_bundle() {
+    let mut worker = bundling(FORMAT, 5);
+    worker.submit(Id::Incr, "a,b,d,f,a");
+    let shares = worker.sends(&["1 share: b,f", "2 share: a,d,a"]);
+    worker.now_ms = DEADLINE_MS / 2;
+    shares.iter().for_each(|share| worker.answer(share, &[OK]));
+    worker.submit(Id::Incr, PIPELINE);
+    worker.exchange(&SHARES, &[OK]);
+    worker.has_answered_all();
+}
