@@ -1,4 +1,4 @@
-//! The gRPC service that passes letters about loans to the groups that this node leads.
+//! The gRPC service that passes messages about loans to the groups that this node leads.
 
 use std::task::{Context, Poll};
 
@@ -42,10 +42,10 @@ impl StreamHandler for Receiver {
     type Request = Mail;
     type Reply = Receipt;
 
-    fn handle(&mut self, Mail { group, letters, wants_receipt }: Mail) {
+    fn handle(&mut self, Mail { group, messages, wants_receipt }: Mail) {
         let receipt = match self.replicas.get(GroupId(group)) {
             Some(replica) if replica.is_serving() => {
-                replica.shared().receive(letters);
+                replica.shared().receive(messages);
                 Receipt { is_taken: true, leader_hint: 0 }
             }
             other => {

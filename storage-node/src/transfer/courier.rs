@@ -1,4 +1,4 @@
-//! The task that takes the letters of this node's leaders to the leader of one group (ADR 76).
+//! The task that takes the loan messages of this node's leaders to the leader of one group (ADR 76).
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
 
@@ -14,26 +14,26 @@ use crate::{
     replicas::Replicas,
 };
 
-/// The time to wait for the receipt of short letters between near machines.
+/// The time to wait for the receipt of short messages between near machines.
 pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after no replica has taken the letters.
+/// The pause after no replica has taken the messages.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The time after a receipt, and the bytes of letters, up to which no further receipt is asked for.
+/// The time after a receipt, and the bytes of messages, up to which no further receipt is asked for.
 const TRUSTED_FOR: Duration = Duration::from_millis(50);
 const TRUSTED_BYTES_MAX: usize = 64 << 10;
-/// The interval at which further letters follow a mail whose receipt has not come.
+/// The interval at which further messages follow a mail whose receipt has not come.
 const FOLLOW_EVERY: Duration = Duration::from_millis(10);
 /// The number of mails that may wait for the connection.
 const QUEUED_MAX: usize = 8;
 
-/// The stream to the replica that has last taken letters.
+/// The stream to the replica that has last taken messages.
 struct Stream {
     mails: mpsc::Sender<Mail>,
     receipts: Streaming<Receipt>,
     trusted_until: Instant,
 }
 
-/// Delivers the letters that have queued up, until the group is removed. It drops those that no replica takes, because their
+/// Delivers the messages that have queued up, until the group is removed. It drops those that no replica takes, because their
 /// senders repeat them.
 pub async fn run(
     group: GroupId,
@@ -48,13 +48,13 @@ pub async fn run(
         if destination.nodes.lock().is_none() {
             return;
         }
-        let (letters, bytes) = destination.letters.take();
-        if letters.is_empty() {
+        let (messages, bytes) = destination.mailbox.take();
+        if messages.is_empty() {
             continue;
         }
-        let mail = Mail { group: group.0, letters, wants_receipt: false };
+        let mail = Mail { group: group.0, messages, wants_receipt: false };
         if let Some(replica) = replicas.get(group).filter(|replica| replica.is_serving()) {
-            replica.shared().receive(mail.letters);
+            replica.shared().receive(mail.messages);
             destination.round_trip.record(Duration::ZERO);
         } else if let Err(mail) = send_trusting(&mut stream, mail, bytes) {
             destination.trying_since.lock().get_or_insert_with(Instant::now);
@@ -77,17 +77,17 @@ fn send_trusting(stream: &mut Option<Stream>, mail: Mail, bytes: usize) -> Resul
     }
 }
 
-/// Sends short letters as they queue up, so that none waits a round trip for an earlier receipt. Returns when the stream ends.
+/// Sends short messages as they queue up, so that none waits a round trip for an earlier receipt. Returns when the stream ends.
 async fn send_further(group: u64, destination: &Destination, mails: &mut mpsc::Sender<Mail>) {
     while poll_fn(|context| mails.poll_ready(context)).await.is_ok() {
         sleep(FOLLOW_EVERY).await;
-        if (1..=TRUSTED_BYTES_MAX).contains(&destination.letters.bytes()) {
-            _ = mails.try_send(Mail { group, letters: destination.letters.take().0, wants_receipt: false });
+        if (1..=TRUSTED_BYTES_MAX).contains(&destination.mailbox.bytes()) {
+            _ = mails.try_send(Mail { group, messages: destination.mailbox.take().0, wants_receipt: false });
         }
     }
 }
 
-/// Returns the stream to the replica that has taken the letters, if one has. The `open` one is tried first.
+/// Returns the stream to the replica that has taken the messages, if one has. The `open` one is tried first.
 async fn deliver(
     link: &mut Link,
     mut open: Option<Stream>,
@@ -106,7 +106,7 @@ async fn deliver(
                 Some(Stream { mails, receipts, .. }) => (mails, receipts),
                 None => (new, LoansClient::new(channel).deliver(request).await?.into_inner()),
             };
-            let has_ended = || Status::unavailable("the stream of letters has ended");
+            let has_ended = || Status::unavailable("the stream of messages has ended");
             mails.send(mail).await.map_err(|_| has_ended())?;
             let sent_at = Instant::now();
             let receipt = tokio::select! {

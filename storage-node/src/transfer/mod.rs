@@ -6,7 +6,7 @@
 //! - `tail` encodes the log entries that follow it.
 //! - `load` writes pages into a group.
 //! - `moves` takes slots from one running group to another.
-//! - `courier` carries the letters by which groups lend each other single keys. Both reach the other leader by a `link`.
+//! - `courier` carries the messages by which groups lend each other single keys. Both reach the other leader by a `link`.
 
 pub mod closed;
 pub mod courier;

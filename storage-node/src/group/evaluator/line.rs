@@ -20,16 +20,16 @@ const SCOUTED_MAX: usize = 64;
 const SCOUTINGS_MAX: u32 = 3;
 
 impl Evaluator {
-    /// Handles the letters that have arrived, and makes a pass over the line if anything has changed.
+    /// Handles the loan messages that have arrived, and makes a pass over the line if anything has changed.
     pub(super) async fn advance_line(&mut self) {
-        if !self.pending.loans().is_due && self.shared.letters.is_empty() {
+        if !self.pending.loans().is_due && self.shared.mailbox.is_empty() {
             return;
         }
         if self.is_serving() && (!self.has_room() || !self.join()) {
             return;
         }
         self.pending.loans().is_due = false;
-        let (letters, _) = self.shared.letters.take();
+        let (messages, _) = self.shared.mailbox.take();
         if !self.is_serving() {
             return;
         }
@@ -39,14 +39,14 @@ impl Evaluator {
         }
         let shared = self.shared.clone();
         let state = shared.state.lock();
-        let repeats = std::mem::take(&mut self.letters.is_repeat_due)
+        let repeats = std::mem::take(&mut self.loan_messages.is_repeat_due)
             && self.pending.loans().begin_repeats(Instant::now());
         self.pending.loans().follow_slots(self.assignment.in_force(&state.applied).slots);
         self.pending.loans().follow_latency(shared.node.post.latency());
         self.pending.loans().end_reservations(Instant::now());
-        letters.into_iter().for_each(|letter| self.receive(&state, letter));
+        messages.into_iter().for_each(|message| self.receive(&state, message));
         if repeats {
-            self.repeat_letters(&state);
+            self.repeat_loan_messages(&state);
         }
         let mut is_complete = self.execute_line(&state);
         // Bundles come second, because a stream of them could fill every entry.

@@ -23,9 +23,9 @@ mod expiry;
 mod hold;
 mod idle_sessions;
 mod leadership;
-mod letters;
 mod line;
 mod loads;
+mod loan_messages;
 mod notifications;
 mod parked;
 mod proposals;
@@ -54,8 +54,8 @@ use self::{
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
-    letters::Letters,
     loads::HeldAnswer,
+    loan_messages::LoanMessages,
     parked::Parked,
     proposals::{Outcome, Proposals},
     script_notices::ScriptNotices,
@@ -116,7 +116,7 @@ pub struct Evaluator {
     hold: Option<Hold>,
     /// The answers to loads that wait for their entries, oldest first.
     held_answers: VecDeque<HeldAnswer>,
-    letters: Letters,
+    loan_messages: LoanMessages,
     script_notices: ScriptNotices,
     /// The start and the stage of the group's latest move, as of the end of the log.
     move_stage: (u64, MoveStage),
@@ -150,7 +150,7 @@ impl Evaluator {
             proposals: Proposals::default(),
             hold: None,
             held_answers: VecDeque::new(),
-            letters: Letters::default(),
+            loan_messages: LoanMessages::default(),
             script_notices: ScriptNotices::default(),
             move_stage: Default::default(),
             observers: Observers::new(shared.node.entropy.next_u64()),
@@ -194,7 +194,7 @@ impl Evaluator {
                 }
                 Event::Request(Request::Hold(request)) => self.begin_hold(request),
                 Event::Request(Request::Load(request)) => self.load(request).await,
-                Event::Work | Event::Request(Request::Letters | Request::Messages) => {}
+                Event::Work | Event::Request(Request::LoanMessages | Request::Messages) => {}
                 Event::Tick => {
                     self.on_tick();
                     sources.tick_in(self.tick_interval());
@@ -258,7 +258,7 @@ impl Evaluator {
         self.expire_overdue();
         self.evict_excess();
         self.advance_line().await;
-        self.send_letters();
+        self.send_loan_messages();
         if self.has_entry()
             && (self.is_awaited_by_others()
                 || self.lingers_until().is_none() && self.shared.node.commit_delay.is_open(Instant::now()))
@@ -268,7 +268,7 @@ impl Evaluator {
             tokio::task::yield_now().await;
             self.evaluate_backlog().await;
             self.advance_line().await;
-            self.send_letters();
+            self.send_loan_messages();
             self.propose();
         }
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });

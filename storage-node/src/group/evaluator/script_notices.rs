@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::v1::{LoanScript, RunningScript, letter::Body};
+use proto::v1::{LoanScript, RunningScript, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 

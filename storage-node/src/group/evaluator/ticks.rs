@@ -36,7 +36,7 @@ impl Evaluator {
         self.observers.awaited.forget_old(tokio::time::Instant::now());
         self.shared.lending.lock().note_oldest(&self.pending.loans().lender);
         if !self.pending.has_no_loans() {
-            (self.pending.loans().is_due, self.letters.is_repeat_due) = (true, true);
+            (self.pending.loans().is_due, self.loan_messages.is_repeat_due) = (true, true);
         }
         if self.measure_room().is_last {
             return;

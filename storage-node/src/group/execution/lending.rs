@@ -234,7 +234,7 @@ impl Execution<'_> {
         stretch
     }
 
-    /// Returns the letter that hands a loan over.
+    /// Returns the message that hands a loan over.
     pub fn lend(&mut self, loan: LoanName) -> Result<LoanLend, StoreError> {
         let (is_out_of_memory, is_disk_full) = (self.exceeds_allowance(), self.disk.is_full());
         let mut lend = LoanLend { is_out_of_memory, is_disk_full, ..LoanLend::default() };

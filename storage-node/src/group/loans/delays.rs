@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use commands::CommandError;
-use proto::v1::{LoanStatus, letter::Body};
+use proto::v1::{LoanStatus, loan_message::Body};
 use resp::Reply;
 use tokio::time::Instant;
 use topology::GroupId;
@@ -44,7 +44,7 @@ pub struct Statuses {
 }
 
 impl Statuses {
-    /// Keeps a letter that is a status, and notes the sender of one that waits for an answer.
+    /// Keeps a message that is a status, and notes the sender of one that waits for an answer.
     pub fn note(&mut self, from: GroupId, body: Option<&Body>, now: Instant) {
         match body {
             Some(Body::Status(status)) => _ = self.heard.insert(from, (*status, now)),

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::System;
-use proto::v1::{LoanAsk, LoanName, LoanRecall, LoanReturn, letter::Body};
+use proto::v1::{LoanAsk, LoanName, LoanRecall, LoanReturn, loan_message::Body};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use topology::GroupId;

@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use datatypes::{System, key};
 use planted::Planted;
-use proto::v1::{LoanTicket, letter::Body};
+use proto::v1::{LoanTicket, loan_message::Body};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
@@ -50,10 +50,10 @@ pub use self::{
     turns::{Failure, Step, Turn},
 };
 
-/// The time after which a letter that has had no effect is sent again.
+/// The time after which a message that has had no effect is sent again.
 const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
-/// Returns the time that is allowed for handling this many keys, on top of any timeout. Without it, the repeated letters
+/// Returns the time that is allowed for handling this many keys, on top of any timeout. Without it, the repeated messages
 /// of a very large command would keep its groups too busy to finish it.
 fn allowance(keys: usize) -> Duration {
     Duration::from_micros(100 * keys as u64)
@@ -112,12 +112,12 @@ impl Ids {
     }
 }
 
-/// The letters that the evaluator has yet to send.
+/// The messages that the evaluator has yet to send.
 #[derive(Default)]
 pub struct Outbox {
-    /// The letters that may leave at once.
+    /// The messages that may leave at once.
     pub at_once: Vec<(GroupId, Body)>,
-    /// The letters that must wait until all that was evaluated before them is applied.
+    /// The messages that must wait until all that was evaluated before them is applied.
     pub when_applied: Vec<(GroupId, Body)>,
 }
 
@@ -175,7 +175,7 @@ pub struct Loans {
     /// The keys that the current command may use, and those that it has missed.
     pub access: Access,
     pub misses: Misses,
-    /// True if a run may have become executable, or a letter may have to be sent.
+    /// True if a run may have become executable, or a message may have to be sent.
     pub is_due: bool,
     /// True if a run has entered the line ahead of the one that is being executed.
     pub is_overtaken: bool,
@@ -183,7 +183,7 @@ pub struct Loans {
     pub ended: (u64, Duration),
     /// The time until which no run that writes is executed.
     line_paused_until: Option<Instant>,
-    /// The time before which no letters are repeated.
+    /// The time before which no messages are repeated.
     repeats_at: Option<Instant>,
     timeouts: Timeouts,
     planted: Planted,
@@ -214,7 +214,7 @@ impl Loans {
         self.lender.timeouts = self.timeouts;
     }
 
-    /// Returns true if this pass may repeat letters, and then lets it look at all keys. The more there are, the rarer that is.
+    /// Returns true if this pass may repeat messages, and then lets it look at all keys. The more there are, the rarer that is.
     pub fn begin_repeats(&mut self, now: Instant) -> bool {
         let is_due = self.repeats_at.is_none_or(|at| now >= at);
         if is_due {

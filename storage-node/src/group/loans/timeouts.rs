@@ -1,6 +1,6 @@
 //! The times after which a group stops counting on another, which grow with the measured latency (ADR 88).
 //!
-//! Safety depends on none of them. The intervals of repeated letters are fixed, because an early repeat does no harm.
+//! Safety depends on none of them. The intervals of repeated messages are fixed, because an early repeat does no harm.
 
 use std::time::Duration;
 

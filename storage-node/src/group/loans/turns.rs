@@ -1,4 +1,4 @@
-//! The way of a run through the line: its claims, the decision when it is tried, and the letters that it needs.
+//! The way of a run through the line: its claims, the decision when it is tried, and the messages that it needs.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -4,7 +4,7 @@
 //! the home reads the record, which takes no commit. Invariants:
 //!
 //! - A home waits only while it has lent nothing. So no home waits for one that waits.
-//! - While it waits, it takes no letters but records, so that none of its loans begins or ends.
+//! - While it waits, it takes no messages but records, so that none of its loans begins or ends.
 //! - Only the misses of a command that is rolled back and repeated, or of a killed script, are forgotten.
 
 use bytes::Bytes;

@@ -18,8 +18,8 @@ const LOADS_MAX: usize = 16;
 pub enum Request {
     /// Meta's assignment has changed, or its adoption can continue.
     Adopt,
-    /// Letters about loans have arrived.
-    Letters,
+    /// Messages about loans have arrived.
+    LoanMessages,
     /// Messages for Redis replicas have arrived.
     Messages,
     Hold(HoldRequest),
@@ -123,7 +123,7 @@ impl Control {
         let mut waiting = self.waiting.lock();
         waiting.retain(|earlier| match (earlier, &request) {
             (Request::Adopt, Request::Adopt)
-            | (Request::Letters, Request::Letters)
+            | (Request::LoanMessages, Request::LoanMessages)
             | (Request::Messages, Request::Messages)
             | (Request::Hold(_), Request::Hold(_)) => false,
             (Request::Load(load), _) => !load.answer.is_closed(),

@@ -1,33 +1,33 @@
-//! The letters about loans on their way between the leaders of groups (ADR 76). Any letter may be dropped.
+//! The messages about loans on their way between the leaders of groups (ADR 76). Any message may be dropped.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use proto::v1::{Letter, LoanRecords, letter::Body};
+use proto::v1::{LoanMessage, LoanRecords, loan_message::Body};
 use tokio::{sync::Notify, time::Instant};
 use topology::GroupId;
 
 use super::latency::Latency;
 
-/// The bytes of letters from which on a mailbox takes no more.
+/// The bytes of messages from which on a mailbox takes no more.
 const BYTES_MAX: usize = 64 << 20;
 /// The time for which no delivery has succeeded when a group counts as silent, and the further latencies that a new
 /// connection may take.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 const CONNECTION_LATENCIES: u32 = 4;
 
-/// A bounded queue of letters.
+/// A bounded queue of messages.
 #[derive(Default)]
-pub struct Mailbox(Mutex<(Vec<Letter>, usize)>);
+pub struct Mailbox(Mutex<(Vec<LoanMessage>, usize)>);
 
 impl Mailbox {
-    pub fn push(&self, letters: impl IntoIterator<Item = Letter>) {
+    pub fn push(&self, messages: impl IntoIterator<Item = LoanMessage>) {
         let (queued, bytes) = &mut *self.0.lock();
-        for letter in letters {
+        for message in messages {
             if *bytes < BYTES_MAX {
-                *bytes += letter.encoded_len();
-                queued.push(letter);
+                *bytes += message.encoded_len();
+                queued.push(message);
             }
         }
     }
@@ -40,30 +40,30 @@ impl Mailbox {
         self.0.lock().1
     }
 
-    /// Takes the records of loans, and leaves the other letters.
+    /// Takes the records of loans, and leaves the other messages.
     pub fn take_records(&self) -> Vec<LoanRecords> {
         let (queued, bytes) = &mut *self.0.lock();
         let mut taken = Vec::new();
-        for letter in queued.extract_if(.., |letter| matches!(letter.body, Some(Body::Records(_)))) {
-            *bytes -= letter.encoded_len();
-            if let Some(Body::Records(records)) = letter.body {
+        for message in queued.extract_if(.., |message| matches!(message.body, Some(Body::Records(_)))) {
+            *bytes -= message.encoded_len();
+            if let Some(Body::Records(records)) = message.body {
                 taken.push(records);
             }
         }
         taken
     }
 
-    /// Takes all letters, and returns them with their size in bytes.
-    pub fn take(&self) -> (Vec<Letter>, usize) {
+    /// Takes all messages, and returns them with their size in bytes.
+    pub fn take(&self) -> (Vec<LoanMessage>, usize) {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// The letters of this node's leaders for one group, and what is known about the way there.
+/// The messages of this node's leaders for one group, and what is known about the way there.
 #[derive(Default)]
 pub struct Destination {
-    pub letters: Mailbox,
-    /// Notified when letters are queued, or the group is removed.
+    pub mailbox: Mailbox,
+    /// Notified when messages are queued, or the group is removed.
     pub changed: Notify,
     /// The store ids and addresses of the group's replicas; `None` once the group is removed.
     pub nodes: Mutex<Option<Vec<(u64, String)>>>,
@@ -73,7 +73,7 @@ pub struct Destination {
     pub round_trip: Latency,
 }
 
-/// The outgoing letters of all leaders of a node.
+/// The outgoing messages of all leaders of a node.
 #[derive(Default)]
 pub struct Post {
     destinations: Mutex<BTreeMap<GroupId, Arc<Destination>>>,
@@ -101,26 +101,26 @@ impl Post {
         new
     }
 
-    /// Queues letters, or drops them if the group is not known.
-    pub fn send(&self, to: GroupId, letters: impl IntoIterator<Item = Letter>) {
+    /// Queues messages, or drops them if the group is not known.
+    pub fn send(&self, to: GroupId, messages: impl IntoIterator<Item = LoanMessage>) {
         if let Some(destination) = self.destinations.lock().get(&to) {
-            destination.letters.push(letters);
+            destination.mailbox.push(messages);
             destination.changed.notify_one();
         }
     }
 
-    /// Returns the usual time until a letter has its answer: a commit, and the round trip to the farthest group.
+    /// Returns the usual time until a message has its answer: a commit, and the round trip to the farthest group.
     pub fn latency(&self) -> Duration {
         let farthest = self.destinations.lock().values().map(|it| it.round_trip.usual()).max();
         self.commit.usual() + farthest.unwrap_or_default()
     }
 
-    /// Returns the time that distance may add to a delivery. Commits show the distance before any letter has.
+    /// Returns the time that distance may add to a delivery. Commits show the distance before any message has.
     pub fn connection_time(&self, to: &Destination) -> Duration {
         CONNECTION_LATENCIES * self.commit.usual().max(to.round_trip.usual())
     }
 
-    /// Returns the groups whose leaders have recently taken no letters.
+    /// Returns the groups whose leaders have recently taken no messages.
     pub fn silent(&self, now: Instant) -> Vec<GroupId> {
         let is_silent = |it: &Destination| {
             it.trying_since.lock().is_some_and(|since| now >= since + SILENT_AFTER + self.connection_time(it))

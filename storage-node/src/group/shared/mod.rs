@@ -115,8 +115,8 @@ pub struct Shared {
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
-    /// The letters about loans that the evaluator has not read.
-    pub(super) letters: Mailbox,
+    /// The messages about loans that the evaluator has not read.
+    pub(super) mailbox: Mailbox,
     /// The published messages that are not in the journal yet.
     pub(super) messages: Messages,
     pub(super) control: Arc<Control>,
@@ -150,7 +150,7 @@ impl Shared {
             place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
             inbox: Inbox::default(),
-            letters: Mailbox::default(),
+            mailbox: Mailbox::default(),
             messages: Messages::default(),
             control,
             direct_reads: OnceLock::new(),
@@ -190,10 +190,10 @@ impl Shared {
         self.control.push(request);
     }
 
-    /// Queues letters about loans for the evaluator.
-    pub fn receive(&self, letters: Vec<proto::v1::Letter>) {
-        self.letters.push(letters);
-        self.request(Request::Letters);
+    /// Queues messages about loans for the evaluator.
+    pub fn receive(&self, messages: Vec<proto::v1::LoanMessage>) {
+        self.mailbox.push(messages);
+        self.request(Request::LoanMessages);
     }
 
     /// Queues a published message for the Redis replicas, if there are any.

@@ -53,7 +53,7 @@ pub struct Reconciler {
     last_balance_check: Instant,
     /// The task of each move whose source this node leads.
     movers: BTreeMap<GroupId, AbortOnDropHandle<()>>,
-    /// The tasks that carry letters to each group.
+    /// The tasks that carry loan messages to each group.
     couriers: Vec<AbortOnDropHandle<()>>,
     /// True if the addresses in use come from a log, and not from `state`.
     has_logged_addresses: bool,

@@ -33,7 +33,7 @@ async fn a_fast_user_or_connection_borrows_no_keys_while_its_neighbour_does() {
     let mut by_choice = cluster.connect().await;
     play(&mut by_choice, "CLIENT ACROSS-GROUPS FAST => OK").await;
 
-    // The fast clients come first, because a repeated letter of a strict one can cause a loan after its reply.
+    // The fast clients come first, because a repeated message of a strict one can cause a loan after its reply.
     write(&mut by_user).await;
     write(&mut by_choice).await;
     assert_eq!(lent().await, 0);

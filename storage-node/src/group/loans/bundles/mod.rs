@@ -21,7 +21,7 @@ use std::hash::BuildHasher as _;
 use commands::wire::{self, bundle::run_of};
 use datatypes::key;
 use foldhash::quality::FixedState;
-use proto::v1::{Batch, letter::Body};
+use proto::v1::{Batch, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 

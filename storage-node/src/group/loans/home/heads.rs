@@ -39,7 +39,7 @@ impl Entry {
     }
 }
 
-/// The head records of one loan, with those of absent keys. They are copies, so that they keep no letter in memory.
+/// The head records of one loan, with those of absent keys. They are copies, so that they keep no message in memory.
 #[derive(Default)]
 pub(super) struct Heads {
     entries: HashMap<Box<[u8]>, Entry>,

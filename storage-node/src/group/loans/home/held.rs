@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 use bytes::Bytes;
 use commands::wire::take_bytes;
 use datatypes::{Record, WideChange, key, kv::Visit};
-use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanStretch, letter::Body};
+use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanStretch, loan_message::Body};
 use tokio::time::Instant;
 use topology::SlotSet;
 
@@ -23,14 +23,14 @@ use crate::group::{
     store::{Direction, Span, memory::Found},
 };
 
-/// The slowest rate, in bytes per millisecond, at which a long letter is expected to travel.
+/// The slowest rate, in bytes per millisecond, at which a long message is expected to travel.
 const SLOWEST_RATE: u64 = 10 << 10;
 /// The most bytes of other answers for which a request waits. A full mailbox drops answers, which must come before the deadline.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 /// The number of keys that a run may borrow under any limit. The smallest server has room for them.
 pub const KEYS_MIN: usize = 100_000;
 
-/// Returns the time after which a letter of this size, or one that is answered with it, is sent again.
+/// Returns the time after which a message of this size, or one that is answered with it, is sent again.
 pub(super) fn repeat_after(bytes: u64) -> Duration {
     REPEAT_AFTER + Duration::from_millis(bytes / SLOWEST_RATE)
 }

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::key;
-use proto::v1::{LoanAsk, LoanAwait, LoanLend, LoanName, LoanRecall, LoanReturn, letter::Body};
+use proto::v1::{LoanAsk, LoanAwait, LoanLend, LoanName, LoanRecall, LoanReturn, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -234,7 +234,7 @@ impl Home {
         outbox.when_applied.extend(by_lender.into_iter().map(|(lender, loans)| (lender, unchanged(loans))));
     }
 
-    /// Repeats the letters that have had no effect.
+    /// Repeats the messages that have had no effect.
     pub fn repeat(
         &mut self,
         groups: (GroupId, &Directory),
@@ -300,13 +300,13 @@ fn send_await(
     (own, directory): (GroupId, &Directory),
     outbox: &mut Outbox,
 ) {
-    let letter = Body::AwaitChange(LoanAwait { key: name.clone(), head: head.clone() });
+    let message = Body::AwaitChange(LoanAwait { key: name.clone(), head: head.clone() });
     outbox
         .when_applied
-        .extend(directory.candidates(key::slot_of_head(name), own).map(|lender| (lender, letter.clone())));
+        .extend(directory.candidates(key::slot_of_head(name), own).map(|lender| (lender, message.clone())));
 }
 
-/// Returns the letter that ends loans whose keys were not changed.
+/// Returns the message that ends loans whose keys were not changed.
 fn unchanged(loans: Vec<LoanName>) -> Body {
     Body::GiveBack(LoanReturn { loans, ..LoanReturn::default() })
 }

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use commands::wire::{put_bytes, take_bytes};
 use datatypes::{System, key, varint};
-use proto::v1::{LoanName, LoanReturn, letter::Body};
+use proto::v1::{LoanName, LoanReturn, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -27,7 +27,7 @@ use crate::{
 
 pub(super) struct StoredReturn {
     lender: GroupId,
-    letter: LoanReturn,
+    message: LoanReturn,
     since: Instant,
     /// The time at which the return was last sent; `None` if this leader has not sent it.
     sent_at: Option<Instant>,
@@ -41,12 +41,12 @@ impl StoredReturn {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.lender.0);
-        varint::put(&mut out, self.letter.loans.len() as u64);
-        for loan in &self.letter.loans {
+        varint::put(&mut out, self.message.loans.len() as u64);
+        for loan in &self.message.loans {
             put_bytes(&mut out, &loan.key);
             [loan.ask, loan.id].into_iter().for_each(|id| varint::put(&mut out, id));
         }
-        out.extend_from_slice(&self.letter.changes);
+        out.extend_from_slice(&self.message.changes);
         out
     }
 
@@ -57,8 +57,8 @@ impl StoredReturn {
             let key = Bytes::copy_from_slice(take_bytes(&mut rest).ok()?);
             loans.push(LoanName { key, ask: varint::take(&mut rest)?, id: varint::take(&mut rest)? });
         }
-        let letter = LoanReturn { number, loans, changes: Bytes::copy_from_slice(rest) };
-        Some(Self { lender, letter, since, sent_at: None })
+        let message = LoanReturn { number, loans, changes: Bytes::copy_from_slice(rest) };
+        Some(Self { lender, message, since, sent_at: None })
     }
 }
 
@@ -79,8 +79,8 @@ impl Home {
     }
 
     fn keep(&mut self, stored: StoredReturn) {
-        self.returning.extend(stored.letter.loans.iter().map(|loan| loan.id));
-        self.returns.insert(stored.letter.number, stored);
+        self.returning.extend(stored.message.loans.iter().map(|loan| loan.id));
+        self.returns.insert(stored.message.number, stored);
     }
 
     /// Returns true if the pending entry changes borrowed keys.
@@ -145,10 +145,10 @@ impl Home {
         for (lender, (names, changes)) in by_lender {
             names.iter().for_each(|name| self.changed.note(name));
             let loans = names.iter().filter_map(|name| self.close(name)).map(|(_, loan)| loan).collect();
-            let letter = LoanReturn { number: ids.next(), loans, changes: changes.encode() };
-            outbox.when_applied.push((lender, Body::GiveBack(letter.clone())));
-            let stored = StoredReturn { lender, letter, since: now, sent_at: Some(now) };
-            effects.put(&record_key(stored.letter.number), &stored.encode());
+            let message = LoanReturn { number: ids.next(), loans, changes: changes.encode() };
+            outbox.when_applied.push((lender, Body::GiveBack(message.clone())));
+            let stored = StoredReturn { lender, message, since: now, sent_at: Some(now) };
+            effects.put(&record_key(stored.message.number), &stored.encode());
             self.keep(stored);
         }
     }
@@ -156,7 +156,7 @@ impl Home {
     /// Forgets a return that its lender has applied. Its record is deleted later, so that it costs no entry of its own.
     pub fn confirm(&mut self, number: u64) {
         if let Some(stored) = self.returns.remove(&number) {
-            stored.letter.loans.iter().for_each(|loan| _ = self.returning.remove(&loan.id));
+            stored.message.loans.iter().for_each(|loan| _ = self.returning.remove(&loan.id));
             self.confirmed.push(number);
         }
     }
@@ -168,14 +168,14 @@ impl Home {
     /// Repeats the returns that are not confirmed. The removal of a lender confirms them.
     pub(super) fn repeat_returns(&mut self, directory: &Directory, outbox: &mut Outbox, now: Instant) {
         let mut obsolete = Vec::new();
-        for (number, StoredReturn { lender, letter, sent_at, .. }) in &mut self.returns {
+        for (number, StoredReturn { lender, message, sent_at, .. }) in &mut self.returns {
             if directory.is_removed(*lender) {
                 obsolete.push(*number);
             } else if sent_at.is_none_or(|at| {
-                now >= at + repeat_after(letter.changes.len() as u64) + allowance(letter.loans.len())
+                now >= at + repeat_after(message.changes.len() as u64) + allowance(message.loans.len())
             }) {
                 *sent_at = Some(now);
-                outbox.when_applied.push((*lender, Body::GiveBack(letter.clone())));
+                outbox.when_applied.push((*lender, Body::GiveBack(message.clone())));
             }
         }
         obsolete.into_iter().for_each(|number| self.confirm(number));

@@ -36,7 +36,7 @@ fn on_keys(id: Id, first: &[&str], count: usize) -> Vec<u8> {
 
 /// Returns the bytes of the records that lenders have sent, without repetitions.
 fn carried(groups: &Groups) -> usize {
-    let stretches = groups.sent.iter().filter_map(|(_, letter)| match &letter.body {
+    let stretches = groups.sent.iter().filter_map(|(_, message)| match &message.body {
         Some(Body::Lend(lend)) => Some(&lend.stretches),
         Some(Body::Records(records)) => Some(&records.stretches),
         _ => None,

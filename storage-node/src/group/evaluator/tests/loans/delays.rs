@@ -1,6 +1,6 @@
 //! Tests loans on full disks, and the errors of runs whose keys are late.
 
-use proto::v1::{Letter, LoanScript};
+use proto::v1::{LoanMessage, LoanScript};
 
 use super::*;
 
@@ -73,7 +73,7 @@ async fn runs_wait_beyond_their_deadlines_for_a_script_that_has_their_key() {
     groups.execute(1, incr(5, "a"), RETURNS).await;
     let waiting = [2, 3].map(|group| groups.submit(group, Batch { line_wait_ms: 1500, ..get("a") }));
     let script = LoanScript { lenders: vec![3], ..LoanScript::default() };
-    let notice = Letter { from: 1, body: Some(Body::Script(script)), ..Letter::default() };
+    let notice = LoanMessage { from: 1, body: Some(Body::Script(script)), ..LoanMessage::default() };
     for _ in 0..6 {
         groups.carry_a_while(RETURNS).await;
         [2, 3].into_iter().for_each(|group| groups.deliver(&(group, notice.clone())));

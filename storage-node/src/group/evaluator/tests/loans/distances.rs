@@ -1,4 +1,4 @@
-//! Tests groups whose letters take a round trip of 250 ms, by the test's own clock.
+//! Tests groups whose messages take a round trip of 250 ms, by the test's own clock.
 
 use std::collections::VecDeque;
 
@@ -45,11 +45,11 @@ async fn transfers_between_distant_groups_meet_the_default_deadline() {
     let mut running = Vec::from_iter((0..CLIENTS).map(|number| transfer(&groups, number)));
     let mut travelling = VecDeque::<(Instant, _)>::new();
     while !running.is_empty() {
-        let letters = groups.collect().await;
+        let messages = groups.collect().await;
         let now = Instant::now();
-        travelling.extend(letters.into_iter().map(|letter| (now + ROUND_TRIP / 2, letter)));
-        while let Some((_, letter)) = travelling.pop_front_if(|(due, _)| *due <= now) {
-            groups.deliver(&letter);
+        travelling.extend(messages.into_iter().map(|message| (now + ROUND_TRIP / 2, message)));
+        while let Some((_, message)) = travelling.pop_front_if(|(due, _)| *due <= now) {
+            groups.deliver(&message);
         }
         for (number, replies) in std::mem::take(&mut running) {
             let Some(answer) = arrived(&replies) else {

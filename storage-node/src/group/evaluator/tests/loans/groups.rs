@@ -1,21 +1,21 @@
-//! Three groups whose letters the test carries, loses or repeats. The keys `b`, `c` and `a` are in groups 1, 2 and 3.
+//! Three groups whose messages the test carries, loses or repeats. The keys `b`, `c` and `a` are in groups 1, 2 and 3.
 
-use proto::v1::{Letter, letter::Body};
+use proto::v1::{LoanMessage, loan_message::Body};
 
 use super::super::*;
 use crate::group::{Destination, loans::Directory};
 
 const IDS: [u64; 3] = [1, 2, 3];
-/// A time in which every letter is repeated.
+/// A time in which every message is repeated.
 const A_WHILE: Duration = Duration::from_millis(350);
 
-/// A letter with the group that it is for.
-pub type Addressed = (u64, Letter);
+/// A message with the group that it is for.
+pub type Addressed = (u64, LoanMessage);
 
 pub struct Groups {
     leaders: BTreeMap<u64, Leader>,
     pub outgoing: Vec<(GroupId, Arc<Destination>)>,
-    /// All letters that the groups have sent.
+    /// All messages that the groups have sent.
     pub sent: Vec<Addressed>,
 }
 
@@ -91,27 +91,27 @@ impl Groups {
         text(reply(&self.submit(group, batch)).await)
     }
 
-    pub fn deliver(&self, (to, letter): &Addressed) {
-        self.leader(*to).replica.shared().receive(vec![letter.clone()]);
+    pub fn deliver(&self, (to, message): &Addressed) {
+        self.leader(*to).replica.shared().receive(vec![message.clone()]);
     }
 
-    /// Waits for a moment, and takes the letters.
+    /// Waits for a moment, and takes the messages.
     pub async fn collect(&mut self) -> Vec<Addressed> {
         sleep(POLL).await;
-        self.take_letters()
+        self.take_messages()
     }
 
-    /// Returns the letters that the groups have sent since the last call.
-    pub fn take_letters(&mut self) -> Vec<Addressed> {
-        let queued = self.outgoing.iter().map(|(to, destination)| (to.0, destination.letters.take().0));
-        let letters = Vec::from_iter(
-            queued.flat_map(|(to, letters)| letters.into_iter().map(move |letter| (to, letter))),
+    /// Returns the messages that the groups have sent since the last call.
+    pub fn take_messages(&mut self) -> Vec<Addressed> {
+        let queued = self.outgoing.iter().map(|(to, destination)| (to.0, destination.mailbox.take().0));
+        let messages = Vec::from_iter(
+            queued.flat_map(|(to, messages)| messages.into_iter().map(move |message| (to, message))),
         );
-        self.sent.extend(letters.iter().cloned());
-        letters
+        self.sent.extend(messages.iter().cloned());
+        messages
     }
 
-    /// Delivers the letters that are not `lost` until `done` has a result.
+    /// Delivers the messages that are not `lost` until `done` has a result.
     pub async fn carry_until<T>(
         &mut self,
         lost: fn(&Body) -> bool,
@@ -119,10 +119,13 @@ impl Groups {
     ) -> T {
         let carry = async {
             loop {
-                for letter in
-                    self.collect().await.iter().filter(|(_, letter)| !letter.body.as_ref().is_some_and(lost))
+                for message in self
+                    .collect()
+                    .await
+                    .iter()
+                    .filter(|(_, message)| !message.body.as_ref().is_some_and(lost))
                 {
-                    self.deliver(letter);
+                    self.deliver(message);
                 }
                 if let Some(result) = done(self) {
                     return result;
@@ -143,8 +146,8 @@ impl Groups {
         text(self.carry_until(lost, |_| arrived(&replies)).await)
     }
 
-    /// Returns the last sent letter that matches.
+    /// Returns the last sent message that matches.
     pub fn last(&self, matches: fn(&Body) -> bool) -> Option<Addressed> {
-        self.sent.iter().rfind(|(_, letter)| letter.body.as_ref().is_some_and(matches)).cloned()
+        self.sent.iter().rfind(|(_, message)| message.body.as_ref().is_some_and(matches)).cloned()
     }
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use datatypes::Random;
-use proto::v1::letter::Body;
+use proto::v1::loan_message::Body;
 use topology::{EvictionPolicy, moves::Move};
 
 use self::groups::{Groups, any_slots, arrived, desired, in_line, run};
@@ -121,13 +121,13 @@ async fn a_return_does_not_leave_before_its_entry_is_committed() {
     groups.deliver(&lend);
     while groups.last(STORED_RETURNS).is_none() {
         tokio::task::yield_now().await;
-        groups.take_letters();
+        groups.take_messages();
     }
     assert!(arrived(&replies).is_some(), "the commit releases the reply and the return in one step");
 }
 
 #[tokio::test]
-async fn a_leader_without_its_quorum_answers_no_letter() {
+async fn a_leader_without_its_quorum_answers_no_message() {
     let mut groups = Groups::start().await;
     let read = run(0, any_slots(Id::Get, &["a"]));
     groups.execute(1, read, NONE).await;
@@ -142,7 +142,7 @@ async fn a_leader_without_its_quorum_answers_no_letter() {
 }
 
 #[tokio::test]
-async fn the_letters_of_an_earlier_loan_have_no_effect_on_a_later_one() {
+async fn the_messages_of_an_earlier_loan_have_no_effect_on_a_later_one() {
     let mut groups = Groups::start().await;
     assert_eq!(groups.execute(1, incr(5, "a"), NONE).await, ":1\r\n");
     assert_eq!(groups.execute(3, incr(6, "a"), NONE).await, ":2\r\n");
@@ -259,7 +259,7 @@ async fn a_double_read_is_not_confirmed_after_a_write_a_loan_or_an_election() {
 }
 
 #[tokio::test]
-async fn increments_count_once_while_letters_are_lost_repeated_and_overtaken() {
+async fn increments_count_once_while_messages_are_lost_repeated_and_overtaken() {
     const KEYS: [&str; 3] = ["a", "b", "c"];
     let (mut groups, mut random) = (Groups::start().await, Random::new(1));
     let (mut counts, mut running, mut waiting) = (BTreeMap::<&str, Vec<u64>>::new(), Vec::new(), Vec::new());
@@ -279,13 +279,13 @@ async fn increments_count_once_while_letters_are_lost_repeated_and_overtaken() {
         }
         waiting.extend(groups.collect().await);
         while !waiting.is_empty() && random.below(8) > 0 {
-            let letter = waiting.swap_remove(random.below(waiting.len() as u64) as usize);
+            let message = waiting.swap_remove(random.below(waiting.len() as u64) as usize);
             match random.below(30) {
                 0 => continue,
                 1..6 => waiting.push(groups.sent[random.below(groups.sent.len() as u64) as usize].clone()),
                 _ => {}
             }
-            groups.deliver(&letter);
+            groups.deliver(&message);
         }
         running.retain_mut(|(keys, home, batch, replies)| match arrived(replies) {
             None => true,
@@ -328,7 +328,7 @@ async fn many_single_records_of_a_large_value_are_read_in_few_requests() {
         assert_eq!(reply, if session == 6 { ":20000\r\n" } else { ":1\r\n" });
         let mut reads =
             Vec::from_iter(groups.sent.iter().filter(|(_, it)| matches!(it.body, Some(Body::Read(_)))));
-        reads.dedup_by_key(|(_, letter)| &letter.body);
+        reads.dedup_by_key(|(_, message)| &message.body);
         assert!(reads.len() <= 3, "{} requests", reads.len());
     }
     assert_eq!(groups.execute(3, run(0, any_slots(Id::Scard, &["a"])), NONE).await, ":19960\r\n");

@@ -32,7 +32,7 @@ fn all_at(value: usize) -> String {
     format!(":{}\r\n", value * KEYS)
 }
 
-/// Carries letters until a script has written some keys of a held group, and waits for another.
+/// Carries messages until a script has written some keys of a held group, and waits for another.
 async fn carry_to_the_middle(groups: &mut Groups) {
     const MIDDLE: fn(&Body) -> bool =
         |body| matches!(body, Body::Read(it) if it.ranges[0].from.ends_with(b"20"));
@@ -56,17 +56,17 @@ async fn a_script_borrows_few_keys_singly_wherever_it_calls_its_commands() {
         let script = walk(5 + at as u64, "{a}", step, "return sum");
         assert_eq!(groups.execute(1, script, NONE).await, all_at(at + 2), "{step}");
     }
-    let asked = BTreeSet::from_iter(groups.sent.iter().filter_map(|(_, letter)| match &letter.body {
+    let asked = BTreeSet::from_iter(groups.sent.iter().filter_map(|(_, message)| match &message.body {
         Some(Body::Ask(ask)) => Some(ask.key.to_vec()),
         _ => None,
     }));
     assert!(asked.len() < KEYS / 2, "{} keys", asked.len());
-    groups.sent.retain(|(_, letter)| !matches!(letter.body, Some(Body::Script(_))));
+    groups.sent.retain(|(_, message)| !matches!(message.body, Some(Body::Script(_))));
     assert!(groups.sent.iter().all(|(to, _)| *to != 2), "a group without a key of the script is left alone");
 }
 
 #[tokio::test]
-async fn a_waiting_script_counts_once_despite_lost_and_repeated_letters_and_new_leaders() {
+async fn a_waiting_script_counts_once_despite_lost_and_repeated_messages_and_new_leaders() {
     let mut groups = Groups::start().await;
     fill(&groups, 3, "{a}").await;
     let mut earlier = Vec::new();
@@ -90,7 +90,7 @@ async fn a_waiting_script_counts_once_despite_lost_and_repeated_letters_and_new_
                 );
             }
         }
-        earlier.iter().chain(&groups.sent).for_each(|letter| groups.deliver(letter));
+        earlier.iter().chain(&groups.sent).for_each(|message| groups.deliver(message));
         assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), all_at(fault + 2));
         earlier = std::mem::take(&mut groups.sent);
     }
@@ -179,7 +179,7 @@ async fn a_script_gets_listed_and_counted_keys_in_few_requests() {
             ":500500\r\n"
         );
         let requests =
-            groups.sent.iter().filter(|(_, letter)| letter.body.as_ref().is_some_and(READS)).count();
+            groups.sent.iter().filter(|(_, message)| message.body.as_ref().is_some_and(READS)).count();
         assert!(requests < 50, "{requests} requests: {body}");
     }
 }

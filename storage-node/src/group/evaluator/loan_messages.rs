@@ -1,7 +1,7 @@
-//! Receives and sends the letters about loans (ADR 76).
+//! Receives and sends the messages about loans (ADR 76).
 //!
 //! Invariants:
-//! - A letter that grants, returns or confirms is decided under the lease, and leaves once all that was evaluated before it
+//! - A message that grants, returns or confirms is decided under the lease, and leaves once all that was evaluated before it
 //!   is applied.
 //! - An evaluator joins in only after an entry of its own is applied, because an earlier one of the same term may have
 //!   proposed an entry that is still on its way.
@@ -14,7 +14,7 @@ use std::{
 
 use datatypes::{StoreError, database, key};
 use planted::Bug;
-use proto::v1::{ImportPhase, Letter, LoanAsk, LoanLend, LoanName, letter::Body};
+use proto::v1::{ImportPhase, LoanAsk, LoanLend, LoanMessage, LoanName, loan_message::Body};
 use tokio::time::Instant;
 use topology::{Feature, GroupId};
 
@@ -31,7 +31,7 @@ use crate::{
 /// The time for which an entry with only returns waits for the next ask, which a lone client causes right after its reply.
 const LINGER: Duration = Duration::from_millis(2);
 
-/// An evaluator's progress in joining the exchange of letters.
+/// An evaluator's progress in joining the exchange of messages.
 #[derive(Default, Clone, Copy)]
 enum Joining {
     #[default]
@@ -41,13 +41,13 @@ enum Joining {
     Done,
 }
 
-/// The letters that an evaluator holds back.
+/// The messages that an evaluator holds back.
 #[derive(Default)]
-pub(super) struct Letters {
+pub(super) struct LoanMessages {
     joining: Joining,
-    /// The letters that wait until an entry is settled, oldest first.
+    /// The messages that wait until an entry is settled, oldest first.
     held: VecDeque<(EntrySeq, GroupId, Body)>,
-    /// True if the next pass repeats the letters that have had no effect.
+    /// True if the next pass repeats the messages that have had no effect.
     pub is_repeat_due: bool,
     /// The last entry that began with a return, and the time until which it waits for more.
     lingering: Option<(EntrySeq, Instant)>,
@@ -68,7 +68,7 @@ impl Evaluator {
         if !self.shared.settings.planted.has(Bug::ReturnOnlyInMemory) {
             loans.home.load(state, now)?;
         }
-        (loans.is_due, self.letters.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
+        (loans.is_due, self.loan_messages.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
         if loans.lender.bookings.has_keys() {
             // A booking of an earlier evaluator may have been applied since the first half of a double read.
             self.pending.stamps().note_all();
@@ -78,16 +78,16 @@ impl Evaluator {
 
     /// Begins to join, unless that has begun. Returns true once it is done.
     pub(super) fn join(&mut self) -> bool {
-        match self.letters.joining {
+        match self.loan_messages.joining {
             Joining::NotBegun => {
                 self.need_entry();
-                self.letters.joining = Joining::Begun(self.pending.entry_seq());
+                self.loan_messages.joining = Joining::Begun(self.pending.entry_seq());
             }
             Joining::Begun(entry_seq) if self.proposals.is_settled(entry_seq) => {
                 let shared = self.shared.clone();
                 let state = shared.state.lock();
                 match self.load_loans(&state) {
-                    Ok(()) => self.letters.joining = Joining::Done,
+                    Ok(()) => self.loan_messages.joining = Joining::Done,
                     Err(_) => state.note_disk_failure(),
                 }
             }
@@ -97,7 +97,7 @@ impl Evaluator {
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        matches!(self.letters.joining, Joining::Done)
+        matches!(self.loan_messages.joining, Joining::Done)
     }
 
     /// Makes sure that the pending entry will be proposed, although it may change nothing but the group's time.
@@ -107,7 +107,11 @@ impl Evaluator {
         }
     }
 
-    pub(super) fn receive(&mut self, state: &GroupState, Letter { from, time_ms, stamp, body }: Letter) {
+    pub(super) fn receive(
+        &mut self,
+        state: &GroupState,
+        LoanMessage { from, time_ms, stamp, body }: LoanMessage,
+    ) {
         let (from, now) = (GroupId(from), Instant::now());
         let facts = self.role.facts().clone();
         let is_timely = time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS;
@@ -143,7 +147,7 @@ impl Evaluator {
                     return;
                 }
                 if self.pending.is_empty() {
-                    self.letters.lingering = Some((self.pending.entry_seq(), now + LINGER));
+                    self.loan_messages.lingering = Some((self.pending.entry_seq(), now + LINGER));
                 }
                 self.observers.awaited.writer = self.format().allows(Feature::ReservedKeys).then_some(from);
                 let taken = self.without_batch(state, |mut execution| execution.take_back(&returned));
@@ -199,7 +203,7 @@ impl Evaluator {
     /// Takes the records for which the suspended script waits. Returns true if it is to go on.
     pub(super) fn receive_records(&mut self) -> bool {
         let loans = self.pending.loans();
-        self.shared.letters.take_records().into_iter().for_each(|records| loans.home.add_awaited(records));
+        self.shared.mailbox.take_records().into_iter().for_each(|records| loans.home.add_awaited(records));
         loans.end_wait(self.shared.settings.command_bytes, Instant::now())
     }
 
@@ -268,7 +272,7 @@ impl Evaluator {
     }
 
     /// Repeats what has had no effect, and forgets what has run out.
-    pub(super) fn repeat_letters(&mut self, state: &GroupState) {
+    pub(super) fn repeat_loan_messages(&mut self, state: &GroupState) {
         let (now, time_ms) = (Instant::now(), self.time.now_ms());
         let facts = self.role.facts().clone();
         let (loans, effects) = self.pending.loans_and_effects();
@@ -285,7 +289,7 @@ impl Evaluator {
             }
         }
         for (home, body) in loans.lender.tick(&facts.directory, now) {
-            self.receive(state, Letter { from: home.0, time_ms: 0, stamp: 0, body: Some(body) });
+            self.receive(state, LoanMessage { from: home.0, time_ms: 0, stamp: 0, body: Some(body) });
         }
     }
 
@@ -298,29 +302,29 @@ impl Evaluator {
             loans.home.store_returns(effects, (&mut loans.ids, &mut loans.outbox), now);
             effects.borrowed_bytes = 0;
             loans.borrow(&self.role.facts().directory, now);
-            self.send_letters();
+            self.send_loan_messages();
         }
     }
 
     /// Returns true if a command of another group waits for the pending entry, whose clients the commit delay would wait for in vain.
     pub(super) fn is_awaited_by_others(&mut self) -> bool {
         let entry_seq = self.pending.entry_seq();
-        let mut held = self.letters.held.iter().rev().take_while(|(due, ..)| *due == entry_seq);
+        let mut held = self.loan_messages.held.iter().rev().take_while(|(due, ..)| *due == entry_seq);
         self.pending.loans().home.has_changes() || held.any(|(.., body)| !matches!(body, Body::Done(_)))
     }
 
     /// Returns the time until which the pending entry is not proposed, if it has returns and nothing waits for it.
     pub(super) fn lingers_until(&self) -> Option<Instant> {
-        let (entry_seq, until) = self.letters.lingering?;
+        let (entry_seq, until) = self.loan_messages.lingering?;
         let lingers = entry_seq == self.pending.entry_seq() && !self.proposals.has_held();
         (lingers && Instant::now() < until).then_some(until)
     }
 
-    /// Sends the letters that may leave, and holds the others back.
-    pub(super) fn send_letters(&mut self) {
+    /// Sends the messages that may leave, and holds the others back.
+    pub(super) fn send_loan_messages(&mut self) {
         let (stamp, due, loans) =
             (self.pending.journal().head.clock, self.pending.latest_entry(), self.pending.loans());
-        let (held, woken) = (&mut self.letters.held, &mut self.observers.awaited.woken);
+        let (held, woken) = (&mut self.loan_messages.held, &mut self.observers.awaited.woken);
         if held.is_empty()
             && woken.is_empty()
             && loans.outbox.at_once.is_empty()
@@ -336,8 +340,8 @@ impl Evaluator {
         for (to, body) in
             settled.map(|(_, to, body)| (to, body)).chain(loans.outbox.at_once.drain(..)).chain(woken)
         {
-            by_group.entry(to).or_default().push(Letter { from, time_ms, stamp, body: Some(body) });
+            by_group.entry(to).or_default().push(LoanMessage { from, time_ms, stamp, body: Some(body) });
         }
-        by_group.into_iter().for_each(|(to, letters)| self.shared.node.post.send(to, letters));
+        by_group.into_iter().for_each(|(to, messages)| self.shared.node.post.send(to, messages));
     }
 }
