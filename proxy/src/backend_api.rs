@@ -220,7 +220,7 @@ pub enum Delay {
 /// The numbers of commands that a worker has sent since they were last taken.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct RunCounts {
-    /// The commands that went to a line because their own keys are in several groups, or were not at hand.
+    /// The commands that went to a wait queue because their own keys are in several groups, or were not at hand.
     pub across_groups: u64,
     /// The other commands that were in a pipeline over several groups. A divided command counts as such a pipeline.
     /// Pipelines of a user or connection that has chosen `fast` are left out, because no advice follows from them.

@@ -25,7 +25,7 @@ pub fn explain(spec: &Spec, duration_us: u64, delay: Option<Delay>) -> Vec<Wait>
         None => {}
         Some(Delay::Unanswered) => add(Cause::Leader, duration_us, ""),
         Some(Delay::Answered { times, led_for_us }) => {
-            let BatchTimes { queue_us, disk_us, execution_us, commit_us, line_us, blocker } = times;
+            let BatchTimes { queue_us, disk_us, execution_us, commit_us, wait_queue_us, blocker } = times;
             let [mut queue_us, mut execution_us] = [queue_us, execution_us].map(u64::from);
             add(Cause::Leader, duration_us.saturating_sub(led_for_us), "");
             if let Some((blocker, name)) =
@@ -38,7 +38,7 @@ pub fn explain(spec: &Spec, duration_us: u64, delay: Option<Delay>) -> Vec<Wait>
             }
             add(Cause::Execution, execution_us, "");
             add(Cause::Commit, commit_us.into(), "");
-            add(Cause::Loan, line_us.into(), "");
+            add(Cause::Loan, wait_queue_us.into(), "");
             add(Cause::Disk, disk_us.into(), "");
             add(Cause::Queue, queue_us, "");
         }

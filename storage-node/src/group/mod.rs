@@ -6,7 +6,7 @@
 //! - `queues`: batches and requests on their way in, batches that wait, and replies on their way out.
 //! - `store`: the replicated state, and the format of the log entries that change it.
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
-//! - `loans`: the keys that groups lend each other, and the line of the commands that wait for them.
+//! - `loans`: the keys that groups lend each other, and the queue of the commands that wait for them.
 //! - `journal`, `marker`: the commands that have changed the data, and the state of a live import.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns, and the facts about the cluster.

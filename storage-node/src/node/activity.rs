@@ -65,8 +65,8 @@ fn totals(state: &NodeState) -> Figures {
         key_misses: sum(|stats| &stats.key_misses),
         block_hits,
         block_misses,
-        line_runs: sum(|stats| &stats.line_runs),
-        line_us: sum(|stats| &stats.line_us),
+        line_runs: sum(|stats| &stats.wait_queue_runs),
+        line_us: sum(|stats| &stats.wait_queue_us),
         ..Figures::default()
     }
 }

@@ -184,15 +184,15 @@ const READINGS: [Reading; 21] = [
         |r| r.shared().stats.bundled_commands.load(Ordering::Relaxed),
     ),
     gauge("miraft_storage_group_line_length", "Runs of commands that wait for keys", |r| {
-        r.shared().stats.runs_in_line.load(Ordering::Relaxed)
+        r.shared().stats.runs_in_wait_queue.load(Ordering::Relaxed)
     }),
     counter("miraft_storage_group_line_runs", "Runs of commands that have waited for keys", |r| {
-        r.shared().stats.line_runs.load(Ordering::Relaxed)
+        r.shared().stats.wait_queue_runs.load(Ordering::Relaxed)
     }),
     counter(
         "miraft_storage_group_line_microseconds",
         "Time for which runs of commands have waited for keys",
-        |r| r.shared().stats.line_us.load(Ordering::Relaxed),
+        |r| r.shared().stats.wait_queue_us.load(Ordering::Relaxed),
     ),
     counter("miraft_storage_group_evicted_keys", "Keys deleted to stay within maxmemory", |r| {
         r.shared().stats.evicted_keys.load(Ordering::Relaxed)

@@ -51,7 +51,7 @@ impl Prepared {
         Self { shared: replica.shared().clone(), permit: None }
     }
 
-    /// Pauses the group's line until the lenders have confirmed all its returns, without which there is no hold. Returns
+    /// Pauses the group's wait queue until the lenders have confirmed all its returns, without which there is no hold. Returns
     /// `None` if this replica does not lead.
     pub async fn end_returns(&self) -> Option<()> {
         let has_others = self.shared.meta.facts().as_deref()?.directory.groups.len() > 1;

@@ -61,7 +61,7 @@ pub const FLAG_TAGGED: Flags = 1 << 9;
 /// them. A group that does not serve them all refuses the batch. Needs [`Feature::Moves`].
 pub const FLAG_SLOTS: Flags = 1 << 10;
 
-/// Flag bit 11: the command is a further part of the same divided read as the one before. A line executes both or neither.
+/// Flag bit 11: the command is a further part of the same divided read as the one before. A wait queue executes both or neither.
 pub const FLAG_JOINED: Flags = 1 << 11;
 /// Flag bit 12: the command is the first half of a double read, and ends with [`Outcome::Stamped`].
 pub const FLAG_STAMP: Flags = 1 << 12;

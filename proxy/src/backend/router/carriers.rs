@@ -1,4 +1,4 @@
-//! The carriers: queues that each carry one run to a group's line, under a session of their own (ADR 76).
+//! The carriers: queues that each carry one run to a group's wait queue, under a session of their own (ADR 76).
 //!
 //! A run may wait there for long, and the batches of one session are executed in order. So runs cannot share a session.
 

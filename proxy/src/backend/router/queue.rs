@@ -36,8 +36,8 @@ const IN_FLIGHT_BYTES_MIN: usize = 16 << 10;
 
 /// The route of a carrier, and of the commands that wait for the first topology.
 const NO_ROUTE: GroupId = GroupId(u64::MAX);
-/// The divisor of the deadline that gives the time which a run in a line leaves for its error to arrive.
-const LINE_MARGIN_DIVISOR: u64 = 10;
+/// The divisor of the deadline that gives the time which a run in a wait queue leaves for its error to arrive.
+const WAIT_QUEUE_MARGIN_DIVISOR: u64 = 10;
 
 /// The phase of sending that a queue is in.
 ///
@@ -369,7 +369,7 @@ impl<S: Recipient> Queue<S> {
             }
             false => Bytes::new(),
         };
-        let margin_ms = message.limits.deadline_ms / LINE_MARGIN_DIVISOR;
+        let margin_ms = message.limits.deadline_ms / WAIT_QUEUE_MARGIN_DIVISOR;
         let wait_ms = batch.commands.deadline_min_ms.saturating_sub(message.now_ms + margin_ms).max(1);
         message.bytes += commands.len();
         message.batches.push(Batch {
@@ -387,7 +387,7 @@ impl<S: Recipient> Queue<S> {
             follows,
             takes_early_replies: true,
             share: self.share.clone(),
-            line_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
+            queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
             ..Batch::default()
         });

@@ -91,11 +91,11 @@ impl Evaluator {
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
         incoming.stopwatch.lap(Lap::Queue);
         let (batch, loans) = (&incoming.batch, self.pending.loans());
-        let (is_in_line, has_borrowed_writes) = (loans.turn.is_some(), loans.home.has_changes());
-        if !is_in_line && batch.line_wait_ms > 0 && !batch.commands.is_empty() {
+        let (is_in_wait_queue, has_borrowed_writes) = (loans.turn.is_some(), loans.home.has_changes());
+        if !is_in_wait_queue && batch.queue_wait_ms > 0 && !batch.commands.is_empty() {
             return match self.assignment.in_force(&state.applied).slots.is_empty() {
                 true => self.refuse_admitted(state, &incoming, Refusal::WrongGroup),
-                false => self.wait_in_line(incoming),
+                false => self.enter_wait_queue(incoming),
             };
         }
         let mut start = self.pending.mark_batch();
@@ -103,7 +103,7 @@ impl Evaluator {
         start.follows_effects &= !has_borrowed_writes;
         // Sealing would give the changes a stamp before the release says which one they must follow.
         start.follows_effects &= !self.is_held() || self.pending.journal().head.change_stream_bytes == 0;
-        let may_skip_log = batch.seq > 0 && !is_in_line && self.may_skip_log(state, batch);
+        let may_skip_log = batch.seq > 0 && !is_in_wait_queue && self.may_skip_log(state, batch);
         match self.execution(state, &incoming).run() {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
             executed => {
@@ -146,14 +146,14 @@ impl Evaluator {
             return incoming.abandon(0);
         }
         let loans = self.pending.loans();
-        let is_in_line = loans.turn.is_some();
+        let is_in_wait_queue = loans.turn.is_some();
         let is_share = loans.lender.bookings.is_running();
-        if !is_in_line && !loans.line.is_empty() && !matches!(executed, Executed::Missed) {
+        if !is_in_wait_queue && !loans.wait_queue.is_empty() && !matches!(executed, Executed::Missed) {
             // The batch withdraws an earlier attempt, or has done its work.
-            loans.is_due |= loans.line.remove_session(incoming.batch.session);
+            loans.is_due |= loans.wait_queue.remove_session(incoming.batch.session);
         }
         let (replies, seen, waits, commands, reads, side_effects, more, memory_use) = match executed {
-            Executed::Missed => return self.wait_in_line(incoming),
+            Executed::Missed => return self.enter_wait_queue(incoming),
             Executed::Done {
                 replies,
                 seen,
@@ -204,7 +204,7 @@ impl Evaluator {
                 batch.session
             );
             self.proposals.count_commands(commands);
-            if !is_in_line && !is_share {
+            if !is_in_wait_queue && !is_share {
                 self.shared.node.commit_delay.arrived(commands, Instant::now());
             }
             self.log_unlogged(batch.session, batch.acked_seq);
@@ -217,7 +217,7 @@ impl Evaluator {
             // The batch read an expired key. Delete expired keys now, so that there is an entry for the reply
             // to wait for.
             self.expire(state);
-            if is_in_line {
+            if is_in_wait_queue {
                 self.need_entry();
             }
         }
@@ -246,7 +246,7 @@ impl Evaluator {
             stopwatch: Some(stopwatch),
             early: None,
         };
-        if batch.seq == 0 && batch.takes_early_replies && !is_in_line {
+        if batch.seq == 0 && batch.takes_early_replies && !is_in_wait_queue {
             self.proposals.send_early(&mut reply, due, done, &waits);
         }
         if more {

@@ -173,7 +173,7 @@ impl Evaluator {
             }
             let mut incoming =
                 self.pending.loans().lender.bookings.begin(bundle, self.shared.settings.planted);
-            incoming.stopwatch.lap(Lap::Line);
+            incoming.stopwatch.lap(Lap::WaitQueue);
             // Even a share that changes nothing needs its entry.
             incoming.batch.is_only_attempt = false;
             self.session_seqs.set(incoming.batch.session, incoming.batch.seq);

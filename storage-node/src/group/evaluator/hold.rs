@@ -68,7 +68,7 @@ impl Evaluator {
     pub(super) async fn end_hold(&mut self, release: Option<Release>) {
         let was_held = self.is_held();
         self.hold = None;
-        self.pending.loans().resume_line();
+        self.pending.loans().resume_wait_queue();
         let (Some(Release { stamp, confirm }), &Role::Serving(leader, _)) = (release, &self.role) else {
             return;
         };

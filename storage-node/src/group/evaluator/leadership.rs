@@ -50,7 +50,7 @@ impl Evaluator {
         self.drop_suspended(hint);
         self.proposals.refuse_held(hint);
         self.refuse_backlog(hint, 0);
-        self.refuse_line(hint);
+        self.refuse_wait_queue(hint);
         self.stop_tracking();
         for Served { sink, id, .. } in self.executor.take_served() {
             sink.push(refused(id, refusal, hint, 0));

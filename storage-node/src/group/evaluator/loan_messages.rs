@@ -276,7 +276,7 @@ impl Evaluator {
         let (now, time_ms) = (Instant::now(), self.time.now_ms());
         let facts = self.role.facts().clone();
         let (loans, effects) = self.pending.loans_and_effects();
-        loans.line.end_rests();
+        loans.wait_queue.end_rests();
         loans.home.repeat((self.shared.group, &facts.directory), (&mut loans.ids, &mut loans.outbox), now);
         loans.home.delete_confirmed(effects);
         let (served, waiting) = (loans.served().clone(), &self.observers.waiting);

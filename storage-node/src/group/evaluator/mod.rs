@@ -23,7 +23,6 @@ mod expiry;
 mod hold;
 mod idle_sessions;
 mod leadership;
-mod line;
 mod loads;
 mod loan_messages;
 mod notifications;
@@ -38,6 +37,7 @@ mod ticks;
 mod time;
 mod unlogged;
 mod wait;
+mod wait_queue;
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
@@ -253,11 +253,11 @@ impl Evaluator {
         if self.suspended.is_some() {
             self.resume().await;
         }
-        self.advance_line().await;
+        self.advance_wait_queue().await;
         self.evaluate_backlog().await;
         self.expire_overdue();
         self.evict_excess();
-        self.advance_line().await;
+        self.advance_wait_queue().await;
         self.send_loan_messages();
         if self.has_entry()
             && (self.is_awaited_by_others()
@@ -267,7 +267,7 @@ impl Evaluator {
             // disk gets busy.
             tokio::task::yield_now().await;
             self.evaluate_backlog().await;
-            self.advance_line().await;
+            self.advance_wait_queue().await;
             self.send_loan_messages();
             self.propose();
         }

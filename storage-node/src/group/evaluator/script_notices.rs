@@ -85,7 +85,7 @@ impl Evaluator {
                 add_sink(&mut self.script_notices.sinks, &incoming.sink);
             }
             for ticket in self.wait_for_script(home, &script.lenders) {
-                if let Some(Work::Batch(incoming)) = &self.pending.loans().line.run(ticket).work {
+                if let Some(Work::Batch(incoming)) = &self.pending.loans().wait_queue.run(ticket).work {
                     add_sink(&mut sinks, &incoming.sink);
                     add_sink(&mut self.script_notices.sinks, &incoming.sink);
                 }

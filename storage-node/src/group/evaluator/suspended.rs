@@ -170,7 +170,7 @@ impl Evaluator {
         sinks.retain(|sink| !sink.is_closed());
         add_sink(sinks, &suspended.incoming.sink);
         self.parked.iter().chain(&self.backlog).for_each(|incoming| add_sink(sinks, &incoming.sink));
-        self.pending.waiting_in_line().for_each(|incoming| add_sink(sinks, &incoming.sink));
+        self.pending.batches_in_wait_queue().for_each(|incoming| add_sink(sinks, &incoming.sink));
         self.shared.inbox.add_sinks(sinks);
         suspended.notify(self.shared.group, false);
     }

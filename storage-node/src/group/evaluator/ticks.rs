@@ -103,6 +103,6 @@ impl Evaluator {
         self.held_answers.clear();
         self.backlog.extend(self.shared.inbox.take());
         self.refuse_backlog(0, 0);
-        self.refuse_line(0);
+        self.refuse_wait_queue(0);
     }
 }

@@ -61,7 +61,7 @@ pub enum Executed {
     },
     /// The batch has changed nothing, and must wait.
     Waits(Reason),
-    /// The batch has changed nothing, and must wait in the line for the keys that its first command has missed.
+    /// The batch has changed nothing, and must enter the wait queue for the keys that its first command has missed.
     Missed,
     /// The batch was refused before any command ran.
     Refused(Refusal),
@@ -233,7 +233,7 @@ impl Execution<'_> {
         let mut scratch = Vec::new();
         let mut more = false;
         let (begun, begun_at) = (done.commands, Instant::now());
-        let (has_runs, is_in_line) = (!batch.follows.is_empty(), self.pending.loans().turn.is_some());
+        let (has_runs, is_in_wait_queue) = (!batch.follows.is_empty(), self.pending.loans().turn.is_some());
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
         let is_backlogged = batch.seq == 0 && self.incoming.sink.is_backlogged();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
@@ -252,7 +252,7 @@ impl Execution<'_> {
             let is_over =
                 interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
             if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
-                if is_in_line {
+                if is_in_wait_queue {
                     done.put_off();
                     continue;
                 }
@@ -295,7 +295,7 @@ impl Execution<'_> {
                 self.tracking.end_command();
                 done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
                 let (first, last) = (done.before_parts.0, done.commands);
-                if command.blocks() || is_in_line && first == 0 {
+                if command.blocks() || is_in_wait_queue && first == 0 {
                     return Executed::Missed;
                 }
                 self.pending.loans().misses = Default::default();

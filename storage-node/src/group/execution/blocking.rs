@@ -44,7 +44,7 @@ enum Attempt {
     /// The command stays blocked and the key does not exist, so only XREADGROUP commands still need an
     /// attempt.
     KeyMissing,
-    /// The command has missed keys. It and those behind it are tried again when the line has these.
+    /// The command has missed keys. It and those behind it are tried again when the wait queue has these.
     Missed(Misses),
 }
 
@@ -172,7 +172,7 @@ impl Execution<'_> {
             return self.attempt(position, head);
         }
         let loans = self.pending.loans();
-        loans.access = loans.turn.as_ref().map_or(Access::Ordinary, |turn| Access::Line(turn.ticket));
+        loans.access = loans.turn.as_ref().map_or(Access::Ordinary, |turn| Access::WaitQueue(turn.ticket));
         loans.reserved.is_retrying = true;
         let attempt = self.attempt(position, head);
         let loans = self.pending.loans();

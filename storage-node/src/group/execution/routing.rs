@@ -58,7 +58,7 @@ pub struct Routing<'a> {
     is_exact: bool,
     /// True if the batch marks its runs, so that a command that lacks a key can be put off or wait.
     has_runs: bool,
-    is_in_line: bool,
+    is_in_wait_queue: bool,
     planted: Planted,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Routing<'a> {
         planted: Planted,
     ) -> Self {
         let is_exact = (!is_moving || planted.has(Bug::UncheckedSlots))
-            && batch.line_wait_ms == 0
+            && batch.queue_wait_ms == 0
             && desired.is_some_and(|desired| {
                 batch.topology_version == desired.version()
                     && *group.slots == desired.slots
@@ -85,7 +85,7 @@ impl<'a> Routing<'a> {
             announced: batch.announced.as_ref(),
             is_exact,
             has_runs: !batch.follows.is_empty(),
-            is_in_line: batch.line_wait_ms > 0,
+            is_in_wait_queue: batch.queue_wait_ms > 0,
             planted,
         }
     }
@@ -136,7 +136,7 @@ impl<'a> Routing<'a> {
             return Ok(());
         }
         // A group without slots is no home, because it may be removed.
-        if self.is_in_line && self.group.slots.is_empty() && !commands.is_empty() {
+        if self.is_in_wait_queue && self.group.slots.is_empty() && !commands.is_empty() {
             return Err(Refusal::WrongGroup);
         }
         for command in wire::commands(commands) {
@@ -166,7 +166,7 @@ impl<'a> Routing<'a> {
         let is_served = |at: usize| self.group.slots.contains(topology::slot_of(command.args[at]));
         match command.blocks() {
             true => self.has_runs && spec.key_positions(&command.args).any(is_served),
-            false => self.is_in_line && command.may_borrow(),
+            false => self.is_in_wait_queue && command.may_borrow(),
         }
     }
 

@@ -52,7 +52,7 @@ impl Execution<'_> {
         if self.incoming.batch.follows.is_empty() || self.is_share || ignores_loans(command.id) {
             return Access::Unchecked;
         }
-        self.pending.loans().turn.as_ref().map_or(Access::Ordinary, |turn| Access::Line(turn.ticket))
+        self.pending.loans().turn.as_ref().map_or(Access::Ordinary, |turn| Access::WaitQueue(turn.ticket))
     }
 
     pub(super) fn reports(&self) -> Reports {

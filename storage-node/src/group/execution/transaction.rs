@@ -118,7 +118,7 @@ impl Execution<'_> {
     /// Executes the remaining commands of a transaction, the first of which may be a paused script. Stops
     /// between two commands when the time slice is over.
     ///
-    /// In the line, a script that misses keys is scouted with all that follows it, each command on top of the writes of the
+    /// In the wait queue, a script that misses keys is scouted with all that follows it, each command on top of the writes of the
     /// earlier ones. So one attempt finds the keys that many scripts derive from a counter.
     pub(super) fn run_queued(
         &mut self,

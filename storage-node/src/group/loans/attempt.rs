@@ -1,7 +1,7 @@
 //! The keys that one attempt of a command may use, and those that it misses.
 //!
-//! An attempt that has missed anything is *void*: it is rolled back, whatever its result. In the line it goes on with absent
-//! keys for the missed ones, to find further keys.
+//! An attempt that has missed anything is *void*: it is rolled back, whatever its result. In the wait queue it goes on with
+//! absent keys for the missed ones, to find further keys.
 
 use std::cell::Cell;
 
@@ -30,7 +30,7 @@ pub enum Access {
     /// The command is of an ordinary batch. It may use the group's keys that are neither lent nor firmly claimed.
     Ordinary,
     /// The command is of the run with this ticket. It may use served or held keys that no older run claims.
-    Line(Ticket),
+    WaitQueue(Ticket),
     /// The command is only tried to learn which keys of other groups it uses.
     Scout,
 }
@@ -89,7 +89,7 @@ impl Loans {
     /// scripts are rolled back together.
     #[inline]
     pub fn has_missed(&self) -> bool {
-        matches!(self.access, Access::Ordinary | Access::Line(_)) && self.misses.any()
+        matches!(self.access, Access::Ordinary | Access::WaitQueue(_)) && self.misses.any()
     }
 
     /// Returns true if the current attempt will be rolled back.
@@ -100,15 +100,15 @@ impl Loans {
     /// Returns true if all of the group's own keys may be used, so that none needs a check.
     #[inline]
     pub fn are_own_keys_free(&self) -> bool {
-        self.line.is_empty() && !self.lender.has_loans() && self.reserved.is_empty()
+        self.wait_queue.is_empty() && !self.lender.has_loans() && self.reserved.is_empty()
             || self.access == Access::Scout
     }
 
     /// Returns true if the run with this ticket may use a key, or all keys of a group. Its claims on groups take the place
     /// of those on keys.
     pub(super) fn is_at_hand(&self, name: &[u8], ticket: Ticket) -> bool {
-        let is_oldest = self.line.next(None) == Some(ticket);
-        let is_unclaimed = |name: &[u8]| is_oldest || self.line.oldest(name) >= ticket;
+        let is_oldest = self.wait_queue.next(None) == Some(ticket);
+        let is_unclaimed = |name: &[u8]| is_oldest || self.wait_queue.oldest(name) >= ticket;
         let is_of_group = group_named_by(name).is_some();
         let is_there = match self.is_own(name) {
             true => {
@@ -121,19 +121,19 @@ impl Loans {
                 .loan_of(name)
                 .is_some_and(|loan| group_named_by(loan).is_none() || is_unclaimed(loan)),
         };
-        is_there && (is_of_group || is_unclaimed(name) || self.line.run(ticket).claims_groups())
+        is_there && (is_of_group || is_unclaimed(name) || self.wait_queue.run(ticket).claims_groups())
     }
 
     /// Checks that the attempt may use the key with this head record, and otherwise notes the miss. Only an attempt in the
-    /// line goes on.
+    /// wait queue goes on.
     pub fn admit(&mut self, name: &Bytes) -> Result<(), StoreError> {
         let is_at_hand = match self.access {
             Access::Unchecked => true,
             Access::Ordinary => {
                 let is_lent = self.lender.home_of(name).is_some() && !self.planted.has(Bug::LentKeyIsUsed);
-                self.is_own(name) && !is_lent && !self.line.is_firmly_claimed(name)
+                self.is_own(name) && !is_lent && !self.wait_queue.is_firmly_claimed(name)
             }
-            Access::Line(ticket) => self.is_at_hand(name, ticket),
+            Access::WaitQueue(ticket) => self.is_at_hand(name, ticket),
             Access::Scout => false,
         };
         let is_at_hand = is_at_hand && self.reserved.admit(name, self.access);
@@ -152,7 +152,7 @@ impl Loans {
         let is_at_hand = match (self.access, breadth) {
             (Access::Scout, _) => false,
             _ if !self.reserved.is_empty() && self.reserved.forbids(&self.own_name(), self.access) => false,
-            (Access::Line(ticket), Breadth::AllGroups) => {
+            (Access::WaitQueue(ticket), Breadth::AllGroups) => {
                 !self.lender.has_loans() && self.holds_all_groups(ticket)
             }
             (_, Breadth::AllGroups) => false,
@@ -169,7 +169,7 @@ impl Loans {
         let held = self
             .home
             .held_slots()
-            .filter(|(name, _)| self.line.oldest(name) >= ticket)
+            .filter(|(name, _)| self.wait_queue.oldest(name) >= ticket)
             .map(|(_, slots)| slots);
         SlotSet::union_of(held.chain([&self.served])).len() == usize::from(SLOT_COUNT)
     }

@@ -87,7 +87,7 @@ impl Loans {
 
     /// Returns true if a run names so many keys of other groups that it borrows those groups instead.
     pub(super) fn needs_groups(&self, ticket: Ticket, named: &[Bytes]) -> bool {
-        if named.len() > BLIND_KEYS_MAX && self.line.run(ticket).charge.is_blind {
+        if named.len() > BLIND_KEYS_MAX && self.wait_queue.run(ticket).charge.is_blind {
             return named.iter().filter(|name| !self.is_own(name)).count() > BLIND_KEYS_MAX;
         }
         self.are_too_many(named.iter())
@@ -107,13 +107,13 @@ impl Loans {
         if bytes > self.home.bytes_max && self.refuse(ticket) {
             return;
         }
-        if !std::mem::replace(&mut self.line.run_mut(ticket).is_wide, true) {
-            self.line.forget_claims(ticket);
+        if !std::mem::replace(&mut self.wait_queue.run_mut(ticket).is_wide, true) {
+            self.wait_queue.forget_claims(ticket);
         }
         let by_slot = named.chunk_by(|one, next| key::slot_of_head(one) == key::slot_of_head(next));
         self.claim_widely(ticket, by_slot.map(|names| names[0].clone()).collect(), directory);
         self.allow_for(ticket, named.len(), now);
-        let charge = &mut self.line.run_mut(ticket).charge;
+        let charge = &mut self.wait_queue.run_mut(ticket).charge;
         charge.head_bytes_max =
             if charge.is_blind { 1 } else { charge.share(self.home.bytes_max, named.len()) };
         charge.named = named;
@@ -122,7 +122,7 @@ impl Loans {
     /// Requests the head records of the next keys that a wide run names. Returns false if none is left. Each key is requested
     /// once, and an attempt misses those that have not come or have gone back.
     pub(super) fn read_named(&mut self, ticket: Ticket, now: Instant) -> bool {
-        let charge = &mut self.line.run_mut(ticket).charge;
+        let charge = &mut self.wait_queue.run_mut(ticket).charge;
         let mut by_loan = BTreeMap::<Bytes, Vec<LoanRange>>::new();
         let (mut count, mut bytes) = (0, 0);
         while count < NAMED_MAX && bytes < NAMED_BYTES_MAX {
@@ -159,7 +159,7 @@ impl Loans {
     }
 
     pub(super) fn borrowed_bytes(&self, ticket: Ticket) -> usize {
-        self.line.run(ticket).claims().map(|name| self.home.bytes_of(name)).sum()
+        self.wait_queue.run(ticket).claims().map(|name| self.home.bytes_of(name)).sum()
     }
 
     /// Returns true if the records of a run exceed its limit with `bytes` more.
@@ -170,10 +170,10 @@ impl Loans {
 
     /// Makes a run give up its keys, and fail in the next pass. Returns false for one that wakes others, and so has no reply.
     pub(super) fn refuse(&mut self, ticket: Ticket) -> bool {
-        let is_batch = matches!(self.line.run(ticket).work, Some(Work::Batch(_)));
+        let is_batch = matches!(self.wait_queue.run(ticket).work, Some(Work::Batch(_)));
         if is_batch {
-            self.line.run_mut(ticket).charge.is_refused = true;
-            self.line.forget_claims(ticket);
+            self.wait_queue.run_mut(ticket).charge.is_refused = true;
+            self.wait_queue.forget_claims(ticket);
         }
         is_batch
     }
@@ -196,8 +196,8 @@ impl Loans {
             return None;
         }
         let lacks_room = needed > READ_BYTES.0 && self.home.bytes() + needed > self.home.bytes_max;
-        if lacks_room && self.line.oldest_of_all() < ticket {
-            self.line.run_mut(ticket).is_resting = true;
+        if lacks_room && self.wait_queue.oldest_of_all() < ticket {
+            self.wait_queue.run_mut(ticket).is_resting = true;
             return None;
         }
         let was_withheld = misses.gaps.iter().any(|gap| self.home.withheld_bytes(&gap.loan) > 0);
@@ -205,7 +205,7 @@ impl Loans {
             self.read_withheld(&gap.loan, now);
         }
         let loans = self.read_gaps(misses, READ_BYTES.0, now);
-        if was_withheld && !self.line.run(ticket).charge.is_blind {
+        if was_withheld && !self.wait_queue.run(ticket).charge.is_blind {
             self.read_all_withheld(ticket, now);
         }
         Some(loans)
@@ -221,7 +221,7 @@ impl Loans {
     /// Requests the withheld records of all keys of a run, if they fit. An attempt that ends at its first miss would
     /// otherwise find them one by one.
     fn read_all_withheld(&mut self, ticket: Ticket, now: Instant) {
-        let run = self.line.run(ticket);
+        let run = self.wait_queue.run(ticket);
         let bytes: usize = run.claims().map(|name| self.home.withheld_bytes(name)).sum();
         if self.home.bytes() + bytes <= self.home.bytes_max {
             for loan in Vec::from_iter(run.claims().cloned()) {

@@ -60,7 +60,7 @@ impl Loans {
     fn is_recent(&self, at: Instant, now: Instant) -> bool {
         now < at
             + self.timeouts.answer()
-            + 2 * allowance(self.line.claimed().len() + self.lender.loans().len())
+            + 2 * allowance(self.wait_queue.claimed().len() + self.lender.loans().len())
     }
 
     fn status_of(&self, group: GroupId, now: Instant) -> Option<LoanStatus> {
@@ -98,7 +98,7 @@ impl Loans {
         self.statuses.heard.keys().filter_map(|group| self.status_of(*group, now)?.last_room).min()
     }
 
-    /// Returns the cause for which a key is missing, unless it only waits for older runs of this line.
+    /// Returns the cause for which a key is missing, unless it only waits for older runs of this wait queue.
     fn cause(&self, name: &[u8], directory: &Directory, now: Instant) -> Option<Cause> {
         let group = self.waits_for(name, directory)?;
         Some(match (self.is_own(name), self.status_of(group, now)) {
@@ -119,7 +119,7 @@ impl Loans {
         directory: &Directory,
         now: Instant,
     ) -> bool {
-        self.line.run(ticket).deadline.is_some()
+        self.wait_queue.run(ticket).deadline.is_some()
             && self.statuses.heard.values().any(|(status, _)| status.lacks_room)
             && missing
                 .iter()
@@ -152,9 +152,9 @@ impl Loans {
         })
     }
 
-    /// Returns the groups whose keys the line claims.
+    /// Returns the groups whose keys the wait queue claims.
     pub fn lenders(&self, directory: &Directory) -> BTreeSet<GroupId> {
-        let foreign = self.line.claimed().filter(|name| !self.is_own(name));
+        let foreign = self.wait_queue.claimed().filter(|name| !self.is_own(name));
         foreign.filter_map(|name| self.home.lender(name, (self.group, directory))).collect()
     }
 
@@ -167,7 +167,7 @@ impl Loans {
         now: Instant,
     ) -> Vec<Ticket> {
         let mut tickets = Vec::new();
-        for (ticket, run) in self.line.runs().filter(|(_, run)| run.work.is_some()) {
+        for (ticket, run) in self.wait_queue.runs().filter(|(_, run)| run.work.is_some()) {
             let awaited =
                 BTreeSet::from_iter(run.claims().filter_map(|name| self.waits_for(name, directory)));
             // The script's lenders still hand out their other keys, for which no run has to step aside.
@@ -179,7 +179,7 @@ impl Loans {
             }
         }
         for ticket in &tickets {
-            let run = self.line.run_mut(*ticket);
+            let run = self.wait_queue.run_mut(*ticket);
             run.deadline = run.deadline.map(|deadline| deadline.max(now + AFTER_SCRIPT));
         }
         tickets

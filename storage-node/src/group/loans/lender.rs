@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use topology::GroupId;
 
 use super::{
-    Bookings, Directory, Ids, Line, Outbox, REPEAT_AFTER, Ticket, Timeouts, all_keys_of, allowance,
+    Bookings, Directory, Ids, Outbox, REPEAT_AFTER, Ticket, Timeouts, WaitQueue, all_keys_of, allowance,
     changed::Changed, group_named_by,
 };
 use crate::{
@@ -188,12 +188,12 @@ impl Lender {
     }
 
     /// Returns the keys that may have to be declined, lent or recalled.
-    pub fn take_changed(&mut self, group: GroupId, line: &Line, now: Instant) -> Vec<Bytes> {
+    pub fn take_changed(&mut self, group: GroupId, wait_queue: &WaitQueue, now: Instant) -> Vec<Bytes> {
         let all = all_keys_of(group);
         self.changed.is_all |= self.paused_until.is_some()
             || self.asks.contains_key(&all)
             || self.loans.contains_key(&all)
-            || line.oldest(&all) != Ticket::YOUNGEST;
+            || wait_queue.oldest(&all) != Ticket::YOUNGEST;
         self.paused_until.take_if(|until| now >= *until);
         self.changed.take(self.asks.keys().chain(self.loans.keys()))
     }
@@ -240,10 +240,10 @@ impl Lender {
     }
 
     /// Returns the oldest ticket that waits for all loans to end.
-    fn wish_for_all(&self, group: GroupId, line: &Line) -> Ticket {
+    fn wish_for_all(&self, group: GroupId, wait_queue: &WaitQueue) -> Ticket {
         let all = all_keys_of(group);
         let asked = self.oldest_ask(&all).map_or(Ticket::YOUNGEST, |ask| ask.ticket);
-        if self.paused_until.is_some() { Ticket::OLDEST } else { asked.min(line.oldest(&all)) }
+        if self.paused_until.is_some() { Ticket::OLDEST } else { asked.min(wait_queue.oldest(&all)) }
     }
 
     /// Returns the wish for all keys, or nobody's while a loan is stuck, so that a dead home does not stop the other loans.
@@ -259,14 +259,14 @@ impl Lender {
     pub fn lend(
         &mut self,
         names: &[Bytes],
-        (group, line, ids): (GroupId, &Line, &mut Ids),
+        (group, wait_queue, ids): (GroupId, &WaitQueue, &mut Ids),
         effects: &mut EffectsBuilder,
         now: Instant,
     ) -> Vec<(GroupId, LoanName)> {
         if self.asks.is_empty() || self.loan_of_all().is_some() {
             return Vec::new();
         }
-        let for_all = self.unless_stuck(self.wish_for_all(group, line), now);
+        let for_all = self.unless_stuck(self.wish_for_all(group, wait_queue), now);
         let mut lent = Vec::new();
         // The name of all keys comes last, so it is not lent beside an older ask for a single key.
         for name in names {
@@ -276,8 +276,8 @@ impl Lender {
                 continue;
             }
             let is_free = match group_named_by(name) {
-                Some(_) => self.loans.is_empty() && ask.ticket < line.oldest_of_all(),
-                None => !self.loans.contains_key(name) && ask.ticket < line.oldest(name),
+                Some(_) => self.loans.is_empty() && ask.ticket < wait_queue.oldest_of_all(),
+                None => !self.loans.contains_key(name) && ask.ticket < wait_queue.oldest(name),
             };
             if !is_free || for_all < ask.ticket {
                 continue;
@@ -304,7 +304,7 @@ impl Lender {
     pub fn recall(
         &mut self,
         names: &[Bytes],
-        (group, line): (GroupId, &Line),
+        (group, wait_queue): (GroupId, &WaitQueue),
         repeats: bool,
         outbox: &mut Outbox,
         now: Instant,
@@ -312,19 +312,23 @@ impl Lender {
         if self.loans.is_empty() {
             return;
         }
-        let wish = self.wish_for_all(group, line);
+        let wish = self.wish_for_all(group, wait_queue);
         let for_young = self.unless_stuck(wish, now);
         let old = REPEAT_AFTER + allowance(self.loans.len());
         for name in names {
             let Some(loan) = self.loans.get_mut(name) else { continue };
             // A home that asks again has already given the key up.
             let waiting = match group_named_by(name) {
-                Some(_) => {
-                    self.asks.values().flatten().map(|ask| ask.ticket).chain([line.oldest_of_all()]).min()
-                }
+                Some(_) => self
+                    .asks
+                    .values()
+                    .flatten()
+                    .map(|ask| ask.ticket)
+                    .chain([wait_queue.oldest_of_all()])
+                    .min(),
                 None => {
                     let asks = self.asks.get(name).into_iter().flatten().filter(|ask| ask.home != loan.home);
-                    asks.map(|ask| ask.ticket).chain([line.oldest(name)]).min()
+                    asks.map(|ask| ask.ticket).chain([wait_queue.oldest(name)]).min()
                 }
             };
             // An old loan may only be in constant use, and then comes back for an older ticket.

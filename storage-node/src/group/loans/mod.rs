@@ -1,7 +1,7 @@
 //! Loans of keys between groups, by which one group executes a command on any keys (ADR 76).
 //!
-//! The group that executes the command is its *home*. Its commands wait in the [`line`] while [`home`] borrows the keys that
-//! they lack from the [`lender`] of another group. This module decides, and the evaluator logs and sends. Invariants:
+//! The group that executes the command is its *home*. Its commands stay in the [`wait_queue`] while [`home`] borrows the keys
+//! that they lack from the [`lender`] of another group. This module decides, and the evaluator logs and sends. Invariants:
 //!
 //! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home.
 //! - A loan ends only by a return with its id, and never by a timeout.
@@ -19,13 +19,13 @@ mod fetched;
 mod guesses;
 mod home;
 mod lender;
-mod line;
 mod reserved;
 mod tally;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 mod turns;
+mod wait_queue;
 mod wide;
 
 use std::time::Duration;
@@ -43,11 +43,11 @@ pub use self::{
     bundles::{Bookings, Selection, Verdicts},
     home::{Detail, Home},
     lender::Lender,
-    line::{Line, Work},
     reserved::Reserved,
     tally::Tally,
     timeouts::Timeouts,
     turns::{Failure, Step, Turn},
+    wait_queue::{WaitQueue, Work},
 };
 
 /// The time after which a message that has had no effect is sent again.
@@ -162,7 +162,7 @@ pub struct Loans {
     group: GroupId,
     /// The slots that the group serves at the end of its log.
     served: SlotSet,
-    pub line: Line,
+    pub wait_queue: WaitQueue,
     pub home: Home,
     pub lender: Lender,
     pub reserved: Reserved,
@@ -177,12 +177,12 @@ pub struct Loans {
     pub misses: Misses,
     /// True if a run may have become executable, or a message may have to be sent.
     pub is_due: bool,
-    /// True if a run has entered the line ahead of the one that is being executed.
+    /// True if a run has entered the wait queue ahead of the one that is being executed.
     pub is_overtaken: bool,
-    /// The number of runs that have left the line since it was last taken, and the sum of their times there.
+    /// The number of runs that have left the wait queue since it was last taken, and the sum of their times there.
     pub ended: (u64, Duration),
     /// The time until which no run that writes is executed.
-    line_paused_until: Option<Instant>,
+    wait_queue_paused_until: Option<Instant>,
     /// The time before which no messages are repeated.
     repeats_at: Option<Instant>,
     timeouts: Timeouts,
@@ -204,7 +204,7 @@ impl Loans {
     pub fn follow_slots(&mut self, served: &SlotSet) {
         if self.served != *served {
             self.served.clone_from(served);
-            self.line.changed.is_all = true;
+            self.wait_queue.changed.is_all = true;
         }
     }
 
@@ -219,15 +219,15 @@ impl Loans {
         let is_due = self.repeats_at.is_none_or(|at| now >= at);
         if is_due {
             self.repeats_at =
-                Some(now + allowance(self.line.claimed().len() + self.lender.loans().len()) / 8);
-            self.line.changed.is_all = true;
+                Some(now + allowance(self.wait_queue.claimed().len() + self.lender.loans().len()) / 8);
+            self.wait_queue.changed.is_all = true;
         }
         is_due
     }
 
     /// Returns true if the group takes part in no loan or bundle, and no run waits.
     pub fn is_idle(&self) -> bool {
-        self.line.is_empty()
+        self.wait_queue.is_empty()
             && self.home.is_idle()
             && self.lender.is_idle()
             && self.reserved.is_empty()
@@ -238,26 +238,27 @@ impl Loans {
         is_of(name, self.group, &self.served)
     }
 
-    /// Stops for a moment the `lending`, so that all keys come back, or the `line`, so that the stored returns end.
-    pub fn pause(&mut self, lending: bool, line: bool, now: Instant) {
+    /// Stops for a moment the `lending`, so that all keys come back, or the `wait_queue`, so that the stored returns end.
+    pub fn pause(&mut self, lending: bool, wait_queue: bool, now: Instant) {
         if lending {
             self.lender.pause_until(now + self.timeouts.pause());
             self.is_due = true;
         }
         let has_stuck_verdict =
             self.verdicts.oldest().is_some_and(|since| now >= since + self.timeouts.stuck());
-        if line && !has_stuck_verdict && !self.home.has_stuck_return(self.timeouts, now) {
-            self.line_paused_until = Some(now + self.timeouts.pause());
+        if wait_queue && !has_stuck_verdict && !self.home.has_stuck_return(self.timeouts, now) {
+            self.wait_queue_paused_until = Some(now + self.timeouts.pause());
         }
     }
 
     /// Makes each run find out again what it needs, because the group's slots or namespace rules have changed.
     pub fn retry_all(&mut self) {
-        self.line.forget_all_claims();
-        self.is_due |= !self.line.is_empty();
+        self.wait_queue.forget_all_claims();
+        self.is_due |= !self.wait_queue.is_empty();
     }
 
-    pub fn resume_line(&mut self) {
-        self.is_due |= self.line_paused_until.take().is_some() && !self.line.is_empty() || self.has_bundles();
+    pub fn resume_wait_queue(&mut self) {
+        self.is_due |= self.wait_queue_paused_until.take().is_some() && !self.wait_queue.is_empty()
+            || self.has_bundles();
     }
 }

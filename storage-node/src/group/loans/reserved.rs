@@ -76,7 +76,7 @@ impl Reserved {
         match access {
             _ if self.is_adding || self.is_retrying => false,
             Access::Ordinary => self.keeps_from(name, Ticket::YOUNGEST),
-            Access::Line(ticket) => self.keeps_from(name, ticket),
+            Access::WaitQueue(ticket) => self.keeps_from(name, ticket),
             Access::Unchecked | Access::Scout => false,
         }
     }
@@ -84,7 +84,7 @@ impl Reserved {
     /// Returns true if no reservation forbids the use of a key, and otherwise remembers the run.
     pub(super) fn admit(&mut self, name: &[u8], access: Access) -> bool {
         let is_forbidden = self.forbids(name, access);
-        if is_forbidden && let Access::Line(ticket) = access {
+        if is_forbidden && let Access::WaitQueue(ticket) = access {
             self.stopped.insert(ticket);
         }
         !is_forbidden
@@ -124,7 +124,7 @@ impl Loans {
         let mut homes = self.reserved.keys.remove(name).map(|it| it.homes).unwrap_or_default();
         homes.insert(home, Instant::now() + self.timeouts.reservation());
         self.reserved.keys.insert(name.clone(), Reservation { ticket, writer, homes });
-        self.line.changed.note(name);
+        self.wait_queue.changed.note(name);
         self.is_due = true;
     }
 
@@ -159,7 +159,7 @@ impl Loans {
     pub fn end_reservations(&mut self, now: Instant) {
         let Reserved { keys, stopped, awaited, .. } = &mut self.reserved;
         awaited.retain(|name| self.home.loan_of(name).is_some());
-        stopped.retain(|ticket| self.line.has(*ticket));
+        stopped.retain(|ticket| self.wait_queue.has(*ticket));
         keys.retain(|name, it| {
             it.homes.retain(|_, until| now < *until);
             !it.homes.is_empty() && (awaited.contains(name) || is_of(name, self.group, &self.served))

@@ -12,9 +12,9 @@ fn home() -> (Loans, Directory, [Ticket; 2], LoanName) {
     let (mut loans, key, now) =
         (Loans::new(GroupId(1), 0, Planted::default()), key::head(0, b"a"), Instant::now());
     let directory = Directory { groups: vec![(LENDER, SlotSet::all())], ..Directory::default() };
-    let tickets =
-        [20, 30].map(|time_ms| loans.line.add(Work::Wake(time_ms.to_string().into()), ticket(time_ms), now));
-    tickets.iter().for_each(|ticket| _ = loans.line.claim(*ticket, key.clone()));
+    let tickets = [20, 30]
+        .map(|time_ms| loans.wait_queue.add(Work::Wake(time_ms.to_string().into()), ticket(time_ms), now));
+    tickets.iter().for_each(|ticket| _ = loans.wait_queue.claim(*ticket, key.clone()));
     loans.borrow(&directory, now);
     let Some((LENDER, Body::Ask(ask))) = loans.outbox.at_once.pop() else { panic!("nothing is asked") };
     (loans, directory, tickets, LoanName { key, ask: ask.id, id: 7 })

@@ -23,7 +23,7 @@ impl Timeouts {
         SHORT * 2u32.pow(losses.min(DOUBLINGS_MAX)) + 6 * self.latency
     }
 
-    /// Returns the time for which a move or a moment stops the lending or the line.
+    /// Returns the time for which a move or a moment stops the lending or the wait queue.
     pub(super) fn pause(self) -> Duration {
         SHORT + 2 * self.latency
     }

@@ -1,4 +1,4 @@
-//! The way of a run through the line: its claims, the decision when it is tried, and the messages that it needs.
+//! The way of a run through the wait queue: its claims, the decision when it is tried, and the messages that it needs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -30,7 +30,7 @@ const RECHECKED_MAX: usize = 1024;
 const STILL_READING: &str = "TRYAGAIN The command was still reading keys of other groups at its deadline: \
                              use fewer keys, give them a hash tag, or raise deadline_ms";
 
-/// The decision about a run in one pass over the line.
+/// The decision about a run in one pass over the wait queue.
 pub enum Step {
     Wait,
     Try,
@@ -38,7 +38,7 @@ pub enum Step {
     Fail(Reply),
 }
 
-/// The result of all commands of a run that leaves the line without being executed.
+/// The result of all commands of a run that leaves the wait queue without being executed.
 #[derive(Clone)]
 pub enum Failure {
     Error(Reply),
@@ -65,16 +65,16 @@ pub struct Turn {
 impl Loans {
     fn add(&mut self, work: Work, time_ms: u64, now: Instant) -> Ticket {
         self.is_due = true;
-        self.line.add(work, Ticket { time_ms, id: self.ids.next() }, now)
+        self.wait_queue.add(work, Ticket { time_ms, id: self.ids.next() }, now)
     }
 
-    /// Puts a batch into the line, or back after its attempt. It claims the keys that it names or has missed. A blocking
+    /// Puts a batch into the wait queue, or back after its attempt. It claims the keys that it names or has missed. A blocking
     /// command claims only the latter, because it may wait without touching the others.
     pub fn enter(&mut self, incoming: Incoming, directory: &Directory, time_ms: u64, now: Instant) {
-        let (commands, wait_ms) = (incoming.batch.commands.clone(), incoming.batch.line_wait_ms);
+        let (commands, wait_ms) = (incoming.batch.commands.clone(), incoming.batch.queue_wait_ms);
         let ticket = self.add(Work::Batch(Box::new(incoming)), time_ms, now);
         if self.turn.is_none() {
-            let run = self.line.run_mut(ticket);
+            let run = self.wait_queue.run_mut(ticket);
             // An error needs a commit and a round trip too, and must reach the proxy before its own deadline.
             let wait = Duration::from_millis(wait_ms).saturating_sub(self.timeouts.latency);
             run.deadline = now.checked_add(wait).filter(|_| wait_ms > 0);
@@ -100,20 +100,20 @@ impl Loans {
         }
     }
 
-    /// Lets the line retry the commands that are blocked on a key, once it has what their last attempt has missed.
+    /// Lets the wait queue retry the commands that are blocked on a key, once it has what their last attempt has missed.
     pub fn wake(&mut self, head: Bytes, misses: Misses, directory: &Directory, time_ms: u64) {
         let now = Instant::now();
-        let runs_before = self.line.len();
+        let runs_before = self.wait_queue.len();
         let ticket = self.add(Work::Wake(head.clone()), self.wake_time_ms(time_ms), now);
-        self.is_overtaken |= self.turn.is_some() && self.line.len() > runs_before;
-        self.line.claim(ticket, head);
+        self.is_overtaken |= self.turn.is_some() && self.wait_queue.len() > runs_before;
+        self.wait_queue.claim(ticket, head);
         if misses.any() {
             self.claim_missed(ticket, misses, directory, now);
         }
     }
 
     fn claims_other_groups(&self, ticket: Ticket) -> bool {
-        self.line
+        self.wait_queue
             .run(ticket)
             .claims()
             .any(|name| group_named_by(name).is_some_and(|group| group != self.group))
@@ -123,40 +123,40 @@ impl Loans {
     fn claim_keys(&mut self, ticket: Ticket, names: Vec<Bytes>) -> bool {
         // A lender could otherwise grant the single key, which would keep it from lending all.
         !self.claims_other_groups(ticket)
-            && !self.line.run(ticket).is_wide
-            && names.into_iter().filter(|name| self.line.claim(ticket, name.clone())).count() > 0
+            && !self.wait_queue.run(ticket).is_wide
+            && names.into_iter().filter(|name| self.wait_queue.claim(ticket, name.clone())).count() > 0
     }
 
     /// Makes a run claim the keys that its scouting has used.
     pub fn claim_scouted(&mut self, ticket: Ticket) {
         let Misses { keys, .. } = std::mem::take(&mut self.misses);
         self.claim_keys(ticket, keys);
-        self.line.run_mut(ticket).scoutings += 1;
+        self.wait_queue.run_mut(ticket).scoutings += 1;
     }
 
     /// Returns true if the run has come to claim further groups. It adds the targets of moves only if the others do not suffice.
     fn claim_groups(&mut self, ticket: Ticket, directory: &Directory) -> bool {
         let has_begun = self.claims_other_groups(ticket);
-        if !has_begun && !self.line.run(ticket).is_aside() {
-            self.line.forget_claims(ticket);
+        if !has_begun && !self.wait_queue.run(ticket).is_aside() {
+            self.wait_queue.forget_claims(ticket);
         }
         let serving = directory.groups.iter().filter(|(_, slots)| !slots.is_empty()).map(|(group, _)| *group);
         let needs_targets = has_begun && self.has_all_claims(ticket);
         let targets = directory.handing_over().map(|listed| listed.target).filter(|_| needs_targets);
         let groups = Vec::from_iter(serving.chain(targets).chain([self.group]));
-        groups.into_iter().filter(|group| self.line.claim(ticket, all_keys_of(*group))).count() > 0
+        groups.into_iter().filter(|group| self.wait_queue.claim(ticket, all_keys_of(*group))).count() > 0
     }
 
     fn claim_missed(&mut self, ticket: Ticket, misses: Misses, directory: &Directory, now: Instant) {
         let Some(mut loans) = self.read_missed(ticket, &misses, now) else { return };
         let Misses { mut keys, gaps, gap_count, breadth, .. } = misses;
         let reads = !loans.is_empty();
-        let is_wide = self.line.run(ticket).is_wide;
-        let claims_before = self.line.run(ticket).claims().len();
+        let is_wide = self.wait_queue.run(ticket).is_wide;
+        let claims_before = self.wait_queue.run(ticket).claims().len();
         if is_wide {
             keys.append(&mut loans);
         } else if !self.claims_other_groups(ticket) && gaps.iter().all(|gap| gap.range.listed_db.is_none()) {
-            // A run that only comes across a held group must not claim it, or a busy line would keep borrowing it.
+            // A run that only comes across a held group must not claim it, or a busy wait queue would keep borrowing it.
             loans.retain(|loan| group_named_by(loan).is_none());
             keys.extend(
                 gaps.into_iter().map(|gap| gap.range.from).filter(|it| key::parse_head(it).is_some()),
@@ -165,13 +165,15 @@ impl Loans {
         let has_new_claims = match breadth.get() {
             Breadth::AllGroups => self.claim_groups(ticket, directory),
             _ if is_wide => self.claim_widely(ticket, keys, directory),
-            Breadth::OwnGroup => self.line.claim(ticket, self.own_name()) | self.claim_keys(ticket, keys),
+            Breadth::OwnGroup => {
+                self.wait_queue.claim(ticket, self.own_name()) | self.claim_keys(ticket, keys)
+            }
             Breadth::None => self.claim_keys(ticket, keys),
         };
         for loan in loans {
-            self.line.claim(ticket, loan);
+            self.wait_queue.claim(ticket, loan);
         }
-        let run = self.line.run_mut(ticket);
+        let run = self.wait_queue.run_mut(ticket);
         run.discoveries += u32::from(has_new_claims);
         if has_new_claims || reads {
             run.note_progress(now);
@@ -180,13 +182,13 @@ impl Loans {
                 self.allow_for(ticket, gap_count, now);
             }
             self.count_waste(ticket, new_keys, directory);
-            if self.are_too_many(self.line.run(ticket).claims()) {
+            if self.are_too_many(self.wait_queue.run(ticket).claims()) {
                 self.refuse(ticket);
             }
         } else if self.has_all_claims(ticket) {
             // The run has all that it knows to ask for, as while a slot is between the two groups of a move.
-            self.line.forget_claims(ticket);
-            self.line.run_mut(ticket).is_resting = true;
+            self.wait_queue.forget_claims(ticket);
+            self.wait_queue.run_mut(ticket).is_resting = true;
         }
     }
 
@@ -197,23 +199,24 @@ impl Loans {
     }
 
     fn has_all_claims(&mut self, ticket: Ticket) -> bool {
-        let missing = self.line.run(ticket).claims_from_missing().find(|name| !self.is_ready(name, ticket));
+        let missing =
+            self.wait_queue.run(ticket).claims_from_missing().find(|name| !self.is_ready(name, ticket));
         let Some(missing) = missing.cloned() else { return true };
-        self.line.run_mut(ticket).missing = missing;
+        self.wait_queue.run_mut(ticket).missing = missing;
         false
     }
 
-    /// Returns true if the run is in the line, and has borrowed more than the first records of its keys.
+    /// Returns true if the run is in the wait queue, and has borrowed more than the first records of its keys.
     pub fn has_borrowed(&self, ticket: Ticket) -> bool {
-        self.line.has(ticket)
-            && self.line.run(ticket).claims().any(|name| self.home.bytes_of(name) > 2 * READ_BYTES.0)
+        self.wait_queue.has(ticket)
+            && self.wait_queue.run(ticket).claims().any(|name| self.home.bytes_of(name) > 2 * READ_BYTES.0)
     }
 
     /// Returns true if a run has several commands, and has borrowed so much that each should go to its own keys instead.
     /// `bytes_max` is the memory of one command.
     pub fn should_divide(&self, ticket: Ticket, bytes_max: u64) -> bool {
         let limit = (bytes_max / PIPED_MEMORY_DIVISOR).min(PIPED_BYTES_MAX) as usize;
-        let run = self.line.run(ticket);
+        let run = self.wait_queue.run(ticket);
         if self.home.bytes() <= limit && !run.charge.is_refused {
             return false;
         }
@@ -242,13 +245,14 @@ impl Loans {
         bytes_max: u64,
         now: Instant,
     ) -> Step {
-        if self.line.run(ticket).is_aside() && self.has_all_claims(ticket) {
-            self.line.come_back(ticket);
-            self.line.run_mut(ticket).note_progress(now);
+        if self.wait_queue.run(ticket).is_aside() && self.has_all_claims(ticket) {
+            self.wait_queue.come_back(ticket);
+            self.wait_queue.run_mut(ticket).note_progress(now);
         }
-        let run = self.line.run(ticket);
+        let run = self.wait_queue.run(ticket);
         let writes = !matches!(&run.work, Some(Work::Batch(incoming)) if incoming.batch.seq == 0);
-        let is_paused = run.is_resting || writes && self.line_paused_until.is_some_and(|until| now < until);
+        let is_paused =
+            run.is_resting || writes && self.wait_queue_paused_until.is_some_and(|until| now < until);
         let (is_late, is_aside) = (run.deadline.is_some_and(|deadline| now >= deadline), run.is_aside());
         if run.charge.is_refused || self.would_exceed(ticket, 0) {
             return Step::Fail(CommandError::OverMemoryLimit(bytes_max).into());
@@ -256,29 +260,30 @@ impl Loans {
         if !is_paused && self.has_all_claims(ticket) {
             return if self.read_named(ticket, now) { Step::Wait } else { Step::Try };
         }
-        let is_impatient = !is_paused && self.line.run_mut(ticket).loses_patience(self.timeouts, now);
-        let may_be_hopeless = !silent.is_empty() && now >= self.line.run(ticket).expected_by();
+        let is_impatient = !is_paused && self.wait_queue.run_mut(ticket).loses_patience(self.timeouts, now);
+        let may_be_hopeless = !silent.is_empty() && now >= self.wait_queue.run(ticket).expected_by();
         if !is_late && !is_aside && !is_impatient && !may_be_hopeless {
             return Step::Wait;
         }
-        if is_aside && !is_late && !is_impatient && self.line.run(ticket).claims().len() > RECHECKED_MAX {
+        if is_aside && !is_late && !is_impatient && self.wait_queue.run(ticket).claims().len() > RECHECKED_MAX
+        {
             return Step::Wait;
         }
-        let missing = self.line.run(ticket).claims().filter(|name| !self.is_ready(name, ticket));
+        let missing = self.wait_queue.run(ticket).claims().filter(|name| !self.is_ready(name, ticket));
         let is_silent =
             |name: &Bytes| self.waits_for(name, directory).is_some_and(|group| silent.contains(&group));
         let (hopeless, others): (BTreeSet<Bytes>, BTreeSet<Bytes>) = missing.cloned().partition(is_silent);
         let is_reading = hopeless.is_empty() && others.iter().any(|name| self.home.is_reading(name));
-        if is_late && is_reading && self.line.run(ticket).is_wide {
+        if is_late && is_reading && self.wait_queue.run(ticket).is_wide {
             return Step::Fail(Reply::error(STILL_READING));
         }
         if is_late || self.is_refused(ticket, &others, directory, now) {
             return Step::Fail(self.failure(hopeless.iter().chain(&others), directory, now));
         }
         if !hopeless.is_empty() {
-            self.line.step_aside(ticket, &hopeless);
+            self.wait_queue.step_aside(ticket, &hopeless);
         } else if is_aside || is_impatient {
-            self.line.step_aside(ticket, &others);
+            self.wait_queue.step_aside(ticket, &others);
         }
         // The first commands of a pipeline may have their keys, and blocked commands may have been cancelled.
         if is_impatient { Step::Try } else { Step::Wait }
@@ -286,11 +291,11 @@ impl Loans {
 
     /// Begins the attempt of a run, and returns its work. `time` is the present reply to TIME.
     pub fn begin_turn(&mut self, ticket: Ticket, failure: Option<Failure>, time: Duration) -> Option<Work> {
-        let room = self.line.run(ticket).claims().map(|name| self.home.lacks_room(name));
+        let room = self.wait_queue.run(ticket).claims().map(|name| self.home.lacks_room(name));
         let (is_out_of_memory, is_disk_full) = room.fold((false, false), |a, b| (a.0 || b.0, a.1 || b.1));
         self.misses = Misses::default();
         let window = self.window();
-        let run = self.line.run_mut(ticket);
+        let run = self.wait_queue.run_mut(ticket);
         if run.discoveries >= 2 {
             run.kept_time.get_or_insert(time + Duration::from_micros(ticket.id % 1000));
         }
@@ -308,19 +313,19 @@ impl Loans {
         run.work.take()
     }
 
-    /// Ends the attempt of a run, which leaves the line unless its work was put back.
+    /// Ends the attempt of a run, which leaves the wait queue unless its work was put back.
     pub fn end_turn(&mut self) {
         if let Some(Turn { ticket, .. }) = self.turn.take()
-            && self.line.run(ticket).work.is_none()
+            && self.wait_queue.run(ticket).work.is_none()
         {
-            self.ended = (self.ended.0 + 1, self.ended.1 + self.line.run(ticket).entered_at.elapsed());
-            self.line.remove(ticket);
+            self.ended = (self.ended.0 + 1, self.ended.1 + self.wait_queue.run(ticket).entered_at.elapsed());
+            self.wait_queue.remove(ticket);
         }
     }
 
     /// Gives up the keys that are no longer needed, and asks for those that are.
     pub fn borrow(&mut self, directory: &Directory, now: Instant) {
-        let Changed { names, is_all } = std::mem::take(&mut self.line.changed);
+        let Changed { names, is_all } = std::mem::take(&mut self.wait_queue.changed);
         self.home.changed.is_all |= is_all;
         self.lender.changed.is_all |= is_all;
         for name in names {
@@ -332,13 +337,13 @@ impl Loans {
         }
         let (group, served) = (self.group, &self.served);
         let lacks = |name: &[u8]| !is_of(name, group, served);
-        let mut names = self.home.take_changed(&self.line);
-        self.home.release((&names[..], &self.line, lacks), &mut self.outbox);
+        let mut names = self.home.take_changed(&self.wait_queue);
+        self.home.release((&names[..], &self.wait_queue, lacks), &mut self.outbox);
         if self.home.changed.is_all {
             // A whole group has gone back, whose single keys were not asked for while it was held.
-            names = self.home.take_changed(&self.line);
+            names = self.home.take_changed(&self.wait_queue);
         }
-        let changed = (&names[..], &self.line, lacks);
+        let changed = (&names[..], &self.wait_queue, lacks);
         self.home.ask(changed, (group, directory), (&mut self.ids, &mut self.outbox), now);
     }
 
@@ -351,16 +356,16 @@ impl Loans {
         repeats: bool,
         now: Instant,
     ) -> Vec<(GroupId, LoanName)> {
-        let names = self.lender.take_changed(self.group, &self.line, now);
+        let names = self.lender.take_changed(self.group, &self.wait_queue, now);
         self.lender.decline(names.iter().filter(|name| !can_lend(name)), &mut self.outbox);
         let offered = Vec::from_iter(names.iter().filter(|name| self.offer(name)).cloned());
         let lent = if has_room {
-            self.lender.lend(&offered, (self.group, &self.line, &mut self.ids), effects, now)
+            self.lender.lend(&offered, (self.group, &self.wait_queue, &mut self.ids), effects, now)
         } else {
             Vec::new()
         };
         lent.iter().for_each(|(home, loan)| self.reserved.note_loan(*home, loan));
-        self.lender.recall(&names, (self.group, &self.line), repeats, &mut self.outbox, now);
+        self.lender.recall(&names, (self.group, &self.wait_queue), repeats, &mut self.outbox, now);
         lent
     }
 }

@@ -40,8 +40,8 @@ pub(super) enum Waiting {
 impl Loans {
     /// Counts a void attempt that has found `new_keys`, and makes the run wide if it has had too many.
     pub(super) fn count_waste(&mut self, ticket: Ticket, new_keys: usize, directory: &Directory) {
-        let has_too_many = self.are_too_many(self.line.run(ticket).claims());
-        let run = self.line.run_mut(ticket);
+        let has_too_many = self.are_too_many(self.wait_queue.run(ticket).claims());
+        let run = self.wait_queue.run_mut(ticket);
         let Some(Work::Batch(incoming)) = &run.work else { return };
         let first = wire::first_id(&incoming.batch.commands);
         if run.is_wide || !first.is_some_and(|id| is_script(id) || id == Id::Transaction as u16) {
@@ -50,19 +50,19 @@ impl Loans {
         run.waste += if (1..=FEW_KEYS_MAX).contains(&new_keys) { FEW_KEYS_WASTE } else { 1 };
         if run.waste >= WASTE_MAX || has_too_many {
             run.is_wide = true;
-            self.line.come_back(ticket);
-            let names = Vec::from_iter(self.line.run(ticket).claims().cloned());
-            self.line.forget_claims(ticket);
+            self.wait_queue.come_back(ticket);
+            let names = Vec::from_iter(self.wait_queue.run(ticket).claims().cloned());
+            self.wait_queue.forget_claims(ticket);
             self.claim_widely(ticket, names, directory);
         }
     }
 
     /// Makes a run claim its own group and the groups of these keys. Returns true if one of the claims is new.
     pub(super) fn claim_widely(&mut self, ticket: Ticket, names: Vec<Bytes>, directory: &Directory) -> bool {
-        let mut has_new = self.line.claim(ticket, self.own_name());
+        let mut has_new = self.wait_queue.claim(ticket, self.own_name());
         for name in names {
             if let Some(name) = self.wide_name(name, directory) {
-                has_new |= self.line.claim(ticket, name);
+                has_new |= self.wait_queue.claim(ticket, name);
             }
         }
         has_new
@@ -70,7 +70,7 @@ impl Loans {
 
     /// Lets a wide run keep its groups for the time that this many records may take. Its few claims would allow it no time.
     pub(super) fn allow_for(&mut self, ticket: Ticket, records: usize, now: Instant) {
-        self.line.run_mut(ticket).note_progress(now + allowance(records.min(NAMED_MAX)) / 2);
+        self.wait_queue.run_mut(ticket).note_progress(now + allowance(records.min(NAMED_MAX)) / 2);
     }
 
     /// Returns the name that a wide run claims for a key. It is that of a move's target once the source has come without the slot.
@@ -91,7 +91,7 @@ impl Loans {
     #[inline]
     pub fn prepare_wait(&mut self) -> bool {
         let may_wait = self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::Allowed))
-            && matches!(self.access, Access::Line(_))
+            && matches!(self.access, Access::WaitQueue(_))
             && !self.misses.any();
         if may_wait {
             self.misses.read_bytes = 0;
@@ -110,7 +110,7 @@ impl Loans {
         }
         let misses = std::mem::take(&mut self.misses);
         let loans = self.read_gaps(&misses, READ_BYTES_MIN, now);
-        let turn = self.turn.as_mut().expect("only a run of the line waits");
+        let turn = self.turn.as_mut().expect("only a run of the wait queue waits");
         assert!(matches!(turn.waiting, Waiting::Allowed), "the wait was prepared");
         turn.waiting = Waiting::For { loans, since: now };
         true
@@ -121,7 +121,7 @@ impl Loans {
     }
 
     /// Returns true if the suspended script is to go on, and otherwise repeats its requests. A script that is out of time, or
-    /// has borrowed more than `bytes_max`, goes on without the right to wait. Its next miss returns it to the line.
+    /// has borrowed more than `bytes_max`, goes on without the right to wait. Its next miss returns it to the wait queue.
     pub fn end_wait(&mut self, bytes_max: u64, now: Instant) -> bool {
         let Some(turn) = &mut self.turn else { return true };
         let Waiting::For { loans, since } = &turn.waiting else { return true };
@@ -133,7 +133,7 @@ impl Loans {
             return false;
         }
         let bytes: usize = self.home.held_slots().map(|(loan, _)| self.home.bytes_of(loan)).sum();
-        let has_time = self.line.run(turn.ticket).deadline.is_none_or(|deadline| now < deadline);
+        let has_time = self.wait_queue.run(turn.ticket).deadline.is_none_or(|deadline| now < deadline);
         let may_wait = is_answered && has_time && bytes_max >= bytes as u64;
         turn.waiting = if may_wait { Waiting::Allowed } else { Waiting::Forbidden };
         true

@@ -100,7 +100,7 @@ impl LoadTarget<'_> {
         }
     }
 
-    /// Pauses the group's line for a moment, and fails while other groups lack changes that it has made to their keys.
+    /// Pauses the group's wait queue for a moment, and fails while other groups lack changes that it has made to their keys.
     pub fn end_returns(&mut self) -> LoadAnswer {
         self.loans.ends_returns = true;
         match self.loans.has_returns {

@@ -17,7 +17,7 @@ pub enum Lap {
     Execution,
     Commit,
     /// The wait for keys that are borrowed, lent or claimed.
-    Line,
+    WaitQueue,
 }
 
 /// A command that held its group for long.
@@ -72,13 +72,13 @@ impl Stopwatch {
     /// Returns the times of a batch whose reply is sent now.
     pub fn stop(mut self) -> BatchTimes {
         let (_, now) = self.lap(Lap::Commit);
-        let [queue_us, disk_us, execution_us, commit_us, line_us] = self.laps_us;
+        let [queue_us, disk_us, execution_us, commit_us, wait_queue_us] = self.laps_us;
         let blocker = self.blocker.map(|(LongCommand { id, held, ended }, is_own)| Blocker {
             command: id.into(),
             held_us: micros(held),
             ago_us: micros(now - ended),
             is_own,
         });
-        BatchTimes { queue_us, disk_us, execution_us, commit_us, blocker, line_us }
+        BatchTimes { queue_us, disk_us, execution_us, commit_us, blocker, wait_queue_us }
     }
 }

@@ -53,12 +53,12 @@ pub struct GroupStats {
     /// The recent size of RocksDB's files, and the bytes that its compactions are behind. Both stay 0 in the simulation.
     pub file_bytes: AtomicU64,
     pub compaction_bytes: AtomicU64,
-    /// The keys that were lent to other groups, and the runs that now wait in the line.
+    /// The keys that were lent to other groups, and the runs that are now in the wait queue.
     pub lent_keys: AtomicU64,
-    pub runs_in_line: AtomicU64,
-    /// The runs that have left the line, and the sum of their times there.
-    pub line_runs: AtomicU64,
-    pub line_us: AtomicU64,
+    pub runs_in_wait_queue: AtomicU64,
+    /// The runs that have left the wait queue, and the sum of their times there.
+    pub wait_queue_runs: AtomicU64,
+    pub wait_queue_us: AtomicU64,
     /// The commands that were executed by the verdict on a bundle.
     pub bundled_commands: AtomicU64,
 }

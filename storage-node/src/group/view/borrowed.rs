@@ -38,7 +38,7 @@ impl View<'_> {
         self.overlay.loans.is_void()
     }
 
-    /// Returns true if the command belongs to the attempt of a run in the line.
+    /// Returns true if the command belongs to the attempt of a run in the wait queue.
     pub fn has_turn(&self) -> bool {
         self.overlay.loans.turn.is_some()
     }

@@ -222,9 +222,9 @@ impl Pending {
         self.overlay.loans.is_idle()
     }
 
-    pub fn waiting_in_line(&self) -> impl Iterator<Item = &crate::group::queues::Incoming> {
+    pub fn batches_in_wait_queue(&self) -> impl Iterator<Item = &crate::group::queues::Incoming> {
         let shares = self.overlay.loans.lender.bookings.waiting().map(|(_, incoming)| incoming);
-        self.overlay.loans.line.batches().chain(shares)
+        self.overlay.loans.wait_queue.batches().chain(shares)
     }
 
     /// Returns true if the suspended script waits for records of other groups.

@@ -14,7 +14,7 @@ use topology::{Feature, Format, GroupId, Version};
 use super::{
     Client, Numbered, Router,
     command::Stage,
-    plan::{LINE_MAX, LONG_PIECE, Placed, Planner, Stalled, WRITE_PIECES_MAX, Window},
+    plan::{LONG_PIECE, Placed, Planner, QUEUED_RUN_MAX, Stalled, WRITE_PIECES_MAX, Window},
 };
 use crate::{
     backend::router::{
@@ -188,11 +188,11 @@ fn send_run<S: Recipient>(
 
 impl<S: Recipient> Planner<'_, S> {
     /// Returns true if the client has a short pipeline of bookable commands while other clients fill bundles. Its claims in a
-    /// line would cut their runs, which would then go to lines and cut further ones.
+    /// wait queue would cut their runs, which would then go to wait queues and cut further ones.
     pub(super) fn spares_bundles(&self) -> bool {
         let Client { commands, bundling, .. } = &*self.client;
         self.bundler.piped - bundling.piped >= self.router.limits.bundle_commands.max(1)
-            && commands.len() <= LINE_MAX
+            && commands.len() <= QUEUED_RUN_MAX
             && commands.iter().all(|command| command.is_bookable)
     }
 
@@ -203,7 +203,8 @@ impl<S: Recipient> Planner<'_, S> {
         if was_bundled && self.bundler.piped >= self.router.limits.bundle_commands {
             self.bundler.busy_until_ms = self.now_ms + KEEP_MS;
         }
-        let distance_min = if was_bundled && self.spares_bundles() { CUT_DISTANCE_MIN } else { LINE_MAX };
+        let distance_min =
+            if was_bundled && self.spares_bundles() { CUT_DISTANCE_MIN } else { QUEUED_RUN_MAX };
         let Client { bundling, first, commands, lone_end, .. } = &mut *self.client;
         self.bundler.piped -= std::mem::take(&mut bundling.piped);
         if (bundling.unbundled_end..bundling.end).contains(first) {

@@ -22,7 +22,7 @@ pub enum Stage {
     /// The command has not been executed, and waits for a run.
     #[default]
     Ready,
-    /// The command has missed a key or followed one that has, and waits for a run in a line.
+    /// The command has missed a key or followed one that has, and waits for a run in a wait queue.
     PutOff,
     Sent,
     /// The stages of a double read, each with the reply to its first half.

@@ -10,7 +10,7 @@ const RUNS_MAX: u32 = 1024;
 /// A slot is hot if at least one in so many runs has used it, and that more than twice.
 const HOT_ONE_IN: u32 = 32;
 
-/// The number of recent runs in lines, in all and for each slot.
+/// The number of recent runs in wait queues, in all and for each slot.
 #[derive(Default)]
 pub struct Heat {
     runs: u32,

@@ -73,11 +73,12 @@ struct Client<S> {
     failed_reads: u8,
     /// The number of the first command after the last double read that was given up.
     failed_read_end: u64,
-    /// The number of commands that follow the first one of the client's run in a line.
-    piped_in_line: usize,
-    /// The numbers of the commands of the last run that went to a line.
-    line_run: Range<u64>,
-    /// The number of the first command after the last run that a line has put off as a whole. Those before it go one by one.
+    /// The number of commands that follow the first one of the client's run in a wait queue.
+    piped_in_wait_queue: usize,
+    /// The numbers of the commands of the last run that went to a wait queue.
+    queued_run: Range<u64>,
+    /// The number of the first command after the last run that a wait queue has put off as a whole. Those before it go
+    /// one by one.
     lone_end: u64,
     bundling: Bundling,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
@@ -98,8 +99,8 @@ impl<S> Default for Client<S> {
             read_end: 0,
             failed_reads: 0,
             failed_read_end: 0,
-            piped_in_line: 0,
-            line_run: 0..0,
+            piped_in_wait_queue: 0,
+            queued_run: 0..0,
             lone_end: 0,
             bundling: Bundling::default(),
             answered_at_ms: 0,
@@ -117,8 +118,8 @@ pub struct Sequencer<S> {
     stalled: Vec<ClientId>,
     heat: Heat,
     bundler: Bundler,
-    /// The sum of the clients' `piped_in_line`.
-    piped_in_lines: usize,
+    /// The sum of the clients' `piped_in_wait_queue`.
+    piped_in_wait_queues: usize,
     pub counts: RunCounts,
     spare_replies: Replies<Numbered<S>>,
 }
@@ -131,7 +132,7 @@ impl<S> Default for Sequencer<S> {
             stalled: Vec::new(),
             heat: Heat::default(),
             bundler: Bundler::default(),
-            piped_in_lines: 0,
+            piped_in_wait_queues: 0,
             counts: RunCounts::default(),
             spare_replies: Vec::new(),
         }
@@ -252,9 +253,9 @@ impl<S: Recipient> Sequencer<S> {
         };
         command.end_part(is_part_done);
         command.entry.sink = Some(sink);
-        // A line puts off the first command of a run only if the run borrows too much.
-        if number == client.line_run.start && matches!(command.stage, Stage::PutOff) {
-            client.lone_end = client.lone_end.max(client.line_run.end);
+        // A wait queue puts off the first command of a run only if the run borrows too much.
+        if number == client.queued_run.start && matches!(command.stage, Stage::PutOff) {
+            client.lone_end = client.lone_end.max(client.queued_run.end);
         }
         self.counts.put_off += u64::from(matches!(command.stage, Stage::PutOff));
         None
@@ -266,9 +267,12 @@ impl<S: Recipient> Sequencer<S> {
         for id in self.due.drain(..) {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             client.is_due = false;
-            let (heat, counts, piped_in_lines) = (&mut self.heat, &mut self.counts, &mut self.piped_in_lines);
+            let (heat, counts, piped_in_wait_queues) =
+                (&mut self.heat, &mut self.counts, &mut self.piped_in_wait_queues);
             let bundler = &mut self.bundler;
-            if (Planner { id, client, router, heat, bundler, counts, piped_in_lines, now_ms }).plan().is_err()
+            if (Planner { id, client, router, heat, bundler, counts, piped_in_wait_queues, now_ms })
+                .plan()
+                .is_err()
             {
                 self.stalled.push(id);
             }

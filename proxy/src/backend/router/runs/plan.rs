@@ -1,4 +1,4 @@
-//! Chooses the next runs of one client, and their ways: the ordinary batch of a group, a double read, a bundle, or a line.
+//! Chooses the next runs of one client, and their ways: the ordinary batch of a group, a double read, a bundle, or a wait queue.
 //!
 //! A command is *exclusive* if it must keep its order with all others of its client. Its run is then the only one in flight.
 //! Other commands only keep their order within a route, which has one run in flight.
@@ -23,21 +23,21 @@ use crate::{
     backend_api::{ClientId, RouteError, RunCounts},
 };
 
-/// The most commands that one plan looks at, and the most that go to a line together.
+/// The most commands that one plan looks at, and the most that go to a wait queue together.
 const WINDOW_MAX: usize = 1024;
-pub const LINE_MAX: usize = 128;
+pub const QUEUED_RUN_MAX: usize = 128;
 /// The number of consecutive commands of one route that are worth a round trip, whatever follows them.
 pub const LONG_PIECE: usize = 32;
-/// The most pieces, each of one route, in which a pipeline is faster than in a line, and than in a double read.
+/// The most pieces, each of one route, in which a pipeline is faster than in a wait queue, and than in a double read.
 pub const WRITE_PIECES_MAX: usize = 3;
 const READ_PIECES_MAX: usize = 2;
-/// The number of failed double reads after which the reads go piece by piece. Only a divided one then goes to a line, whose
+/// The number of failed double reads after which the reads go piece by piece. Only a divided one then goes to a wait queue, whose
 /// loans would make other double reads fail.
 const FAILED_READS_MAX: u8 = 2;
-/// The number of piped commands in lines from which on further pipelines go piece by piece. A line saves a few clients their
-/// round trips, but many would wait for each other's keys there.
-const PIPED_IN_LINES_MAX: usize = 128;
-/// The most commands that are put off together and go to a line one by one, because a lone command cuts no bundle.
+/// The number of piped commands in wait queues from which on further pipelines go piece by piece. A wait queue saves a few
+/// clients their round trips, but many would wait for each other's keys there.
+const PIPED_IN_WAIT_QUEUES_MAX: usize = 128;
+/// The most commands that are put off together and go to a wait queue one by one, because a lone command cuts no bundle.
 const LONE_MAX: usize = 4;
 
 /// The error for a client that must wait until the router releases it or a carrier.
@@ -62,7 +62,7 @@ pub struct Planner<'a, S> {
     pub heat: &'a mut Heat,
     pub bundler: &'a mut Bundler,
     pub counts: &'a mut RunCounts,
-    pub piped_in_lines: &'a mut usize,
+    pub piped_in_wait_queues: &'a mut usize,
     pub now_ms: u64,
 }
 
@@ -74,7 +74,7 @@ impl<S: Recipient> Planner<'_, S> {
         if self.client.in_flight == 0 {
             self.drop_answered();
             self.end_bundled_run();
-            *self.piped_in_lines -= std::mem::take(&mut self.client.piped_in_line);
+            *self.piped_in_wait_queues -= std::mem::take(&mut self.client.piped_in_wait_queue);
         }
         loop {
             self.drop_answered();
@@ -263,7 +263,7 @@ impl<S: Recipient> Planner<'_, S> {
         let (run, is_put_off) = ([(0, Some(queue))], matches!(command.stage, Stage::PutOff));
         self.client.is_exclusive = true;
         if is_put_off {
-            return self.send_to_line(&run).inspect_err(|_| self.client.commands[0].end_part(false));
+            return self.send_to_wait_queue(&run).inspect_err(|_| self.client.commands[0].end_part(false));
         }
         self.send(queue, &run, Form::Whole);
         Ok(())
@@ -296,14 +296,16 @@ impl<S: Recipient> Planner<'_, S> {
         }
         let has_failed_read = self.client.first < self.client.failed_read_end;
         let spares_bundles = self.spares_bundles();
-        let spares_line = has_failed_read || spares_bundles || *self.piped_in_lines >= PIPED_IN_LINES_MAX;
-        let needs_line = |&&(at, queue): &&Placed| {
+        let spares_wait_queue =
+            has_failed_read || spares_bundles || *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX;
+        let needs_wait_queue = |&&(at, queue): &&Placed| {
             queue.is_none() || matches!(self.client.commands[at].stage, Stage::PutOff) || self.is_divided(at)
         };
-        let for_line = if spares_line { window.iter().take_while(needs_line).count() } else { window.len() };
+        let for_wait_queue =
+            if spares_wait_queue { window.iter().take_while(needs_wait_queue).count() } else { window.len() };
         if matches!(self.client.commands[0].stage, Stage::PutOff) {
-            let length = if spares_bundles && for_line <= LONE_MAX { 1 } else { for_line };
-            return self.send_to_line(&window[..length]);
+            let length = if spares_bundles && for_wait_queue <= LONE_MAX { 1 } else { for_wait_queue };
+            return self.send_to_wait_queue(&window[..length]);
         }
         let is_read =
             |(at, queue): &&Placed| queue.is_some() && self.client.commands[*at].class == Class::Read;
@@ -311,11 +313,11 @@ impl<S: Recipient> Planner<'_, S> {
         let pieces_max = if reads.len() == window.len() { READ_PIECES_MAX } else { WRITE_PIECES_MAX };
         let piece =
             self.whole_reads(&window, window.iter().take_while(|placed| placed.1 == window[0].1).count());
-        let pieces = window[..window.len().min(LINE_MAX)].chunk_by(|one, next| one.1 == next.1).count();
+        let pieces = window[..window.len().min(QUEUED_RUN_MAX)].chunk_by(|one, next| one.1 == next.1).count();
         let reads_twice = reads.len() > piece.len() && !has_failed_read;
         match piece.first() {
             Some(&(_, Some(queue)))
-                if pieces <= pieces_max || piece.len() >= LONG_PIECE || spares_line && !reads_twice =>
+                if pieces <= pieces_max || piece.len() >= LONG_PIECE || spares_wait_queue && !reads_twice =>
             {
                 let length = self.ordinary_length(queue, piece);
                 self.counts.piped_across_groups += if pieces > 1 { length as u64 } else { 0 };
@@ -328,7 +330,7 @@ impl<S: Recipient> Planner<'_, S> {
                 self.client.read_end = self.client.first + reads[reads.len() - 1].0 as u64 + 1;
                 self.each_route(reads.into(), |this, queue, run| this.send(queue, run, Form::FirstHalf));
             }
-            _ => return self.send_to_line(&window[..for_line]),
+            _ => return self.send_to_wait_queue(&window[..for_wait_queue]),
         }
         Ok(())
     }
@@ -364,8 +366,8 @@ impl<S: Recipient> Planner<'_, S> {
         }
     }
 
-    /// Sends the first commands to the line of their home.
-    fn send_to_line(&mut self, window: &[Placed]) -> Result<(), Stalled> {
+    /// Sends the first commands to the wait queue of their home.
+    fn send_to_wait_queue(&mut self, window: &[Placed]) -> Result<(), Stalled> {
         let (commands, router) = (&self.client.commands, &*self.router);
         let own_queue = |&(at, queue): &Placed| match &commands[at] {
             Command { class: Class::Pinned, .. } => queue,
@@ -373,7 +375,7 @@ impl<S: Recipient> Planner<'_, S> {
             _ => None,
         };
         let first = self.client.first;
-        let length_max = if first < self.client.lone_end { 1 } else { LINE_MAX };
+        let length_max = if first < self.client.lone_end { 1 } else { QUEUED_RUN_MAX };
         let is_in_run = |&&(at, _): &&Placed| at < length_max || commands[at].is_joined;
         let run = &window[..window.iter().take_while(is_in_run).count()];
         let required = run.iter().find_map(own_queue);
@@ -395,10 +397,11 @@ impl<S: Recipient> Planner<'_, S> {
         if commands[0].class != Class::Pinned {
             self.heat.record(&slots);
         }
-        assert_eq!(self.client.piped_in_line, 0, "a client has at most one run in a line");
-        self.client.piped_in_line = run.iter().skip(1).filter(|(at, _)| !commands[*at].is_joined).count();
-        *self.piped_in_lines += self.client.piped_in_line;
-        self.client.line_run = first..run.last().map_or(first, |(at, _)| first + *at as u64 + 1);
+        assert_eq!(self.client.piped_in_wait_queue, 0, "a client has at most one run in a wait queue");
+        self.client.piped_in_wait_queue =
+            run.iter().skip(1).filter(|(at, _)| !commands[*at].is_joined).count();
+        *self.piped_in_wait_queues += self.client.piped_in_wait_queue;
+        self.client.queued_run = first..run.last().map_or(first, |(at, _)| first + *at as u64 + 1);
         self.send(carrier, run, Form::Whole);
         Ok(())
     }

@@ -107,8 +107,8 @@ impl Worker {
                 batch.group,
                 if batch.share.is_some() {
                     " share"
-                } else if batch.line_wait_ms > 0 {
-                    " line"
+                } else if batch.queue_wait_ms > 0 {
+                    " queued"
                 } else {
                     ""
                 },
@@ -145,40 +145,40 @@ impl Worker {
 }
 
 #[test]
-fn a_pipeline_goes_piece_by_piece_or_to_a_line_whose_session_is_used_again() {
+fn a_pipeline_goes_piece_by_piece_or_to_a_wait_queue_whose_session_is_used_again() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Incr, "b,f,a,b");
     assert_eq!(worker.exchange(&["1: b,f"], &[OK])[0].follows, [0, 1][..]);
     worker.exchange(&["2: a"], &[OK]);
     worker.exchange(&["1: b"], &[OK]);
     worker.submit(Id::Incr, "a,b,d,f,a");
-    let first = worker.exchange(&["2 line: a,b,d,f,a"], &[OK, OK, PUT_OFF]);
-    let second = worker.exchange(&["2 line: d,f,a"], &[OK]);
+    let first = worker.exchange(&["2 queued: a,b,d,f,a"], &[OK, OK, PUT_OFF]);
+    let second = worker.exchange(&["2 queued: d,f,a"], &[OK]);
     assert_eq!((second[0].session, second[0].seq), (first[0].session, 2));
     worker.has_answered_all();
 }
 
 #[test]
-fn the_commands_of_a_run_that_a_line_puts_off_as_a_whole_go_to_their_own_groups() {
+fn the_commands_of_a_run_that_a_wait_queue_puts_off_as_a_whole_go_to_their_own_groups() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Incr, "a,b,d,f");
-    worker.exchange(&["2 line: a,b,d,f"], &[PUT_OFF]);
+    worker.exchange(&["2 queued: a,b,d,f"], &[PUT_OFF]);
     worker.submit(Id::Incr, "a,b,d,f");
-    for expected in ["2 line: a", "1 line: b", "2 line: d", "1 line: f", "2 line: a,b,d,f"] {
+    for expected in ["2 queued: a", "1 queued: b", "2 queued: d", "1 queued: f", "2 queued: a,b,d,f"] {
         worker.exchange(&[expected], &[OK]);
     }
     worker.has_answered_all();
 }
 
 #[test]
-fn a_command_that_has_waited_behind_a_script_still_goes_to_the_line() {
+fn a_command_that_has_waited_behind_a_script_still_goes_to_the_wait_queue() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Incr, "a");
     let batches = worker.sends(&["2: a"]);
     worker.now_ms = 2 * DEADLINE_MS;
     worker.router.script_running(worker.now_ms, topology::GroupId(2));
     worker.answer(&batches[0], &[PUT_OFF]);
-    worker.exchange(&["2 line: a"], &[OK]);
+    worker.exchange(&["2 queued: a"], &[OK]);
     worker.has_answered_all();
 }
 
@@ -190,9 +190,9 @@ fn under_fast_only_a_command_over_groups_waits_for_the_other_group() {
     worker.answer(&batches[0], &[OK]);
     worker.sends(&[]);
     worker.answer(&batches[1], &[OK]);
-    worker.exchange(&["2 line: a b"], &[OK]);
+    worker.exchange(&["2 queued: a b"], &[OK]);
     worker.exchange(&["2: d"], &[PUT_OFF]);
-    worker.exchange(&["2 line: d"], &[OK]);
+    worker.exchange(&["2 queued: d"], &[OK]);
     worker.has_answered_all();
 }
 
@@ -236,7 +236,7 @@ fn reads_are_answered_once_they_are_confirmed_and_go_piece_by_piece_after_two_fa
     assert_eq!(worker.answers, [1, 2, 3].map(|number| (number, Ok(Bytes::from_static(b":1\r\n")))));
     worker.exchange(&["1: b"], &[OK]);
     worker.exchange(&["2: a"], &[PUT_OFF]);
-    worker.exchange(&["2 line: a"], &[OK]);
+    worker.exchange(&["2 queued: a"], &[OK]);
     worker.submit(Id::Get, "a,b");
     worker.exchange(&["1: f"], &[OK]);
     worker.exchange(&["2: a"], &[OK]);
@@ -248,25 +248,25 @@ fn reads_are_answered_once_they_are_confirmed_and_go_piece_by_piece_after_two_fa
 }
 
 #[test]
-fn while_the_lines_have_many_piped_commands_only_those_with_keys_of_several_groups_join_them() {
+fn while_the_wait_queues_have_many_piped_commands_only_those_with_keys_of_several_groups_join_them() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     let (long, mut crowd) = (["b,a"; 64].join(","), Vec::new());
     for (origin, keys) in [(2, &long[..]), (3, "b,a,b,a")] {
         worker.origin = origin;
         worker.submit(Id::Incr, keys);
-        crowd.extend(worker.sends(&[&format!("1 line: {keys}")]));
+        crowd.extend(worker.sends(&[&format!("1 queued: {keys}")]));
     }
     worker.origin = 1;
     worker.submit(Id::Del, "b,a,a b,b a,f,d,b,a");
     worker.exchange(&["1: b"], &[OK]);
     worker.exchange(&["2: a"], &[OK]);
-    worker.exchange(&["1 line: a b,b a"], &[OK]);
+    worker.exchange(&["1 queued: a b,b a"], &[OK]);
     worker.answer(&crowd[0], &[OK]);
     worker.answer(&crowd[1], &[OK]);
     let rest = worker.sends(&["1: f"]);
     worker.answer(&rest[0], &[OK]);
     worker.submit(Id::Del, "f");
-    worker.exchange(&["1 line: d,b,a,f"], &[OK]);
+    worker.exchange(&["1 queued: d,b,a,f"], &[OK]);
     worker.has_answered_all();
 }
 
@@ -317,7 +317,7 @@ fn a_long_script_extends_only_the_deadlines_of_the_clients_that_it_holds_up() {
         worker.router.script_running(worker.now_ms, GroupId(if is_held_up { 1 } else { 2 }));
         worker.answer(&batches[0], &[PUT_OFF]);
         if is_held_up {
-            worker.sends(&["1 line: b"]);
+            worker.sends(&["1 queued: b"]);
         } else {
             worker.sends(&[]);
             assert_eq!(worker.answers, [(1, Err(RouteError::Timeout))]);
@@ -341,7 +341,7 @@ fn a_command_whose_slots_a_move_has_divided_visits_each_route_before_later_comma
         worker.submit_to(Target::Group(GroupId(1)), id, &[], Some(&slots_of("b f a")));
         worker.submit(Id::Incr, "a");
         assert_eq!(named(&worker.exchange(&["1: "], &[PUT_OFF])), slots_of("b f"));
-        assert_eq!(named(&worker.exchange(&["1 line: "], &[OK])), slots_of("b f"));
+        assert_eq!(named(&worker.exchange(&["1 queued: "], &[OK])), slots_of("b f"));
         let expected = if promise == AcrossGroups::Fast { "2: ,a" } else { "2: " };
         assert_eq!(named(&worker.exchange(&[expected], &[OK])), slots_of("a"));
         if promise == AcrossGroups::Strict {
@@ -367,7 +367,7 @@ fn under_strict_a_flush_from_before_the_first_split_stays_whole() {
     worker.switch_to_slots(2, [&one, &two], FORMAT, AcrossGroups::Strict);
     worker.submit_to(Target::Group(GroupId(1)), Id::Flushall, &[], Some(&SlotSet::all()));
     assert!(named(&worker.exchange(&["1: "], &[PUT_OFF])).is_empty());
-    assert!(named(&worker.exchange(&["1 line: "], &[OK])).is_empty());
+    assert!(named(&worker.exchange(&["1 queued: "], &[OK])).is_empty());
     worker.has_answered_all();
 }
 
@@ -378,9 +378,9 @@ fn a_pinned_command_whose_keys_a_move_has_divided_borrows_them_and_keeps_its_pla
         worker.flags = 0;
         worker.submit(Id::Del, "a,b f a,b a d,b");
         worker.exchange(&["2: a"], &[OK]);
-        let borrowing = worker.exchange(&["1 line: b f a"], &[OK]);
+        let borrowing = worker.exchange(&["1 queued: b f a"], &[OK]);
         assert!(wire::commands(&borrowing[0].commands).all(|it| it.unwrap().may_borrow()));
-        worker.exchange(&["2 line: b a d"], &[OK]);
+        worker.exchange(&["2 queued: b a d"], &[OK]);
         worker.exchange(&["1: b"], &[OK]);
         worker.has_answered_all();
     }

@@ -187,7 +187,7 @@ impl Bookings {
 
     /// Books a share in memory, at the group time `time_ms`.
     pub fn add(&mut self, mut incoming: Incoming, selection: Selection, time_ms: u64, now: Instant) {
-        let deadline_ms = time_ms.saturating_add(std::mem::take(&mut incoming.batch.line_wait_ms));
+        let deadline_ms = time_ms.saturating_add(std::mem::take(&mut incoming.batch.queue_wait_ms));
         self.last_number += 1;
         self.insert(incoming, selection, time_ms, deadline_ms, now);
     }

@@ -96,7 +96,9 @@ impl Loans {
     /// Returns true if all keys of the group are lent, or something waits until all are free.
     pub fn is_whole_group_wanted(&self, now: Instant) -> bool {
         let all = self.own_name();
-        self.lender.is_paused(now) || self.lender.is_lent_or_requested(&all) || self.line.stops_booking(&all)
+        self.lender.is_paused(now)
+            || self.lender.is_lent_or_requested(&all)
+            || self.wait_queue.stops_booking(&all)
     }
 
     /// Returns true if a booking for this home is overdue, so that further ones would only tie up more keys.
@@ -107,7 +109,7 @@ impl Loans {
     /// Returns true if no loan, run, reservation or other home keeps a key from being booked for `home`.
     pub fn may_book(&self, name: &[u8], home: GroupId) -> bool {
         !self.lender.is_lent_or_requested(name)
-            && !self.line.stops_booking(name)
+            && !self.wait_queue.stops_booking(name)
             && !self.reserved.has(name)
             && self.lender.bookings.home_of(name).is_none_or(|other| other == home)
     }
@@ -118,7 +120,7 @@ impl Loans {
             |waiter: Waiter| waiter.is_for(name) && self.lender.bookings.time_for(waiter).is_some();
         // A blocked command that the waiter serves may use further keys.
         !self.reserved.is_retrying
-            && self.line.run(ticket).waiter.is_some_and(precedes)
+            && self.wait_queue.run(ticket).waiter.is_some_and(precedes)
             && self.lender.borrower_of(name).is_none()
     }
 
@@ -127,7 +129,7 @@ impl Loans {
     pub fn bundle_time_ms(&self) -> Option<u64> {
         let bookings = &self.lender.bookings;
         match &self.turn {
-            Some(turn) => bookings.time_for(self.line.run(turn.ticket).waiter?),
+            Some(turn) => bookings.time_for(self.wait_queue.run(turn.ticket).waiter?),
             None => bookings.running_time_ms(),
         }
     }
@@ -145,7 +147,7 @@ impl Loans {
 
     /// Decides the bundles that are complete or late, unless a moment is being prepared. Without `may_commit` it cancels them.
     pub fn decide(&mut self, may_commit: bool, time_ms: u64, effects: &mut EffectsBuilder, now: Instant) {
-        if self.line_paused_until.is_some_and(|until| now < until) {
+        if self.wait_queue_paused_until.is_some_and(|until| now < until) {
             return;
         }
         // A group without slots may be removed, and is left out of moments.
@@ -171,7 +173,7 @@ impl Loans {
     pub fn release_bookings(&mut self, settled: EntrySeq) {
         if self.lender.bookings.release(settled) {
             self.lender.retry_booked();
-            self.is_due |= !self.line.is_empty() || !self.lender.is_idle();
+            self.is_due |= !self.wait_queue.is_empty() || !self.lender.is_idle();
         }
     }
 }

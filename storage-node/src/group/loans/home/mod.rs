@@ -24,7 +24,7 @@ use self::{
     returns::StoredReturn,
 };
 use super::{
-    Directory, Ids, Line, Outbox, REPEAT_AFTER, Ticket, allowance, changed::Changed, changes::Written,
+    Directory, Ids, Outbox, REPEAT_AFTER, Ticket, WaitQueue, allowance, changed::Changed, changes::Written,
     group_named_by,
 };
 
@@ -105,24 +105,24 @@ impl Home {
     }
 
     /// Returns the keys that may have to be released or asked for.
-    pub fn take_changed(&mut self, line: &Line) -> Vec<Bytes> {
+    pub fn take_changed(&mut self, wait_queue: &WaitQueue) -> Vec<Bytes> {
         if self.written.is_empty() {
             self.kept.drain(..).for_each(|name| self.changed.note(&name));
         }
-        self.changed.take(self.asks.keys().chain(line.claimed()))
+        self.changed.take(self.asks.keys().chain(wait_queue.claimed()))
     }
 
     /// Asks for each of these keys that a run claims and the group `lacks`, and again if an older run has come to claim it.
     pub fn ask(
         &mut self,
-        (names, line, lacks): (&[Bytes], &Line, impl Fn(&[u8]) -> bool),
+        (names, wait_queue, lacks): (&[Bytes], &WaitQueue, impl Fn(&[u8]) -> bool),
         groups: (GroupId, &Directory),
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
         let open = self.asks.len() + names.len();
         for name in names {
-            let ticket = line.oldest(name);
+            let ticket = wait_queue.oldest(name);
             if ticket == Ticket::YOUNGEST || !lacks(name) || self.loan_of(name).is_some() {
                 continue;
             }
@@ -132,7 +132,7 @@ impl Home {
                 ticket: Ticket::YOUNGEST,
                 recalled: Ticket::YOUNGEST,
                 declines: 0,
-                bytes_max: line.run(ticket).charge.share(self.bytes_max, open),
+                bytes_max: wait_queue.run(ticket).charge.share(self.bytes_max, open),
                 sent_at: now,
                 held: None,
             });
@@ -215,13 +215,13 @@ impl Home {
     /// longer `lacks`. While borrowed keys are changed, all held ones stay until the entry is sealed.
     pub fn release(
         &mut self,
-        (names, line, lacks): (&[Bytes], &Line, impl Fn(&[u8]) -> bool),
+        (names, wait_queue, lacks): (&[Bytes], &WaitQueue, impl Fn(&[u8]) -> bool),
         outbox: &mut Outbox,
     ) {
         let mut by_lender = BTreeMap::<GroupId, Vec<LoanName>>::new();
         for name in names {
             let Some(ask) = self.asks.get(name) else { continue };
-            let (claimed, is_held) = (line.oldest(name), ask.held.is_some());
+            let (claimed, is_held) = (wait_queue.oldest(name), ask.held.is_some());
             if claimed != Ticket::YOUNGEST && lacks(name) && !(is_held && ask.recalled < claimed) {
                 continue;
             }

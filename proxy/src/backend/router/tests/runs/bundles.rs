@@ -20,7 +20,7 @@ fn only_enough_bookable_writes_are_bundled_once_the_format_allows_it() {
     {
         let mut worker = bundling(format, least);
         worker.submit(id, PIPELINE);
-        worker.sends(&["2 line: a,b,d,f"]);
+        worker.sends(&["2 queued: a,b,d,f"]);
     }
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Get, PIPELINE);
@@ -64,9 +64,9 @@ fn a_cut_command_goes_alone_and_after_a_second_cut_the_rest_goes_without_a_bundl
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, "a,b,f,a,b,d,f");
     worker.exchange(&["1 share: b,f,b,f", "2 share: a,a,d"], &[OK, PUT_OFF]);
-    worker.exchange(&["1 line: f"], &[OK]);
+    worker.exchange(&["1 queued: f"], &[OK]);
     worker.exchange(&SHARES, &[PUT_OFF]);
-    worker.exchange(&["2 line: a,b,d,f"], &[OK]);
+    worker.exchange(&["2 queued: a,b,d,f"], &[OK]);
     worker.has_answered_all();
 }
 
@@ -79,10 +79,10 @@ fn one_cancelled_share_frees_the_whole_bundle_and_a_silent_group_gets_no_further
         worker
             .router
             .reply(0, BatchReply { id: shares[0].id, refusal: refusal.into(), ..BatchReply::default() });
-        worker.exchange(&["2 line: a,b,d,f"], &[OK]);
+        worker.exchange(&["2 queued: a,b,d,f"], &[OK]);
         worker.now_ms = DEADLINE_MS / 2;
         worker.submit(Id::Incr, PIPELINE);
-        worker.exchange(&["2 line: a,b,d,f"], &[OK]);
+        worker.exchange(&["2 queued: a,b,d,f"], &[OK]);
         worker.router.reply(worker.now_ms, BatchReply { id: shares[1].id, ..BatchReply::default() });
         worker.submit(Id::Incr, PIPELINE);
         worker.exchange(&SHARES, &[OK]);
@@ -109,7 +109,7 @@ fn a_share_is_withdrawn_once_one_of_its_clients_has_got_unknown() {
     worker.router.tick(worker.now_ms);
     worker.exchange(&["1 share: ", "2 share: "], &[OK]);
     assert_eq!(worker.answers, [2, 4, 1, 3].map(|number| (number, Err(RouteError::Unknown))));
-    worker.sends(&["2 line: a,b,d,f"]);
+    worker.sends(&["2 queued: a,b,d,f"]);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_run_that_has_waited_behind_a_script_in_its_bundle_is_not_late() {
     worker.now_ms = 2 * DEADLINE_MS;
     worker.router.script_running(worker.now_ms, GroupId(1));
     worker.router.reply(worker.now_ms, BatchReply { id: shares[0].id, ..BatchReply::default() });
-    worker.exchange(&["2 line: a,b,d,f"], &[OK]);
+    worker.exchange(&["2 queued: a,b,d,f"], &[OK]);
     worker.has_answered_all();
 }
 
@@ -156,14 +156,14 @@ fn a_shared_maxmemory_limits_the_bundles_in_flight() {
 }
 
 #[test]
-fn beside_bundles_a_short_pipeline_goes_to_lines_only_one_by_one() {
+fn beside_bundles_a_short_pipeline_goes_to_wait_queues_only_one_by_one() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&SHARES);
     worker.origin = 2;
     worker.submit(Id::Incr, "b,f,a");
     worker.exchange(&["1: b,f"], &[PUT_OFF]);
-    for batch in ["1 line: b", "1 line: f", "2: a"] {
+    for batch in ["1 queued: b", "1 queued: f", "2: a"] {
         worker.exchange(&[batch], &[OK]);
     }
 }

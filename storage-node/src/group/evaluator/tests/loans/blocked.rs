@@ -35,13 +35,14 @@ async fn assert_served(groups: &mut Groups, blocked: &ReplyQueue) {
     assert!(reply.contains("job"), "{reply}");
 }
 
-/// Checks that a waiter at `home` sees the first of two writes, in an ordinary batch and in the line of each group.
+/// Checks that a waiter at `home` sees the first of two writes, in an ordinary batch and in the wait queue of each group.
 async fn assert_seen(home: u64, waiter: Words, writes: [Words; 2]) {
     let mut groups = Groups::start().await;
-    for (session, group, is_in_line) in [(10, 3, false), (20, 3, true), (30, 2, true), (40, 1, true)] {
+    for (session, group, is_in_wait_queue) in [(10, 3, false), (20, 3, true), (30, 2, true), (40, 1, true)] {
         let blocked = block(&mut groups, home, session, waiter).await;
         let batch = piped(session + 1, &writes);
-        write(&mut groups, group, if is_in_line { in_line(batch) } else { batch }, writes[1]).await;
+        write(&mut groups, group, if is_in_wait_queue { in_wait_queue(batch) } else { batch }, writes[1])
+            .await;
         assert_served(&mut groups, &blocked).await;
         groups.execute(3, piped(session + 3, &[DELETE]), NONE).await;
     }

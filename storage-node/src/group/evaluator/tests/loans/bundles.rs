@@ -10,7 +10,7 @@ const VERDICTS: fn(&Body) -> bool = |body| matches!(body, Body::Verdicts(_));
 /// Returns a share with one command, which has this index in the bundle's only run. The bundle's id is the session.
 fn share(batch: Batch, index: u32) -> Batch {
     let share = Share { bundle: batch.session, home: 1, shares: 2, places: vec![index] };
-    Batch { share: Some(Box::new(share)), ..in_line(batch) }
+    Batch { share: Some(Box::new(share)), ..in_wait_queue(batch) }
 }
 
 /// Returns once a group's leader takes shares, which it does when it takes part in loans.
@@ -102,7 +102,7 @@ async fn a_lone_command_waits_only_for_the_bookings_that_it_has_found() {
     let mut groups = start().await;
     commit(&mut groups, incr(5, "a")).await;
     let first_verdict = groups.carry_until(VERDICTS, |groups| groups.last(VERDICTS)).await;
-    let waiter = groups.submit(3, in_line(incr(6, "a")));
+    let waiter = groups.submit(3, in_wait_queue(incr(6, "a")));
     let later = commit(&mut groups, incr(7, "a")).await;
     groups.deliver(&first_verdict);
     assert_eq!(text(reply(&waiter).await), ":2\r\n");

@@ -65,8 +65,8 @@ async fn no_value_travels_for_a_command_that_does_not_read_it() {
 #[tokio::test]
 async fn a_command_that_shares_the_loan_of_an_outline_gets_the_value_from_any_leader() {
     let mut groups = start_filled().await;
-    let _exists = groups.submit(1, in_line(run(5, on_keys(Id::Exists, &[], 1))));
-    let append = groups.submit(1, in_line(run(6, any_slots(Id::Append, &["{a}0", "v"]))));
+    let _exists = groups.submit(1, in_wait_queue(run(5, on_keys(Id::Exists, &[], 1))));
+    let append = groups.submit(1, in_wait_queue(run(6, any_slots(Id::Append, &["{a}0", "v"]))));
     groups.carry_until(READS, |groups| groups.last(READS)).await;
     groups.restart(3).await;
     let length = text(groups.carry_until(NONE, |_| arrived(&append)).await);
@@ -124,7 +124,7 @@ async fn a_script_that_holds_a_group_borrows_no_value_that_it_deletes() {
 #[tokio::test]
 async fn a_command_with_very_many_keys_borrows_their_group_from_any_leader() {
     let mut groups = start_filled().await;
-    let replies = groups.submit(1, in_line(run(5, on_keys(Id::Del, &[], 20_000))));
+    let replies = groups.submit(1, in_wait_queue(run(5, on_keys(Id::Del, &[], 20_000))));
     groups.carry_until(READS, |groups| groups.last(READS)).await;
     groups.restart(3).await;
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), format!(":{KEYS}\r\n"));

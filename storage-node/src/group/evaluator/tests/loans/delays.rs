@@ -55,13 +55,13 @@ async fn a_late_run_blames_only_a_group_that_does_not_answer() {
     const TO_AND_FROM_HOME: fn(&Body) -> bool = |body| RETURNS(body) || RECALLS(body);
     let mut groups = Groups::start().await;
     groups.execute(1, incr(5, "a"), RETURNS).await;
-    for (group, lost, line_wait_ms, expected) in [
+    for (group, lost, queue_wait_ms, expected) in [
         (2, ASKS, 100, "-CLUSTERDOWN Group 3 has not lent"),
         (2, RETURNS, 1000, "-TRYAGAIN The command has waited"),
         (2, TO_AND_FROM_HOME, 2500, "-CLUSTERDOWN Group 1 has not returned"),
         (3, TO_AND_FROM_HOME, 100, "-CLUSTERDOWN Group 1 has not returned"),
     ] {
-        let replies = groups.submit(group, Batch { line_wait_ms, ..get("a") });
+        let replies = groups.submit(group, Batch { queue_wait_ms, ..get("a") });
         let error = text(groups.carry_until(lost, |_| arrived(&replies)).await);
         assert!(error.starts_with(expected), "{error}");
     }
@@ -71,7 +71,7 @@ async fn a_late_run_blames_only_a_group_that_does_not_answer() {
 async fn runs_wait_beyond_their_deadlines_for_a_script_that_has_their_key() {
     let mut groups = Groups::start().await;
     groups.execute(1, incr(5, "a"), RETURNS).await;
-    let waiting = [2, 3].map(|group| groups.submit(group, Batch { line_wait_ms: 1500, ..get("a") }));
+    let waiting = [2, 3].map(|group| groups.submit(group, Batch { queue_wait_ms: 1500, ..get("a") }));
     let script = LoanScript { lenders: vec![3], ..LoanScript::default() };
     let notice = LoanMessage { from: 1, body: Some(Body::Script(script)), ..LoanMessage::default() };
     for _ in 0..6 {

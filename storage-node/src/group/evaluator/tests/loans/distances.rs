@@ -20,7 +20,7 @@ async fn a_run_keeps_one_key_while_another_comes_from_afar() {
     const LEND_OF_A: fn(&Body) -> bool =
         |body| matches!(body, Body::Lend(it) if it.loan.as_ref().is_some_and(|it| it.key.ends_with(b"a")));
     let mut groups = distant_groups().await;
-    let replies = groups.submit(1, in_line(run(5, any_slots(Id::Mset, &["a", "1", "c", "1"]))));
+    let replies = groups.submit(1, in_wait_queue(run(5, any_slots(Id::Mset, &["a", "1", "c", "1"]))));
     for _ in 0..2 {
         groups.carry_a_while(LEND_OF_A).await;
     }
@@ -40,7 +40,7 @@ async fn transfers_between_distant_groups_meet_the_default_deadline() {
         });
         let script = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return 1";
         let batch = run(1 + number, any_slots(Id::Eval, &[script, "2", &from, &to]));
-        (number, groups.submit(1 + number % 3, Batch { line_wait_ms: 9000, ..batch }))
+        (number, groups.submit(1 + number % 3, Batch { queue_wait_ms: 9000, ..batch }))
     };
     let mut running = Vec::from_iter((0..CLIENTS).map(|number| transfer(&groups, number)));
     let mut travelling = VecDeque::<(Instant, _)>::new();

@@ -32,8 +32,8 @@ pub fn run(session: u64, commands: Vec<u8>) -> Batch {
     Batch { session, seq: u64::from(session > 0), commands: commands.into(), follows, ..Batch::default() }
 }
 
-pub fn in_line(batch: Batch) -> Batch {
-    Batch { line_wait_ms: 60_000, ..batch }
+pub fn in_wait_queue(batch: Batch) -> Batch {
+    Batch { queue_wait_ms: 60_000, ..batch }
 }
 
 pub fn any_slots(id: Id, args: &[&str]) -> Vec<u8> {
@@ -140,9 +140,9 @@ impl Groups {
         self.carry_until(lost, |_| (tokio::time::Instant::now() >= end).then_some(())).await;
     }
 
-    /// Executes a run in a group's line, and returns its first reply.
+    /// Executes a run in a group's wait queue, and returns its first reply.
     pub async fn execute(&mut self, group: u64, batch: Batch, lost: fn(&Body) -> bool) -> String {
-        let replies = self.submit(group, in_line(batch));
+        let replies = self.submit(group, in_wait_queue(batch));
         text(self.carry_until(lost, |_| arrived(&replies)).await)
     }
 

@@ -15,7 +15,7 @@ use datatypes::Random;
 use proto::v1::loan_message::Body;
 use topology::{EvictionPolicy, moves::Move};
 
-use self::groups::{Groups, any_slots, arrived, desired, in_line, run};
+use self::groups::{Groups, any_slots, arrived, desired, in_wait_queue, run};
 use super::*;
 use crate::{
     group::Thread,
@@ -83,7 +83,7 @@ async fn a_committed_change_reaches_its_lender_although_the_home_has_a_new_leade
 #[tokio::test]
 async fn a_key_that_the_home_has_forgotten_comes_back_once_an_entry_of_the_new_leader_is_applied() {
     let mut groups = Groups::start().await;
-    let _lost = groups.submit(1, in_line(incr(5, "a")));
+    let _lost = groups.submit(1, in_wait_queue(incr(5, "a")));
     groups.carry_until(LENDS, |groups| groups.last(LENDS)).await;
     groups.restart(1).await;
     let held = Prepared::to_freeze(&groups.leader(1).replica).await.unwrap().hold(TIMEOUT).await.unwrap();
@@ -102,7 +102,7 @@ async fn neither_a_loan_nor_a_confirmation_leaves_before_its_entry_is_committed(
     groups.carry_until(NONE, |groups| groups.last(CONFIRMATIONS)).await;
     groups.carry_a_while(NONE).await;
     groups.sent.clear();
-    let _replies = groups.submit(1, in_line(incr(5, "a")));
+    let _replies = groups.submit(1, in_wait_queue(incr(5, "a")));
     for (cause, answer) in [(ASKS, LENDS), (STORED_RETURNS, CONFIRMATIONS)] {
         groups.carry_until(cause, |groups| groups.last(cause)).await;
         let held = Prepared::to_freeze(&groups.leader(3).replica).await.unwrap().hold(TIMEOUT).await.unwrap();
@@ -116,7 +116,7 @@ async fn neither_a_loan_nor_a_confirmation_leaves_before_its_entry_is_committed(
 #[tokio::test]
 async fn a_return_does_not_leave_before_its_entry_is_committed() {
     let mut groups = Groups::start().await;
-    let replies = groups.submit(1, in_line(incr(5, "a")));
+    let replies = groups.submit(1, in_wait_queue(incr(5, "a")));
     let lend = groups.carry_until(LENDS, |groups| groups.last(LENDS)).await;
     groups.deliver(&lend);
     while groups.last(STORED_RETURNS).is_none() {
@@ -151,7 +151,7 @@ async fn the_messages_of_an_earlier_loan_have_no_effect_on_a_later_one() {
     groups.deliver(&ask);
     groups.carry_until(LENDS, |groups| groups.last(LENDS)).await;
     groups.deliver(&given_back);
-    let replies = groups.submit(1, in_line(incr(7, "a")));
+    let replies = groups.submit(1, in_wait_queue(incr(7, "a")));
     groups.carry_until(ASKS, |groups| groups.last(ASKS)).await;
     groups.deliver(&lend);
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), ":3\r\n");
@@ -181,8 +181,8 @@ async fn an_attempt_that_misses_a_key_leaves_no_trace_even_in_pcall() {
     assert_eq!((&answer.replies[..], answer.aside), (&b"\x01\x04\x01\x04"[..], None));
     assert_eq!(groups.ask(1, get("b")).await, "$-1\r\n");
 
-    // In the line, the first attempt runs to its end as if the key were absent.
-    let replies = groups.submit(1, in_line(run(6, commands)));
+    // In the wait queue, the first attempt runs to its end as if the key were absent.
+    let replies = groups.submit(1, in_wait_queue(run(6, commands)));
     let answer = groups.carry_until(NONE, |_| arrived(&replies)).await;
     assert_eq!(answer.replies, "\x07$1\r\n1\r\n\x04:2\r\n");
     let turns = answer.aside.unwrap().published.into_iter().map(|message| message.turn.unwrap().number);
@@ -192,8 +192,9 @@ async fn an_attempt_that_misses_a_key_leaves_no_trace_even_in_pcall() {
 #[tokio::test]
 async fn a_reply_is_not_committed_without_its_return_when_a_long_script_follows() {
     let mut groups = Groups::start_without_lockstep().await;
-    let first = groups.submit(1, in_line(incr(5, "a")));
-    let _busy = groups.submit(1, in_line(run(6, any_slots(Id::Eval, &["while true do end", "1", "a"]))));
+    let first = groups.submit(1, in_wait_queue(incr(5, "a")));
+    let _busy =
+        groups.submit(1, in_wait_queue(run(6, any_slots(Id::Eval, &["while true do end", "1", "a"]))));
     groups.carry_until(NONE, |groups| groups.last(LENDS)).await;
     groups.carry_a_while(NONE).await;
     assert!(arrived(&first).is_none() || groups.last(STORED_RETURNS).is_some());
@@ -219,7 +220,7 @@ async fn a_watch_sees_a_write_of_the_same_pass() {
         &[&watched, &any_slots(Id::Incr, &["b"])],
     );
     assert_eq!(groups.execute(1, run(5, exec.clone()), NONE).await, "*1\r\n:1\r\n");
-    let _write = groups.submit(1, in_line(incr(6, "a")));
+    let _write = groups.submit(1, in_wait_queue(incr(6, "a")));
     assert_eq!(groups.execute(1, run(7, exec), NONE).await, "*-1\r\n");
 }
 
@@ -271,7 +272,7 @@ async fn increments_count_once_while_messages_are_lost_repeated_and_overtaken() 
             let (first, home) = (random.below(3) as usize, 1 + random.below(3));
             let keys = [KEYS[first], KEYS[(first + 1 + random.below(2) as usize) % 3]];
             let script = "return redis.call('INCR', KEYS[1]) .. ' ' .. redis.call('INCR', ARGV[1])";
-            let batch = in_line(run(session, any_slots(Id::Eval, &[script, "1", keys[0], keys[1]])));
+            let batch = in_wait_queue(run(session, any_slots(Id::Eval, &[script, "1", keys[0], keys[1]])));
             running.push((keys, home, batch.clone(), groups.submit(home, batch)));
             if session % 40 == 20 {
                 groups.restart(1 + random.below(3)).await;

@@ -20,7 +20,7 @@ async fn fill(groups: &Groups, group: u64, tag: &str) {
 /// Returns a script that runs `step` for each key of a tag, and then `end`.
 fn walk(session: u64, tag: &str, step: &str, end: &str) -> Batch {
     let script = format!("{VISIT} for i = 1, {KEYS} do {step} end {end}");
-    in_line(run(session, any_slots(Id::Eval, &[&script, "0", tag])))
+    in_wait_queue(run(session, any_slots(Id::Eval, &[&script, "0", tag])))
 }
 
 fn sum(session: u64, tag: &str) -> Batch {
@@ -150,7 +150,7 @@ async fn a_transaction_finds_the_keys_of_all_its_scripts_without_borrowing_a_gro
         0,
         &[&Vec::<u8>::new(), &scripts],
     );
-    let replies = groups.submit(1, in_line(run(5, exec)));
+    let replies = groups.submit(1, in_wait_queue(run(5, exec)));
     let last: fn(&Body) -> bool = |body| matches!(body, Body::Ask(ask) if ask.key.ends_with(b"40"));
     groups.carry_until(ASKS, |groups| groups.last(last)).await;
     let ids = Vec::from_iter((1..=KEYS).map(|id| format!(":{id}\r\n"))).concat();

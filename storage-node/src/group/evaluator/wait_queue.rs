@@ -1,4 +1,4 @@
-//! The pass over the line: executes the runs whose keys are at hand, and borrows and lends for the others (ADR 76).
+//! The pass over the wait queue: executes the runs whose keys are at hand, and borrows and lends for the others (ADR 76).
 
 use std::{collections::VecDeque, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -20,8 +20,8 @@ const SCOUTED_MAX: usize = 64;
 const SCOUTINGS_MAX: u32 = 3;
 
 impl Evaluator {
-    /// Handles the loan messages that have arrived, and makes a pass over the line if anything has changed.
-    pub(super) async fn advance_line(&mut self) {
+    /// Handles the loan messages that have arrived, and makes a pass over the wait queue if anything has changed.
+    pub(super) async fn advance_wait_queue(&mut self) {
         if !self.pending.loans().is_due && self.shared.mailbox.is_empty() {
             return;
         }
@@ -48,7 +48,7 @@ impl Evaluator {
         if repeats {
             self.repeat_loan_messages(&state);
         }
-        let mut is_complete = self.execute_line(&state);
+        let mut is_complete = self.execute_wait_queue(&state);
         // Bundles come second, because a stream of them could fill every entry.
         is_complete &= self.suspended.is_none() && self.advance_bundles(&state, repeats);
         if self.suspended.is_none() {
@@ -59,14 +59,14 @@ impl Evaluator {
         }
         self.pending.loans().is_due = !is_complete;
         let (runs, waited) = std::mem::take(&mut self.pending.loans().ended);
-        shared.stats.line_runs.fetch_add(runs, Relaxed);
-        shared.stats.line_us.fetch_add(waited.as_micros() as u64, Relaxed);
-        shared.stats.runs_in_line.store(self.pending.loans().line.len() as u64, Relaxed);
+        shared.stats.wait_queue_runs.fetch_add(runs, Relaxed);
+        shared.stats.wait_queue_us.fetch_add(waited.as_micros() as u64, Relaxed);
+        shared.stats.runs_in_wait_queue.store(self.pending.loans().wait_queue.len() as u64, Relaxed);
         self.send_read_notifications();
     }
 
     /// Tries the runs that are due, oldest first. Returns false if it has had to stop before the last one.
-    fn execute_line(&mut self, state: &GroupState) -> bool {
+    fn execute_wait_queue(&mut self, state: &GroupState) -> bool {
         let now = Instant::now();
         let facts = self.role.facts().clone();
         let (silent, bytes_max) = (self.shared.node.post.silent(now), self.shared.settings.command_bytes);
@@ -75,7 +75,7 @@ impl Evaluator {
         let mut may_read = self.pending.loans().home.bytes() as u64 <= bytes_max;
         let mut is_first = true;
         let may_divide = self.format().allows(Feature::DividedRuns);
-        while let Some(ticket) = self.pending.loans().line.next(last) {
+        while let Some(ticket) = self.pending.loans().wait_queue.next(last) {
             if self.suspended.is_some() || self.pending.effects().len_with(0) >= ENTRY_BYTES_MAX {
                 return false;
             }
@@ -109,7 +109,7 @@ impl Evaluator {
         let time = Duration::from_millis(self.time.now_ms());
         match self.pending.loans().begin_turn(ticket, failure, time) {
             Some(Work::Batch(mut incoming)) => {
-                incoming.stopwatch.lap(Lap::Line);
+                incoming.stopwatch.lap(Lap::WaitQueue);
                 self.admit(state, *incoming);
             }
             Some(Work::Wake(head)) => {
@@ -121,17 +121,17 @@ impl Evaluator {
             return false;
         }
         let loans = self.pending.loans();
-        let stays = begins_with_script(&loans.line.run(ticket).work);
+        let stays = begins_with_script(&loans.wait_queue.run(ticket).work);
         loans.end_turn();
         stays
     }
 
-    /// Puts a batch into the line, or back after its attempt has missed keys.
-    pub(super) fn wait_in_line(&mut self, incoming: Incoming) {
+    /// Puts a batch into the wait queue, or back after its attempt has missed keys.
+    pub(super) fn enter_wait_queue(&mut self, incoming: Incoming) {
         // As with a blocked batch, the sequence number is used up only by the execution.
         self.session_seqs.remove(incoming.batch.session);
         let loans = self.pending.loans();
-        if loans.turn.is_none() && loans.line.is_full() {
+        if loans.turn.is_none() && loans.wait_queue.is_full() {
             loans.misses = Default::default();
             return incoming.refuse(Refusal::Overloaded, 0, 0);
         }
@@ -144,7 +144,7 @@ impl Evaluator {
     /// Tries the waiting scripts on top of each other's writes, only to claim the keys that they will need when their turn
     /// comes. Otherwise each would learn them only after the one before it has ended.
     fn scout(&mut self, state: &GroupState) {
-        let runs = self.pending.loans().line.runs();
+        let runs = self.pending.loans().wait_queue.runs();
         let scripts =
             runs.filter(|(_, run)| begins_with_script(&run.work) && !run.is_aside() && !run.claims_groups());
         let scripts = Vec::from_iter(scripts.take(SCOUTED_MAX).map(|(ticket, run)| (ticket, run.scoutings)));
@@ -155,24 +155,24 @@ impl Evaluator {
         let lookups = self.pending.lookups();
         self.pending.begin_transaction(state);
         for (ticket, _) in scripts {
-            let work = self.pending.loans().line.run_mut(ticket).work.take();
+            let work = self.pending.loans().wait_queue.run_mut(ticket).work.take();
             if let Some(Work::Batch(incoming)) = &work {
                 self.execution(state, incoming).scout(ticket.seed());
             }
-            self.pending.loans().line.run_mut(ticket).work = work;
+            self.pending.loans().wait_queue.run_mut(ticket).work = work;
             self.pending.loans().claim_scouted(ticket);
         }
         self.pending.end_transaction(state).discard();
         self.pending.restore_lookups(lookups);
     }
 
-    /// Refuses the batches in the line, because this replica does not lead or cannot prove that it does.
-    pub(super) fn refuse_line(&mut self, leader_hint: u64) {
-        self.shared.stats.runs_in_line.store(0, Relaxed);
+    /// Refuses the batches in the wait queue, because this replica does not lead or cannot prove that it does.
+    pub(super) fn refuse_wait_queue(&mut self, leader_hint: u64) {
+        self.shared.stats.runs_in_wait_queue.store(0, Relaxed);
         self.pending.loans().lender.bookings.refuse_all(leader_hint);
         self.pending
             .loans()
-            .line
+            .wait_queue
             .drain()
             .into_iter()
             .for_each(|incoming| incoming.refuse(Refusal::NotLeader, leader_hint, 0));

@@ -1,4 +1,4 @@
-//! The line: the runs that wait for keys, oldest first, and the keys that they claim.
+//! The wait queue: the runs that wait for keys, oldest first, and the keys that they claim.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{Ticket, Timeouts, allowance, bundles::Waiter, changed::Changed, charge::Charge, group_named_by};
 use crate::group::queues::Incoming;
 
-/// The most runs in the line, and the most bytes of their commands.
+/// The most runs in the wait queue, and the most bytes of their commands.
 const RUNS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 
@@ -23,7 +23,7 @@ pub enum Work {
     Wake(Bytes),
 }
 
-/// The identity of a run's work, of which the line has at most one.
+/// The identity of a run's work, of which the wait queue has at most one.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Identity {
     Session(u64),
@@ -46,7 +46,7 @@ impl Work {
     }
 }
 
-/// One run in the line.
+/// One run in the wait queue.
 pub struct Run {
     /// The work; `None` while it is being executed.
     pub work: Option<Work>,
@@ -127,7 +127,7 @@ impl Run {
 
 /// The runs that wait at one leader.
 #[derive(Default)]
-pub struct Line {
+pub struct WaitQueue {
     runs: BTreeMap<Ticket, Run>,
     by_identity: HashMap<Identity, Ticket>,
     /// The tickets of the runs that claim each key. No set is empty.
@@ -136,7 +136,7 @@ pub struct Line {
     bytes: usize,
 }
 
-impl Line {
+impl WaitQueue {
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
@@ -182,16 +182,16 @@ impl Line {
         self.runs.contains_key(&ticket)
     }
 
-    /// Returns a run of the line.
+    /// Returns a run of the wait queue.
     ///
     /// # Panics
-    /// Panics if the line has no such run.
+    /// Panics if the wait queue has no such run.
     pub fn run(&self, ticket: Ticket) -> &Run {
         &self.runs[&ticket]
     }
 
     pub fn run_mut(&mut self, ticket: Ticket) -> &mut Run {
-        self.runs.get_mut(&ticket).expect("the run is in the line")
+        self.runs.get_mut(&ticket).expect("the run is in the wait queue")
     }
 
     pub fn runs(&self) -> impl Iterator<Item = (Ticket, &Run)> {
