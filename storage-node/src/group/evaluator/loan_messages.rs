@@ -14,7 +14,7 @@ use std::{
 
 use datatypes::{StoreError, database, key};
 use planted::Bug;
-use proto::v1::{ImportPhase, LoanAsk, LoanLend, LoanMessage, LoanName, loan_message::Body};
+use proto::v1::{ImportPhase, LoanLend, LoanMessage, LoanName, LoanRequest, loan_message::Body};
 use tokio::time::Instant;
 use topology::{Feature, GroupId};
 
@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The time for which an entry with only returns waits for the next ask, which a lone client causes right after its reply.
+/// The time for which an entry with only returns waits for the next request, which a lone client causes right after its reply.
 const LINGER: Duration = Duration::from_millis(2);
 
 /// An evaluator's progress in joining the exchange of messages.
@@ -53,9 +53,9 @@ pub(super) struct LoanMessages {
     lingering: Option<(EntrySeq, Instant)>,
 }
 
-/// Returns the ask that a loan answers.
-fn ask_of(LoanName { key, ask, .. }: LoanName) -> LoanAsk {
-    LoanAsk { key, id: ask, ..LoanAsk::default() }
+/// Returns the request that a loan answers.
+fn request_of(LoanName { key, request, .. }: LoanName) -> LoanRequest {
+    LoanRequest { key, id: request, ..LoanRequest::default() }
 }
 
 impl Evaluator {
@@ -127,10 +127,10 @@ impl Evaluator {
         let (groups, loans) = ((self.shared.group, &facts.directory), self.pending.loans());
         loans.statuses.note(from, body.as_ref(), now);
         match body {
-            Some(Body::Ask(ask))
-                if key::parse_head(&ask.key).is_some() || group_named_by(&ask.key).is_some() =>
+            Some(Body::Request(request))
+                if key::parse_head(&request.key).is_some() || group_named_by(&request.key).is_some() =>
             {
-                let granted = loans.lender.ask(from, ask, now);
+                let granted = loans.lender.add_request(from, request, now);
                 self.hand_over(state, Vec::from_iter(granted.map(|loan| (from, loan))));
             }
             Some(Body::Read(read)) => match read.loan.clone() {
@@ -139,7 +139,7 @@ impl Evaluator {
                     self.answer(from, records.map(Body::Records));
                 }
                 loan => {
-                    loans.outbox.at_once.extend(loan.map(|loan| (from, Body::Decline(ask_of(loan)))));
+                    loans.outbox.at_once.extend(loan.map(|loan| (from, Body::Decline(request_of(loan)))));
                 }
             },
             Some(Body::GiveBack(returned)) => {
@@ -163,7 +163,7 @@ impl Evaluator {
             }
             // The lender sets a wrong time back by itself. Until then its keys are not used.
             Some(Body::Lend(LoanLend { loan: Some(loan), .. })) if !is_timely => {
-                loans.home.declined(&ask_of(loan), groups, (&mut loans.ids, &mut loans.outbox), now)
+                loans.home.declined(&request_of(loan), groups, (&mut loans.ids, &mut loans.outbox), now)
             }
             Some(Body::Lend(mut lend)) => {
                 let awaited = std::mem::take(&mut lend.awaited);
@@ -171,8 +171,8 @@ impl Evaluator {
                 loans.home.lent(from, lend, &mut loans.outbox);
                 loans.note_awaited(awaited, is_reserved, self.time.now_ms());
             }
-            Some(Body::Decline(ask)) => {
-                loans.home.declined(&ask, groups, (&mut loans.ids, &mut loans.outbox), now)
+            Some(Body::Decline(request)) => {
+                loans.home.declined(&request, groups, (&mut loans.ids, &mut loans.outbox), now)
             }
             Some(Body::Records(records)) => {
                 loans.home.add_records(&records.loan.unwrap_or_default(), records.stretches)
@@ -246,7 +246,7 @@ impl Evaluator {
         LoanLend { awaited, is_reserved, ..lend }
     }
 
-    /// Declines the asks that the group cannot grant, grants those for free keys, and recalls the loans that are wanted.
+    /// Declines the requests that the group cannot grant, grants those for free keys, and recalls the loans that are wanted.
     pub(super) fn lend(&mut self, state: &GroupState, repeats: bool) {
         if self.pending.loans().lender.is_idle() {
             return;

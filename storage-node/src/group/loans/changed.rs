@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::group_named_by;
 
-/// The keys whose claims, asks or loans have changed since the last pass.
+/// The keys whose claims, requests or loans have changed since the last pass.
 #[derive(Default)]
 pub struct Changed {
     pub names: Vec<Bytes>,

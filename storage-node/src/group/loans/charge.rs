@@ -17,7 +17,7 @@ use super::{
 
 /// The least and the most bytes that one request for further records asks for, if there is room.
 pub(super) const READ_BYTES: (usize, usize) = (16 << 10, 16 << 20);
-/// The bytes that a request asks for on account of each gap.
+/// The bytes that a read request asks for on account of each gap.
 const GAP_BYTES: usize = 64;
 /// The bytes that a loan counts as without its records.
 const LOAN_BYTES: usize = 640;
@@ -28,7 +28,7 @@ pub(super) const NAMED_MAX: usize = 16 << 10;
 const NAMED_BYTES_MAX: usize = 1 << 20;
 /// The divisor that gives the *window*: the bytes that may be requested at once, however much is held.
 const WINDOW_DIVISOR: usize = 8;
-/// The number of requests after which a value is read ahead, and the most bytes and ranges that this takes.
+/// The number of read requests after which a value is read ahead, and the most bytes and ranges that this takes.
 const AHEAD_AFTER: usize = 8;
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 const AHEAD_RANGES_MAX: usize = 64;
@@ -36,7 +36,7 @@ const AHEAD_RANGES_MAX: usize = 64;
 /// The facts about a run that decide how much it borrows.
 #[derive(Default)]
 pub(super) struct Charge {
-    /// True if the run is expected to read no value. A wrong guess costs only a request.
+    /// True if the run is expected to read no value. A wrong guess costs only a read request.
     pub is_blind: bool,
     /// True if the run would borrow more than its limit.
     pub is_refused: bool,

@@ -48,7 +48,7 @@ impl Statuses {
     pub fn note(&mut self, from: GroupId, body: Option<&Body>, now: Instant) {
         match body {
             Some(Body::Status(status)) => _ = self.heard.insert(from, (*status, now)),
-            Some(Body::Ask(_) | Body::Read(_) | Body::Recall(_) | Body::Report(_)) => {
+            Some(Body::Request(_) | Body::Read(_) | Body::Recall(_) | Body::Report(_)) => {
                 _ = self.owed.insert(from)
             }
             _ => {}

@@ -1,7 +1,7 @@
-//! The lender's side of loans: the keys that the group has lent, and the asks that wait for a key.
+//! The lender's side of loans: the keys that the group has lent, and the requests that wait for a key.
 //!
 //! ```text
-//! FF 0F name  →  home:u64le  ask:u64le  id:u64le
+//! FF 0F name  →  home:u64le  request:u64le  id:u64le
 //! ```
 
 use std::{
@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::System;
-use proto::v1::{LoanAsk, LoanName, LoanRecall, LoanReturn, loan_message::Body};
+use proto::v1::{LoanName, LoanRecall, LoanRequest, LoanReturn, loan_message::Body};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use topology::GroupId;
@@ -27,9 +27,9 @@ use crate::{
 
 struct Loan {
     home: GroupId,
-    ask: u64,
+    request: u64,
     id: u64,
-    /// The limit of the ask on the bytes that the loan carries; 0 if there is none.
+    /// The limit of the request on the bytes that the loan carries; 0 if there is none.
     bytes_max: u32,
     since: Instant,
     /// The oldest ticket with which the loan was recalled.
@@ -39,8 +39,8 @@ struct Loan {
 }
 
 impl Loan {
-    fn new(home: GroupId, ask: u64, id: u64, now: Instant) -> Self {
-        Self { home, ask, id, bytes_max: 0, since: now, recalled: Ticket::YOUNGEST, recalled_at: now }
+    fn new(home: GroupId, request: u64, id: u64, now: Instant) -> Self {
+        Self { home, request, id, bytes_max: 0, since: now, recalled: Ticket::YOUNGEST, recalled_at: now }
     }
 
     fn is_stuck(&self, timeouts: Timeouts, now: Instant) -> bool {
@@ -48,12 +48,12 @@ impl Loan {
     }
 
     fn name(&self, key: &Bytes) -> LoanName {
-        LoanName { key: key.clone(), ask: self.ask, id: self.id }
+        LoanName { key: key.clone(), request: self.request, id: self.id }
     }
 }
 
 #[derive(Clone, Copy)]
-struct WaitingAsk {
+struct WaitingRequest {
     home: GroupId,
     id: u64,
     ticket: Ticket,
@@ -61,12 +61,12 @@ struct WaitingAsk {
     heard_at: Instant,
 }
 
-/// The loans of one group, as of the end of its log, and the asks that its leader has not answered.
+/// The loans of one group, as of the end of its log, and the requests that its leader has not answered.
 #[derive(Default)]
 pub struct Lender {
     loans: BTreeMap<Bytes, Loan>,
-    /// The asks for each key. No list is empty.
-    asks: BTreeMap<Bytes, SmallVec<[WaitingAsk; 1]>>,
+    /// The requests for each key. No list is empty.
+    requests: BTreeMap<Bytes, SmallVec<[WaitingRequest; 1]>>,
     pub(super) changed: Changed,
     /// The booked keys count as lent.
     pub bookings: Bookings,
@@ -89,9 +89,9 @@ impl Lender {
             &Layer::<()>::default(),
             Span::forward(&range.from, &range.to),
             &mut |stored, value| {
-                if let &[home, ask, id] = value.as_chunks().0 {
-                    let [home, ask, id] = [home, ask, id].map(u64::from_le_bytes);
-                    let loan = Loan::new(GroupId(home), ask, id, now);
+                if let &[home, request, id] = value.as_chunks().0 {
+                    let [home, request, id] = [home, request, id].map(u64::from_le_bytes);
+                    let loan = Loan::new(GroupId(home), request, id, now);
                     loans.insert(Bytes::copy_from_slice(&stored[range.from.len()..]), loan);
                 }
                 ControlFlow::Continue(())
@@ -102,7 +102,7 @@ impl Lender {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.loans.is_empty() && self.asks.is_empty()
+        self.loans.is_empty() && self.requests.is_empty()
     }
 
     /// Returns true if a key is lent or booked.
@@ -118,7 +118,7 @@ impl Lender {
 
     /// Returns the keys that are lent, and those that are asked for.
     pub fn names(&self) -> impl Iterator<Item = &Bytes> {
-        self.loans.keys().chain(self.asks.keys())
+        self.loans.keys().chain(self.requests.keys())
     }
 
     fn loan_of_all(&self) -> Option<&Loan> {
@@ -140,7 +140,7 @@ impl Lender {
     }
 
     pub(super) fn is_lent_or_requested(&self, name: &[u8]) -> bool {
-        self.loans.contains_key(name) || self.asks.contains_key(name)
+        self.loans.contains_key(name) || self.requests.contains_key(name)
     }
 
     pub(super) fn is_paused(&self, now: Instant) -> bool {
@@ -168,21 +168,26 @@ impl Lender {
         self.paused_until = Some(until);
     }
 
-    /// Lets an ask wait. Returns the loan instead if that ask has been granted.
-    pub fn ask(&mut self, home: GroupId, ask: LoanAsk, now: Instant) -> Option<LoanName> {
+    /// Lets a request wait. Returns the loan instead if that request has been granted.
+    pub fn add_request(&mut self, home: GroupId, request: LoanRequest, now: Instant) -> Option<LoanName> {
         if let Some(loan) =
-            self.loans.get_mut(&ask.key).filter(|loan| (loan.home, loan.ask) == (home, ask.id))
+            self.loans.get_mut(&request.key).filter(|loan| (loan.home, loan.request) == (home, request.id))
         {
-            loan.bytes_max = ask.bytes_max;
-            return Some(loan.name(&ask.key));
+            loan.bytes_max = request.bytes_max;
+            return Some(loan.name(&request.key));
         }
-        self.changed.note(&ask.key);
-        let (ticket, waiting) = (Ticket::decode(ask.ticket), self.asks.entry(ask.key).or_default());
-        match waiting.iter_mut().find(|it| (it.home, it.id) == (home, ask.id)) {
+        self.changed.note(&request.key);
+        let (ticket, waiting) =
+            (Ticket::decode(request.ticket), self.requests.entry(request.key).or_default());
+        match waiting.iter_mut().find(|it| (it.home, it.id) == (home, request.id)) {
             Some(known) => (known.ticket, known.heard_at) = (known.ticket.min(ticket), now),
-            None => {
-                waiting.push(WaitingAsk { home, id: ask.id, ticket, bytes_max: ask.bytes_max, heard_at: now })
-            }
+            None => waiting.push(WaitingRequest {
+                home,
+                id: request.id,
+                ticket,
+                bytes_max: request.bytes_max,
+                heard_at: now,
+            }),
         }
         None
     }
@@ -191,18 +196,21 @@ impl Lender {
     pub fn take_changed(&mut self, group: GroupId, wait_queue: &WaitQueue, now: Instant) -> Vec<Bytes> {
         let all = all_keys_of(group);
         self.changed.is_all |= self.paused_until.is_some()
-            || self.asks.contains_key(&all)
+            || self.requests.contains_key(&all)
             || self.loans.contains_key(&all)
             || wait_queue.oldest(&all) != Ticket::YOUNGEST;
         self.paused_until.take_if(|until| now >= *until);
-        self.changed.take(self.asks.keys().chain(self.loans.keys()))
+        self.changed.take(self.requests.keys().chain(self.loans.keys()))
     }
 
-    /// Declines the asks for these keys.
+    /// Declines the requests for these keys.
     pub fn decline<'a>(&mut self, names: impl Iterator<Item = &'a Bytes>, outbox: &mut Outbox) {
-        for (key, waiting) in names.filter_map(|name| self.asks.remove_entry(name)) {
-            let declined = |ask: WaitingAsk| {
-                (ask.home, Body::Decline(LoanAsk { key: key.clone(), id: ask.id, ..LoanAsk::default() }))
+        for (key, waiting) in names.filter_map(|name| self.requests.remove_entry(name)) {
+            let declined = |request: WaitingRequest| {
+                (
+                    request.home,
+                    Body::Decline(LoanRequest { key: key.clone(), id: request.id, ..LoanRequest::default() }),
+                )
             };
             outbox.at_once.extend(waiting.into_iter().map(declined));
         }
@@ -217,32 +225,34 @@ impl Lender {
         }
     }
 
-    fn oldest_ask(&self, name: &[u8]) -> Option<WaitingAsk> {
-        self.asks.get(name)?.iter().copied().min_by_key(|ask| ask.ticket)
+    fn oldest_request(&self, name: &[u8]) -> Option<WaitingRequest> {
+        self.requests.get(name)?.iter().copied().min_by_key(|request| request.ticket)
     }
 
     pub fn is_asked_by(&self, name: &[u8], home: GroupId) -> bool {
-        self.asks.get(name).is_some_and(|asks| asks.iter().any(|ask| ask.home == home))
+        self.requests.get(name).is_some_and(|requests| requests.iter().any(|request| request.home == home))
     }
 
-    /// Returns the ticket of the oldest ask for a key.
+    /// Returns the ticket of the oldest request for a key.
     pub(super) fn oldest_ticket(&self, name: &[u8]) -> Ticket {
-        self.oldest_ask(name).map_or(Ticket::YOUNGEST, |ask| ask.ticket)
+        self.oldest_request(name).map_or(Ticket::YOUNGEST, |request| request.ticket)
     }
 
-    /// Makes a home's latest ask for a key at least as old as `ticket`.
+    /// Makes a home's latest request for a key at least as old as `ticket`.
     pub(super) fn promote(&mut self, name: &[u8], home: GroupId, ticket: Ticket) {
-        if let Some(ask) =
-            self.asks.get_mut(name).and_then(|asks| asks.iter_mut().rfind(|ask| ask.home == home))
+        if let Some(request) = self
+            .requests
+            .get_mut(name)
+            .and_then(|requests| requests.iter_mut().rfind(|request| request.home == home))
         {
-            ask.ticket = ask.ticket.min(ticket);
+            request.ticket = request.ticket.min(ticket);
         }
     }
 
     /// Returns the oldest ticket that waits for all loans to end.
     fn wish_for_all(&self, group: GroupId, wait_queue: &WaitQueue) -> Ticket {
         let all = all_keys_of(group);
-        let asked = self.oldest_ask(&all).map_or(Ticket::YOUNGEST, |ask| ask.ticket);
+        let asked = self.oldest_request(&all).map_or(Ticket::YOUNGEST, |request| request.ticket);
         if self.paused_until.is_some() { Ticket::OLDEST } else { asked.min(wait_queue.oldest(&all)) }
     }
 
@@ -255,7 +265,8 @@ impl Lender {
         if wish == Ticket::YOUNGEST || is_stuck() { Ticket::YOUNGEST } else { wish }
     }
 
-    /// Lends each of these keys to its oldest ask, if it is free and no older run wants it. Returns the new loans with their homes.
+    /// Lends each of these keys to its oldest request, if it is free and no older run wants it. Returns the new loans
+    /// with their homes.
     pub fn lend(
         &mut self,
         names: &[Bytes],
@@ -263,34 +274,35 @@ impl Lender {
         effects: &mut EffectsBuilder,
         now: Instant,
     ) -> Vec<(GroupId, LoanName)> {
-        if self.asks.is_empty() || self.loan_of_all().is_some() {
+        if self.requests.is_empty() || self.loan_of_all().is_some() {
             return Vec::new();
         }
         let for_all = self.unless_stuck(self.wish_for_all(group, wait_queue), now);
         let mut lent = Vec::new();
-        // The name of all keys comes last, so it is not lent beside an older ask for a single key.
+        // The name of all keys comes last, so it is not lent beside an older request for a single key.
         for name in names {
-            let Some(ask) = self.oldest_ask(name) else { continue };
+            let Some(request) = self.oldest_request(name) else { continue };
             if self.bookings.home_of(name).is_some() {
                 self.found_booked.insert(name.clone());
                 continue;
             }
             let is_free = match group_named_by(name) {
-                Some(_) => self.loans.is_empty() && ask.ticket < wait_queue.oldest_of_all(),
-                None => !self.loans.contains_key(name) && ask.ticket < wait_queue.oldest(name),
+                Some(_) => self.loans.is_empty() && request.ticket < wait_queue.oldest_of_all(),
+                None => !self.loans.contains_key(name) && request.ticket < wait_queue.oldest(name),
             };
-            if !is_free || for_all < ask.ticket {
+            if !is_free || for_all < request.ticket {
                 continue;
             }
-            let waiting = self.asks.get_mut(name).expect("the key has an ask");
-            waiting.retain(|other| (other.home, other.id) != (ask.home, ask.id));
+            let waiting = self.requests.get_mut(name).expect("the key has a request");
+            waiting.retain(|other| (other.home, other.id) != (request.home, request.id));
             if waiting.is_empty() {
-                self.asks.remove(name);
+                self.requests.remove(name);
             }
-            let loan = Loan { bytes_max: ask.bytes_max, ..Loan::new(ask.home, ask.id, ids.next(), now) };
+            let loan =
+                Loan { bytes_max: request.bytes_max, ..Loan::new(request.home, request.id, ids.next(), now) };
             effects.put(
                 &record_key(name),
-                [loan.home.0, loan.ask, loan.id].map(u64::to_le_bytes).as_flattened(),
+                [loan.home.0, loan.request, loan.id].map(u64::to_le_bytes).as_flattened(),
             );
             lent.push((loan.home, loan.name(name)));
             assert!(self.loan_of_all().is_none(), "no key is lent beside its whole group");
@@ -320,15 +332,20 @@ impl Lender {
             // A home that asks again has already given the key up.
             let waiting = match group_named_by(name) {
                 Some(_) => self
-                    .asks
+                    .requests
                     .values()
                     .flatten()
-                    .map(|ask| ask.ticket)
+                    .map(|request| request.ticket)
                     .chain([wait_queue.oldest_of_all()])
                     .min(),
                 None => {
-                    let asks = self.asks.get(name).into_iter().flatten().filter(|ask| ask.home != loan.home);
-                    asks.map(|ask| ask.ticket).chain([wait_queue.oldest(name)]).min()
+                    let requests = self
+                        .requests
+                        .get(name)
+                        .into_iter()
+                        .flatten()
+                        .filter(|request| request.home != loan.home);
+                    requests.map(|request| request.ticket).chain([wait_queue.oldest(name)]).min()
                 }
             };
             // An old loan may only be in constant use, and then comes back for an older ticket.
@@ -342,11 +359,11 @@ impl Lender {
         }
     }
 
-    /// Forgets the asks that were not repeated. Returns the returns that the removal of their homes stands for.
+    /// Forgets the requests that were not repeated. Returns the returns that the removal of their homes stands for.
     pub fn tick(&mut self, directory: &Directory, now: Instant) -> Vec<(GroupId, Body)> {
-        let lasts = self.timeouts.ask() + 2 * allowance(self.asks.len());
-        self.asks.retain(|_, waiting| {
-            waiting.retain(|ask| now < ask.heard_at + lasts);
+        let lasts = self.timeouts.request() + 2 * allowance(self.requests.len());
+        self.requests.retain(|_, waiting| {
+            waiting.retain(|request| now < request.heard_at + lasts);
             !waiting.is_empty()
         });
         let orphans = self.loans.iter().filter(|(_, loan)| directory.is_removed(loan.home));

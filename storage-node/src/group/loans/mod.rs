@@ -5,7 +5,7 @@
 //!
 //! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home.
 //! - A loan ends only by a return with its id, and never by a timeout.
-//! - A closed ask never reopens, and a home uses a key only while its ask is open.
+//! - A closed request never reopens, and a home uses a key only while its request is open.
 //! - A command's effects, reply and stored returns are in one entry.
 //! - The oldest run loses no key unless it steps aside, so there is no deadlock and no starvation.
 
@@ -101,7 +101,7 @@ fn is_of(name: &[u8], group: GroupId, served: &SlotSet) -> bool {
         .map_or_else(|| group_named_by(name) == Some(group), |slot| served.contains(slot))
 }
 
-/// The source of the ids of asks, loans, tickets and returns. It starts at random, so no two evaluators share an id.
+/// The source of the ids of requests, loans, tickets and returns. It starts at random, so no two evaluators share an id.
 #[derive(Default)]
 pub struct Ids(u64);
 

@@ -166,7 +166,8 @@ impl Loans {
         });
     }
 
-    /// Gives the asks for which a key is reserved the reservation's ticket. Returns true if the oldest ask may be granted.
+    /// Gives the requests for which a key is reserved the reservation's ticket. Returns true if the oldest request may
+    /// be granted.
     pub(super) fn offer(&mut self, name: &[u8]) -> bool {
         if let Some(Reservation { ticket, homes, .. }) = self.reserved.keys.get(name) {
             homes.keys().for_each(|home| self.lender.promote(name, *home, *ticket));

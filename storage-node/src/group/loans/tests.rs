@@ -1,6 +1,6 @@
 //! Tests who gets a key, without groups around the state machines.
 
-use proto::v1::{LoanAsk, LoanLend, LoanName, LoanRange, LoanRead, LoanRecall, LoanRecords, LoanStretch};
+use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecall, LoanRecords, LoanRequest, LoanStretch};
 
 use super::*;
 use crate::group::store::effects::EffectsBuilder;
@@ -16,8 +16,10 @@ fn home() -> (Loans, Directory, [Ticket; 2], LoanName) {
         .map(|time_ms| loans.wait_queue.add(Work::Wake(time_ms.to_string().into()), ticket(time_ms), now));
     tickets.iter().for_each(|ticket| _ = loans.wait_queue.claim(*ticket, key.clone()));
     loans.borrow(&directory, now);
-    let Some((LENDER, Body::Ask(ask))) = loans.outbox.at_once.pop() else { panic!("nothing is asked") };
-    (loans, directory, tickets, LoanName { key, ask: ask.id, id: 7 })
+    let Some((LENDER, Body::Request(request))) = loans.outbox.at_once.pop() else {
+        panic!("nothing is asked")
+    };
+    (loans, directory, tickets, LoanName { key, request: request.id, id: 7 })
 }
 
 fn ticket(time_ms: u64) -> Ticket {
@@ -52,27 +54,27 @@ fn a_recall_that_overtakes_its_loan_is_answered_after_it() {
     lend(&mut loans, &loan);
     assert!(gives_back(&mut loans, &directory, &loan, 25));
     lend(&mut loans, &loan);
-    assert!(!loans.is_at_hand(&loan.key, tickets[0]), "a closed ask never reopens");
+    assert!(!loans.is_at_hand(&loan.key, tickets[0]), "a closed request never reopens");
 }
 
 #[test]
 fn an_old_loan_is_recalled_for_a_command_on_all_keys_and_stops_no_other_loan() {
     let mut loans = Loans::new(LENDER, 0, Planted::default());
     let mut effects = EffectsBuilder::default();
-    let mut ask = |key: Bytes, time_ms: u64, now: Instant| {
-        loans.lender.ask(
+    let mut request = |key: Bytes, time_ms: u64, now: Instant| {
+        loans.lender.add_request(
             GroupId(1),
-            LoanAsk { key, id: time_ms, ticket: ticket(time_ms).encode(), bytes_max: 0 },
+            LoanRequest { key, id: time_ms, ticket: ticket(time_ms).encode(), bytes_max: 0 },
             now,
         );
         loans.lend(&mut effects, (|_: &[u8]| true, true), false, now).len()
     };
     let start = Instant::now();
-    assert_eq!(ask(key::head(0, b"old"), 10, start), 1);
-    assert_eq!(ask(all_keys_of(LENDER), 20, start + Timeouts::default().stuck()), 0);
-    assert_eq!(ask(key::head(0, b"new"), 30, start + Timeouts::default().stuck()), 1);
+    assert_eq!(request(key::head(0, b"old"), 10, start), 1);
+    assert_eq!(request(all_keys_of(LENDER), 20, start + Timeouts::default().stuck()), 0);
+    assert_eq!(request(key::head(0, b"new"), 30, start + Timeouts::default().stuck()), 1);
     let [(_, Body::Recall(recall))] = &loans.outbox.at_once[..] else { panic!("one loan is recalled") };
-    assert_eq!((recall.loan.as_ref().unwrap().ask, recall.ticket), (10, ticket(20).encode()));
+    assert_eq!((recall.loan.as_ref().unwrap().request, recall.ticket), (10, ticket(20).encode()));
 }
 
 #[test]

@@ -33,8 +33,8 @@ impl Timeouts {
         LONG + 8 * self.latency
     }
 
-    /// Returns the time for which an ask waits unless it is repeated. A key that goes to a dead home is stuck there.
-    pub(super) fn ask(self) -> Duration {
+    /// Returns the time for which a request waits unless it is repeated. A key that goes to a dead home is stuck there.
+    pub(super) fn request(self) -> Duration {
         LONG / 2 + 2 * self.latency
     }
 

@@ -344,7 +344,7 @@ impl Loans {
             names = self.home.take_changed(&self.wait_queue);
         }
         let changed = (&names[..], &self.wait_queue, lacks);
-        self.home.ask(changed, (group, directory), (&mut self.ids, &mut self.outbox), now);
+        self.home.request_keys(changed, (group, directory), (&mut self.ids, &mut self.outbox), now);
     }
 
     /// Declines the keys that the group cannot lend, lends those that are free if it `has_room` for the records, and recalls

@@ -22,7 +22,7 @@ use crate::group::execution::is_script;
 const WASTE_MAX: u32 = 32;
 const FEW_KEYS_WASTE: u32 = 4;
 const FEW_KEYS_MAX: usize = 64;
-/// The least bytes that a waiting script asks for. A further request costs it little.
+/// The least bytes that a waiting script asks for. A further read request costs it little.
 const READ_BYTES_MIN: usize = 1 << 10;
 
 /// The state of an attempt with regard to records that it lacks.
@@ -120,8 +120,8 @@ impl Loans {
         self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::For { .. }))
     }
 
-    /// Returns true if the suspended script is to go on, and otherwise repeats its requests. A script that is out of time, or
-    /// has borrowed more than `bytes_max`, goes on without the right to wait. Its next miss returns it to the wait queue.
+    /// Returns true if the suspended script is to go on, and otherwise repeats its read requests. A script that is out of time,
+    /// or has borrowed more than `bytes_max`, goes on without the right to wait. Its next miss returns it to the wait queue.
     pub fn end_wait(&mut self, bytes_max: u64, now: Instant) -> bool {
         let Some(turn) = &mut self.turn else { return true };
         let Waiting::For { loans, since } = &turn.waiting else { return true };

@@ -96,7 +96,7 @@ impl Heads {
         Some(bytes)
     }
 
-    /// Counts a miss, and returns the number of keys that its request may guess.
+    /// Counts a miss, and returns the number of keys that its read request may guess.
     pub fn take_credit(&mut self) -> usize {
         CREDIT_MAX.min(std::mem::take(&mut self.credit) + CREDIT_PER_MISS)
     }

@@ -25,7 +25,8 @@ use crate::group::{
 
 /// The slowest rate, in bytes per millisecond, at which a long message is expected to travel.
 const SLOWEST_RATE: u64 = 10 << 10;
-/// The most bytes of other answers for which a request waits. A full mailbox drops answers, which must come before the deadline.
+/// The most bytes of other answers for which a read request waits. A full mailbox drops answers, which must come
+/// before the deadline.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 /// The number of keys that a run may borrow under any limit. The smallest server has room for them.
 pub const KEYS_MIN: usize = 100_000;
@@ -62,7 +63,7 @@ pub(super) struct Held {
     pub large_values: Vec<[u8; key::PART_PREFIX]>,
     /// The request for further records that is not answered, and the time at which it was sent.
     read: Option<(LoanRead, Instant)>,
-    /// The number of requests so far.
+    /// The number of read requests so far.
     reads: usize,
     /// The bytes that have arrived, and the withheld ones that are on their way.
     pub bytes: usize,
@@ -131,7 +132,7 @@ impl Held {
         }
     }
 
-    /// Returns the open request if it is overdue. Its answer may follow those for many other `loans`, and withheld records
+    /// Returns the open read request if it is overdue. Its answer may follow those for many other `loans`, and withheld records
     /// are requested together, up to the `charged` bytes.
     pub fn repeated_read(&mut self, (loans, charged): (usize, usize), now: Instant) -> Option<Body> {
         let backlog = charged.min(BACKLOG_BYTES_MAX) as u64;
@@ -147,7 +148,7 @@ impl Held {
     }
 }
 
-/// Returns the bytes that a request counts as until it is answered. Only the size of withheld records is known before.
+/// Returns the bytes that a read request counts as until it is answered. Only the size of withheld records is known before.
 fn charge_of(read: &LoanRead) -> usize {
     if read.ranges.is_empty() { read.bytes as usize } else { 0 }
 }
@@ -181,13 +182,13 @@ fn gap_from(loan: &Bytes, bound: &[u8], range: Span<'_>, listed_db: Option<u8>) 
 
 impl Home {
     fn held(&self, name: &[u8]) -> Option<&Held> {
-        self.asks.get(name)?.held.as_deref()
+        self.requests.get(name)?.held.as_deref()
     }
 
     /// Returns the loans of all keys of a group, each with its name.
     fn held_groups(&self) -> impl Iterator<Item = (&Bytes, &Held)> {
-        let of_groups = self.asks.iter().rev().take_while(|(name, _)| group_named_by(name).is_some());
-        of_groups.filter_map(|(name, ask)| Some((name, ask.held.as_deref()?)))
+        let of_groups = self.requests.iter().rev().take_while(|(name, _)| group_named_by(name).is_some());
+        of_groups.filter_map(|(name, request)| Some((name, request.held.as_deref()?)))
     }
 
     /// Returns the name and the slots of each loan of all keys of a group.
@@ -197,7 +198,10 @@ impl Home {
 
     /// Returns the held loan that has a key, with its name: the key's own, or that of all keys of its group.
     fn holding(&self, name: &[u8]) -> Option<(&Bytes, &Held)> {
-        let own = self.asks.get_key_value(name).and_then(|(own, ask)| Some((own, ask.held.as_deref()?)));
+        let own = self
+            .requests
+            .get_key_value(name)
+            .and_then(|(own, request)| Some((own, request.held.as_deref()?)));
         own.or_else(|| {
             let slot = key::slot_of_stored(name)?;
             self.held_groups().find(|(_, held)| held.slots.contains(slot))
@@ -251,12 +255,14 @@ impl Home {
 
     /// Requests further records of a loan, unless an earlier request is not answered. One without ranges is charged at once.
     pub fn read(&mut self, name: &Bytes, read: LoanRead, outbox: &mut Outbox, now: Instant) {
-        let Some(ask) = self.asks.get_mut(name) else { return };
-        let Some((held, lender)) = ask.held.as_mut().filter(|held| held.read.is_none()).zip(ask.lender)
+        let Some(request) = self.requests.get_mut(name) else { return };
+        let Some((held, lender)) =
+            request.held.as_mut().filter(|held| held.read.is_none()).zip(request.lender)
         else {
             return;
         };
-        let read = LoanRead { loan: Some(LoanName { key: name.clone(), ask: ask.id, id: held.id }), ..read };
+        let read =
+            LoanRead { loan: Some(LoanName { key: name.clone(), request: request.id, id: held.id }), ..read };
         held.bytes += charge_of(&read);
         self.bytes += charge_of(&read);
         held.withheld_bytes = 0;
@@ -267,12 +273,12 @@ impl Home {
 
     /// Sends a loan's request for records again, if its answer is overdue.
     pub fn repeat_read(&mut self, name: &Bytes, outbox: &mut Outbox, now: Instant) {
-        let Some(ask) = self.asks.get_mut(name) else { return };
-        let read = ask.held.as_mut().and_then(|held| held.repeated_read((1, 0), now));
-        outbox.at_once.extend(ask.lender.zip(read));
+        let Some(request) = self.requests.get_mut(name) else { return };
+        let read = request.held.as_mut().and_then(|held| held.repeated_read((1, 0), now));
+        outbox.at_once.extend(request.lender.zip(read));
     }
 
-    /// Adds records only if they answer the open request. A second answer to an earlier one would make a waiting script ask
+    /// Adds records only if they answer the open read request. A second answer to an earlier one would make a waiting script ask
     /// twice for all that follows.
     pub fn add_awaited(&mut self, LoanRecords { loan, stretches }: LoanRecords) {
         let loan = loan.unwrap_or_default();
@@ -287,7 +293,7 @@ impl Home {
 
     /// Adds records to a loan, if it is still held.
     pub fn add_records(&mut self, loan: &LoanName, stretches: Vec<LoanStretch>) {
-        let held = self.asks.get_mut(&loan.key).and_then(|ask| ask.held.as_mut());
+        let held = self.requests.get_mut(&loan.key).and_then(|request| request.held.as_mut());
         let Some(held) = held.filter(|held| held.id == loan.id) else { return };
         let charged = held.read.take().map_or(0, |(read, _)| charge_of(&read));
         held.bytes -= charged;
@@ -338,8 +344,8 @@ impl Home {
 
     /// Charges a head record that a command has read, if it was only guessed so far.
     pub fn note_use(&mut self, name: &[u8], detail: Detail) {
-        let of_groups = self.asks.iter_mut().rev().take_while(|(loan, _)| group_named_by(loan).is_some());
-        for held in of_groups.filter_map(|(_, ask)| ask.held.as_deref_mut()) {
+        let of_groups = self.requests.iter_mut().rev().take_while(|(loan, _)| group_named_by(loan).is_some());
+        for held in of_groups.filter_map(|(_, request)| request.held.as_deref_mut()) {
             if held.heads.unused_bytes > 0
                 && key::slot_of_stored(name).is_some_and(|slot| held.slots.contains(slot))
                 && self.written.layer.peek(name).is_none()
@@ -363,9 +369,12 @@ impl Home {
         (group_named_by(loan).is_some() && held.heads.get(name, detail).is_none()).then_some(loan)
     }
 
-    /// Counts a miss in a whole group, and returns the number of keys that its request may guess.
+    /// Counts a miss in a whole group, and returns the number of keys that its read request may guess.
     pub fn take_credit(&mut self, loan: &[u8]) -> usize {
-        self.asks.get_mut(loan).and_then(|ask| ask.held.as_mut()).map_or(0, |held| held.heads.take_credit())
+        self.requests
+            .get_mut(loan)
+            .and_then(|request| request.held.as_mut())
+            .map_or(0, |held| held.heads.take_credit())
     }
 
     /// Returns a head record or part. The parts of a value that was not lent are those that were written.

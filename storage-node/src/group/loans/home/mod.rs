@@ -1,4 +1,4 @@
-//! The home's side of loans: its open asks, the keys that it holds, and the keys for which its blocked commands wait.
+//! The home's side of loans: its open requests, the keys that it holds, and the keys for which its blocked commands wait.
 
 mod heads;
 mod held;
@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::key;
-use proto::v1::{LoanAsk, LoanAwait, LoanLend, LoanName, LoanRecall, LoanReturn, loan_message::Body};
+use proto::v1::{LoanAwait, LoanLend, LoanName, LoanRecall, LoanRequest, LoanReturn, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -31,12 +31,12 @@ use super::{
 /// The interval at which a lender is reminded of a key that blocked commands wait for.
 const AWAIT_EVERY: Duration = Duration::from_secs(1);
 
-/// An open ask.
-struct Ask {
+/// An open request.
+struct Request {
     id: u64,
     /// The group that was asked; `None` if no other group is known to serve the key.
     lender: Option<GroupId>,
-    /// The oldest ticket with which the ask was sent, and the oldest with which its loan was recalled.
+    /// The oldest ticket with which the request was sent, and the oldest with which its loan was recalled.
     ticket: Ticket,
     recalled: Ticket,
     /// The number of times that the key was declined.
@@ -47,23 +47,23 @@ struct Ask {
     held: Option<Box<Held>>,
 }
 
-impl Ask {
+impl Request {
     fn send(&mut self, name: &Bytes, outbox: &mut Outbox, now: Instant) {
         self.sent_at = now;
-        let ask = LoanAsk {
+        let request = LoanRequest {
             key: name.clone(),
             id: self.id,
             ticket: self.ticket.encode(),
             bytes_max: self.bytes_max,
         };
-        outbox.at_once.extend(self.lender.map(|lender| (lender, Body::Ask(ask))));
+        outbox.at_once.extend(self.lender.map(|lender| (lender, Body::Request(request))));
     }
 }
 
 /// The loans that one leader has asked for or holds, and the returns of its group.
 #[derive(Default)]
 pub struct Home {
-    asks: BTreeMap<Bytes, Ask>,
+    requests: BTreeMap<Bytes, Request>,
     pub(super) changed: Changed,
     /// The held keys that may go back once the pending entry is sealed.
     kept: Vec<Bytes>,
@@ -93,7 +93,7 @@ fn lender_of(name: &[u8], declines: usize, (own, directory): (GroupId, &Director
 
 impl Home {
     pub fn is_idle(&self) -> bool {
-        self.asks.is_empty()
+        self.requests.is_empty()
             && self.returns.is_empty()
             && self.confirmed.is_empty()
             && self.awaited.is_empty()
@@ -101,7 +101,7 @@ impl Home {
 
     /// Returns the group that is or would be asked for a key.
     pub fn lender(&self, name: &[u8], groups: (GroupId, &Directory)) -> Option<GroupId> {
-        self.asks.get(name).map_or_else(|| lender_of(name, 0, groups), |ask| ask.lender)
+        self.requests.get(name).map_or_else(|| lender_of(name, 0, groups), |request| request.lender)
     }
 
     /// Returns the keys that may have to be released or asked for.
@@ -109,24 +109,24 @@ impl Home {
         if self.written.is_empty() {
             self.kept.drain(..).for_each(|name| self.changed.note(&name));
         }
-        self.changed.take(self.asks.keys().chain(wait_queue.claimed()))
+        self.changed.take(self.requests.keys().chain(wait_queue.claimed()))
     }
 
     /// Asks for each of these keys that a run claims and the group `lacks`, and again if an older run has come to claim it.
-    pub fn ask(
+    pub fn request_keys(
         &mut self,
         (names, wait_queue, lacks): (&[Bytes], &WaitQueue, impl Fn(&[u8]) -> bool),
         groups: (GroupId, &Directory),
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
-        let open = self.asks.len() + names.len();
+        let open = self.requests.len() + names.len();
         for name in names {
             let ticket = wait_queue.oldest(name);
             if ticket == Ticket::YOUNGEST || !lacks(name) || self.loan_of(name).is_some() {
                 continue;
             }
-            let ask = self.asks.entry(name.clone()).or_insert_with(|| Ask {
+            let request = self.requests.entry(name.clone()).or_insert_with(|| Request {
                 id: ids.next(),
                 lender: lender_of(name, 0, groups),
                 ticket: Ticket::YOUNGEST,
@@ -136,18 +136,18 @@ impl Home {
                 sent_at: now,
                 held: None,
             });
-            if ticket < ask.ticket {
-                ask.ticket = ticket;
-                ask.send(name, outbox, now);
+            if ticket < request.ticket {
+                request.ticket = ticket;
+                request.send(name, outbox, now);
             }
         }
     }
 
-    /// Keeps a lent key if its ask is open, and otherwise answers as for a recall.
+    /// Keeps a lent key if its request is open, and otherwise answers as for a recall.
     pub fn lent(&mut self, lender: GroupId, lend: LoanLend, outbox: &mut Outbox) {
         let Some(loan) = lend.loan.clone() else { return };
-        match self.asks.get_mut(&loan.key).filter(|ask| ask.id == loan.ask) {
-            Some(Ask { held: held @ None, .. }) => {
+        match self.requests.get_mut(&loan.key).filter(|request| request.id == loan.request) {
+            Some(Request { held: held @ None, .. }) => {
                 *held = Some(Box::new(Held::new(&lend)));
                 self.changed.note(&loan.key);
                 self.add_records(&loan, lend.stretches);
@@ -157,11 +157,11 @@ impl Home {
         }
     }
 
-    /// Notes the ticket of a recall if its ask is open. Otherwise returns the key unchanged, unless a stored return has it.
+    /// Notes the ticket of a recall if its request is open. Otherwise returns the key unchanged, unless a stored return has it.
     pub fn recalled(&mut self, lender: GroupId, recall: LoanRecall, outbox: &mut Outbox) {
         let Some(loan) = recall.loan else { return };
-        if let Some(ask) = self.asks.get_mut(&loan.key).filter(|ask| ask.id == loan.ask) {
-            ask.recalled = ask.recalled.min(Ticket::decode(recall.ticket));
+        if let Some(request) = self.requests.get_mut(&loan.key).filter(|request| request.id == loan.request) {
+            request.recalled = request.recalled.min(Ticket::decode(recall.ticket));
             self.changed.note(&loan.key);
         } else if !self.returning.contains(&loan.id) {
             match outbox.when_applied.last_mut() {
@@ -173,16 +173,19 @@ impl Home {
         }
     }
 
-    /// Closes an ask that its lender cannot grant, and opens the next. Only the first is sent before the next tick.
+    /// Closes a request that its lender cannot grant, and opens the next. Only the first is sent before the next tick.
     pub fn declined(
         &mut self,
-        declined: &LoanAsk,
+        declined: &LoanRequest,
         groups: (GroupId, &Directory),
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
-        let is_open = |ask: &&Ask| ask.id == declined.id && (ask.held.is_none() || self.written.is_empty());
-        let Some(&Ask { ticket, declines, bytes_max, .. }) = self.asks.get(&declined.key).filter(is_open)
+        let is_open = |request: &&Request| {
+            request.id == declined.id && (request.held.is_none() || self.written.is_empty())
+        };
+        let Some(&Request { ticket, declines, bytes_max, .. }) =
+            self.requests.get(&declined.key).filter(is_open)
         else {
             return;
         };
@@ -190,28 +193,36 @@ impl Home {
         self.changed.note(&declined.key);
         let (declines, recalled) = (declines + 1, Ticket::YOUNGEST);
         let lender = lender_of(&declined.key, declines, groups);
-        let mut ask =
-            Ask { id: ids.next(), lender, ticket, recalled, declines, bytes_max, sent_at: now, held: None };
+        let mut request = Request {
+            id: ids.next(),
+            lender,
+            ticket,
+            recalled,
+            declines,
+            bytes_max,
+            sent_at: now,
+            held: None,
+        };
         if declines == 1 {
-            ask.send(&declined.key, outbox, now);
+            request.send(&declined.key, outbox, now);
         }
-        self.asks.insert(declined.key.clone(), ask);
+        self.requests.insert(declined.key.clone(), request);
     }
 
-    /// Closes an ask. Returns its lender and its loan if the key was held.
+    /// Closes a request. Returns its lender and its loan if the key was held.
     fn close(&mut self, name: &Bytes) -> Option<(GroupId, LoanName)> {
-        let ask = self.asks.remove(name)?;
-        let held = ask.held?;
+        let request = self.requests.remove(name)?;
+        let held = request.held?;
         assert!(self.written.is_empty(), "no loan ends while borrowed keys are changed");
         self.bytes = self.bytes.checked_sub(held.bytes).expect("the home counts the bytes of each loan");
         self.charged_heads -= held.heads.charged;
-        assert!(self.bytes == 0 || !self.asks.is_empty(), "only loans are counted");
+        assert!(self.bytes == 0 || !self.requests.is_empty(), "only loans are counted");
         self.changed.is_all |= group_named_by(name).is_some();
         held.large_values.iter().for_each(|prefix| _ = self.owners.remove(prefix));
-        Some((ask.lender?, LoanName { key: name.clone(), ask: ask.id, id: held.id }))
+        Some((request.lender?, LoanName { key: name.clone(), request: request.id, id: held.id }))
     }
 
-    /// Closes the asks for those of these keys that no run claims, that an older ticket has recalled, or that the group no
+    /// Closes the requests for those of these keys that no run claims, that an older ticket has recalled, or that the group no
     /// longer `lacks`. While borrowed keys are changed, all held ones stay until the entry is sealed.
     pub fn release(
         &mut self,
@@ -220,9 +231,9 @@ impl Home {
     ) {
         let mut by_lender = BTreeMap::<GroupId, Vec<LoanName>>::new();
         for name in names {
-            let Some(ask) = self.asks.get(name) else { continue };
-            let (claimed, is_held) = (wait_queue.oldest(name), ask.held.is_some());
-            if claimed != Ticket::YOUNGEST && lacks(name) && !(is_held && ask.recalled < claimed) {
+            let Some(request) = self.requests.get(name) else { continue };
+            let (claimed, is_held) = (wait_queue.oldest(name), request.held.is_some());
+            if claimed != Ticket::YOUNGEST && lacks(name) && !(is_held && request.recalled < claimed) {
                 continue;
             }
             if is_held && self.has_changes() {
@@ -241,17 +252,17 @@ impl Home {
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
-        let old = REPEAT_AFTER / 2 + allowance(self.asks.len());
-        let backlog = (self.asks.len(), self.bytes);
-        for (name, ask) in &mut self.asks {
-            if let Some(held) = &mut ask.held {
-                outbox.at_once.extend(ask.lender.zip(held.repeated_read(backlog, now)));
-            } else if now >= ask.sent_at + old {
-                let lender = lender_of(name, ask.declines, groups);
-                if lender != ask.lender {
-                    (ask.id, ask.lender, ask.recalled) = (ids.next(), lender, Ticket::YOUNGEST);
+        let old = REPEAT_AFTER / 2 + allowance(self.requests.len());
+        let backlog = (self.requests.len(), self.bytes);
+        for (name, request) in &mut self.requests {
+            if let Some(held) = &mut request.held {
+                outbox.at_once.extend(request.lender.zip(held.repeated_read(backlog, now)));
+            } else if now >= request.sent_at + old {
+                let lender = lender_of(name, request.declines, groups);
+                if lender != request.lender {
+                    (request.id, request.lender, request.recalled) = (ids.next(), lender, Ticket::YOUNGEST);
                 }
-                ask.send(name, outbox, now);
+                request.send(name, outbox, now);
             }
         }
         for (name, (head, told_at)) in

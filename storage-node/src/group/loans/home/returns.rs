@@ -1,7 +1,7 @@
 //! The stored returns: the changes to borrowed keys that a home has committed, until their lenders confirm them.
 //!
 //! ```text
-//! FF 10 number:u64be  →  lender:varint  n:varint n × (len:varint name  ask:varint  id:varint)  changes
+//! FF 10 number:u64be  →  lender:varint  n:varint n × (len:varint name  request:varint  id:varint)  changes
 //! ```
 
 use std::{
@@ -44,7 +44,7 @@ impl StoredReturn {
         varint::put(&mut out, self.message.loans.len() as u64);
         for loan in &self.message.loans {
             put_bytes(&mut out, &loan.key);
-            [loan.ask, loan.id].into_iter().for_each(|id| varint::put(&mut out, id));
+            [loan.request, loan.id].into_iter().for_each(|id| varint::put(&mut out, id));
         }
         out.extend_from_slice(&self.message.changes);
         out
@@ -55,7 +55,7 @@ impl StoredReturn {
         let mut loans = Vec::new();
         for _ in 0..varint::take(&mut rest)? {
             let key = Bytes::copy_from_slice(take_bytes(&mut rest).ok()?);
-            loans.push(LoanName { key, ask: varint::take(&mut rest)?, id: varint::take(&mut rest)? });
+            loans.push(LoanName { key, request: varint::take(&mut rest)?, id: varint::take(&mut rest)? });
         }
         let message = LoanReturn { number, loans, changes: Bytes::copy_from_slice(rest) };
         Some(Self { lender, message, since, sent_at: None })
@@ -105,16 +105,18 @@ impl Home {
             None => self.loan_of(written),
         };
         let of_slot = || {
-            let from_slot = self.asks.range::<[u8], _>((Bound::Included(&written[..2]), Bound::Unbounded));
+            let from_slot =
+                self.requests.range::<[u8], _>((Bound::Included(&written[..2]), Bound::Unbounded));
             let held = from_slot
                 .take_while(|(name, _)| name[..2] == written[..2])
-                .find(|(_, ask)| ask.held.is_some());
+                .find(|(_, request)| request.held.is_some());
             held.map(|(name, _)| name).or_else(|| self.loan_of(written))
         };
-        (loan, loan.or_else(of_slot).and_then(|loan| self.asks[loan].lender))
+        (loan, loan.or_else(of_slot).and_then(|loan| self.requests[loan].lender))
     }
 
-    /// Adds one return for each lender whose keys have changed to the entry that is about to be sealed, and closes their asks.
+    /// Adds one return for each lender whose keys have changed to the entry that is about to be sealed, and closes
+    /// their requests.
     pub fn store_returns(
         &mut self,
         effects: &mut EffectsBuilder,
@@ -137,7 +139,7 @@ impl Home {
         }
         for (name, _) in self.held_slots().filter(|_| self.written.is_wide()) {
             let (loans, changes) =
-                by_lender.entry(self.asks[name].lender.expect("the key is held")).or_default();
+                by_lender.entry(self.requests[name].lender.expect("the key is held")).or_default();
             loans.insert(name.clone());
             (changes.flushed, changes.swaps) = (self.written.flushed, self.written.swaps.clone());
         }

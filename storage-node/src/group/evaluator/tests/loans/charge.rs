@@ -10,8 +10,8 @@ const LIMIT: usize = 4 << 20;
 const KEYS: usize = 300;
 const VALUE_BYTES: usize = 15_000;
 const READS: fn(&Body) -> bool = |body| matches!(body, Body::Read(_));
-const WIDE_ASKS: fn(&Body) -> bool =
-    |body| matches!(body, Body::Ask(it) if group_named_by(&it.key).is_some());
+const WIDE_REQUESTS: fn(&Body) -> bool =
+    |body| matches!(body, Body::Request(it) if group_named_by(&it.key).is_some());
 
 async fn start() -> Groups {
     Lockstep::start();
@@ -76,7 +76,7 @@ async fn a_command_that_shares_the_loan_of_an_outline_gets_the_value_from_any_le
 #[tokio::test]
 async fn too_many_keys_or_bytes_are_refused_before_they_are_requested() {
     let mut groups = start_filled().await;
-    for (count, request) in [(130_000, ASKS), (KEYS, READS)] {
+    for (count, request) in [(130_000, REQUESTS), (KEYS, READS)] {
         let refusal = groups.execute(1, run(0, on_keys(Id::Mget, &[], count)), NONE).await;
         assert!(refusal.contains("command_memory_bytes"), "{refusal:.99}");
         assert_eq!(groups.last(request), None);
@@ -92,7 +92,7 @@ async fn a_script_gets_all_withheld_values_at_once_and_no_more_than_its_limit() 
     let script =
         |session: u64, count: usize| run(session, on_keys(Id::Eval, &[sum, &count.to_string()], count));
     assert_eq!(groups.execute(1, script(5, 50), NONE).await, format!(":{}\r\n", 50 * VALUE_BYTES));
-    assert_eq!(groups.last(WIDE_ASKS), None);
+    assert_eq!(groups.last(WIDE_REQUESTS), None);
     let refusal = groups.execute(1, script(6, KEYS), NONE).await;
     assert!(refusal.contains("command_memory_bytes"), "{refusal}");
     assert!(carried(&groups) < LIMIT + 2 * VALUE_BYTES);
@@ -105,7 +105,7 @@ async fn a_script_that_fails_at_each_missed_field_gets_the_hash_without_borrowin
     groups.ask(3, run(5, any_slots(Id::Eval, &[fill, "1", "a"]))).await;
     let sum = "local sum = 0 for i = 1, 2000 do sum = sum + #redis.call('HGET', 'a', i) end return sum";
     assert_eq!(groups.execute(1, run(6, any_slots(Id::Eval, &[sum, "1", "a"])), NONE).await, ":1000000\r\n");
-    assert_eq!(groups.last(WIDE_ASKS), None);
+    assert_eq!(groups.last(WIDE_REQUESTS), None);
 }
 
 #[tokio::test]
@@ -130,5 +130,5 @@ async fn a_command_with_very_many_keys_borrows_their_group_from_any_leader() {
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), format!(":{KEYS}\r\n"));
     assert!(carried(&groups) < VALUE_BYTES);
     assert_eq!(groups.execute(1, run(6, on_keys(Id::Exists, &[], 101_000)), NONE).await, ":0\r\n");
-    assert!(groups.last(|body| ASKS(body) && !WIDE_ASKS(body)).is_none());
+    assert!(groups.last(|body| REQUESTS(body) && !WIDE_REQUESTS(body)).is_none());
 }

@@ -24,7 +24,7 @@ use crate::{
 
 const PUT_OFF: &str = "\x04";
 const NONE: fn(&Body) -> bool = |_| false;
-const ASKS: fn(&Body) -> bool = |body| matches!(body, Body::Ask(_));
+const REQUESTS: fn(&Body) -> bool = |body| matches!(body, Body::Request(_));
 const LENDS: fn(&Body) -> bool = |body| matches!(body, Body::Lend(_));
 const RECALLS: fn(&Body) -> bool = |body| matches!(body, Body::Recall(_));
 const RETURNS: fn(&Body) -> bool = |body| matches!(body, Body::GiveBack(_));
@@ -103,7 +103,7 @@ async fn neither_a_loan_nor_a_confirmation_leaves_before_its_entry_is_committed(
     groups.carry_a_while(NONE).await;
     groups.sent.clear();
     let _replies = groups.submit(1, in_wait_queue(incr(5, "a")));
-    for (cause, answer) in [(ASKS, LENDS), (STORED_RETURNS, CONFIRMATIONS)] {
+    for (cause, answer) in [(REQUESTS, LENDS), (STORED_RETURNS, CONFIRMATIONS)] {
         groups.carry_until(cause, |groups| groups.last(cause)).await;
         let held = Prepared::to_freeze(&groups.leader(3).replica).await.unwrap().hold(TIMEOUT).await.unwrap();
         groups.carry_a_while(NONE).await;
@@ -146,13 +146,13 @@ async fn the_messages_of_an_earlier_loan_have_no_effect_on_a_later_one() {
     let mut groups = Groups::start().await;
     assert_eq!(groups.execute(1, incr(5, "a"), NONE).await, ":1\r\n");
     assert_eq!(groups.execute(3, incr(6, "a"), NONE).await, ":2\r\n");
-    let [ask, lend, given_back] = [ASKS, LENDS, RETURNS].map(|kind| groups.last(kind).unwrap());
+    let [request, lend, given_back] = [REQUESTS, LENDS, RETURNS].map(|kind| groups.last(kind).unwrap());
     groups.sent.clear();
-    groups.deliver(&ask);
+    groups.deliver(&request);
     groups.carry_until(LENDS, |groups| groups.last(LENDS)).await;
     groups.deliver(&given_back);
     let replies = groups.submit(1, in_wait_queue(incr(7, "a")));
-    groups.carry_until(ASKS, |groups| groups.last(ASKS)).await;
+    groups.carry_until(REQUESTS, |groups| groups.last(REQUESTS)).await;
     groups.deliver(&lend);
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), ":3\r\n");
 }

@@ -57,7 +57,7 @@ async fn a_script_borrows_few_keys_singly_wherever_it_calls_its_commands() {
         assert_eq!(groups.execute(1, script, NONE).await, all_at(at + 2), "{step}");
     }
     let asked = BTreeSet::from_iter(groups.sent.iter().filter_map(|(_, message)| match &message.body {
-        Some(Body::Ask(ask)) => Some(ask.key.to_vec()),
+        Some(Body::Request(request)) => Some(request.key.to_vec()),
         _ => None,
     }));
     assert!(asked.len() < KEYS / 2, "{} keys", asked.len());
@@ -151,8 +151,9 @@ async fn a_transaction_finds_the_keys_of_all_its_scripts_without_borrowing_a_gro
         &[&Vec::<u8>::new(), &scripts],
     );
     let replies = groups.submit(1, in_wait_queue(run(5, exec)));
-    let last: fn(&Body) -> bool = |body| matches!(body, Body::Ask(ask) if ask.key.ends_with(b"40"));
-    groups.carry_until(ASKS, |groups| groups.last(last)).await;
+    let last: fn(&Body) -> bool =
+        |body| matches!(body, Body::Request(request) if request.key.ends_with(b"40"));
+    groups.carry_until(REQUESTS, |groups| groups.last(last)).await;
     let ids = Vec::from_iter((1..=KEYS).map(|id| format!(":{id}\r\n"))).concat();
     assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), format!("*{KEYS}\r\n{ids}"));
     assert_eq!(groups.last(READS), None);
