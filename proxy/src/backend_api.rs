@@ -225,8 +225,8 @@ pub struct RunCounts {
     /// The other commands that were in a pipeline over several groups. A divided command counts as such a pipeline.
     /// Pipelines of a user or connection that has chosen `fast` are left out, because no advice follows from them.
     pub piped_across_groups: u64,
-    /// The attempts that a group has put off.
-    pub put_off: u64,
+    /// The attempts that a group has deferred.
+    pub deferred: u64,
 }
 
 /// Receives the information that storage nodes send along with replies, mostly about scripts.

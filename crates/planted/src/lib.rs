@@ -40,8 +40,8 @@ pub enum Bug {
     MissedSlots,
     /// Lets commands use a key that the group has lent.
     LentKeyIsUsed,
-    /// Executes the rest of a run after one of its commands was put off.
-    FollowerNotPutOff,
+    /// Executes the rest of a run after one of its commands was deferred.
+    FollowerNotDeferred,
     /// Makes a new leader forget the stored returns.
     ReturnOnlyInMemory,
     /// Reports the booking of a share without logging it.

@@ -90,7 +90,7 @@ pub enum Feature {
     ReservedKeys,
     /// ACL rules may name CLIENT ACROSS-GROUPS.
     OwnPromises,
-    /// A wait queue may put off a whole run, whose commands the proxy then sends one by one.
+    /// A wait queue may defer a whole run, whose commands the proxy then sends one by one.
     DividedRuns,
     /// Groups book the shares of bundles, and execute them by the verdicts of a home.
     Bundles,

@@ -47,7 +47,7 @@ const COUNTERS: [Counter; 9] = [
     ("miraft_proxy_commands_piped_across_groups", "Commands in pipelines over several groups", |c| {
         &c.piped_across_groups
     }),
-    ("miraft_proxy_commands_put_off", "Attempts of commands that found a key not at hand", |c| &c.put_off),
+    ("miraft_proxy_commands_put_off", "Attempts of commands that found a key not at hand", |c| &c.deferred),
     ("miraft_proxy_connections", "Clients that connected", |c| &c.connections),
     ("miraft_proxy_rejected_connections", "Clients turned away", |c| &c.rejected_connections),
     ("miraft_proxy_protocol_errors", "Clients closed because they do not speak RESP", |c| &c.protocol_errors),

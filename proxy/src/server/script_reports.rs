@@ -101,7 +101,7 @@ impl ScriptEvents for ScriptReports {
         let counters = self.shared.stats.counters(self.number);
         Counters::add(&counters.across_groups, counts.across_groups);
         Counters::add(&counters.piped_across_groups, counts.piped_across_groups);
-        Counters::add(&counters.put_off, counts.put_off);
+        Counters::add(&counters.deferred, counts.deferred);
     }
 
     fn is_closed(&self, client: u64) -> bool {

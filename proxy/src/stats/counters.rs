@@ -23,7 +23,7 @@ pub struct Counters {
     /// The sums of the backend's [`RunCounts`](crate::backend_api::RunCounts).
     pub across_groups: AtomicU64,
     pub piped_across_groups: AtomicU64,
-    pub put_off: AtomicU64,
+    pub deferred: AtomicU64,
 }
 
 impl Counters {
@@ -48,7 +48,7 @@ impl Counters {
             &self.slow_us,
             &self.across_groups,
             &self.piped_across_groups,
-            &self.put_off,
+            &self.deferred,
         ] {
             counter.store(0, Relaxed);
         }

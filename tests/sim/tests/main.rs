@@ -117,7 +117,7 @@ fn bugs_of_moves_are_caught() {
 
 #[test]
 fn bugs_of_loans_are_caught() {
-    for fault in ["lent-key-is-used", "follower-not-put-off", "return-only-in-memory"] {
+    for fault in ["lent-key-is-used", "follower-not-deferred", "return-only-in-memory"] {
         is_caught(fault);
     }
 }

@@ -66,7 +66,7 @@ pub const FLAG_JOINED: Flags = 1 << 11;
 /// Flag bit 12: the command is the first half of a double read, and ends with [`Outcome::Stamped`].
 pub const FLAG_STAMP: Flags = 1 << 12;
 /// Flag bit 13: the command is the second half of a double read, and has the first half's stamp in the place of the writer.
-/// It is not executed, and ends with [`Outcome::PutOff`] if one of its keys may have changed since.
+/// It is not executed, and ends with [`Outcome::Deferred`] if one of its keys may have changed since.
 pub const FLAG_CONFIRM: Flags = 1 << 13;
 /// Flag bit 14: the command belongs to a live import, and is not refused while that loads or follows. In a transaction
 /// with this flag, the commands are [replicated](crate::replicated) ones, and any error rolls all of them back.

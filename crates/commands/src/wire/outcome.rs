@@ -5,7 +5,7 @@
 //!          | 01 ( len:varint bytes )*       WouldBlock
 //!          | 02 [ slot:u16le ]              Moved
 //!          | 03                             Cancelled
-//!          | 04                             PutOff
+//!          | 04                             Deferred
 //!          | 05 stamp:u64le RESP bytes      Stamped
 //! ```
 //!
@@ -28,7 +28,7 @@ const UNTAGGED: u8 = 0;
 const WOULD_BLOCK: u8 = 1;
 const MOVED: u8 = 2;
 const CANCELLED: u8 = 3;
-const PUT_OFF: u8 = 4;
+const DEFERRED: u8 = 4;
 const STAMPED: u8 = 5;
 const OK: &[u8] = b"+OK\r\n";
 
@@ -45,7 +45,7 @@ pub enum Outcome {
     /// The blocked command of this session was not served, and no longer waits.
     Cancelled,
     /// The command changed nothing, because it or an earlier one of its run needs a key that is not at hand.
-    PutOff,
+    Deferred,
     /// The reply to the first half of a double read, with the stamp for the second.
     Stamped { stamp: u64, reply: Bytes },
 }
@@ -74,7 +74,7 @@ impl Outcome {
                 );
             }
             Self::Cancelled => out.extend_from_slice(if is_tagged { &[CANCELLED] } else { OK }),
-            Self::PutOff => out.push(PUT_OFF),
+            Self::Deferred => out.push(DEFERRED),
             Self::Stamped { stamp, reply } => {
                 out.push(STAMPED);
                 out.extend_from_slice(&stamp.to_le_bytes());
@@ -87,7 +87,7 @@ impl Outcome {
     #[inline]
     pub fn of_run(bytes: &Bytes) -> Option<Self> {
         match bytes.split_first()? {
-            (&PUT_OFF, _) => Some(Self::PutOff),
+            (&DEFERRED, _) => Some(Self::Deferred),
             (&STAMPED, rest) => {
                 let (stamp, reply) = rest.split_first_chunk()?;
                 Some(Self::Stamped { stamp: u64::from_le_bytes(*stamp), reply: bytes.slice_ref(reply) })

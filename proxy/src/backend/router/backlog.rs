@@ -5,7 +5,7 @@
 //!
 //! Invariant: the unanswered commands of a client are all in one read batch, or all in write batches. A read therefore
 //! joins the write batch if that ends with a command of its client. Any other command that would break the invariant is
-//! *deferred* until its client's earlier commands are answered. Other clients do not wait for it.
+//! *postponed* until its client's earlier commands are answered. Other clients do not wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -86,7 +86,7 @@ pub(super) enum BatchKind {
     Writes,
 }
 
-/// The number of a client's unanswered commands, apart from deferred ones, and the kind of their batches.
+/// The number of a client's unanswered commands, apart from postponed ones, and the kind of their batches.
 #[derive(Debug, Clone, Copy)]
 struct Unanswered {
     commands: usize,
@@ -103,8 +103,8 @@ pub(super) struct Backlog<S> {
     clients: HashMap<ClientId, Unanswered>,
     /// The consecutive commands of one client that end a batch of the last pair. `clients` does not count them yet.
     tail: Option<(ClientId, Unanswered)>,
-    /// The deferred commands of each client, in order. No list is empty.
-    deferred: BTreeMap<ClientId, OpenBatch<S>>,
+    /// The postponed commands of each client, in order. No list is empty.
+    postponed: BTreeMap<ClientId, OpenBatch<S>>,
     read_capacity: Capacity,
     write_capacity: Capacity,
 }
@@ -116,7 +116,7 @@ impl<S: Recipient> Backlog<S> {
             batch_bytes_max,
             clients: HashMap::default(),
             tail: None,
-            deferred: BTreeMap::new(),
+            postponed: BTreeMap::new(),
             read_capacity: Capacity::default(),
             write_capacity: Capacity::default(),
         }
@@ -136,7 +136,7 @@ impl<S: Recipient> Backlog<S> {
         self.clients.contains_key(&client) || self.tail.is_some_and(|(of, _)| of == client)
     }
 
-    /// Appends or defers a command, and returns the number of bytes by which the backlog's weight grows.
+    /// Appends or postpones a command, and returns the number of bytes by which the backlog's weight grows.
     pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>) -> usize {
         let client = entry.sink.as_ref().expect("only awaited commands are queued").client();
         let own_kind = if entry.write { BatchKind::Writes } else { BatchKind::Reads };
@@ -151,13 +151,13 @@ impl<S: Recipient> Backlog<S> {
             None => {}
             // The reads between two writes are recorded with them, so that the second write need not wait.
             Some(BatchKind::Writes) if entry.write => {
-                if let Some(reads) = self.deferred.remove(&client) {
+                if let Some(reads) = self.postponed.remove(&client) {
                     reads.each(|read, encoded| {
                         _ = self.append(client, own_kind, read, &Payload::Encoded(encoded))
                     });
                 }
             }
-            Some(_) => return self.deferred.entry(client).or_default().push(entry, payload),
+            Some(_) => return self.postponed.entry(client).or_default().push(entry, payload),
         }
         self.append(client, own_kind, entry, payload)
     }
@@ -203,7 +203,7 @@ impl<S: Recipient> Backlog<S> {
         }
     }
 
-    /// Records that these commands, none of which was deferred, have their results. Queues those that waited for them.
+    /// Records that these commands, none of which was postponed, have their results. Queues those that waited for them.
     pub fn answered<T>(&mut self, results: &[(S, T)]) {
         for results in results.chunk_by(|(one, _), (next, _)| one.client() == next.client()) {
             self.end_tail();
@@ -212,8 +212,8 @@ impl<S: Recipient> Backlog<S> {
             left.commands -= results.len();
             if left.commands == 0 {
                 self.clients.remove(&client);
-                if let Some(deferred) = self.deferred.remove(&client) {
-                    deferred.each(|entry, encoded| _ = self.push(entry, &Payload::Encoded(encoded)));
+                if let Some(postponed) = self.postponed.remove(&client) {
+                    postponed.each(|entry, encoded| _ = self.push(entry, &Payload::Encoded(encoded)));
                 }
             }
         }
@@ -270,9 +270,9 @@ impl<S: Recipient> Backlog<S> {
         });
     }
 
-    /// Calls `edit` with the deferred commands of each client.
-    pub fn edit_deferred(&mut self, mut edit: impl FnMut(&mut OpenBatch<S>)) {
-        self.deferred.retain(|_, commands| {
+    /// Calls `edit` with the postponed commands of each client.
+    pub fn edit_postponed(&mut self, mut edit: impl FnMut(&mut OpenBatch<S>)) {
+        self.postponed.retain(|_, commands| {
             edit(commands);
             !commands.is_empty()
         });
@@ -280,8 +280,8 @@ impl<S: Recipient> Backlog<S> {
 
     /// Removes and returns all commands, in the order of each client, and forgets those that were popped.
     pub fn take_all(&mut self) -> impl Iterator<Item = OpenBatch<S>> + use<S> {
-        let Self { pairs, deferred, .. } = std::mem::replace(self, Self::new(self.batch_bytes_max));
+        let Self { pairs, postponed, .. } = std::mem::replace(self, Self::new(self.batch_bytes_max));
         let batches = pairs.into_iter().flat_map(|pair| [pair.reads, pair.writes]);
-        batches.chain(deferred.into_values()).filter(|batch| !batch.is_empty())
+        batches.chain(postponed.into_values()).filter(|batch| !batch.is_empty())
     }
 }

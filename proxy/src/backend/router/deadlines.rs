@@ -18,7 +18,7 @@ impl<S: Recipient> BatchRouter<S> {
         let queue = &mut self.queues[at];
         let replies = &mut self.effects.replies;
         let (mut freed, first) = (0, replies.len());
-        queue.backlog.edit_deferred(|commands| freed += expire_unsent(commands, now_ms, replies));
+        queue.backlog.edit_postponed(|commands| freed += expire_unsent(commands, now_ms, replies));
         let earlier = replies.len();
         for batch in queue.unanswered.iter_mut().filter(|b| b.commands.deadline_min_ms <= now_ms) {
             freed += expire_batch(batch, now_ms, replies);
@@ -41,7 +41,7 @@ impl<S: Recipient> BatchRouter<S> {
     pub(super) fn expire_unexecuted(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         queue.backlog.edit_batches(|batch| make_due(batch, now_ms));
-        queue.backlog.edit_deferred(|commands| make_due(commands, now_ms));
+        queue.backlog.edit_postponed(|commands| make_due(commands, now_ms));
         for batch in queue.unanswered.iter_mut().filter(|batch| batch.seq == 0 || !batch.may_be_executed()) {
             make_due(&mut batch.commands, now_ms);
         }
@@ -58,7 +58,7 @@ impl<S: Recipient> BatchRouter<S> {
             }
         };
         self.queues[UNROUTED].backlog.edit_batches(make_closed_due);
-        self.queues[UNROUTED].backlog.edit_deferred(make_closed_due);
+        self.queues[UNROUTED].backlog.edit_postponed(make_closed_due);
         self.expire(now_ms, UNROUTED);
     }
 }

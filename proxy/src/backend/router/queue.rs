@@ -453,7 +453,7 @@ impl<S: Recipient> Queue<S> {
     pub fn mark_outdated(&mut self) {
         self.unanswered.iter_mut().for_each(|batch| batch.commands.mark_outdated());
         self.backlog.edit_batches(OpenBatch::mark_outdated);
-        self.backlog.edit_deferred(OpenBatch::mark_outdated);
+        self.backlog.edit_postponed(OpenBatch::mark_outdated);
     }
 
     pub fn was_refused(&self) -> bool {

@@ -82,7 +82,7 @@ impl<S: Recipient> BatchRouter<S> {
         let backlog = &mut self.queues[at].backlog;
         backlog.answered(&self.effects.replies[earlier..]);
         if more {
-            backlog.edit_deferred(|deferred| deferred.extend_deadlines(now_ms + self.limits.deadline_ms));
+            backlog.edit_postponed(|postponed| postponed.extend_deadlines(now_ms + self.limits.deadline_ms));
         }
         let unanswered = &mut self.queues[at].unanswered;
         if more {

@@ -81,7 +81,7 @@ impl Evaluator {
             }
             last = Some(ticket);
             if may_divide && self.pending.loans().should_divide(ticket, bytes_max) {
-                self.take_turn(state, ticket, Some(Failure::PutOff));
+                self.take_turn(state, ticket, Some(Failure::Deferred));
                 continue;
             }
             match self.pending.loans().step(ticket, (&facts.directory, &silent), bytes_max, now) {

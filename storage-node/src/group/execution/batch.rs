@@ -78,8 +78,8 @@ struct Progress {
     commands: u64,
     /// The index of the command that ran when the last time slice ended.
     slowest: Option<u64>,
-    /// True if the rest of the current run is put off.
-    is_put_off: bool,
+    /// True if the rest of the current run is deferred.
+    is_deferred: bool,
     /// The number of commands, and the bytes of their replies, before the last one that is not a joined part.
     before_parts: (u64, usize),
     /// The reports before the current command, if it may miss keys.
@@ -105,11 +105,11 @@ impl Progress {
         wire::put_bytes(&mut self.replies, scratch);
     }
 
-    fn put_off(&mut self) {
+    fn defer(&mut self) {
         let mut outcome = Vec::new();
-        Outcome::PutOff.encode(0, &mut outcome);
+        Outcome::Deferred.encode(0, &mut outcome);
         wire::put_bytes(&mut self.replies, &outcome);
-        (self.commands, self.is_put_off) = (self.commands + 1, true);
+        (self.commands, self.is_deferred) = (self.commands + 1, true);
     }
 }
 
@@ -239,21 +239,21 @@ impl Execution<'_> {
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
             let Ok(command) = command else { break };
             let follows = || batch.follows.get(done.commands as usize) == Some(&1);
-            if done.is_put_off && follows() && !self.shared.settings.planted.has(Bug::FollowerNotPutOff) {
-                done.put_off();
+            if done.is_deferred && follows() && !self.shared.settings.planted.has(Bug::FollowerNotDeferred) {
+                done.defer();
                 continue;
             }
             if self.is_share && self.pending.loans().lender.bookings.defers(batch, done.commands as usize) {
-                done.put_off();
+                done.defer();
                 continue;
             }
-            done.is_put_off = false;
+            done.is_deferred = false;
             let is_joined = command.flags & wire::FLAG_JOINED != 0 && done.commands > begun;
             let is_over =
                 interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
             if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
                 if is_in_wait_queue {
-                    done.put_off();
+                    done.defer();
                     continue;
                 }
                 more = true;
@@ -301,7 +301,7 @@ impl Execution<'_> {
                 self.pending.loans().misses = Default::default();
                 done.replies.truncate(done.before_parts.1);
                 done.commands = first;
-                (first..=last).for_each(|_| done.put_off());
+                (first..=last).for_each(|_| done.defer());
                 continue;
             }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);

@@ -56,7 +56,7 @@ pub struct Routing<'a> {
     /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
     /// checking.
     is_exact: bool,
-    /// True if the batch marks its runs, so that a command that lacks a key can be put off or wait.
+    /// True if the batch marks its runs, so that a command that lacks a key can be deferred or wait.
     has_runs: bool,
     is_in_wait_queue: bool,
     planted: Planted,

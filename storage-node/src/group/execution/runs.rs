@@ -78,7 +78,7 @@ impl Execution<'_> {
         if let Some(failure) = self.pending.loans().turn.as_ref().and_then(|turn| turn.failure.clone()) {
             return Some(match failure {
                 Failure::Error(error) => Step::Done((Ok(error), 0)),
-                Failure::PutOff => Step::Declined(Outcome::PutOff, 0),
+                Failure::Deferred => Step::Declined(Outcome::Deferred, 0),
             });
         }
         if command.flags & wire::FLAG_CONFIRM == 0 {
@@ -86,7 +86,7 @@ impl Execution<'_> {
         }
         let (stamps, mut is_current) = (self.pending.stamps(), true);
         command.each_key(&mut |_, name| is_current &= stamps.is_current(slot_of(name), command.writer));
-        Some(if is_current { Step::Done((Ok(Reply::OK), 0)) } else { Step::Declined(Outcome::PutOff, 0) })
+        Some(if is_current { Step::Done((Ok(Reply::OK), 0)) } else { Step::Declined(Outcome::Deferred, 0) })
     }
 
     /// Tries the commands after one that has missed records of a borrowed value, so that one request gets theirs too. They are

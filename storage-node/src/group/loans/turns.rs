@@ -43,7 +43,7 @@ pub enum Step {
 pub enum Failure {
     Error(Reply),
     /// The proxy sends the commands again, one by one.
-    PutOff,
+    Deferred,
 }
 
 /// The attempt of a run that is being executed.

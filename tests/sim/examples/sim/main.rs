@@ -146,7 +146,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "lent-key-is-used" => (Bug::LentKeyIsUsed, Menu::Mixed),
             "booking-only-in-memory" => (Bug::BookingOnlyInMemory, Menu::Mixed),
             "cut-only-in-own-group" => (Bug::CutOnlyInOwnGroup, Menu::Mixed),
-            "follower-not-put-off" => (Bug::FollowerNotPutOff, Menu::Mixed),
+            "follower-not-deferred" => (Bug::FollowerNotDeferred, Menu::Mixed),
             "return-only-in-memory" => (Bug::ReturnOnlyInMemory, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };

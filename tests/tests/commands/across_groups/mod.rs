@@ -279,14 +279,14 @@ async fn a_pipeline_that_waits_for_a_lent_key_does_not_invalidate_the_cache_of_i
         caching.run(command).await.unwrap();
     }
     let address = &cluster.addresses(Role::Proxy, Listener::Http)[0];
-    let put_off = async || metrics::sum(address, "miraft_proxy_commands_put_off_total").await.unwrap();
+    let deferred = async || metrics::sum(address, "miraft_proxy_commands_put_off_total").await.unwrap();
     let borrow = async {
         loop {
             play(&mut borrower, "MSET a 1 b 1 => OK").await;
         }
     };
     let read = async {
-        while put_off().await < 20 {
+        while deferred().await < 20 {
             // An invalidation would take the place of a reply.
             assert_eq!(pipe(&mut caching, &["SET a 2", "GET {a}cached"]).await, ["OK", "nil"]);
             assert_eq!(pipe(&mut caching, &["SET b 2", "GET {b}cached"]).await, ["OK", "nil"]);

@@ -211,9 +211,9 @@ impl<S: Recipient> Planner<'_, S> {
             if bundling.last_cut.replace(*first).is_some_and(|last| *first < last + distance_min as u64) {
                 bundling.give_up();
             } else {
-                commands[0].stage = Stage::PutOff;
+                commands[0].stage = Stage::Deferred;
                 *lone_end = (*lone_end).max(*first + 1);
-                self.counts.put_off += 1;
+                self.counts.deferred += 1;
             }
         }
         bundling.end = 0;

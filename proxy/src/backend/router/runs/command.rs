@@ -23,7 +23,7 @@ pub enum Stage {
     #[default]
     Ready,
     /// The command has missed a key or followed one that has, and waits for a run in a wait queue.
-    PutOff,
+    Deferred,
     Sent,
     /// The stages of a double read, each with the reply to its first half.
     Stamped(u64, Bytes),
@@ -113,7 +113,7 @@ impl<S> Command<S> {
     }
 
     pub fn is_waiting(&self) -> bool {
-        matches!(self.stage, Stage::Ready | Stage::PutOff)
+        matches!(self.stage, Stage::Ready | Stage::Deferred)
     }
 
     fn spec(&self) -> Option<&'static Spec> {

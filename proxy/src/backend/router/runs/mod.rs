@@ -1,6 +1,6 @@
 //! Keeps the order of each client's commands while there are several groups, by sending them in *runs* (ADR 76).
 //!
-//! A group *puts off* a command whose keys are not at hand, together with the rest of its run. So the client's next run must
+//! A group *defers* a command whose keys are not at hand, together with the rest of its run. So the client's next run must
 //! wait for the results, and the commands are kept here until they have been executed. [`plan`] chooses each run.
 
 mod bundles;
@@ -77,7 +77,7 @@ struct Client<S> {
     piped_in_wait_queue: usize,
     /// The numbers of the commands of the last run that went to a wait queue.
     queued_run: Range<u64>,
-    /// The number of the first command after the last run that a wait queue has put off as a whole. Those before it go
+    /// The number of the first command after the last run that a wait queue has deferred as a whole. Those before it go
     /// one by one.
     lone_end: u64,
     bundling: Bundling,
@@ -234,7 +234,7 @@ impl<S: Recipient> Sequencer<S> {
             (_, Ok(answer)) if let Some(outcome) = Outcome::of_run(answer) => match outcome {
                 Outcome::Stamped { stamp, reply } => Stage::Stamped(stamp, reply),
                 _ if is_bundled => Stage::Ready,
-                _ => Stage::PutOff,
+                _ => Stage::Deferred,
             },
             (_, Ok(reply)) if command.has_rest() && !reply.starts_with(b"-") => {
                 sink.reply_in_part(reply.clone());
@@ -253,11 +253,11 @@ impl<S: Recipient> Sequencer<S> {
         };
         command.end_part(is_part_done);
         command.entry.sink = Some(sink);
-        // A wait queue puts off the first command of a run only if the run borrows too much.
-        if number == client.queued_run.start && matches!(command.stage, Stage::PutOff) {
+        // A wait queue defers the first command of a run only if the run borrows too much.
+        if number == client.queued_run.start && matches!(command.stage, Stage::Deferred) {
             client.lone_end = client.lone_end.max(client.queued_run.end);
         }
-        self.counts.put_off += u64::from(matches!(command.stage, Stage::PutOff));
+        self.counts.deferred += u64::from(matches!(command.stage, Stage::Deferred));
         None
     }
 

@@ -37,7 +37,7 @@ const FAILED_READS_MAX: u8 = 2;
 /// The number of piped commands in wait queues from which on further pipelines go piece by piece. A wait queue saves a few
 /// clients their round trips, but many would wait for each other's keys there.
 const PIPED_IN_WAIT_QUEUES_MAX: usize = 128;
-/// The most commands that are put off together and go to a wait queue one by one, because a lone command cuts no bundle.
+/// The most commands that are deferred together and go to a wait queue one by one, because a lone command cuts no bundle.
 const LONE_MAX: usize = 4;
 
 /// The error for a client that must wait until the router releases it or a carrier.
@@ -181,7 +181,7 @@ impl<S: Recipient> Planner<'_, S> {
     fn is_exclusive(&self, at: usize, queue: Option<usize>) -> bool {
         let Command { class, stage, .. } = &self.client.commands[at];
         match class {
-            _ if matches!(stage, Stage::PutOff) => true,
+            _ if matches!(stage, Stage::Deferred) => true,
             Class::Pinned => queue.is_none(),
             Class::Read | Class::Keyed => self.is_strict(at) || queue.is_none() || self.is_divided(at),
             Class::Wide => true,
@@ -260,9 +260,9 @@ impl<S: Recipient> Planner<'_, S> {
         let (command, router) = (&mut self.client.commands[0], &*self.router);
         let queue = router.queue_of_slot(command.slots[0]).map_err(|_| Stalled)?;
         command.begin_part(|&slot| router.queue_of_slot(slot) == Ok(queue));
-        let (run, is_put_off) = ([(0, Some(queue))], matches!(command.stage, Stage::PutOff));
+        let (run, is_deferred) = ([(0, Some(queue))], matches!(command.stage, Stage::Deferred));
         self.client.is_exclusive = true;
-        if is_put_off {
+        if is_deferred {
             return self.send_to_wait_queue(&run).inspect_err(|_| self.client.commands[0].end_part(false));
         }
         self.send(queue, &run, Form::Whole);
@@ -299,11 +299,13 @@ impl<S: Recipient> Planner<'_, S> {
         let spares_wait_queue =
             has_failed_read || spares_bundles || *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX;
         let needs_wait_queue = |&&(at, queue): &&Placed| {
-            queue.is_none() || matches!(self.client.commands[at].stage, Stage::PutOff) || self.is_divided(at)
+            queue.is_none()
+                || matches!(self.client.commands[at].stage, Stage::Deferred)
+                || self.is_divided(at)
         };
         let for_wait_queue =
             if spares_wait_queue { window.iter().take_while(needs_wait_queue).count() } else { window.len() };
-        if matches!(self.client.commands[0].stage, Stage::PutOff) {
+        if matches!(self.client.commands[0].stage, Stage::Deferred) {
             let length = if spares_bundles && for_wait_queue <= LONE_MAX { 1 } else { for_wait_queue };
             return self.send_to_wait_queue(&window[..length]);
         }
@@ -351,7 +353,7 @@ impl<S: Recipient> Planner<'_, S> {
         }
         let is_stamped = stages().all(|stage| matches!(stage, Stage::Stamped(..)));
         let failures =
-            if stages().any(|stage| matches!(stage, Stage::PutOff)) { FAILED_READS_MAX } else { 1 };
+            if stages().any(|stage| matches!(stage, Stage::Deferred)) { FAILED_READS_MAX } else { 1 };
         let placed = |at| Some((at, Some(self.place(at).ok().flatten()?)));
         if is_stamped && let Some(window) = (0..length).map(placed).collect::<Option<Window>>() {
             return self.each_route(window, |this, queue, run| this.send(queue, run, Form::SecondHalf));
@@ -390,7 +392,7 @@ impl<S: Recipient> Planner<'_, S> {
         let home = required.or_else(chosen).or_else(|| router.queue_for(commands[0].entry.target, &[]).ok());
         let carrier = self.router.take_carrier(home.ok_or(Stalled)?).ok_or(Stalled)?;
         for (at, queue) in run.iter().filter(|(at, _)| !commands[*at].is_joined) {
-            let is_across = queue.is_none() || matches!(commands[*at].stage, Stage::PutOff);
+            let is_across = queue.is_none() || matches!(commands[*at].stage, Stage::Deferred);
             *if is_across { &mut self.counts.across_groups } else { &mut self.counts.piped_across_groups } +=
                 1;
         }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 const DEADLINE_MS: u64 = 1000;
-const PUT_OFF: &[u8] = b"\x04";
+const DEFERRED: &[u8] = b"\x04";
 const STAMPED: &[u8] = b"\x05\x07\0\0\0\0\0\0\0:1\r\n";
 const OK: &[u8] = b"+OK\r\n";
 
@@ -152,17 +152,17 @@ fn a_pipeline_goes_piece_by_piece_or_to_a_wait_queue_whose_session_is_used_again
     worker.exchange(&["2: a"], &[OK]);
     worker.exchange(&["1: b"], &[OK]);
     worker.submit(Id::Incr, "a,b,d,f,a");
-    let first = worker.exchange(&["2 queued: a,b,d,f,a"], &[OK, OK, PUT_OFF]);
+    let first = worker.exchange(&["2 queued: a,b,d,f,a"], &[OK, OK, DEFERRED]);
     let second = worker.exchange(&["2 queued: d,f,a"], &[OK]);
     assert_eq!((second[0].session, second[0].seq), (first[0].session, 2));
     worker.has_answered_all();
 }
 
 #[test]
-fn the_commands_of_a_run_that_a_wait_queue_puts_off_as_a_whole_go_to_their_own_groups() {
+fn the_commands_of_a_run_that_a_wait_queue_defers_as_a_whole_go_to_their_own_groups() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Incr, "a,b,d,f");
-    worker.exchange(&["2 queued: a,b,d,f"], &[PUT_OFF]);
+    worker.exchange(&["2 queued: a,b,d,f"], &[DEFERRED]);
     worker.submit(Id::Incr, "a,b,d,f");
     for expected in ["2 queued: a", "1 queued: b", "2 queued: d", "1 queued: f", "2 queued: a,b,d,f"] {
         worker.exchange(&[expected], &[OK]);
@@ -177,7 +177,7 @@ fn a_command_that_has_waited_behind_a_script_still_goes_to_the_wait_queue() {
     let batches = worker.sends(&["2: a"]);
     worker.now_ms = 2 * DEADLINE_MS;
     worker.router.script_running(worker.now_ms, topology::GroupId(2));
-    worker.answer(&batches[0], &[PUT_OFF]);
+    worker.answer(&batches[0], &[DEFERRED]);
     worker.exchange(&["2 queued: a"], &[OK]);
     worker.has_answered_all();
 }
@@ -191,7 +191,7 @@ fn under_fast_only_a_command_over_groups_waits_for_the_other_group() {
     worker.sends(&[]);
     worker.answer(&batches[1], &[OK]);
     worker.exchange(&["2 queued: a b"], &[OK]);
-    worker.exchange(&["2: d"], &[PUT_OFF]);
+    worker.exchange(&["2: d"], &[DEFERRED]);
     worker.exchange(&["2 queued: d"], &[OK]);
     worker.has_answered_all();
 }
@@ -231,11 +231,11 @@ fn reads_are_answered_once_they_are_confirmed_and_go_piece_by_piece_after_two_fa
     worker.submit(Id::Get, "b,a,f");
     for _ in 0..2 {
         worker.exchange(&halves, &[STAMPED]);
-        worker.exchange(&halves, &[OK, PUT_OFF]);
+        worker.exchange(&halves, &[OK, DEFERRED]);
     }
     assert_eq!(worker.answers, [1, 2, 3].map(|number| (number, Ok(Bytes::from_static(b":1\r\n")))));
     worker.exchange(&["1: b"], &[OK]);
-    worker.exchange(&["2: a"], &[PUT_OFF]);
+    worker.exchange(&["2: a"], &[DEFERRED]);
     worker.exchange(&["2 queued: a"], &[OK]);
     worker.submit(Id::Get, "a,b");
     worker.exchange(&["1: f"], &[OK]);
@@ -315,7 +315,7 @@ fn a_long_script_extends_only_the_deadlines_of_the_clients_that_it_holds_up() {
         let batches = worker.sends(&["1: b"]);
         worker.now_ms = DEADLINE_MS;
         worker.router.script_running(worker.now_ms, GroupId(if is_held_up { 1 } else { 2 }));
-        worker.answer(&batches[0], &[PUT_OFF]);
+        worker.answer(&batches[0], &[DEFERRED]);
         if is_held_up {
             worker.sends(&["1 queued: b"]);
         } else {
@@ -340,7 +340,7 @@ fn a_command_whose_slots_a_move_has_divided_visits_each_route_before_later_comma
         let mut worker = Worker::new(FORMAT, promise);
         worker.submit_to(Target::Group(GroupId(1)), id, &[], Some(&slots_of("b f a")));
         worker.submit(Id::Incr, "a");
-        assert_eq!(named(&worker.exchange(&["1: "], &[PUT_OFF])), slots_of("b f"));
+        assert_eq!(named(&worker.exchange(&["1: "], &[DEFERRED])), slots_of("b f"));
         assert_eq!(named(&worker.exchange(&["1 queued: "], &[OK])), slots_of("b f"));
         let expected = if promise == AcrossGroups::Fast { "2: ,a" } else { "2: " };
         assert_eq!(named(&worker.exchange(&[expected], &[OK])), slots_of("a"));
@@ -366,7 +366,7 @@ fn under_strict_a_flush_from_before_the_first_split_stays_whole() {
     let [one, two] = [0..8192, 8192..16384].map(Vec::from_iter);
     worker.switch_to_slots(2, [&one, &two], FORMAT, AcrossGroups::Strict);
     worker.submit_to(Target::Group(GroupId(1)), Id::Flushall, &[], Some(&SlotSet::all()));
-    assert!(named(&worker.exchange(&["1: "], &[PUT_OFF])).is_empty());
+    assert!(named(&worker.exchange(&["1: "], &[DEFERRED])).is_empty());
     assert!(named(&worker.exchange(&["1 queued: "], &[OK])).is_empty());
     worker.has_answered_all();
 }

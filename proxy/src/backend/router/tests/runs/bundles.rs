@@ -63,9 +63,9 @@ fn a_bundle_without_a_reply_holds_the_next_back_only_for_a_while() {
 fn a_cut_command_goes_alone_and_after_a_second_cut_the_rest_goes_without_a_bundle() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, "a,b,f,a,b,d,f");
-    worker.exchange(&["1 share: b,f,b,f", "2 share: a,a,d"], &[OK, PUT_OFF]);
+    worker.exchange(&["1 share: b,f,b,f", "2 share: a,a,d"], &[OK, DEFERRED]);
     worker.exchange(&["1 queued: f"], &[OK]);
-    worker.exchange(&SHARES, &[PUT_OFF]);
+    worker.exchange(&SHARES, &[DEFERRED]);
     worker.exchange(&["2 queued: a,b,d,f"], &[OK]);
     worker.has_answered_all();
 }
@@ -162,7 +162,7 @@ fn beside_bundles_a_short_pipeline_goes_to_wait_queues_only_one_by_one() {
     worker.sends(&SHARES);
     worker.origin = 2;
     worker.submit(Id::Incr, "b,f,a");
-    worker.exchange(&["1: b,f"], &[PUT_OFF]);
+    worker.exchange(&["1: b,f"], &[DEFERRED]);
     for batch in ["1 queued: b", "1 queued: f", "2: a"] {
         worker.exchange(&[batch], &[OK]);
     }

@@ -21,11 +21,11 @@ async fn block(groups: &mut Groups, home: u64, session: u64, (id, args): Words) 
     replies
 }
 
-/// Sends a batch of two commands, and the `second` again if it is put off, as a proxy does.
+/// Sends a batch of two commands, and the `second` again if it is deferred, as a proxy does.
 async fn write(groups: &mut Groups, group: u64, batch: Batch, second: Words) {
     let again = piped(batch.session + 1, &[second]);
     let replies = groups.submit(group, batch);
-    if groups.carry_until(NONE, |_| arrived(&replies)).await.replies.ends_with(PUT_OFF.as_bytes()) {
+    if groups.carry_until(NONE, |_| arrived(&replies)).await.replies.ends_with(DEFERRED.as_bytes()) {
         groups.execute(group, again, NONE).await;
     }
 }

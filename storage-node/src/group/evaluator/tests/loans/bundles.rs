@@ -44,7 +44,7 @@ async fn a_committed_share_runs_once_before_any_other_use_of_its_key_whoever_lea
     groups.restart(1).await;
     groups.restart(3).await;
     assert_eq!(reply(&lost).await.refusal(), Refusal::UnknownOutcome);
-    assert_eq!(groups.ask(3, get("a")).await, PUT_OFF);
+    assert_eq!(groups.ask(3, get("a")).await, DEFERRED);
     let prepared = Prepared::to_freeze(&groups.leader(1).replica).await.unwrap();
     assert!(prepared.hold(TIMEOUT).await.is_none(), "a moment would have half the bundle");
     assert_eq!(groups.execute(2, incr(6, "a"), NONE).await, ":2\r\n");
@@ -70,7 +70,7 @@ async fn a_lent_or_awaited_key_cuts_its_run_in_all_groups() {
         let first = groups.submit(3, share(incr(session, name), 0));
         let second = groups.submit(1, share(incr(session, "b"), 1));
         for replies in [first, second] {
-            assert_eq!(text(groups.carry_until(STORED_RETURNS, |_| arrived(&replies)).await), PUT_OFF);
+            assert_eq!(text(groups.carry_until(STORED_RETURNS, |_| arrived(&replies)).await), DEFERRED);
         }
     }
 }

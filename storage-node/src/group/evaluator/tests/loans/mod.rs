@@ -22,7 +22,7 @@ use crate::{
     transfer::{freeze::Prepared, moves::source},
 };
 
-const PUT_OFF: &str = "\x04";
+const DEFERRED: &str = "\x04";
 const NONE: fn(&Body) -> bool = |_| false;
 const REQUESTS: fn(&Body) -> bool = |body| matches!(body, Body::Request(_));
 const LENDS: fn(&Body) -> bool = |body| matches!(body, Body::Lend(_));
@@ -48,7 +48,7 @@ async fn a_lender_does_not_touch_a_lent_key_however_long_it_waits_and_whoever_le
     let replies = Arc::<ReplyQueue>::default();
     let direct = || Incoming::new(get("a"), replies.clone());
     until(|| groups.leader(3).replica.shared().read_directly(direct(), Thread::Node).is_none()).await;
-    assert_eq!(text(reply(&replies).await), PUT_OFF);
+    assert_eq!(text(reply(&replies).await), DEFERRED);
     groups.restart(3).await;
     let (lender, mut full) = (groups.leader(3), desired(3));
     lender.clock.set_ahead_by(120_000);
@@ -59,13 +59,13 @@ async fn a_lender_does_not_touch_a_lent_key_however_long_it_waits_and_whoever_le
     let mut flush = Vec::new();
     wire::put_command(&mut flush, Id::Flushall as u16, wire::FLAG_SLOTS, 0, &[&desired(3).slots.to_bytes()]);
     for batch in [get("a"), incr(7, "a"), run(8, flush)] {
-        assert_eq!(groups.ask(3, batch).await, PUT_OFF);
+        assert_eq!(groups.ask(3, batch).await, DEFERRED);
     }
     let stats = &groups.leader(3).replica.shared().stats;
     assert_eq!([&stats.expired_keys, &stats.evicted_keys].map(|count| count.load(Ordering::Relaxed)), [0, 0]);
     groups.leader(3).replica.set_desired(desired(3));
     assert_eq!(groups.execute(3, get("a"), NONE).await, "$1\r\n2\r\n");
-    assert_eq!(groups.ask(3, incr(7, "a")).await, PUT_OFF, "the proxy may have got this outcome");
+    assert_eq!(groups.ask(3, incr(7, "a")).await, DEFERRED, "the proxy may have got this outcome");
 }
 
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn a_double_read_is_not_confirmed_after_a_write_a_loan_or_an_election() {
         wire::put_command_with_writer(stamp, &mut second, Id::Get as u16, wire::FLAG_CONFIRM, 0, &[b"a"]);
         assert_eq!(
             groups.ask(3, run(0, second)).await,
-            if change == 0 { "+OK\r\n" } else { PUT_OFF },
+            if change == 0 { "+OK\r\n" } else { DEFERRED },
             "{change}"
         );
     }
