@@ -175,7 +175,7 @@ impl Evaluator {
                 loans.home.declined(&request, groups, (&mut loans.ids, &mut loans.outbox), now)
             }
             Some(Body::Records(records)) => {
-                loans.home.add_records(&records.loan.unwrap_or_default(), records.stretches)
+                loans.home.add_records(&records.loan.unwrap_or_default(), records.fetched_ranges)
             }
             Some(Body::Recall(recall)) => loans.home.recalled(from, recall, &mut loans.outbox),
             Some(Body::Script(script)) => self.relay_script(from, &script),

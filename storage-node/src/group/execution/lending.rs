@@ -10,7 +10,7 @@ use datatypes::{
     moving::{self, Renumbering},
     slots, swap,
 };
-use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, LoanStretch};
+use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn};
 use topology::moves::MoveStage;
 
 use super::Execution;
@@ -31,9 +31,9 @@ const READ_BYTES_MAX: usize = 16 << 20;
 const LISTED_BYTES: usize = 9;
 
 /// Returns the records of a range, up to the first that begins after `bytes`.
-fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<LoanStretch, StoreError> {
+fn read_range(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<FetchedRange, StoreError> {
     if range.listed_db.is_none() && key::parse_part(&range.from).is_none() {
-        return head_stretch(view, range);
+        return read_head_range(view, range);
     }
     let own = view.databases().0.to_vec();
     let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
@@ -85,22 +85,22 @@ fn stretch(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<Lo
         Some(name) => range.to = name,
         None => {}
     }
-    Ok(LoanStretch { range: Some(range), pairs: pairs.into(), ..LoanStretch::default() })
+    Ok(FetchedRange { range: Some(range), pairs: pairs.into(), ..FetchedRange::default() })
 }
 
 /// Returns the head record with which a range begins, or its outline if that suffices.
-fn head_stretch(view: &mut View<'_>, range: LoanRange) -> Result<LoanStretch, StoreError> {
-    let mut stretch = LoanStretch::default();
+fn read_head_range(view: &mut View<'_>, range: LoanRange) -> Result<FetchedRange, StoreError> {
+    let mut fetched = FetchedRange::default();
     if let Some(head) = head_of(view, &range.from)? {
         let is_long = range.head_bytes_max > 0 && head.len() > range.head_bytes_max as usize;
         let outline = if is_long { Record::decode(head.clone())?.outline() } else { None };
-        stretch.is_outline = outline.is_some();
-        stretch.pairs = pair(&range.from, &outline.unwrap_or(head));
+        fetched.is_outline = outline.is_some();
+        fetched.pairs = pair(&range.from, &outline.unwrap_or(head));
     }
-    Ok(LoanStretch { range: Some(range), ..stretch })
+    Ok(FetchedRange { range: Some(range), ..fetched })
 }
 
-/// Encodes one record for a stretch.
+/// Encodes one record of a fetched range.
 fn pair(name: &[u8], value: &[u8]) -> Bytes {
     let mut pair = Vec::with_capacity(name.len() + value.len() + 2 * size_of::<u32>());
     put_bytes(&mut pair, name);
@@ -109,37 +109,42 @@ fn pair(name: &[u8], value: &[u8]) -> Bytes {
 }
 
 /// Adds guessed head records to an answer while it has at most `bytes_max`. An unreadable one ends them without an error.
-fn add_guesses(view: &mut View<'_>, found: &mut Vec<LoanStretch>, guesses: Vec<LoanRange>, bytes_max: usize) {
+fn add_guesses(
+    view: &mut View<'_>,
+    found: &mut Vec<FetchedRange>,
+    guesses: Vec<LoanRange>,
+    bytes_max: usize,
+) {
     let mut total = bytes_of(found);
     for range in guesses {
-        let Ok(stretch) = head_stretch(view, range) else { return };
-        total += stretch.pairs.len();
+        let Ok(fetched) = read_head_range(view, range) else { return };
+        total += fetched.pairs.len();
         if total > bytes_max {
             return;
         }
-        found.push(LoanStretch { is_guess: true, ..stretch });
+        found.push(FetchedRange { is_guess: true, ..fetched });
     }
 }
 
 /// Returns the first records of each range, about `bytes` in all. Where the ranges are dense, they become one long scan.
 /// No range begins after `bytes_max`.
-fn stretches(
+fn read_ranges(
     view: &mut View<'_>,
     mut ranges: Vec<LoanRange>,
     bytes: usize,
     bytes_max: usize,
-) -> Result<Vec<LoanStretch>, StoreError> {
+) -> Result<Vec<FetchedRange>, StoreError> {
     let kind = |range: &LoanRange| (range.listed_db, range.is_backward);
     ranges.sort_by(|a, b| (kind(a), &a.from, &a.to).cmp(&(kind(b), &b.from, &b.to)));
     ranges.dedup();
     let (share, mut saved, mut total) = (bytes / ranges.len().max(1), 0, 0);
-    let mut found = Vec::<LoanStretch>::new();
+    let mut found = Vec::<FetchedRange>::new();
     for range in ranges {
         saved += share;
         let last =
             found.last().and_then(|last| last.range.as_ref()).filter(|last| kind(last) == kind(&range));
         if total < bytes_max && (range.is_backward || last.is_none_or(|last| last.to <= range.from)) {
-            let next = stretch(view, range, std::mem::take(&mut saved))?;
+            let next = read_range(view, range, std::mem::take(&mut saved))?;
             total += next.pairs.len();
             found.push(next);
         }
@@ -155,26 +160,26 @@ fn head_of(view: &mut View<'_>, name: &Bytes) -> Result<Option<Bytes>, StoreErro
         .transpose()
 }
 
-/// Returns the first records of a key: a stretch with its head record, and for a large value one with its first parts.
-fn first_stretches(
+/// Returns the first records of a key: a range with its head record, and for a large value one with its first parts.
+fn read_first_ranges(
     view: &mut View<'_>,
     name: &Bytes,
     head: Option<&Bytes>,
-) -> Result<Vec<LoanStretch>, StoreError> {
+) -> Result<Vec<FetchedRange>, StoreError> {
     let range = |from: Bytes, to: Vec<u8>| LoanRange { from, to: to.into(), ..LoanRange::default() };
     let pairs = head.map(|head| pair(name, head)).unwrap_or_default();
     let only_head = Some(range(name.clone(), [&name[..], &[0]].concat()));
-    let mut stretches = vec![LoanStretch { range: only_head, pairs, ..LoanStretch::default() }];
+    let mut fetched_ranges = vec![FetchedRange { range: only_head, pairs, ..FetchedRange::default() }];
     if let Some(parts) = head.cloned().map(Record::decode).transpose()?.and_then(|record| record.parts(name))
     {
         let all = range(Bytes::copy_from_slice(&parts.from), parts.to.to_vec());
-        stretches.push(stretch(view, all, FIRST_BYTES)?);
+        fetched_ranges.push(read_range(view, all, FIRST_BYTES)?);
     }
-    Ok(stretches)
+    Ok(fetched_ranges)
 }
 
-fn bytes_of(stretches: &[LoanStretch]) -> usize {
-    stretches.iter().map(|stretch| stretch.pairs.len()).sum()
+fn bytes_of(fetched_ranges: &[FetchedRange]) -> usize {
+    fetched_ranges.iter().map(|fetched| fetched.pairs.len()).sum()
 }
 
 /// Writes the changes of a return.
@@ -226,12 +231,12 @@ impl Execution<'_> {
         result
     }
 
-    fn with_token(&self, mut stretch: LoanStretch) -> LoanStretch {
-        let token = stretch.range.as_ref().and_then(|range| self.observers.watches.token_of(&range.from));
+    fn with_token(&self, mut fetched: FetchedRange) -> FetchedRange {
+        let token = fetched.range.as_ref().and_then(|range| self.observers.watches.token_of(&range.from));
         if let Some((token, has_existed)) = token {
-            (stretch.token, stretch.has_existed) = (Bytes::copy_from_slice(&token), has_existed);
+            (fetched.token, fetched.has_existed) = (Bytes::copy_from_slice(&token), has_existed);
         }
-        stretch
+        fetched
     }
 
     /// Returns the message that hands a loan over.
@@ -252,24 +257,24 @@ impl Execution<'_> {
         self.pending.stamps().note(name);
         self.pending.settings().no_touch = false;
         let bytes_max = self.pending.loans().lender.bytes_max(name);
-        let stretches = self.reading(|view| {
+        let fetched_ranges = self.reading(|view| {
             let head = head_of(view, name)?;
-            let mut stretches = first_stretches(view, name, head.as_ref())?;
-            let Some(head) = head else { return Ok(stretches) };
+            let mut fetched_ranges = read_first_ranges(view, name, head.as_ref())?;
+            let Some(head) = head else { return Ok(fetched_ranges) };
             view.record_write(&key::in_database(name, view.databases().stored(name[2])), time_ms);
             let carried = if head.len() > bytes_max {
                 lend.outline = Record::decode(head)?.outline().unwrap_or_default();
                 0
-            } else if head.len() + bytes_of(&stretches[1..]) > bytes_max {
+            } else if head.len() + bytes_of(&fetched_ranges[1..]) > bytes_max {
                 1
             } else {
-                stretches.len()
+                fetched_ranges.len()
             };
-            lend.withheld_bytes = bytes_of(&stretches[carried..]).try_into().unwrap_or(u32::MAX);
-            stretches.truncate(carried);
-            Ok(stretches)
+            lend.withheld_bytes = bytes_of(&fetched_ranges[carried..]).try_into().unwrap_or(u32::MAX);
+            fetched_ranges.truncate(carried);
+            Ok(fetched_ranges)
         })?;
-        lend.stretches = stretches.into_iter().map(|stretch| self.with_token(stretch)).collect();
+        lend.fetched_ranges = fetched_ranges.into_iter().map(|fetched| self.with_token(fetched)).collect();
         Ok(LoanLend { loan: Some(loan), ..lend })
     }
 
@@ -281,13 +286,13 @@ impl Execution<'_> {
         let bytes_max = if bytes_max == 0 { READ_BYTES_MAX } else { READ_BYTES_MAX.min(bytes_max as usize) };
         let time_ms = self.time_ms;
         self.pending.settings().no_touch = false;
-        let stretches = self.reading(|view| match &loan {
+        let fetched_ranges = self.reading(|view| match &loan {
             Some(loan) if ranges.is_empty() && key::parse_head(&loan.key).is_some() => {
                 let head = head_of(view, &loan.key)?;
-                first_stretches(view, &loan.key, head.as_ref())
+                read_first_ranges(view, &loan.key, head.as_ref())
             }
             _ => {
-                let mut found = stretches(view, ranges, bytes_max.min(bytes as usize), bytes_max)?;
+                let mut found = read_ranges(view, ranges, bytes_max.min(bytes as usize), bytes_max)?;
                 for range in found.iter().filter(|it| !it.pairs.is_empty()).filter_map(|it| it.range.as_ref())
                 {
                     if let Some(head) = key::parse_head(&range.from).filter(|_| range.listed_db.is_none()) {
@@ -303,7 +308,7 @@ impl Execution<'_> {
         })?;
         Ok(LoanRecords {
             loan,
-            stretches: stretches.into_iter().map(|stretch| self.with_token(stretch)).collect(),
+            fetched_ranges: fetched_ranges.into_iter().map(|fetched| self.with_token(fetched)).collect(),
         })
     }
 

@@ -1,6 +1,8 @@
 //! Tests who gets a key, without groups around the state machines.
 
-use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecall, LoanRecords, LoanRequest, LoanStretch};
+use proto::v1::{
+    FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecall, LoanRecords, LoanRequest,
+};
 
 use super::*;
 use crate::group::store::effects::EffectsBuilder;
@@ -111,8 +113,8 @@ fn withheld_records_are_taken_while_a_script_waits_for_others() {
     loans.home.read(&key, LoanRead::default(), &mut loans.outbox, Instant::now());
     assert!(loans.home.is_reading(&key));
     let range = LoanRange { from: key.clone(), to: [&key[..], &[0]].concat().into(), ..LoanRange::default() };
-    let stretches = vec![LoanStretch { range: Some(range), ..LoanStretch::default() }];
-    loans.home.add_awaited(LoanRecords { loan: Some(loan), stretches });
+    let fetched_ranges = vec![FetchedRange { range: Some(range), ..FetchedRange::default() }];
+    loans.home.add_awaited(LoanRecords { loan: Some(loan), fetched_ranges });
     assert!(!loans.home.is_reading(&key));
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 use bytes::Bytes;
 use commands::wire::take_bytes;
 use datatypes::{Record, WideChange, key, kv::Visit};
-use proto::v1::{LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanStretch, loan_message::Body};
+use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, loan_message::Body};
 use tokio::time::Instant;
 use topology::SlotSet;
 
@@ -280,25 +280,26 @@ impl Home {
 
     /// Adds records only if they answer the open read request. A second answer to an earlier one would make a waiting script ask
     /// twice for all that follows.
-    pub fn add_awaited(&mut self, LoanRecords { loan, stretches }: LoanRecords) {
+    pub fn add_awaited(&mut self, LoanRecords { loan, fetched_ranges }: LoanRecords) {
         let loan = loan.unwrap_or_default();
         let Some((read, _)) = self.held(&loan.key).and_then(|held| held.read.as_ref()) else { return };
-        let Some(got) = stretches.first().and_then(|stretch| stretch.range.as_ref()) else { return };
+        let Some(got) = fetched_ranges.first().and_then(|fetched| fetched.range.as_ref()) else { return };
         let is_answered =
             |asked: &LoanRange| if asked.is_backward { asked.to == got.to } else { asked.from == got.from };
         if read.ranges.is_empty() || read.ranges.iter().any(is_answered) {
-            self.add_records(&loan, stretches);
+            self.add_records(&loan, fetched_ranges);
         }
     }
 
     /// Adds records to a loan, if it is still held.
-    pub fn add_records(&mut self, loan: &LoanName, stretches: Vec<LoanStretch>) {
+    pub fn add_records(&mut self, loan: &LoanName, fetched_ranges: Vec<FetchedRange>) {
         let held = self.requests.get_mut(&loan.key).and_then(|request| request.held.as_mut());
         let Some(held) = held.filter(|held| held.id == loan.id) else { return };
         let charged = held.read.take().map_or(0, |(read, _)| charge_of(&read));
         held.bytes -= charged;
         self.bytes -= charged;
-        for LoanStretch { range, pairs: encoded, token, has_existed, is_outline, is_guess } in stretches {
+        for FetchedRange { range, pairs: encoded, token, has_existed, is_outline, is_guess } in fetched_ranges
+        {
             let Some(range) = range.filter(|range| range.from < range.to) else { continue };
             if !token.is_empty() {
                 held.tokens.insert(range.from.clone(), (token, has_existed));

@@ -150,7 +150,7 @@ impl Home {
             Some(Request { held: held @ None, .. }) => {
                 *held = Some(Box::new(Held::new(&lend)));
                 self.changed.note(&loan.key);
-                self.add_records(&loan, lend.stretches);
+                self.add_records(&loan, lend.fetched_ranges);
             }
             Some(_) => {}
             None => self.recalled(lender, LoanRecall { loan: Some(loan), ticket: None }, outbox),

@@ -36,12 +36,12 @@ fn on_keys(id: Id, first: &[&str], count: usize) -> Vec<u8> {
 
 /// Returns the bytes of the records that lenders have sent, without repetitions.
 fn carried(groups: &Groups) -> usize {
-    let stretches = groups.sent.iter().filter_map(|(_, message)| match &message.body {
-        Some(Body::Lend(lend)) => Some(&lend.stretches),
-        Some(Body::Records(records)) => Some(&records.stretches),
+    let fetched_ranges = groups.sent.iter().filter_map(|(_, message)| match &message.body {
+        Some(Body::Lend(lend)) => Some(&lend.fetched_ranges),
+        Some(Body::Records(records)) => Some(&records.fetched_ranges),
         _ => None,
     });
-    BTreeSet::from_iter(stretches.flatten().map(|it| &it.pairs[..])).into_iter().map(<[u8]>::len).sum()
+    BTreeSet::from_iter(fetched_ranges.flatten().map(|it| &it.pairs[..])).into_iter().map(<[u8]>::len).sum()
 }
 
 #[tokio::test]
