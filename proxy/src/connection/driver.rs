@@ -19,7 +19,7 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{ClientContext, ClientSession, Connection, input::Input, turn::Turn};
+use super::{ClientContext, ClientSession, Connection, input::Input, turn::TaskTurn};
 use crate::{
     backend_api::ReplyTarget,
     clients::{ClientInfo, ListenerKind, Subscriber},
@@ -99,7 +99,7 @@ pub async fn serve(
         decoder: Decoder::new(0, !session.access.needs_login()),
         ctx: ClientContext::new(Connection::new(worker, info, io), session),
         input: Input::default(),
-        turn: Turn::default(),
+        turn: TaskTurn::default(),
         has_backlog: false,
         pause: None,
         eof: false,
@@ -137,7 +137,7 @@ struct Driver<E> {
     /// The unprocessed input, which always starts at the beginning of a request.
     input: Input,
     /// The work done since the task was last woken.
-    turn: Turn,
+    turn: TaskTurn,
     /// True if processing stopped early, so that `input` may still contain complete requests.
     has_backlog: bool,
     /// The timer for the end of CLIENT PAUSE, while a command is held back.
@@ -164,7 +164,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         }
         self.asked_in = asked_in;
         self.update_waker(cx);
-        self.turn = Turn::default();
+        self.turn = TaskTurn::default();
         match self.run(cx) {
             Ok(()) => Poll::Pending,
             Err(Closed) => Poll::Ready(None),

@@ -9,14 +9,14 @@ const COMMANDS_PER_CLOCK_READ: u32 = 16;
 
 /// The work that a connection's task has done since it was last polled.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct TaskTurn {
     commands: u32,
     /// The time of the turn's first command, in microseconds.
     started_us: u64,
     is_over: bool,
 }
 
-impl Turn {
+impl TaskTurn {
     /// Counts one executed command and ends the turn if a limit is reached. Calls `now_us` only occasionally.
     pub fn count_command(&mut self, now_us: impl Fn() -> u64) {
         if self.commands == 0 {
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn a_turn_ends_by_count_or_by_time() {
         let commands = |us_each: u64| {
-            let (mut turn, mut count) = (Turn::default(), 0);
+            let (mut turn, mut count) = (TaskTurn::default(), 0);
             while !turn.is_over() {
                 turn.count_command(|| count * us_each);
                 count += 1;

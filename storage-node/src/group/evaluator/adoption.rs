@@ -95,7 +95,7 @@ impl Evaluator {
     /// Invalidates all tracked keys and reroutes blocked commands, because the group serves only `slots` from now on.
     pub(super) fn leave_other_slots(&mut self, slots: &SlotSet, topology_version: u64) {
         self.observers.tracking.invalidate_all(&mut self.pending.notifications().invalidations);
-        self.pending.stamps().note_all();
+        self.pending.read_stamps().note_all();
         self.pending.loans().retry_all();
         let stays = |head: &Bytes| key::parse_head(head).is_some_and(|at| slots.contains(at.slot));
         self.reroute_blocked(topology_version, |head| !stays(head));

@@ -123,7 +123,7 @@ impl Evaluator {
                 || self.observers.awaited.has_other_home(name, self.shared.group)
         };
         Selection::of(batch, |_, name| {
-            self.pending.stamps().note(name);
+            self.pending.read_stamps().note(name);
             serves(in_force, name) && !is_awaited(name) && self.pending.loans().may_book(name, home)
         })
     }

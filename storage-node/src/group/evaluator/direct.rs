@@ -38,14 +38,14 @@ const BYTES_MAX: usize = 1 << 10;
 
 /// The place in which an idle evaluator waits. It is empty while the evaluator's task has the evaluator.
 #[derive(Default)]
-pub(super) struct Lender(Mutex<Option<Evaluator>>);
+pub(super) struct EvaluatorCell(Mutex<Option<Evaluator>>);
 
-impl Lender {
-    /// Creates the lender of a replica. Direct reads end when it is dropped.
+impl EvaluatorCell {
+    /// Creates the cell of a replica. Direct reads end when it is dropped.
     pub fn of(shared: &Shared) -> Arc<Self> {
-        let lender = Arc::<Self>::default();
-        shared.direct_reads.get_or_init(|| Arc::downgrade(&lender) as Weak<dyn DirectReads>);
-        lender
+        let cell = Arc::<Self>::default();
+        shared.direct_reads.get_or_init(|| Arc::downgrade(&cell) as Weak<dyn DirectReads>);
+        cell
     }
 
     /// Lends an idle evaluator until `event` resolves.
@@ -59,7 +59,7 @@ impl Lender {
     }
 }
 
-impl DirectReads for Lender {
+impl DirectReads for EvaluatorCell {
     fn read(&self, incoming: Incoming, thread: Thread) -> Option<Incoming> {
         if !is_short_read(&incoming.batch) {
             return Some(incoming);

@@ -83,7 +83,7 @@ impl Evaluator {
         self.begin_own_writes();
         // A step looks after the staged parts itself.
         let staged = self.pending.settings().staged.take();
-        let search = self.pending.settings().search.take();
+        let search = self.pending.settings().separation.take();
         self.executor.forget_stored_scripts();
         let facts = self.role.facts().clone();
         let state = shared.state.lock();
@@ -153,19 +153,19 @@ impl Evaluator {
             self.observers.watches = Watches::new(shared.node.entropy.next_u64());
         }
         if slots != before {
-            self.pending.stamps().note_all();
+            self.pending.read_stamps().note_all();
             self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
         }
         let is_same_stage = self.move_stage == (record.started, record.stage);
         self.follow_move(record);
-        self.pending.settings().search = search.filter(|_| is_same_stage);
+        self.pending.settings().separation = search.filter(|_| is_same_stage);
         Ok(())
     }
 
     /// Makes commands follow the record of the group's latest move.
     pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, staged, .. }: MoveRecord) {
         self.move_stage = (started, stage);
-        self.pending.settings().search = None;
+        self.pending.settings().separation = None;
         self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
         self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
         self.pending.settings().staged = staged;

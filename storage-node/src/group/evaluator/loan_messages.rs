@@ -71,7 +71,7 @@ impl Evaluator {
         (loans.is_due, self.loan_messages.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
         if loans.lender.bookings.has_keys() {
             // A booking of an earlier evaluator may have been applied since the first half of a double read.
-            self.pending.stamps().note_all();
+            self.pending.read_stamps().note_all();
         }
         Ok(())
     }

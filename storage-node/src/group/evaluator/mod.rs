@@ -50,7 +50,7 @@ use topology::{Format, moves::MoveStage};
 use self::{
     admission::SessionSeqs,
     conversion::Conversion,
-    direct::Lender,
+    direct::EvaluatorCell,
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
@@ -170,12 +170,12 @@ impl Evaluator {
         let mut delay_timer = std::pin::pin!(tokio::time::sleep(TICK));
         self.follow_leadership();
         let _guard = ExitGuard { shared: self.shared.clone(), stop };
-        let lender = Lender::of(&self.shared);
+        let cell = EvaluatorCell::of(&self.shared);
         loop {
             let room = Room { batches: self.backlog.is_empty() && self.has_room(), loads: self.has_room() };
             let event;
             if self.is_idle() {
-                (self, event) = lender.lend(self, sources.next(room, std::future::pending())).await;
+                (self, event) = cell.lend(self, sources.next(room, std::future::pending())).await;
             } else {
                 event = sources.next(room, self.progress(delay_timer.as_mut())).await;
             }

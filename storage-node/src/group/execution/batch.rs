@@ -327,7 +327,7 @@ impl Execution<'_> {
             }
             scratch.clear();
             if command.flags & wire::FLAG_STAMP != 0 && result.is_ok() {
-                let stamp = self.pending.stamps().issue(self.random.next_u64());
+                let stamp = self.pending.read_stamps().issue(self.random.next_u64());
                 Outcome::Stamped { stamp, reply: Default::default() }.encode(command.flags, &mut scratch);
             }
             done.put(&command, result, &mut scratch);

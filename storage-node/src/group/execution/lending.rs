@@ -16,7 +16,7 @@ use topology::moves::MoveStage;
 use super::Execution;
 use crate::group::{
     loans::{
-        changes::{Changes, bit_of},
+        changes::{ReturnedChanges, bit_of},
         group_named_by,
     },
     move_record::MoveRecord,
@@ -183,7 +183,7 @@ fn bytes_of(fetched_ranges: &[FetchedRange]) -> usize {
 }
 
 /// Writes the changes of a return.
-fn apply(view: &mut View<'_>, changes: Changes) -> Result<(), StoreError> {
+fn apply(view: &mut View<'_>, changes: ReturnedChanges) -> Result<(), StoreError> {
     let own = view.databases().0.to_vec();
     let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
     if changes.flushed != 0 {
@@ -245,7 +245,7 @@ impl Execution<'_> {
         let mut lend = LoanLend { is_out_of_memory, is_disk_full, ..LoanLend::default() };
         let (name, served, time_ms) = (&loan.key, self.routing.slots(), self.time_ms);
         if group_named_by(name).is_some() {
-            self.pending.stamps().note_all();
+            self.pending.read_stamps().note_all();
             lend.slots = served.to_bytes().into();
             let databases = 0..self.facts.settings.databases;
             lend.key_counts = self.reading(|view| {
@@ -254,7 +254,7 @@ impl Execution<'_> {
             })?;
             return Ok(LoanLend { loan: Some(loan), ..lend });
         }
-        self.pending.stamps().note(name);
+        self.pending.read_stamps().note(name);
         self.pending.settings().no_touch = false;
         let bytes_max = self.pending.loans().lender.bytes_max(name);
         let fetched_ranges = self.reading(|view| {
@@ -323,7 +323,8 @@ impl Execution<'_> {
         let before = self.pending.writes();
         let lender = &self.pending.loans().lender;
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
-            let changes = Changes::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
+            let changes =
+                ReturnedChanges::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
             self.pending.settings().command_bytes = 0;
             let mut view = self.pending.view(self.state);
             let applied = apply(&mut view, changes).and(if view.is_overfull() {

@@ -16,14 +16,14 @@ use crate::group::store::memory::{Hidden, Key, Layer, Value};
 
 /// The changes to the keys of one lender.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct ReturnedChanges {
     pub flushed: u64,
     pub ranges: Vec<(Bytes, Bytes)>,
     pub records: Vec<(Bytes, Option<Bytes>)>,
     pub swaps: Vec<(u8, u8)>,
 }
 
-impl Changes {
+impl ReturnedChanges {
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         varint::put(&mut out, self.flushed);
@@ -165,20 +165,20 @@ mod tests {
 
     #[test]
     fn fuzz_changes() {
-        let changes = Changes {
+        let changes = ReturnedChanges {
             flushed: 5,
             ranges: vec![("a".into(), "b".into())],
             records: vec![("k".into(), Some("".into())), ("l".into(), None)],
             swaps: vec![(0, 3)],
         };
-        assert_eq!(Changes::decode(&changes.encode()).as_ref(), Ok(&changes));
+        assert_eq!(ReturnedChanges::decode(&changes.encode()).as_ref(), Ok(&changes));
         let samples = vec![vec![part('r', changes.encode())]];
         Fuzzer { samples, dictionary: &[b"\0", b"\xFF\xFF\xFF\xFF\x07"], cases: 3000, bytes_max: 200 }.run(
             |parts| {
-                let decoded = Changes::decode(&concat(parts));
-                decoded
-                    .iter()
-                    .for_each(|changes| assert_eq!(Changes::decode(&changes.encode()).as_ref(), Ok(changes)));
+                let decoded = ReturnedChanges::decode(&concat(parts));
+                decoded.iter().for_each(|changes| {
+                    assert_eq!(ReturnedChanges::decode(&changes.encode()).as_ref(), Ok(changes))
+                });
                 decoded.is_ok()
             },
         );

@@ -14,7 +14,7 @@ use resp::Reply;
 use tokio::time::Instant;
 use topology::GroupId;
 
-use super::{Directory, Loans, Ticket, allowance};
+use super::{Directory, Loans, Ticket, handling_time};
 
 /// The shortest interval between two statuses of a group with room.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ impl Loans {
     fn is_recent(&self, at: Instant, now: Instant) -> bool {
         now < at
             + self.timeouts.answer()
-            + 2 * allowance(self.wait_queue.claimed().len() + self.lender.loans().len())
+            + 2 * handling_time(self.wait_queue.claimed().len() + self.lender.loans().len())
     }
 
     fn status_of(&self, group: GroupId, now: Instant) -> Option<LoanStatus> {

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use topology::GroupId;
 
 use super::{
-    Bookings, Directory, Ids, Outbox, REPEAT_AFTER, Ticket, Timeouts, WaitQueue, all_keys_of, allowance,
-    changed::Changed, group_named_by,
+    Bookings, Directory, Ids, Outbox, REPEAT_AFTER, Ticket, Timeouts, WaitQueue, all_keys_of,
+    changed::Changed, group_named_by, handling_time,
 };
 use crate::{
     engine::EngineError,
@@ -326,7 +326,7 @@ impl Lender {
         }
         let wish = self.wish_for_all(group, wait_queue);
         let for_young = self.unless_stuck(wish, now);
-        let old = REPEAT_AFTER + allowance(self.loans.len());
+        let old = REPEAT_AFTER + handling_time(self.loans.len());
         for name in names {
             let Some(loan) = self.loans.get_mut(name) else { continue };
             // A home that asks again has already given the key up.
@@ -361,7 +361,7 @@ impl Lender {
 
     /// Forgets the requests that were not repeated. Returns the returns that the removal of their homes stands for.
     pub fn tick(&mut self, directory: &Directory, now: Instant) -> Vec<(GroupId, Body)> {
-        let lasts = self.timeouts.request() + 2 * allowance(self.requests.len());
+        let lasts = self.timeouts.request() + 2 * handling_time(self.requests.len());
         self.requests.retain(|_, waiting| {
             waiting.retain(|request| now < request.heard_at + lasts);
             !waiting.is_empty()

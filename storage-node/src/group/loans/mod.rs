@@ -46,7 +46,7 @@ pub use self::{
     reserved::Reserved,
     tally::Tally,
     timeouts::Timeouts,
-    turns::{Failure, Step, Turn},
+    turns::{Failure, RunTurn, Step},
     wait_queue::{WaitQueue, Work},
 };
 
@@ -55,7 +55,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
 /// Returns the time that is allowed for handling this many keys, on top of any timeout. Without it, the repeated messages
 /// of a very large command would keep its groups too busy to finish it.
-fn allowance(keys: usize) -> Duration {
+fn handling_time(keys: usize) -> Duration {
     Duration::from_micros(100 * keys as u64)
 }
 
@@ -171,7 +171,7 @@ pub struct Loans {
     pub outbox: Outbox,
     pub statuses: delays::Statuses,
     /// The run that is being executed.
-    pub turn: Option<Turn>,
+    pub turn: Option<RunTurn>,
     /// The keys that the current command may use, and those that it has missed.
     pub access: Access,
     pub misses: Misses,
@@ -219,7 +219,7 @@ impl Loans {
         let is_due = self.repeats_at.is_none_or(|at| now >= at);
         if is_due {
             self.repeats_at =
-                Some(now + allowance(self.wait_queue.claimed().len() + self.lender.loans().len()) / 8);
+                Some(now + handling_time(self.wait_queue.claimed().len() + self.lender.loans().len()) / 8);
             self.wait_queue.changed.is_all = true;
         }
         is_due

@@ -47,7 +47,7 @@ pub enum Failure {
 }
 
 /// The attempt of a run that is being executed.
-pub struct Turn {
+pub struct RunTurn {
     pub ticket: Ticket,
     /// The result that the run gets instead of being executed.
     pub failure: Option<Failure>,
@@ -308,14 +308,22 @@ impl Loans {
             }
             _ => Lists::default(),
         };
-        self.turn =
-            Some(Turn { ticket, failure, seed, kept_time, is_out_of_memory, is_disk_full, waiting, lists });
+        self.turn = Some(RunTurn {
+            ticket,
+            failure,
+            seed,
+            kept_time,
+            is_out_of_memory,
+            is_disk_full,
+            waiting,
+            lists,
+        });
         run.work.take()
     }
 
     /// Ends the attempt of a run, which leaves the wait queue unless its work was put back.
     pub fn end_turn(&mut self) {
-        if let Some(Turn { ticket, .. }) = self.turn.take()
+        if let Some(RunTurn { ticket, .. }) = self.turn.take()
             && self.wait_queue.run(ticket).work.is_none()
         {
             self.ended = (self.ended.0 + 1, self.ended.1 + self.wait_queue.run(ticket).entered_at.elapsed());

@@ -9,7 +9,9 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Ticket, Timeouts, allowance, bundles::Waiter, changed::Changed, charge::Charge, group_named_by};
+use super::{
+    Ticket, Timeouts, bundles::Waiter, changed::Changed, charge::Charge, group_named_by, handling_time,
+};
 use crate::group::queues::Incoming;
 
 /// The most runs in the wait queue, and the most bytes of their commands.
@@ -111,7 +113,7 @@ impl Run {
 
     /// Returns the time before which the run's keys may simply be too many to have come.
     pub fn expected_by(&self) -> Instant {
-        self.progressed_at + allowance(self.claims.len())
+        self.progressed_at + handling_time(self.claims.len())
     }
 
     /// Returns true, and raises its patience, if the run has waited for too long without progress.

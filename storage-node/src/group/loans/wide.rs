@@ -13,8 +13,8 @@ use datatypes::key;
 use tokio::time::Instant;
 
 use super::{
-    Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, allowance, charge::NAMED_MAX,
-    group_named_by,
+    Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, charge::NAMED_MAX, group_named_by,
+    handling_time,
 };
 use crate::group::execution::is_script;
 
@@ -70,7 +70,7 @@ impl Loans {
 
     /// Lets a wide run keep its groups for the time that this many records may take. Its few claims would allow it no time.
     pub(super) fn allow_for(&mut self, ticket: Ticket, records: usize, now: Instant) {
-        self.wait_queue.run_mut(ticket).note_progress(now + allowance(records.min(NAMED_MAX)) / 2);
+        self.wait_queue.run_mut(ticket).note_progress(now + handling_time(records.min(NAMED_MAX)) / 2);
     }
 
     /// Returns the name that a wide run claims for a key. It is that of a move's target once the source has come without the slot.

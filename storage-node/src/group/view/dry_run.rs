@@ -11,7 +11,7 @@ use datatypes::{
 };
 use topology::Slot;
 
-use super::memory_quota::{MemoryQuota, Turn};
+use super::memory_quota::{MemoryQuota, QuotaGuard};
 use super::{Overlay, scan_cache::Pair};
 use crate::{
     engine::Miss,
@@ -31,13 +31,13 @@ pub struct DryRun<'a> {
     overlay: &'a mut Overlay,
     pairs_left: usize,
     pub misses: Vec<Miss>,
-    _turn: Turn,
+    _quota_guard: QuotaGuard,
 }
 
 impl<'a> DryRun<'a> {
     pub(super) fn new(state: &'a GroupState, overlay: &'a mut Overlay) -> Self {
-        let _turn = Turn::begin(MemoryQuota::new(overlay.settings.command_bytes));
-        Self { state, overlay, pairs_left: 0, misses: Vec::new(), _turn }
+        let _quota_guard = QuotaGuard::begin(MemoryQuota::new(overlay.settings.command_bytes));
+        Self { state, overlay, pairs_left: 0, misses: Vec::new(), _quota_guard }
     }
 
     /// Begins the dry run of a command with this many arguments.

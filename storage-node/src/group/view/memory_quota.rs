@@ -43,9 +43,9 @@ thread_local! {
 }
 
 /// A guard that applies a quota to this thread's command. Once that has ended or paused, other threads may run a large one.
-pub struct Turn(());
+pub struct QuotaGuard(());
 
-impl Turn {
+impl QuotaGuard {
     pub fn begin(quota: MemoryQuota) -> Self {
         datatypes::memory::set_meter(|bytes| RUNNING.get().is_none_or(|quota| quota.grants(bytes)));
         RUNNING.set(Some(quota));
@@ -63,7 +63,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for QuotaGuard {
     fn drop(&mut self) {
         RUNNING.set(None);
         TURN.set(None);
@@ -99,7 +99,7 @@ impl MemoryQuota {
     }
 
     /// Returns true if the command may allocate `bytes` more, and otherwise marks it as refused. A large command first waits
-    /// for its [`Turn`].
+    /// for its turn.
     fn grants(&self, bytes: usize) -> bool {
         let Some(counters) = self.counters else { return true };
         let held = counters.held().wrapping_sub(self.floor).cast_signed().max(0).cast_unsigned();

@@ -10,11 +10,11 @@ mod memory_quota;
 mod overlay;
 mod patches;
 mod pending;
+mod read_stamps;
 mod scan_cache;
 mod scans;
 mod scope;
 mod sizes;
-mod stamps;
 #[cfg(test)]
 mod tests;
 mod undo;
@@ -39,7 +39,7 @@ pub use self::{
     usage::UsageTable,
 };
 use self::{
-    memory_quota::{MemoryQuota, Turn},
+    memory_quota::{MemoryQuota, QuotaGuard},
     overlay::{Overlay, Tag},
     undo::{RollbackPoint, Undo},
 };
@@ -86,7 +86,7 @@ pub struct View<'a> {
     /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
-    turn: Turn,
+    quota_guard: QuotaGuard,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
     /// The bytes that may still be read while disk reads are forbidden.
@@ -164,7 +164,7 @@ impl<'a> View<'a> {
             latest_before: overlay.latest,
             marks: Vec::new(),
             quota,
-            turn: Turn::begin(quota),
+            quota_guard: QuotaGuard::begin(quota),
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
@@ -333,7 +333,7 @@ impl<'a> View<'a> {
         let has_room =
             limit == 0 || self.effects.len_with(bytes) + self.written.keys.len() * WRITE_BYTES <= limit;
         if !has_room {
-            self.turn.set_refused(true);
+            self.quota_guard.set_refused(true);
         }
         has_room
     }
@@ -376,7 +376,7 @@ impl<'a> View<'a> {
     pub fn exchange_numbers(&mut self, a: u8, b: u8) {
         self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
         self.overlay.has_swapped = true;
-        self.overlay.stamps.note_all();
+        self.overlay.read_stamps.note_all();
         if self.overlay.settings.observed {
             self.written.flushed = true;
             self.written.swapped.extend([a, b]);
@@ -395,7 +395,7 @@ impl<'a> View<'a> {
             return;
         }
         self.resize(&key, Some(value.len()));
-        if let Some(search) = &mut self.overlay.settings.search {
+        if let Some(search) = &mut self.overlay.settings.separation {
             search.note(&key, &value);
         }
         let tag = Tag { patch_cost: patch.map_or(0, |(_, cost)| cost), ..self.tag() };
@@ -416,7 +416,7 @@ impl<'a> View<'a> {
             self.overlay.collections.insert(part.id, self.entry_seq);
         }
         self.overlay.scan_cache.write(key, value.get());
-        self.overlay.stamps.note(key);
+        self.overlay.read_stamps.note(key);
         let key = Key::from(key);
         let previous = self.overlay.layer.set_shared(&key, value, tag);
         if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
@@ -558,8 +558,8 @@ impl KvMut for View<'_> {
             None => self.overlay.latest_wide = self.entry_seq,
         }
         match collection {
-            Some(_) => self.overlay.stamps.note(&from),
-            None => self.overlay.stamps.note_all(),
+            Some(_) => self.overlay.read_stamps.note(&from),
+            None => self.overlay.read_stamps.note_all(),
         }
         self.resize_range(&from, &to);
         let tag = self.tag();
@@ -624,7 +624,7 @@ impl Savepoints for View<'_> {
         self.roll_back_to(point);
         self.counts = counts;
         self.overfull = overfull;
-        self.turn.set_refused(false);
+        self.quota_guard.set_refused(false);
     }
 
     fn prepare_wait(&mut self) -> bool {
@@ -648,11 +648,11 @@ impl Savepoints for View<'_> {
     }
 
     fn is_overfull(&self) -> bool {
-        self.overfull || self.turn.is_refused()
+        self.overfull || self.quota_guard.is_refused()
     }
 
     fn exceeded_memory(&self) -> Option<u64> {
-        self.turn.is_refused().then_some(self.overlay.settings.command_bytes)
+        self.quota_guard.is_refused().then_some(self.overlay.settings.command_bytes)
     }
 }
 
@@ -706,7 +706,7 @@ impl Observer for View<'_> {
             let unchanged = self.get(head).ok().flatten();
             return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
         }
-        self.overlay.stamps.note(head);
+        self.overlay.read_stamps.note(head);
         if self.overlay.settings.observed {
             self.written.modified.push(Bytes::copy_from_slice(head));
         }

@@ -6,8 +6,8 @@ use datatypes::DatabaseMap;
 use topology::{Classes, Format, SlotSet};
 
 use super::{
-    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, scan_cache::ScanCache,
-    sizes::KnownLengths, stamps::Stamps,
+    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, read_stamps::ReadStamps,
+    scan_cache::ScanCache, sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
@@ -64,7 +64,7 @@ pub struct ViewSettings {
     /// The copy of a renamed value on which the writes to that value are repeated.
     pub staged: Option<datatypes::separation::Staged>,
     /// This leader's search for renamed values, while it is about to give slots up.
-    pub search: Option<datatypes::separation::Search>,
+    pub separation: Option<datatypes::separation::Search>,
 }
 
 /// The permission of commands to wait for the disk.
@@ -114,7 +114,7 @@ pub struct Overlay {
     /// The lookups before the last command that could wait for records.
     pub lookups_before_wait: Lookups,
     pub journal: Journal,
-    pub stamps: Stamps,
+    pub read_stamps: ReadStamps,
     pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.
     pub lookups: Lookups,

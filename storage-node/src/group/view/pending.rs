@@ -5,7 +5,7 @@ use bytes::Bytes;
 use datatypes::{DatabaseMap, moving::Renumbering};
 use topology::{Feature, Format, SlotSet};
 
-use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, stamps::Stamps};
+use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, read_stamps::ReadStamps};
 use crate::group::{
     EntrySeq,
     journal::Journal,
@@ -236,8 +236,8 @@ impl Pending {
         self.overlay.loans.lender.has_loans()
     }
 
-    pub fn stamps(&mut self) -> &mut Stamps {
-        &mut self.overlay.stamps
+    pub fn read_stamps(&mut self) -> &mut ReadStamps {
+        &mut self.overlay.read_stamps
     }
 
     pub fn hidden_slots(&self) -> Option<&SlotSet> {

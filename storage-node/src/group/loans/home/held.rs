@@ -15,10 +15,10 @@ use super::{
 };
 use crate::group::{
     loans::{
-        Outbox, REPEAT_AFTER, allowance,
+        Outbox, REPEAT_AFTER,
         changes::{Undo, bit_of},
         fetched::{self, Fetched},
-        group_named_by,
+        group_named_by, handling_time,
     },
     store::{Direction, Span, memory::Found},
 };
@@ -142,7 +142,7 @@ impl Held {
         let (read, sent_at) = self
             .read
             .as_mut()
-            .filter(|(read, at)| now >= *at + repeat_after(bytes(read)) + allowance(keys(read)))?;
+            .filter(|(read, at)| now >= *at + repeat_after(bytes(read)) + handling_time(keys(read)))?;
         *sent_at = now;
         Some(Body::Read(read.clone()))
     }

@@ -24,8 +24,8 @@ use self::{
     returns::StoredReturn,
 };
 use super::{
-    Directory, Ids, Outbox, REPEAT_AFTER, Ticket, WaitQueue, allowance, changed::Changed, changes::Written,
-    group_named_by,
+    Directory, Ids, Outbox, REPEAT_AFTER, Ticket, WaitQueue, changed::Changed, changes::Written,
+    group_named_by, handling_time,
 };
 
 /// The interval at which a lender is reminded of a key that blocked commands wait for.
@@ -252,7 +252,7 @@ impl Home {
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
-        let old = REPEAT_AFTER / 2 + allowance(self.requests.len());
+        let old = REPEAT_AFTER / 2 + handling_time(self.requests.len());
         let backlog = (self.requests.len(), self.bytes);
         for (name, request) in &mut self.requests {
             if let Some(held) = &mut request.held {

@@ -20,7 +20,7 @@ use super::{Home, held::repeat_after};
 use crate::{
     engine::EngineError,
     group::{
-        loans::{Directory, Ids, Outbox, Timeouts, allowance, changes::Changes},
+        loans::{Directory, Ids, Outbox, Timeouts, changes::ReturnedChanges, handling_time},
         store::{Span, effects::EffectsBuilder, memory::Layer, state::GroupState},
     },
 };
@@ -123,8 +123,8 @@ impl Home {
         (ids, outbox): (&mut Ids, &mut Outbox),
         now: Instant,
     ) {
-        let mut by_lender = BTreeMap::<GroupId, (BTreeSet<Bytes>, Changes)>::new();
-        let mut changes_of = |written: &[u8], change: &dyn Fn(&mut Changes)| {
+        let mut by_lender = BTreeMap::<GroupId, (BTreeSet<Bytes>, ReturnedChanges)>::new();
+        let mut changes_of = |written: &[u8], change: &dyn Fn(&mut ReturnedChanges)| {
             let (loan, lender) = self.loan_for(written);
             let (loans, changes) = by_lender.entry(lender.expect("a written key is held")).or_default();
             loans.extend(loan.cloned());
@@ -174,7 +174,7 @@ impl Home {
             if directory.is_removed(*lender) {
                 obsolete.push(*number);
             } else if sent_at.is_none_or(|at| {
-                now >= at + repeat_after(message.changes.len() as u64) + allowance(message.loans.len())
+                now >= at + repeat_after(message.changes.len() as u64) + handling_time(message.loans.len())
             }) {
                 *sent_at = Some(now);
                 outbox.when_applied.push((*lender, Body::GiveBack(message.clone())));

@@ -6,7 +6,7 @@ use topology::{SLOT_COUNT, Slot};
 
 /// The last stamp that was issued before each slot was written or lent.
 #[derive(Default)]
-pub struct Stamps {
+pub struct ReadStamps {
     /// Empty until the first stamp is issued.
     by_slot: Vec<u64>,
     last: u64,
@@ -14,7 +14,7 @@ pub struct Stamps {
     of_all: u64,
 }
 
-impl Stamps {
+impl ReadStamps {
     /// Returns a new stamp. `random` chooses the first one.
     pub fn issue(&mut self, random: u64) -> u64 {
         if self.by_slot.is_empty() {
