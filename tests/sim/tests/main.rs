@@ -122,6 +122,13 @@ fn bugs_of_loans_are_caught() {
     }
 }
 
+#[test]
+fn bugs_of_bundles_are_caught() {
+    for fault in ["booking-only-in-memory", "cut-only-in-own-group"] {
+        is_caught_with(fault, &["--bundles", "1"]);
+    }
+}
+
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };

@@ -6,6 +6,7 @@
 use std::{cell::RefCell, time::Duration};
 
 use miraft_tests::{
+    cluster::metrics::{bundled_commands, http_get},
     history::{History, Pipeline},
     rng::Rng,
     wait,
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use topology::{SLOT_COUNT, slot_of};
 
 use crate::{
-    machines::{ALL, TIMEOUT, connect},
+    machines::{ALL, STORAGE_HTTP_PORT, TIMEOUT, address, connect},
     workload::Workload,
 };
 
@@ -73,4 +74,14 @@ pub async fn clients(workload: &Workload, seed: u64) {
     if let Err(violation) = clients.history.take().check() {
         panic!("seed {seed}: {violation}");
     }
+}
+
+/// Returns the number of commands that the running replicas have executed in bundles.
+pub async fn bundled() -> u64 {
+    let mut sum = 0;
+    for host in ALL {
+        let metrics = http_get(&address(host, STORAGE_HTTP_PORT), "/metrics").await;
+        sum += metrics.map_or(0, |text| bundled_commands(&text));
+    }
+    sum
 }

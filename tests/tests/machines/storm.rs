@@ -117,6 +117,7 @@ async fn the_guarantees_hold_with_everything_on() {
                 }
                 calm(&machines, workload).await;
             }
+            wait::until_true("pipelines are bundled", TIMEOUT, async || pipelines::bundled().await > 0).await;
             chores::finish(&machines).await;
             workload.is_over.set(true);
         };

@@ -92,10 +92,9 @@ impl Evaluator {
         }
     }
 
-    /// Returns true unless the group's state rules bundles out. The journals would not show the order of their commands.
+    /// Returns true unless the group's state rules bundles out.
     fn allows_bundles(&mut self) -> bool {
         self.format().allows(Feature::Bundles)
-            && !self.pending.journal().head.is_on()
             && !self.executor.room.is_last
             && self.executor.slot_states.all_serve()
             && self.pending.settings().import == ImportPhase::NoImport
