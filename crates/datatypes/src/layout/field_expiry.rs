@@ -78,11 +78,17 @@ impl Record {
         [self.expiry_ms, next_field_expiry(self)].into_iter().flatten().min()
     }
 
-    /// Encodes the record without its payload, which suffices to find, delete or replace the key. Returns `None` if that
-    /// takes the payload, because it names parts or has expiring fields.
+    /// Encodes the record without its value, which suffices to find, delete or replace the key. Returns `None` if the
+    /// payload names parts or is unreadable.
     pub fn outline(&self) -> Option<Bytes> {
-        (!self.large && next_field_expiry(self).is_none())
-            .then(|| Self { payload: Bytes::new(), ..*self }.encode())
+        if self.large {
+            return None;
+        }
+        let payload = match next_field_expiry(self) {
+            Some(_) => small::outline_of_expiring(&self.payload).ok()?,
+            None => Bytes::new(),
+        };
+        Some(Self { payload, ..*self }.encode())
     }
 }
 

@@ -325,6 +325,19 @@ pub fn next_expiry(payload: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*stored))
 }
 
+/// Reduces the payload of a hash with expiring fields to one empty field, which lives as long as the last of them.
+pub(super) fn outline_of_expiring(payload: &[u8]) -> Result<Bytes, StoreError> {
+    let mut outline = payload.get(..EXPIRING_HEADER).ok_or_else(corrupt)?.to_vec();
+    let mut cursor = Cursor::new(payload)?;
+    let mut last_ms: Option<u64> = None;
+    while let Some(found) = cursor.next()? {
+        last_ms = last_ms.max(Some(found.expiry_ms.unwrap_or(NEVER)));
+    }
+    let last_ms = last_ms.ok_or_else(corrupt)?;
+    put_element(&mut outline, b"", b"", Some(if last_ms == NEVER { 0 } else { last_ms }));
+    Ok(outline.into())
+}
+
 /// Appends an encoded element. `expiry_ms` must be `Some` exactly if the payload's format has expiry times.
 fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
     put_bytes(out, name);
@@ -338,4 +351,25 @@ fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     varint::put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outline_keeps_the_first_and_the_last_expiry_of_the_fields() {
+        for last_ms in [Some(9), None] {
+            let mut hash = Small::new();
+            for (name, expiry_ms) in [(b"a", Some(5)), (b"b", last_ms), (b"c", Some(7))] {
+                hash.put(name, b"value", expiry_ms).unwrap();
+            }
+            let outline = outline_of_expiring(&hash.into_payload()).unwrap();
+            let field = Cursor::new(&outline).unwrap().next().unwrap().unwrap();
+            assert_eq!(
+                (next_expiry(&outline), field.expiry_ms, field.end),
+                (Some(5), last_ms, outline.len())
+            );
+        }
+    }
 }

@@ -132,3 +132,15 @@ async fn a_command_with_very_many_keys_borrows_their_group_from_any_leader() {
     assert_eq!(groups.execute(1, run(6, on_keys(Id::Exists, &[], 101_000)), NONE).await, ":0\r\n");
     assert!(groups.last(|body| REQUESTS(body) && !WIDE_REQUESTS(body)).is_none());
 }
+
+#[tokio::test]
+async fn a_hash_with_expiring_fields_is_deleted_without_its_value() {
+    let mut groups = start().await;
+    let fill = "for i = 1, 100 do redis.call('HSET', 'a', i, string.rep('v', 50)) end
+        return redis.call('HEXPIRE', 'a', 1000, 'FIELDS', 1, 1)[1]";
+    assert_eq!(groups.execute(3, run(4, any_slots(Id::Eval, &[fill, "0"])), NONE).await, ":1\r\n");
+    for (session, expected) in [(5, ":1\r\n"), (6, ":0\r\n")] {
+        assert_eq!(groups.execute(1, run(session, any_slots(Id::Del, &["a"])), NONE).await, expected);
+    }
+    assert_eq!(carried(&groups), 0);
+}
