@@ -204,6 +204,10 @@ impl Evaluator {
     pub(super) fn receive_records(&mut self) -> bool {
         let loans = self.pending.loans();
         self.shared.mailbox.take_records().into_iter().for_each(|records| loans.home.add_awaited(records));
+        // Only then does the script's proxy wait beyond its own deadline too.
+        if self.script_notices.is_announced() {
+            loans.extend_if_answered(self.shared.settings.script_limit, Instant::now());
+        }
         loans.end_wait(self.shared.settings.command_bytes, Instant::now())
     }
 

@@ -27,6 +27,13 @@ pub(super) struct ScriptNotices {
     sinks: Vec<Arc<ReplyQueue>>,
 }
 
+impl ScriptNotices {
+    /// Returns true if this group's script has run long enough for a notice.
+    pub(super) fn is_announced(&self) -> bool {
+        self.sent_at.is_some()
+    }
+}
+
 impl Evaluator {
     /// Tells the other groups that a script has run for another slice, if a notice is due. A void attempt does not count, or
     /// scripts that wait in vain would extend each other's deadlines.

@@ -19,7 +19,7 @@ use super::{Directory, Loans, Ticket, handling_time};
 /// The shortest interval between two statuses of a group with room.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
 /// The time that a run has left after the last notice of a script. Its proxy waits a second longer.
-const AFTER_SCRIPT: Duration = Duration::from_secs(4);
+pub(super) const AFTER_SCRIPT: Duration = Duration::from_secs(4);
 
 /// The cause for which a key is late. An error names the first in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -28,7 +28,7 @@ const PIPED_MEMORY_DIVISOR: u64 = 8;
 /// The most claims of a run that stands aside which are checked in each pass. More are checked only when it loses patience.
 const RECHECKED_MAX: usize = 1024;
 const STILL_READING: &str = "TRYAGAIN The command was still reading keys of other groups at its deadline: \
-                             use fewer keys, give them a hash tag, or raise deadline_ms";
+                             use fewer keys, give them a hash tag, or raise deadline_ms and script_limit_ms";
 
 /// The decision about a run in one pass over the wait queue.
 pub enum Step {

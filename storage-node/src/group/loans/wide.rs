@@ -7,14 +7,16 @@
 //! - While it waits, it takes no messages but records, so that none of its loans begins or ends.
 //! - Only the misses of a command that is rolled back and repeated, or of a killed script, are forgotten.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use commands::{Id, wire};
 use datatypes::key;
 use tokio::time::Instant;
 
 use super::{
-    Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, charge::NAMED_MAX, group_named_by,
-    handling_time,
+    Access, Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of, charge::NAMED_MAX,
+    delays::AFTER_SCRIPT, group_named_by, handling_time,
 };
 use crate::group::execution::is_script;
 
@@ -118,6 +120,18 @@ impl Loans {
 
     pub fn awaits_records(&self) -> bool {
         self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::For { .. }))
+    }
+
+    /// Extends the deadline of the suspended script if its records have come, until its run is as old as `age_max`. Waiting
+    /// uses no processor time, so the limit on that would hardly end an endless script.
+    pub fn extend_if_answered(&mut self, age_max: Duration, now: Instant) {
+        let Some(turn) = &self.turn else { return };
+        let Waiting::For { loans, .. } = &turn.waiting else { return };
+        let is_answered = !loans.iter().any(|loan| self.home.is_reading(loan));
+        let run = self.wait_queue.run_mut(turn.ticket);
+        if is_answered && now.duration_since(run.entered_at) < age_max {
+            run.deadline = run.deadline.map(|deadline| deadline.max(now + AFTER_SCRIPT));
+        }
     }
 
     /// Returns true if the suspended script is to go on, and otherwise repeats its read requests. A script that is out of time,

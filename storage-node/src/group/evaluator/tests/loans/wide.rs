@@ -184,3 +184,29 @@ async fn a_script_gets_listed_and_counted_keys_in_few_requests() {
         assert!(requests < 50, "{requests} requests: {body}");
     }
 }
+
+/// Returns the reply of a script whose last keys come so slowly that they take twice the time until its deadline.
+async fn slow_sum(options: fn() -> Options) -> String {
+    Lockstep::start();
+    let mut groups = Groups::start_with(options).await;
+    fill(&groups, 3, "{a}").await;
+    let replies = groups.submit(1, Batch { queue_wait_ms: 3000, ..sum(5, "{a}") });
+    carry_to_the_middle(&mut groups).await;
+    loop {
+        sleep(Duration::from_millis(150)).await;
+        if let Some(reply) = groups.carry_until(NONE, |_| Some(arrived(&replies))).await {
+            return text(reply);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_script_that_keeps_getting_keys_outlasts_its_deadline() {
+    assert_eq!(slow_sum(Options::default).await, all_at(2));
+}
+
+#[tokio::test]
+async fn a_script_gets_no_further_time_for_keys_beyond_the_limit_of_scripts() {
+    let answer = slow_sum(|| Options { script_limit_ms: 500, ..Options::default() }).await;
+    assert!(answer.contains("still reading"), "{answer}");
+}
