@@ -11,6 +11,8 @@ use proptest::prelude::*;
 use resp::Reply;
 use topology::SlotSet;
 
+use super::recording::record_without_counts;
+
 /// Creates a store with 2,000 keys spread over all slots and 3,000 keys in one slot.
 fn filled() -> (Shard, BTreeSet<String>) {
     let mut shard = Shard::default();
@@ -161,6 +163,21 @@ fn drawn(names: &[String], draws: usize) -> Vec<usize> {
 
 fn named(count: usize, tag: &str) -> Vec<String> {
     (0..count).map(|i| format!("{tag}key:{i}")).collect()
+}
+
+#[test]
+fn a_random_key_takes_few_scans_without_the_counts_of_slots() {
+    for count in [1, 300] {
+        let mut shard = Shard::default();
+        for name in named(count, "") {
+            shard.run(&[b"SET", name.as_bytes(), b"v"]);
+        }
+        for seed in 1..20 {
+            shard.cx.seed = seed;
+            let (key, calls) = record_without_counts(&mut shard, &[b"RANDOMKEY"]);
+            assert!(matches!(key, Reply::Bulk(_)) && calls.reads < 60, "{key:?} in {} scans", calls.reads);
+        }
+    }
 }
 
 #[test]

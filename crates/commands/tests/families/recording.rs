@@ -6,6 +6,7 @@ use commands::{Args, Handler, resolve};
 use datatypes::kv::{StoreError, Visit};
 use datatypes::mem::MemKv;
 use datatypes::{Kv, KvMut, Observer, ScanContext, Slot};
+use resp::Reply;
 
 /// The calls that one command has made.
 #[derive(Default)]
@@ -22,15 +23,27 @@ pub fn record(shard: &mut Shard, line: &str) -> Calls {
     let spec = resolve(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
     let Some(Handler::Write(write)) = spec.handler() else { panic!("{line} writes nothing") };
     let mut calls = Calls::default();
-    let mut kv = RecordingKv { kv: &mut shard.kv, calls: &mut calls };
+    let mut kv = RecordingKv { kv: &mut shard.kv, calls: &mut calls, has_counts: true };
     write(&mut kv, &Args::new(&argv[1..]), &shard.cx).unwrap_or_else(|error| panic!("{line}: {error}"));
     shard.check_invariants();
     calls
 }
 
+/// Executes a reading command without the key counts of slots, as over several groups.
+pub fn record_without_counts(shard: &mut Shard, argv: &[&[u8]]) -> (Reply, Calls) {
+    let Some(Handler::Read(read)) = resolve(argv).unwrap().handler() else {
+        panic!("the command is no read")
+    };
+    let mut calls = Calls::default();
+    let mut kv = RecordingKv { kv: &mut shard.kv, calls: &mut calls, has_counts: false };
+    let reply = read(&mut kv, &Args::new(&argv[1..]), &shard.cx).unwrap();
+    (reply, calls)
+}
+
 struct RecordingKv<'a> {
     kv: &'a mut MemKv,
     calls: &'a mut Calls,
+    has_counts: bool,
 }
 
 impl Kv for RecordingKv<'_> {
@@ -54,7 +67,7 @@ impl Kv for RecordingKv<'_> {
     }
 
     fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.kv.key_counts(db)
+        self.kv.key_counts(db).filter(|_| self.has_counts)
     }
 }
 

@@ -62,11 +62,15 @@ impl Sampler<'_> {
             }
             drawn = slot.number();
         }
-        let used = slots::used_slots(self.kv, &scope, self.cx.db)?;
-        let (before, after) = used.split_at(used.partition_point(|slot| slot.number() < drawn));
-        for &slot in after.iter().chain(before) {
-            if self.sample_slot(slot)? {
-                break;
+        // Without counts, as over several groups, a list of all used slots would take a scan for each.
+        for range in [drawn..u16::MAX, 0..drawn] {
+            let mut next = None;
+            slots::walk(self.kv, &scope, (range, b""), self.cx.db, self.cx.now_ms, &mut |head, kind| {
+                next = kind.is_some().then_some(head.slot);
+                if kind.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            if let Some(slot) = next {
+                return self.sample_slot(slot).map(drop);
             }
         }
         Ok(())
