@@ -73,6 +73,18 @@ fn growing_gives_every_store_its_share_and_its_leader() {
 }
 
 #[test]
+fn growing_follows_its_own_moves_but_not_those_of_shrinking() {
+    for (groups, wish, expected) in
+        [(1, Wish::Grow(None), Ok(2)), (3, Wish::Shrink(1), Err(MoveRefused::Moving))]
+    {
+        let mut state = cluster(3, groups);
+        request(&mut state, &wish);
+        let planned = plan(&state, &facts(&state), &Wish::Grow(None), false);
+        assert_eq!(planned.map(|it| it.listed.len()), expected);
+    }
+}
+
+#[test]
 fn a_merge_undoes_a_split_and_both_can_be_repeated() {
     let mut state = cluster(3, 1);
     let first = ids(&state)[0];

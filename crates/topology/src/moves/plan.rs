@@ -227,8 +227,12 @@ impl<'a> Planner<'a> {
         if wanted > GROUPS_MAX {
             return Err(MoveRefused::TooManyGroups(GROUPS_MAX));
         }
-        if self.state.groups.values().filter(|group| !group.retired).count() >= wanted && self.adopt(|_| true)
-        {
+        let state = self.state;
+        let is_merging = |id: GroupId, slots: &SlotSet| {
+            state.moves.listed.values().any(|it| it.cancel.is_none() && it.source == id && it.slots == *slots)
+        };
+        let lasting = state.groups.iter().filter(|(id, it)| !it.retired && !is_merging(**id, &it.slots));
+        if lasting.count() >= wanted && self.adopt(|_| true) {
             return Ok(());
         }
         self.state.moves.check_none()?;
