@@ -36,6 +36,8 @@ enum Cause {
 pub struct Statuses {
     /// The last status of each group, and the time of its arrival.
     heard: BTreeMap<GroupId, (LoanStatus, Instant)>,
+    /// The arrival of each group's last message of any kind.
+    alive_at: BTreeMap<GroupId, Instant>,
     /// The groups that have asked for something since `sent_at`.
     owed: BTreeSet<GroupId>,
     sent_at: Option<Instant>,
@@ -46,6 +48,7 @@ pub struct Statuses {
 impl Statuses {
     /// Keeps a message that is a status, and notes the sender of one that waits for an answer.
     pub fn note(&mut self, from: GroupId, body: Option<&Body>, now: Instant) {
+        self.alive_at.insert(from, now);
         match body {
             Some(Body::Status(status)) => _ = self.heard.insert(from, (*status, now)),
             Some(Body::Request(_) | Body::Read(_) | Body::Recall(_) | Body::Report(_)) => {
@@ -63,8 +66,11 @@ impl Loans {
             + 2 * handling_time(self.wait_queue.claimed().len() + self.lender.loans().len())
     }
 
+    /// Returns `None` for a silent group. One that was not asked, or runs a script, sends only other messages than statuses.
     fn status_of(&self, group: GroupId, now: Instant) -> Option<LoanStatus> {
-        self.statuses.heard.get(&group).filter(|(_, at)| self.is_recent(*at, now)).map(|(status, _)| *status)
+        let is_alive = self.statuses.alive_at.get(&group).is_some_and(|at| self.is_recent(*at, now));
+        let heard = self.statuses.heard.get(&group).filter(|(_, at)| self.is_recent(*at, now));
+        is_alive.then(|| heard.map(|(status, _)| *status).unwrap_or_default())
     }
 
     fn lacks_room(&self, now: Instant) -> bool {

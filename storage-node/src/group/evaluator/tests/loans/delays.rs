@@ -68,6 +68,16 @@ async fn a_late_run_blames_only_a_group_that_does_not_answer() {
 }
 
 #[tokio::test]
+async fn any_message_shows_that_a_group_has_a_leader() {
+    const ALL_BUT_RECALLS: fn(&Body) -> bool = |body| !RECALLS(body);
+    let mut groups = Groups::start().await;
+    groups.execute(1, incr(5, "a"), RETURNS).await;
+    let replies = groups.submit(1, Batch { queue_wait_ms: 2500, ..get("d") });
+    let error = text(groups.carry_until(ALL_BUT_RECALLS, |_| arrived(&replies)).await);
+    assert!(error.starts_with("-TRYAGAIN The command has waited"), "{error}");
+}
+
+#[tokio::test]
 async fn runs_wait_beyond_their_deadlines_for_a_script_that_has_their_key() {
     let mut groups = Groups::start().await;
     groups.execute(1, incr(5, "a"), RETURNS).await;
