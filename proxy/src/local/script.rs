@@ -1,11 +1,12 @@
 //! The SCRIPT command. Each group has its own script cache: SCRIPT LOAD fills all of them, and EVAL only that
 //! of its group.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use commands::{CommandError, Id};
 use resp::{Protocol, Reply};
+use tokio::time::{Instant, sleep};
 
 use super::{Outcome, is};
 use crate::{
@@ -17,6 +18,10 @@ use crate::{
     },
     worker::{Call, Worker},
 };
+
+/// The time for which a kill is repeated while a script is between two attempts, and the interval.
+const KILL_FOR: Duration = Duration::from_secs(10);
+const KILL_EVERY: Duration = Duration::from_millis(10);
 
 /// Executes SCRIPT LOAD, EXISTS or FLUSH on all groups.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
@@ -103,17 +108,28 @@ pub fn debug(args: &[&[u8]]) -> Outcome {
 pub fn kill(ctx: &mut ClientContext, kind: &'static [u8], call: Call) {
     let backend = ctx.worker.backend.clone();
     ctx.reply_async(call, async move {
-        let replies = send_urgent(&*backend, Id::StopScript, &[kind], Protocol::Resp2).await;
-        let is = |wanted: &[u8]| replies.iter().flatten().find(|reply| reply.starts_with(wanted));
-        // Prefer OK: an error such as BUSY (a script of the other kind) is returned only if no group killed a
-        // script.
-        let chosen = is(b"+OK").or_else(|| is(b"-BUSY")).or_else(|| is(b"-"));
-        match (chosen, replies.iter().find_map(|reply| reply.as_ref().err())) {
-            (Some(chosen), _) => Reply::Raw(chosen.clone()),
-            (None, Some(error)) => error.clone().into(),
-            (None, None) => CommandError::NotBusy.into(),
+        let end = Instant::now() + KILL_FOR;
+        loop {
+            match kill_once(&*backend, kind).await {
+                Reply::Raw(reply) if reply.starts_with(b"-TRYAGAIN") && Instant::now() < end => {
+                    sleep(KILL_EVERY).await
+                }
+                reply => return reply,
+            }
         }
     });
+}
+
+async fn kill_once(backend: &dyn Submit, kind: &[u8]) -> Reply {
+    let replies = send_urgent(backend, Id::StopScript, &[kind], Protocol::Resp2).await;
+    let is = |wanted: &str| replies.iter().flatten().find(|reply| reply.starts_with(wanted.as_bytes()));
+    // An error such as BUSY, for a script of the other kind, is returned only if no group has killed a script.
+    let chosen = ["+OK", "-BUSY", "-TRYAGAIN", "-"].into_iter().find_map(is);
+    match (chosen, replies.iter().find_map(|reply| reply.as_ref().err())) {
+        (Some(chosen), _) => Reply::Raw(chosen.clone()),
+        (None, Some(error)) => error.clone().into(),
+        (None, None) => CommandError::NotBusy.into(),
+    }
 }
 
 /// Merges the groups' replies to SCRIPT. Any error wins; for EXISTS, a script exists if any group has it;

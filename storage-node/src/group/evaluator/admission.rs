@@ -49,6 +49,9 @@ impl Evaluator {
         }
         let (session, seq) = (incoming.batch.session, incoming.batch.seq);
         if seq == 0 {
+            if self.postpones_kill(&incoming) {
+                return;
+            }
             // Never refuse a batch that is partly answered, because the proxy would resend it from its first
             // command.
             if incoming.done == 0 && incoming.sink.is_backlogged() {

@@ -15,7 +15,7 @@ use resp::{Protocol, Reply};
 use tokio::time::{Duration, Instant};
 use topology::GroupId;
 
-use super::{Evaluator, Role};
+use super::{Evaluator, Role, wait_queue::begins_with_script};
 use crate::group::{
     EntrySeq,
     execution::{Executed, SuspendedBatch, scripts::Scripts},
@@ -30,6 +30,10 @@ const YIELDS: usize = 8;
 const NOTIFY_AFTER: Duration = Duration::from_millis(10);
 /// The interval between notifications that a script is still running.
 const NOTIFY_EVERY: Duration = Duration::from_millis(250);
+/// The age from which a script counts as running although it is between two attempts.
+const RUNNING_AFTER: Duration = Duration::from_millis(250);
+const BETWEEN_ATTEMPTS: &str =
+    "TRYAGAIN A script is waiting for keys of other groups: kill it again once it has them";
 
 /// A batch that is suspended between two time slices, with the streams that wait behind it.
 pub(super) struct Suspended {
@@ -158,6 +162,19 @@ impl Evaluator {
         (urgent, self.backlog) = self.backlog.drain(..).partition(Incoming::is_urgent);
         let incoming = urgent.into_iter().chain(self.shared.inbox.take_urgent());
         incoming.for_each(|incoming| suspended.answer(&incoming, self.executor.scripts()));
+    }
+
+    /// Asks the proxy to repeat a kill while a script is between two attempts, and returns true in that case. Such a script is
+    /// not killed, because it may only be waiting for the endless one in another group.
+    pub(super) fn postpones_kill(&mut self, incoming: &Incoming) -> bool {
+        let postpones = wire::first_id(&incoming.batch.commands) == Some(Id::StopScript as u16)
+            && self.pending.loans().wait_queue.runs().any(|(_, run)| {
+                run.waste > 0 && begins_with_script(&run.work) && run.entered_at.elapsed() >= RUNNING_AFTER
+            });
+        if postpones {
+            respond(incoming, &Reply::error(BETWEEN_ATTEMPTS), Protocol::Resp2);
+        }
+        postpones
     }
 
     fn notify_running(&self, suspended: &mut Suspended) {

@@ -179,6 +179,6 @@ impl Evaluator {
     }
 }
 
-fn begins_with_script(work: &Option<Work>) -> bool {
+pub(super) fn begins_with_script(work: &Option<Work>) -> bool {
     matches!(work, Some(Work::Batch(incoming)) if wire::first_id(&incoming.batch.commands).is_some_and(is_script))
 }

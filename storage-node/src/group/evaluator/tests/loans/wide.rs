@@ -125,6 +125,21 @@ async fn an_endless_script_that_holds_a_group_can_be_killed() {
 }
 
 #[tokio::test]
+async fn a_kill_is_to_be_repeated_while_a_script_is_between_two_attempts() {
+    let mut groups = Groups::start().await;
+    fill(&groups, 3, "{a}").await;
+    let replies = groups.submit(1, sum(5, "{a}"));
+    groups.carry_until(REQUESTS, |groups| groups.last(REQUESTS)).await;
+    sleep(Duration::from_millis(300)).await;
+    let kill = || run(0, encoded(&[(Id::StopScript, 0, &["script"])]));
+    let early = groups.submit(1, kill());
+    assert!(text(groups.carry_until(REQUESTS, |_| arrived(&early)).await).starts_with("-TRYAGAIN"));
+    assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), all_at(2));
+    let late = groups.submit(1, kill());
+    assert!(text(groups.carry_until(NONE, |_| arrived(&late)).await).starts_with("-NOTBUSY"));
+}
+
+#[tokio::test]
 async fn a_killed_script_is_not_tried_again_when_its_wait_is_in_vain() {
     let mut groups = Groups::start().await;
     fill(&groups, 3, "{a}").await;
