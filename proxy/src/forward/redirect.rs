@@ -2,8 +2,8 @@
 //!
 //! Every proxy can serve every slot, so the decision depends only on the announced topology. A slot is
 //! refused if no proxy announces it, if its master is a proxy that this one has forgotten or never met, or if
-//! another proxy is its master and the option `moved` is `always`, or the client has missed the end of the one
-//! master (ADR 84).
+//! another proxy is its master and the option `moved` is `always`, or the client has an outdated map of slots
+//! that are announced near their keys (ADR 84).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -18,14 +18,15 @@ use crate::{
     routing::{Announced, Relation},
 };
 
-/// Begins to redirect a client that still routes by the one master, although slots are now announced near their keys.
+/// Begins to redirect a client with an outdated map while slots are announced near their keys. The map may be older than the
+/// connection if that belongs to a library. Tools such as `redis-cli` name none, and are served.
 ///
 /// Only a lone command begins it, because not every library follows MOVED in a pipeline or a transaction. It then goes on, or
 /// a command that is already on its way would overtake the redirected one.
 #[inline]
 pub fn notice_outdated_map(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) {
     let ClientContext { session, conn, .. } = ctx;
-    if !session.has_seen_one_master || session.keyspace == Keyspace::Whole {
+    if session.keyspace == Keyspace::Whole {
         return;
     }
     let is_in_transaction = session.transaction.is_some() || session.watched.slots().next().is_some();
@@ -37,6 +38,7 @@ pub fn notice_outdated_map(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) {
         if announced.is_near_keys()
             && let Ok(Some(slot)) = spec.slot(args)
             && matches!(announced.master(slot), Some((Relation::Other, _)))
+            && (session.has_seen_one_master || !conn.info.names.lock().lib_name.is_empty())
         {
             conn.info.flags.redirected.store(true, Relaxed);
         }

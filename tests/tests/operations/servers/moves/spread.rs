@@ -53,12 +53,16 @@ async fn spreading_needs_consent_and_gives_every_server_some_keys() {
         maps.len() == 1 && !sizes.contains(&0) && sizes.iter().sum::<u32>() == 1000
     })
     .await;
-    let mut number = 0;
-    wait::until_true("a client of the one master is redirected", TIMEOUT, async || {
-        number += 1;
-        run(&mut running, &format!("GET key:{number}")).await.starts_with("-MOVED")
-    })
-    .await;
+    let mut reconnected = hosts.client(2).await;
+    assert_eq!(run(&mut reconnected, "CLIENT SETINFO LIB-NAME redis-py").await, "OK");
+    for outdated in [&mut running, &mut reconnected] {
+        let mut number = 0;
+        wait::until_true("a client with an outdated map is redirected", TIMEOUT, async || {
+            number += 1;
+            run(outdated, &format!("GET key:{number}")).await.starts_with("-MOVED")
+        })
+        .await;
+    }
     let library = ClusterClient::new(vec![format!("redis://{}:6379", hosts.address(1))]).unwrap();
     let mut connection =
         wait::until("it connects", TIMEOUT, async || library.get_async_connection().await).await;
