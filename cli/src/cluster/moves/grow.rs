@@ -148,6 +148,10 @@ fn effect(affected: &Affected, gains: bool) -> String {
         Who::SeveralKeys => ("commands, transactions and scripts with several keys", "may span groups"),
         Who::Pipelines => ("strict pipelines", "pay for their order across groups"),
     };
-    let share = affected.percent.map(|it| format!(" (up to {it} % of the commands)")).unwrap_or_default();
+    let share = match affected.percent {
+        Some(0) => " (under 1 % of the commands)".to_owned(),
+        Some(percent) => format!(" (up to {percent} % of the commands)"),
+        None => String::new(),
+    };
     format!("{}: {who}{share} {why}.\n", if gains { "Gain" } else { "Loss" })
 }
