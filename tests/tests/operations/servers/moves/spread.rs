@@ -1,6 +1,10 @@
 //! Tests `miraft cluster grow --spread` with a cluster client and a plain one.
 
+use std::process::Stdio;
+
+use miraft_tests::python::python;
 use redis::{AsyncCommands as _, cluster::ClusterClient};
+use tokio::io::AsyncReadExt as _;
 
 use super::*;
 
@@ -9,8 +13,7 @@ async fn reply(hosts: &Hosts, host: u8, command: &str) -> String {
     flat(&hosts.client(host).await.run(command).await.unwrap())
 }
 
-#[tokio::test]
-async fn spreading_needs_consent_and_gives_every_server_some_keys() {
+async fn three_patient_servers() -> Hosts {
     let mut hosts = Hosts::new(3);
     for host in 1..=3 {
         let mut server = hosts.server(host);
@@ -20,6 +23,27 @@ async fn spreading_needs_consent_and_gives_every_server_some_keys() {
     for host in 1..=3 {
         hosts.wait_for_vote(host).await;
     }
+    hosts
+}
+
+#[tokio::test]
+async fn a_running_redis_py_finds_all_keys_after_spreading() {
+    let mut command = tokio::process::Command::new(python());
+    let hosts = three_patient_servers().await;
+    wait::until_true("it can spread", TIMEOUT, async || {
+        ask(&hosts, 1, "cluster grow --spread --yes").is_err_and(|error| error.contains("--no-plain-clients"))
+    })
+    .await;
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/python/spread.py")).arg(hosts.address(1));
+    let mut client = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    client.stdout.as_mut().unwrap().read_u8().await.expect("the client is ready");
+    cluster(&hosts, 1, "grow --spread --no-plain-clients --yes").await;
+    assert!(client.wait().await.unwrap().success());
+}
+
+#[tokio::test]
+async fn spreading_needs_consent_and_gives_every_server_some_keys() {
+    let hosts = three_patient_servers().await;
     let mut client = plain(&hosts, 1).await;
     fill(&mut client, 1000).await;
     let reads = vec![encode(["GET", "key:0"]); 500];
