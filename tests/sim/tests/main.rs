@@ -123,10 +123,8 @@ fn bugs_of_loans_are_caught() {
 }
 
 #[test]
-fn bugs_of_bundles_are_caught() {
-    for fault in ["booking-only-in-memory", "cut-only-in-own-group"] {
-        is_caught_with(fault, &["--bundles", "1"]);
-    }
+fn a_cut_that_another_group_ignores_is_caught() {
+    is_caught_with("cut-only-in-own-group", &["--bundles", "1"]);
 }
 
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.

@@ -53,6 +53,21 @@ async fn a_committed_share_runs_once_before_any_other_use_of_its_key_whoever_lea
 }
 
 #[tokio::test]
+async fn only_a_logged_booking_outlasts_its_leader() {
+    Lockstep::start();
+    for (planted, value) in
+        [(Planted::default(), "$1\r\n1\r\n"), (Planted::new(planted::Bug::BookingOnlyInMemory), "$-1\r\n")]
+    {
+        let mut groups = Groups::start_planted(Options::default, planted).await;
+        join(&mut groups, 1).await;
+        join(&mut groups, 3).await;
+        commit(&mut groups, incr(5, "a")).await;
+        groups.restart(3).await;
+        assert_eq!(groups.execute(3, get("a"), NONE).await, value);
+    }
+}
+
+#[tokio::test]
 async fn neither_a_closed_stream_nor_a_withdrawal_ends_a_booking() {
     let mut groups = start().await;
     commit(&mut groups, incr(5, "a")).await.close();

@@ -60,9 +60,13 @@ impl Groups {
     }
 
     pub async fn start_with(options: fn() -> Options) -> Self {
+        Self::start_planted(options, Planted::default()).await
+    }
+
+    pub async fn start_planted(options: fn() -> Options, planted: Planted) -> Self {
         let (mut leaders, mut outgoing) = (BTreeMap::new(), Vec::new());
         for id in IDS {
-            let leader = Leader::start_group(GroupId(id), desired(id), options(), Planted::default()).await;
+            let leader = Leader::start_group(GroupId(id), desired(id), options(), planted).await;
             outgoing.extend(
                 leader.replica.shared().node.post.set_groups(IDS.map(|id| (GroupId(id), Vec::new())).into()),
             );
