@@ -63,11 +63,7 @@ pub async fn sum(address: &str, metric: &str) -> io::Result<u64> {
 
 /// Returns the number of commands that a storage node with these metrics has executed in bundles.
 pub fn bundled_commands(text: &str) -> u64 {
-    let mut names = text.lines().filter_map(|line| line.split(['{', ' ']).next());
-    names
-        .find(|name| name.ends_with("bundled_commands_total"))
-        .and_then(|name| sum_in(text, name))
-        .unwrap_or(0)
+    sum_in(text, "miraft_storage_group_bundled_commands_total").unwrap_or(0)
 }
 
 fn sum_in(text: &str, metric: &str) -> Option<u64> {
