@@ -43,6 +43,8 @@ pub enum Menu {
     ClocksAtStart,
     /// Restarts the storage nodes in turn while meta stays down. The groups must then still serve.
     WithoutMeta,
+    /// Crashes a storage node just after a group has executed its share of a bundle, which another may not have.
+    MidBundle,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +65,7 @@ enum Fault {
     OldDisk,
     DiskSwap,
     RestartWithoutMeta,
+    CrashInBundle,
 }
 
 impl Menu {
@@ -82,6 +85,7 @@ impl Menu {
             Menu::Clocks => &[WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, Crash],
             Menu::ClocksAtStart => &[WrongTimeAtStart],
             Menu::WithoutMeta => &[RestartWithoutMeta],
+            Menu::MidBundle => &[CrashInBundle],
         }
     }
 }
@@ -89,6 +93,8 @@ impl Menu {
 const CALM_MS: (u64, u64) = (200, 1_500);
 const NETWORK_FAULT_MS: (u64, u64) = (300, 5_000);
 const CRASH_MS: (u64, u64) = (50, 3_000);
+/// The range of the time from the execution of a share until a crash. It covers the commit of the verdict.
+const AFTER_SHARE_MS: (u64, u64) = (1, 12);
 /// The range of a stall's duration: longer than an election, and shorter than a storage node's timeout for a
 /// reply.
 const STALL_MS: (u64, u64) = (1_300, 1_700);
@@ -167,14 +173,37 @@ pub struct Nemesis {
     fragile: Option<Rc<Process>>,
     /// The time of the pending disk rollback, and the other storage node that is stopped at that time.
     rollback: Option<(u64, Rc<Process>)>,
+    awaited_share: AwaitedShare,
     faults: u64,
+}
+
+/// The progress of a crash that waits for a bundle.
+#[derive(Default)]
+enum AwaitedShare {
+    #[default]
+    None,
+    /// The crash waits until more commands than these have been bundled.
+    After(u64),
+    Executed,
 }
 
 impl Nemesis {
     pub fn new(seed: u64, menu: Menu, trace: Trace) -> Self {
         let rng = Rng::new(seed, "nemesis");
-        let (network, down, fragile, rollback) = Default::default();
-        Self { menu, rng, trace, next_ms: 0, network, down, restarted_ms: 0, fragile, rollback, faults: 0 }
+        let (network, down, fragile, rollback, awaited_share) = Default::default();
+        Self {
+            menu,
+            rng,
+            trace,
+            next_ms: 0,
+            network,
+            down,
+            restarted_ms: 0,
+            fragile,
+            rollback,
+            awaited_share,
+            faults: 0,
+        }
     }
 
     /// Returns the number of faults injected so far.
@@ -237,7 +266,11 @@ impl Nemesis {
 
     fn strike(&mut self, fault: Fault, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) {
         let done = match fault {
-            Fault::Crash => self.crash(now_ms, sim, cluster),
+            Fault::Crash => {
+                let role = *self.rng.pick(&[Role::Store, Role::Store, Role::Store, Role::Proxy, Role::Meta]);
+                self.crash(role, now_ms, sim, cluster)
+            }
+            Fault::CrashInBundle => self.crash_in_bundle(now_ms, sim, cluster),
             Fault::PowerLoss => self.power_loss(now_ms, sim, cluster),
             Fault::ClockJump => Some(self.clock_jump(cluster)),
             Fault::LostDisk => self.lose_disk(now_ms, sim, cluster),
@@ -274,8 +307,24 @@ impl Nemesis {
         self.down.iter().any(|(_, down)| down.name == process.name)
     }
 
-    fn crash(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
-        let role = *self.rng.pick(&[Role::Store, Role::Store, Role::Store, Role::Proxy, Role::Meta]);
+    /// Crashes a storage node soon after the next share has been executed. Until then it is due again and again.
+    fn crash_in_bundle(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
+        match std::mem::take(&mut self.awaited_share) {
+            _ if !self.down.is_empty() => return None,
+            AwaitedShare::Executed => return self.crash(Role::Store, now_ms, sim, cluster),
+            AwaitedShare::After(before) if cluster.bundled_commands() > before => {
+                self.awaited_share = AwaitedShare::Executed;
+                self.next_ms = now_ms + self.rng.range(AFTER_SHARE_MS.0, AFTER_SHARE_MS.1);
+                return None;
+            }
+            AwaitedShare::None => self.awaited_share = AwaitedShare::After(cluster.bundled_commands()),
+            waiting => self.awaited_share = waiting,
+        }
+        self.next_ms = now_ms + 1;
+        None
+    }
+
+    fn crash(&mut self, role: Role, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
         let of_role: Vec<&Rc<Process>> = cluster.of(role).collect();
         let victim = (*self.rng.pick(&of_role)).clone();
         let would_forget_the_time = match &self.network {

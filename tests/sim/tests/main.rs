@@ -127,6 +127,22 @@ fn a_cut_that_another_group_ignores_is_caught() {
     is_caught_with("cut-only-in-own-group", &["--bundles", "1"]);
 }
 
+#[test]
+#[ignore = "takes many seeds"]
+fn a_booking_that_is_not_logged_is_caught() {
+    is_caught_with("booking-only-in-memory", &["--bundles", "1"]);
+}
+
+#[test]
+fn bundles_outlast_a_crash_between_their_shares() {
+    let arguments = ["--menu", "mid-bundle", "--bundles", "1", "--calm", "0"];
+    let verdicts = run(&suite(by_tier(1, 12), &arguments));
+    assert!(
+        verdicts.iter().all(|it| matches!(it, Verdict::Fine(report) if report.faults > 0)),
+        "{verdicts:#?}"
+    );
+}
+
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };

@@ -144,7 +144,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "hidden-expiry" => (Bug::HiddenExpiry, Menu::Mixed),
             "missed-slots" => (Bug::MissedSlots, Menu::Mixed),
             "lent-key-is-used" => (Bug::LentKeyIsUsed, Menu::Mixed),
-            "booking-only-in-memory" => (Bug::BookingOnlyInMemory, Menu::Mixed),
+            "booking-only-in-memory" => (Bug::BookingOnlyInMemory, Menu::MidBundle),
             "cut-only-in-own-group" => (Bug::CutOnlyInOwnGroup, Menu::Mixed),
             "follower-not-deferred" => (Bug::FollowerNotDeferred, Menu::Mixed),
             "return-only-in-memory" => (Bug::ReturnOnlyInMemory, Menu::Mixed),
@@ -167,6 +167,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "clocks" => Menu::Clocks,
             "clocks-at-start" => Menu::ClocksAtStart,
             "without-meta" => Menu::WithoutMeta,
+            "mid-bundle" => Menu::MidBundle,
             other => bail!("no menu is called {other}"),
         });
     }
