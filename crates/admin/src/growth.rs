@@ -170,6 +170,7 @@ impl Situation {
             gains: self.affected(&[
                 (Who::ClusterClients, spreads_clients),
                 (Who::SingleKeys, splits && adds_capacity),
+                (Who::Pipelines, splits && adds_capacity),
             ]),
             loses: self.affected(&[
                 (Who::PlainClients, ends_one_master),
@@ -239,7 +240,10 @@ mod tests {
     fn the_outlook_names_who_gains_and_who_loses() {
         let spread = situation(1000.0).outlook(1, true);
         assert_eq!(spread.recommended_groups, 2);
-        assert_eq!(shares(&spread.gains), [(Who::ClusterClients, 90), (Who::SingleKeys, 70)]);
+        assert_eq!(
+            shares(&spread.gains),
+            [(Who::ClusterClients, 90), (Who::SingleKeys, 70), (Who::Pipelines, 30)]
+        );
         assert_eq!(
             shares(&spread.loses),
             [(Who::PlainClients, 90), (Who::SeveralKeys, 20), (Who::Pipelines, 30)]

@@ -146,7 +146,8 @@ fn effect(affected: &Affected, gains: bool) -> String {
         Who::SingleKeys if gains => ("single commands on one key", "get more leaders"),
         Who::SingleKeys => ("single commands on one key", "need more log entries on the same machines"),
         Who::SeveralKeys => ("commands, transactions and scripts with several keys", "may span groups"),
-        Who::Pipelines => ("strict pipelines", "pay for their order across groups"),
+        Who::Pipelines if gains => ("the pipelines of many clients", "get more leaders"),
+        Who::Pipelines => ("strict pipelines", "wait for more commits, to keep their order across groups"),
     };
     let share = match affected.percent {
         Some(0) => " (under 1 % of the commands)".to_owned(),
