@@ -175,11 +175,10 @@ impl Driver {
     pub fn received(self: &Rc<Self>, message: DataReply) {
         let now = Instant::now();
         let now_ms = self.clock.advance_to(now);
-        message
-            .replies
-            .iter()
-            .filter_map(|reply| reply.memory_use)
-            .for_each(|used| self.hooks.allowances.record(used));
+        for reply in &message.replies {
+            reply.memory_use.iter().for_each(|used| self.hooks.allowances.record(*used, now));
+            reply.lenders_use.iter().for_each(|used| self.hooks.allowances.record_of_lender(*used, now));
+        }
         {
             let mut router = self.router.borrow_mut();
             let mut one_shots = self.one_shots.borrow_mut();

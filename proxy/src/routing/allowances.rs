@@ -3,11 +3,15 @@
 //! Invariant: no key counts twice. A group's figure counts only while the newest topology gives it the very slots that
 //! it has counted, and the group counts as empty otherwise.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use proto::v1::{Allowance, Batch, MemoryUse};
+use tokio::time::Instant;
 use topology::{ClusterState, GroupId, Version};
+
+/// The time after a home's reply in which a lender may still count the keys that the home has deleted.
+const RETURN_TIME: Duration = Duration::from_millis(200);
 
 /// The last known use of `maxmemory` by each group. All workers of a proxy share it.
 #[derive(Debug, Default)]
@@ -19,6 +23,8 @@ struct Table {
     maxmemory: u64,
     /// The groups that have slots, each with its number of slots.
     groups: BTreeMap<GroupId, (u64, MemoryUse)>,
+    /// The time at which a home has last reported the figure of each lender.
+    relayed_at: BTreeMap<GroupId, Instant>,
 }
 
 impl Allowances {
@@ -35,13 +41,26 @@ impl Allowances {
             let known = table.groups.get(&id).filter(|(_, known)| known.slots == empty.slots);
             (id, known.copied().unwrap_or((group.slots.len() as u64, empty)))
         });
-        *table = Table { version, maxmemory, groups: groups.collect() };
+        *table = Table { version, maxmemory, groups: groups.collect(), relayed_at: BTreeMap::new() };
     }
 
-    pub fn record(&self, used: MemoryUse) {
-        let mut table = self.0.lock();
-        if let Some((_, known)) = table.groups.values_mut().find(|(_, known)| known.slots == used.slots) {
+    /// Records a group's own figure, unless a home has just reported one that knows more about the lent keys.
+    pub fn record(&self, used: MemoryUse, now: Instant) {
+        let Table { groups, relayed_at, .. } = &mut *self.0.lock();
+        if let Some((group, (_, known))) = groups.iter_mut().find(|(_, (_, known))| known.slots == used.slots)
+            && !(used.has_loans && relayed_at.get(group).is_some_and(|at| now < *at + RETURN_TIME))
+        {
             *known = used;
+        }
+    }
+
+    /// Records the figure of a lender, as a home has reported it.
+    pub fn record_of_lender(&self, used: MemoryUse, now: Instant) {
+        let Table { groups, relayed_at, .. } = &mut *self.0.lock();
+        if let Some((group, (_, known))) = groups.iter_mut().find(|(_, (_, known))| known.slots == used.slots)
+        {
+            *known = used;
+            relayed_at.insert(*group, now);
         }
     }
 
@@ -106,7 +125,12 @@ mod tests {
     }
 
     fn used(slot: u16, (bytes, can_evict): (u64, bool)) -> MemoryUse {
-        MemoryUse { slots: SlotSet::from_ranges([(slot, slot)]).fingerprint(), bytes, can_evict }
+        MemoryUse {
+            slots: SlotSet::from_ranges([(slot, slot)]).fingerprint(),
+            bytes,
+            can_evict,
+            has_loans: false,
+        }
     }
 
     fn of_first(allowances: &Allowances) -> (u64, u64) {
@@ -125,8 +149,24 @@ mod tests {
             ((700, false), (800, true), (100, 200)),
             ((700, false), (800, false), (0, 0)),
         ] {
-            [used(2, second), used(3, third)].into_iter().for_each(|used| allowances.record(used));
+            [used(2, second), used(3, third)]
+                .into_iter()
+                .for_each(|used| allowances.record(used, Instant::now()));
             assert_eq!(of_first(&allowances), expected, "{second:?} {third:?}");
+        }
+    }
+
+    #[test]
+    fn a_lender_does_not_bring_back_what_a_home_has_just_deleted() {
+        let (allowances, now) = (Allowances::default(), Instant::now());
+        allowances.follow(&state(1, [1, 2, 3]));
+        let lending = MemoryUse { has_loans: true, ..used(2, (600, false)) };
+        allowances.record_of_lender(used(2, (100, false)), now);
+        for (figure, at, left) in
+            [(lending, now, 800), (used(2, (200, false)), now, 700), (lending, now + RETURN_TIME, 300)]
+        {
+            allowances.record(figure, at);
+            assert_eq!(of_first(&allowances), (left, left));
         }
     }
 
@@ -134,7 +174,9 @@ mod tests {
     fn the_keys_of_a_moved_slot_count_once() {
         let allowances = Allowances::default();
         allowances.follow(&state(1, [1, 2, 3]));
-        [used(2, (600, false)), used(3, (50, false))].into_iter().for_each(|used| allowances.record(used));
+        [used(2, (600, false)), used(3, (50, false))]
+            .into_iter()
+            .for_each(|used| allowances.record(used, Instant::now()));
         allowances.follow(&state(2, [2, 4, 3]));
         assert_eq!(of_first(&allowances), (850, 850));
     }

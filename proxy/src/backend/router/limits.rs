@@ -4,6 +4,12 @@ use std::sync::{Arc, atomic::AtomicI64};
 
 use daemon::memory::Budget;
 
+use crate::routing::Routes;
+
+/// The divisor of a shared `maxmemory` that gives the bytes of writes in flight to all groups, and the least for one group.
+const IN_FLIGHT_DIVISOR: u64 = 32;
+const IN_FLIGHT_BYTES_MIN: usize = 16 << 10;
+
 /// The limits on the size, number and age of the commands and batches that one worker queues.
 #[derive(Debug, Clone)]
 pub struct Limits {
@@ -30,6 +36,19 @@ pub struct Limits {
     pub bundle_commands: usize,
     /// The latency in microseconds from which a command is reported as slow; negative disables the reports.
     pub late_us: Arc<AtomicI64>,
+}
+
+/// Returns the most bytes of writes in flight to a group, if several share a `maxmemory`. No allowance counts those bytes.
+pub(super) fn write_bytes_max(routes: &Routes) -> Option<usize> {
+    let share = (routes.shared_maxmemory()? / IN_FLIGHT_DIVISOR) as usize / routes.state.groups.len();
+    Some(share.max(IN_FLIGHT_BYTES_MIN))
+}
+
+impl Limits {
+    /// Returns `batch_bytes_max`, or less if the `maxmemory` of this topology needs that.
+    pub(super) fn batch_bytes_max_for(&self, routes: &Routes) -> usize {
+        write_bytes_max(routes).unwrap_or(usize::MAX).min(self.batch_bytes_max)
+    }
 }
 
 impl Default for Limits {

@@ -19,6 +19,7 @@ use super::{
     activity::Activity,
     backlog::{Backlog, BatchKind},
     batch::{Attempt, ClosedBatch, Mark, OpenBatch, Withdrawal},
+    limits::write_bytes_max,
 };
 use crate::{
     backend_api::ClientId,
@@ -30,9 +31,6 @@ use crate::{
 const QUEUE_BITS: u32 = 16;
 /// The delays before a batch is resent, and before commands that a group refused are rerouted.
 const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 2, max_ms: 100 };
-/// The divisor of a shared `maxmemory` that gives the bytes of writes in flight to all groups, and the least for one group.
-const IN_FLIGHT_DIVISOR: u64 = 32;
-const IN_FLIGHT_BYTES_MIN: usize = 16 << 10;
 
 /// The route of a carrier, and of the commands that wait for the first topology.
 const NO_ROUTE: GroupId = GroupId(u64::MAX);
@@ -267,11 +265,10 @@ impl<S: Recipient> Queue<S> {
             && self.write_bytes_max.is_none_or(has_room)
     }
 
-    /// Keeps the writes in flight small beside a `maxmemory` that several groups share, because no allowance counts them.
+    /// Adapts the sizes of batches to the `maxmemory` of a topology.
     pub fn fit_to(&mut self, routes: &Routes, limits: &Limits) {
-        let share = |bound: u64| (bound / IN_FLIGHT_DIVISOR) as usize / routes.state.groups.len();
-        self.write_bytes_max = routes.shared_maxmemory().map(|bound| share(bound).max(IN_FLIGHT_BYTES_MIN));
-        self.backlog.batch_bytes_max = self.write_bytes_max.unwrap_or(usize::MAX).min(limits.batch_bytes_max);
+        self.write_bytes_max = write_bytes_max(routes);
+        self.backlog.batch_bytes_max = limits.batch_bytes_max_for(routes);
     }
 
     /// Returns the time at which a delay ends that holds back sending or rerouting. It may be in the past.

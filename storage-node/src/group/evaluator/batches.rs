@@ -243,6 +243,7 @@ impl Evaluator {
             uses_disk,
             is_unlogged,
             memory_use,
+            lenders_use: self.pending.loans().lenders_use(),
             stopwatch: Some(stopwatch),
             early: None,
         };

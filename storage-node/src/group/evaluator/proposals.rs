@@ -55,6 +55,7 @@ pub struct HeldReply {
     /// True if the batch may write, and is answered like a read.
     pub is_unlogged: bool,
     pub memory_use: Option<MemoryUse>,
+    pub lenders_use: Vec<MemoryUse>,
     /// The times of the batch; `None` if it was blocked.
     pub stopwatch: Option<Stopwatch>,
     /// The commands that `replies` is for, if the batch's whole reply follows.
@@ -77,6 +78,7 @@ impl HeldReply {
                 is_unlogged,
                 times,
                 memory_use,
+                lenders_use: self.lenders_use,
                 early,
                 ..BatchReply::default()
             });

@@ -265,6 +265,10 @@ impl Execution<'_> {
             }
             if batch.seq > 0 && interrupted.is_none() {
                 self.make_room();
+                if is_in_wait_queue && done.commands > 0 && !is_joined && self.awaits_allowance(command.id) {
+                    done.defer();
+                    continue;
+                }
             }
             if has_runs && interrupted.is_none() {
                 done.reports = Some(self.reports());

@@ -72,8 +72,14 @@ impl Execution<'_> {
 
     /// Returns what the batch's proxy needs for the allowances of the other groups.
     pub(super) fn memory_use(&mut self) -> Option<MemoryUse> {
-        let slots = self.incoming.batch.allowance.and(self.allowance)?.slots;
-        Some(MemoryUse { slots, bytes: self.used_bytes(), can_evict: self.evictable_keys().0 > 0 })
+        self.incoming.batch.allowance?;
+        self.own_use()
+    }
+
+    /// Returns the group's use of `maxmemory`, or `None` without a bound.
+    pub(super) fn own_use(&mut self) -> Option<MemoryUse> {
+        let (slots, has_loans) = (self.allowance?.slots, self.pending.loans().lender.loans().len() > 0);
+        Some(MemoryUse { slots, bytes: self.used_bytes(), can_evict: self.evictable_keys().0 > 0, has_loans })
     }
 
     /// Returns true if `maxmemory` refuses the command.
@@ -96,8 +102,17 @@ impl Execution<'_> {
     }
 
     /// Returns true if the group stores more than it may, and has no key to evict.
-    pub(super) fn exceeds_allowance(&mut self) -> bool {
+    fn exceeds_allowance(&mut self) -> bool {
         self.allowance.is_some_and(|it| self.used_bytes() > it.refuses_above) && self.evictable_keys().0 == 0
+    }
+
+    /// Returns true if a command should wait for its proxy's next allowance, because it would be refused although the earlier
+    /// commands of its run may have freed memory in other groups.
+    pub(super) fn awaits_allowance(&mut self, id: u16) -> bool {
+        let may_be_refused = |spec: &Spec| spec.flags.has(flag::DENYOOM) || spec.group_command().is_some();
+        self.is_out_of_memory
+            && self.pending.loans().home.has_changes()
+            && commands::by_id(id).is_some_and(may_be_refused)
     }
 
     /// Evicts one slice of the keys that exceed the bound.

@@ -8,6 +8,7 @@ use datatypes::{
     DatabaseMap, Kv, KvMut, Observer as _, Record, Savepoints as _, ScanContext as _, Slot, StoreError,
     database, key,
     moving::{self, Renumbering},
+    size::pair_bytes,
     slots, swap,
 };
 use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn};
@@ -241,12 +242,16 @@ impl Execution<'_> {
 
     /// Returns the message that hands a loan over.
     pub fn lend(&mut self, loan: LoanName) -> Result<LoanLend, StoreError> {
-        let (is_out_of_memory, is_disk_full) = (self.exceeds_allowance(), self.disk.is_full());
-        let mut lend = LoanLend { is_out_of_memory, is_disk_full, ..LoanLend::default() };
+        let (memory_use, maxmemory) = (self.own_use(), self.facts.settings.maxmemory);
+        // The home has a newer allowance, and so judges whether all groups together exceed the bound.
+        let is_out_of_memory = memory_use.is_some_and(|it| it.bytes > maxmemory && !it.can_evict);
+        let is_disk_full = self.disk.is_full();
+        let mut lend = LoanLend { is_out_of_memory, is_disk_full, memory_use, ..LoanLend::default() };
         let (name, served, time_ms) = (&loan.key, self.routing.slots(), self.time_ms);
         if group_named_by(name).is_some() {
             self.pending.read_stamps().note_all();
             lend.slots = served.to_bytes().into();
+            lend.stored_bytes_max = memory_use.map_or(0, |it| it.bytes);
             let databases = 0..self.facts.settings.databases;
             lend.key_counts = self.reading(|view| {
                 let (scope, own) = (view.scope(), view.databases().0.to_vec());
@@ -257,11 +262,18 @@ impl Execution<'_> {
         self.pending.read_stamps().note(name);
         self.pending.settings().no_touch = false;
         let bytes_max = self.pending.loans().lender.bytes_max(name);
+        let slot = key::slot_of_head(name).number();
+        let slot_bytes = memory_use.map(|_| self.state.sizes.of(slot, slot));
         let fetched_ranges = self.reading(|view| {
             let head = head_of(view, name)?;
             let mut fetched_ranges = read_first_ranges(view, name, head.as_ref())?;
             let Some(head) = head else { return Ok(fetched_ranges) };
             view.record_write(&key::in_database(name, view.databases().stored(name[2])), time_ms);
+            if let Some(slot_bytes) = slot_bytes {
+                // Only the slot of a large value has a known size.
+                let bytes = if fetched_ranges.len() > 1 { slot_bytes } else { pair_bytes(name, head.len()) };
+                lend.stored_bytes_max = bytes.try_into().unwrap_or(0);
+            }
             let carried = if head.len() > bytes_max {
                 lend.outline = Record::decode(head)?.outline().unwrap_or_default();
                 0

@@ -273,7 +273,9 @@ fn change_weight(key: &[u8]) -> usize {
 /// Cuts a long batch reply into chunks at command boundaries. The first chunk carries the tracked reads and
 /// side effects.
 fn chunks(reply: BatchReply) -> Vec<BatchReply> {
-    let BatchReply { id, replies: whole, reads, mut aside, more: more_follows, memory_use, .. } = reply;
+    let BatchReply { id, replies: whole, reads, mut aside, more: more_follows, .. } = reply;
+    let BatchReply { memory_use, lenders_use, .. } = reply;
+    let common = BatchReply { id, memory_use, lenders_use, ..BatchReply::default() };
     let mut chunks = Vec::new();
     let (mut rest, mut begin): (&[u8], usize) = (&whole, 0);
     while wire::take_bytes(&mut rest).is_ok() {
@@ -282,7 +284,7 @@ fn chunks(reply: BatchReply) -> Vec<BatchReply> {
             let reads = reads.as_ref().map(|reads| if begin == 0 { reads.clone() } else { Bytes::new() });
             let (replies, aside) = (whole.slice(begin..end), aside.take());
             let more = more_follows || !rest.is_empty();
-            chunks.push(BatchReply { id, replies, reads, aside, more, memory_use, ..BatchReply::default() });
+            chunks.push(BatchReply { replies, reads, aside, more, ..common.clone() });
             begin = end;
         }
     }

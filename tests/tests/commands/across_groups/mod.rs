@@ -6,6 +6,7 @@ mod failures;
 mod found_keys;
 mod generated;
 mod large_values;
+mod maxmemory;
 mod own_promise;
 
 use command_kit::{families, server::Client};

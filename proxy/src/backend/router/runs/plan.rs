@@ -385,7 +385,7 @@ impl<S: Recipient> Planner<'_, S> {
             .iter()
             .take_while(|placed| own_queue(placed).is_none_or(|queue| Some(queue) == required))
             .count();
-        let run = &run[..self.fitting(&run[..length], router.limits.batch_bytes_max)];
+        let run = &run[..self.fitting(&run[..length], router.limits.batch_bytes_max_for(&router.routes))];
         let slots: SmallVec<[Slot; 16]> =
             run.iter().flat_map(|(at, _)| commands[*at].slots.iter().copied()).collect();
         let chosen = || router.queue_of_slot(self.heat.home_slot(&slots, &router.routes)?).ok();

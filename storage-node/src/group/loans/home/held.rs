@@ -67,6 +67,8 @@ pub(super) struct Held {
     reads: usize,
     /// The bytes that have arrived, and the withheld ones that are on their way.
     pub bytes: usize,
+    /// The most bytes that deleting the lent keys frees at the lender, until they are subtracted from its figure.
+    pub stored_bytes_max: u64,
     is_out_of_memory: bool,
     is_disk_full: bool,
 }
@@ -106,6 +108,7 @@ impl Held {
             read: None,
             reads: 0,
             bytes: 0,
+            stored_bytes_max: lend.stored_bytes_max,
             is_out_of_memory: lend.is_out_of_memory,
             is_disk_full: lend.is_disk_full,
         }

@@ -2,6 +2,7 @@
 
 mod heads;
 mod held;
+mod lenders_use;
 mod returns;
 
 use std::{
@@ -11,7 +12,9 @@ use std::{
 
 use bytes::Bytes;
 use datatypes::key;
-use proto::v1::{LoanAwait, LoanLend, LoanName, LoanRecall, LoanRequest, LoanReturn, loan_message::Body};
+use proto::v1::{
+    LoanAwait, LoanLend, LoanName, LoanRecall, LoanRequest, LoanReturn, MemoryUse, loan_message::Body,
+};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -75,6 +78,8 @@ pub struct Home {
     /// The owner of each borrowed large value, by the prefix of its parts.
     owners: BTreeMap<[u8; key::PART_PREFIX], Owner>,
     pub written: Written,
+    /// The use of `maxmemory` that each lender has last reported, less the keys that were deleted here since.
+    lenders_use: BTreeMap<GroupId, MemoryUse>,
     /// The stored returns that their lenders have not confirmed, by number, and the ids of their loans.
     returns: BTreeMap<u64, StoredReturn>,
     returning: BTreeSet<u64>,
@@ -149,6 +154,10 @@ impl Home {
         match self.requests.get_mut(&loan.key).filter(|request| request.id == loan.request) {
             Some(Request { held: held @ None, .. }) => {
                 *held = Some(Box::new(Held::new(&lend)));
+                match lend.memory_use {
+                    Some(used) => self.lenders_use.insert(lender, used),
+                    None => self.lenders_use.remove(&lender),
+                };
                 self.changed.note(&loan.key);
                 self.add_records(&loan, lend.fetched_ranges);
             }
