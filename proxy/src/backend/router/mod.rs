@@ -151,6 +151,8 @@ pub struct BatchRouter<S> {
     unmarked: Vec<(Entry<S>, Vec<u8>)>,
     /// True if a held client or a carrier has been released since the sequencer last looked.
     has_released: bool,
+    /// The time until which a group counts as held up by long scripts or loans of all its keys.
+    held_up_until_ms: u64,
     /// The number of batches sent so far, including resent ones.
     batch_count: u64,
     /// The total weight, in bytes, of all commands that are queued or in flight.
@@ -179,6 +181,7 @@ impl<S: Recipient> BatchRouter<S> {
             across_groups: None,
             unmarked: Vec::new(),
             has_released: false,
+            held_up_until_ms: 0,
             batch_count: 0,
             queued_bytes: 0,
             effects: Effects::default(),

@@ -11,6 +11,9 @@ use proto::v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal};
 use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
 use crate::{backend_api::Delay, routing::RouteError};
 
+/// The time for which the report of a group that is held up is believed. It covers the planning of its clients' next runs.
+const HELD_UP_MS: u64 = 100;
+
 impl<S: Recipient> BatchRouter<S> {
     /// Handles a storage node's reply to one batch.
     pub fn reply(&mut self, now_ms: u64, reply: BatchReply) {
@@ -18,6 +21,9 @@ impl<S: Recipient> BatchRouter<S> {
         let Some(queue) = self.queues.get_mut(at) else { return };
         // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = queue.position(reply.id) else { return };
+        if reply.is_held_up {
+            self.held_up_until_ms = now_ms + HELD_UP_MS;
+        }
         if queue.share.is_some() {
             if reply.refusal == i32::from(Refusal::None) {
                 self.share_ended(now_ms, at, reply.replies.is_empty());

@@ -242,6 +242,7 @@ impl Evaluator {
             more,
             uses_disk,
             is_unlogged,
+            is_held_up: self.pending.loans().is_held_up(),
             memory_use,
             lenders_use: self.pending.loans().lenders_use(),
             stopwatch: Some(stopwatch),

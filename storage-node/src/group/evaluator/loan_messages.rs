@@ -206,7 +206,7 @@ impl Evaluator {
         self.shared.mailbox.take_records().into_iter().for_each(|records| loans.home.add_awaited(records));
         // Only then does the script's proxy wait beyond its own deadline too.
         if self.script_notices.is_announced() {
-            loans.extend_if_answered(self.shared.settings.script_limit, Instant::now());
+            loans.extend_if_answered(Instant::now());
         }
         loans.end_wait(self.shared.settings.command_bytes, Instant::now())
     }

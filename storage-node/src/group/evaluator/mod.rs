@@ -132,6 +132,7 @@ impl Evaluator {
         let mut pending = Pending::default();
         *pending.loans() = Loans::new(shared.group, shared.node.entropy.next_u64(), shared.settings.planted);
         pending.loans().home.bytes_max = shared.settings.command_bytes as usize;
+        pending.loans().script_limit = shared.settings.script_limit;
         Self {
             role: Role::Follower,
             serving_since: Instant::now(),

@@ -54,6 +54,8 @@ pub struct HeldReply {
     pub uses_disk: bool,
     /// True if the batch may write, and is answered like a read.
     pub is_unlogged: bool,
+    /// True if the whole group is held up, or has just been.
+    pub is_held_up: bool,
     pub memory_use: Option<MemoryUse>,
     pub lenders_use: Vec<MemoryUse>,
     /// The times of the batch; `None` if it was blocked.
@@ -77,6 +79,7 @@ impl HeldReply {
                 uses_disk,
                 is_unlogged,
                 times,
+                is_held_up: self.is_held_up,
                 memory_use,
                 lenders_use: self.lenders_use,
                 early,

@@ -82,6 +82,8 @@ impl Evaluator {
     pub(super) fn relay_script(&mut self, home: GroupId, script: &LoanScript) {
         let LoanScript { ran_ms, is_function: function, is_over: over, .. } = *script;
         let mut sinks = Vec::new();
+        // The runs of this group may need keys of that one.
+        self.pending.loans().hold_up_for(INTERVAL);
         if over {
             sinks.append(&mut self.script_notices.sinks);
         } else {

@@ -30,6 +30,8 @@ const YIELDS: usize = 8;
 const NOTIFY_AFTER: Duration = Duration::from_millis(10);
 /// The interval between notifications that a script is still running.
 const NOTIFY_EVERY: Duration = Duration::from_millis(250);
+/// The time after a long script in which the batches that have waited for it are answered.
+const HELD_UP_FOR: Duration = Duration::from_millis(50);
 /// The age from which a script counts as running although it is between two attempts.
 const RUNNING_AFTER: Duration = Duration::from_millis(250);
 const BETWEEN_ATTEMPTS: &str =
@@ -128,6 +130,9 @@ impl Evaluator {
         }
         let Suspended { incoming, batch, sinks, notify_at, lost_tracking } = suspended;
         let is_function = batch.script().is_some_and(|script| script.is_function);
+        if batch.script().is_some_and(|script| script.ran() >= NOTIFY_AFTER) {
+            self.pending.loans().hold_up_for(HELD_UP_FOR);
+        }
         let shared = self.shared.clone();
         let mut executed = self.execution(&shared.state.lock(), &incoming).resume(batch);
         if let Executed::Suspended(batch) = executed {

@@ -53,7 +53,7 @@ pub struct Misses {
     pub(super) gap_count: usize,
     gap_bytes: usize,
     pub(super) breadth: Cell<Breadth>,
-    /// The bytes that the attempt has read of borrowed records, and by scans of the group's own.
+    /// The bytes that the attempt has read, of borrowed records and of the group's own.
     pub read_bytes: usize,
     /// The number of the attempt's reads while it was void.
     void_reads: usize,

@@ -146,6 +146,7 @@ impl Loans {
             );
         }
         self.allow_for(ticket, count, now);
+        self.extend_after_progress(ticket, now);
         true
     }
 

@@ -9,12 +9,12 @@ use std::{
 
 use bytes::Bytes;
 use commands::CommandError;
-use proto::v1::{LoanStatus, loan_message::Body};
+use proto::v1::{LoanStatus, RunningScript, loan_message::Body};
 use resp::Reply;
 use tokio::time::Instant;
 use topology::GroupId;
 
-use super::{Directory, Loans, Ticket, handling_time};
+use super::{Directory, Loans, Ticket, Work, handling_time};
 
 /// The shortest interval between two statuses of a group with room.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
@@ -158,6 +158,34 @@ impl Loans {
         })
     }
 
+    /// Notes that a long script has held up the group, or one of its lenders, and may do so again within this time.
+    pub fn hold_up_for(&mut self, time: Duration) {
+        self.held_up_until = self.held_up_until.max(Some(Instant::now() + time));
+    }
+
+    /// Returns true if all keys of the group are lent, or a long script has just held it up.
+    #[inline]
+    pub fn is_held_up(&mut self) -> bool {
+        self.held_up_until.take_if(|until| Instant::now() >= *until);
+        self.held_up_until.is_some() || self.lender.has_lent_all()
+    }
+
+    /// Extends the deadline of a run that asks for further keys or records, if its time is running short.
+    pub(super) fn extend_after_progress(&mut self, ticket: Ticket, now: Instant) {
+        let run = self.wait_queue.run_mut(ticket);
+        if now.duration_since(run.entered_at) < self.script_limit
+            && run.extend_deadline(run.time_after_progress, now)
+            && let Some(Work::Batch(incoming)) = &run.work
+        {
+            // This notice suspends the proxy's deadline too, and makes no client get BUSY.
+            incoming.sink.push_running(RunningScript {
+                group: self.group.0,
+                over: true,
+                ..RunningScript::default()
+            });
+        }
+    }
+
     /// Returns the groups whose keys the wait queue claims.
     pub fn lenders(&self, directory: &Directory) -> BTreeSet<GroupId> {
         let foreign = self.wait_queue.claimed().filter(|name| !self.is_own(name));
@@ -185,8 +213,7 @@ impl Loans {
             }
         }
         for ticket in &tickets {
-            let run = self.wait_queue.run_mut(*ticket);
-            run.deadline = run.deadline.map(|deadline| deadline.max(now + AFTER_SCRIPT));
+            self.wait_queue.run_mut(*ticket).extend_deadline(AFTER_SCRIPT, now);
         }
         tickets
     }

@@ -125,6 +125,10 @@ impl Lender {
         self.loans.last_key_value().filter(|(name, _)| group_named_by(name).is_some()).map(|(_, loan)| loan)
     }
 
+    pub fn has_lent_all(&self) -> bool {
+        self.loan_of_all().is_some()
+    }
+
     /// Returns the group to which one of this group's keys is lent. For the name of all keys, that is the oldest loan's.
     pub fn borrower_of(&self, name: &[u8]) -> Option<GroupId> {
         match group_named_by(name) {

@@ -183,6 +183,11 @@ pub struct Loans {
     pub ended: (u64, Duration),
     /// The time until which no run that writes is executed.
     wait_queue_paused_until: Option<Instant>,
+    /// The time until which a long script, here or in another group, counts as holding up the group.
+    held_up_until: Option<Instant>,
+    /// The age from which on a run's progress does not extend its deadline. Waiting uses no processor time, so the limit on
+    /// that would hardly end an endless script.
+    pub script_limit: Duration,
     /// The time before which no messages are repeated.
     repeats_at: Option<Instant>,
     timeouts: Timeouts,
@@ -214,12 +219,13 @@ impl Loans {
         self.lender.timeouts = self.timeouts;
     }
 
-    /// Returns true if this pass may repeat messages, and then lets it look at all keys. The more there are, the rarer that is.
+    /// Returns true if this pass may repeat messages, and then lets it look at all keys. The more there are, and the longer an
+    /// answer takes, the rarer that is.
     pub fn begin_repeats(&mut self, now: Instant) -> bool {
         let is_due = self.repeats_at.is_none_or(|at| now >= at);
         if is_due {
-            self.repeats_at =
-                Some(now + handling_time(self.wait_queue.claimed().len() + self.lender.loans().len()) / 8);
+            let keys = self.wait_queue.claimed().len() + self.lender.loans().len();
+            self.repeats_at = Some(now + self.timeouts.between_repeats() + handling_time(keys) / 8);
             self.wait_queue.changed.is_all = true;
         }
         is_due

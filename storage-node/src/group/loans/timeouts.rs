@@ -1,6 +1,6 @@
 //! The times after which a group stops counting on another, which grow with the measured latency (ADR 88).
 //!
-//! Safety depends on none of them. The intervals of repeated messages are fixed, because an early repeat does no harm.
+//! Safety depends on none of them.
 
 use std::time::Duration;
 
@@ -36,6 +36,12 @@ impl Timeouts {
     /// Returns the time for which a request waits unless it is repeated. A key that goes to a dead home is stuck there.
     pub(super) fn request(self) -> Duration {
         LONG / 2 + 2 * self.latency
+    }
+
+    /// Returns the least time between two repeats of a message, so that they do not add to an overload. It is well within the
+    /// life of a request.
+    pub(super) fn between_repeats(self) -> Duration {
+        self.latency.min(LONG / 4)
     }
 
     /// Returns the time for which a reserved key waits for a home, before which another home may borrow and return it.

@@ -14,6 +14,7 @@ use super::{
     Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of,
     changed::Changed,
     charge::{Charge, READ_BYTES},
+    delays::AFTER_SCRIPT,
     group_named_by,
     guesses::Lists,
     is_of,
@@ -78,6 +79,7 @@ impl Loans {
             // An error needs a commit and a round trip too, and must reach the proxy before its own deadline.
             let wait = Duration::from_millis(wait_ms).saturating_sub(self.timeouts.latency);
             run.deadline = now.checked_add(wait).filter(|_| wait_ms > 0);
+            run.time_after_progress = AFTER_SCRIPT.min(wait / 2);
             run.charge = Charge::of(&commands);
             run.waiter = self.lender.bookings.waiter(&commands);
             let mut named = Vec::new();
@@ -149,7 +151,7 @@ impl Loans {
 
     fn claim_missed(&mut self, ticket: Ticket, misses: Misses, directory: &Directory, now: Instant) {
         let Some(mut loans) = self.read_missed(ticket, &misses, now) else { return };
-        let Misses { mut keys, gaps, gap_count, breadth, .. } = misses;
+        let Misses { mut keys, gaps, gap_count, breadth, read_bytes, .. } = misses;
         let reads = !loans.is_empty();
         let is_wide = self.wait_queue.run(ticket).is_wide;
         let claims_before = self.wait_queue.run(ticket).claims().len();
@@ -178,17 +180,21 @@ impl Loans {
         if has_new_claims || reads {
             run.note_progress(now);
             let new_keys = run.claims().len().saturating_sub(claims_before);
+            self.extend_after_progress(ticket, now);
             if is_wide {
                 self.allow_for(ticket, gap_count, now);
             }
-            self.count_waste(ticket, new_keys, directory);
+            self.count_waste(ticket, new_keys, read_bytes, directory);
             if self.are_too_many(self.wait_queue.run(ticket).claims()) {
                 self.refuse(ticket);
             }
         } else if self.has_all_claims(ticket) {
             // The run has all that it knows to ask for, as while a slot is between the two groups of a move.
             self.wait_queue.forget_claims(ticket);
-            self.wait_queue.run_mut(ticket).is_resting = true;
+            let run = self.wait_queue.run_mut(ticket);
+            run.is_resting = true;
+            // Finding the same keys again is no progress.
+            run.time_after_progress = Duration::ZERO;
         }
     }
 
@@ -286,7 +292,11 @@ impl Loans {
             self.wait_queue.step_aside(ticket, &others);
         }
         // The first commands of a pipeline may have their keys, and blocked commands may have been cancelled.
-        if is_impatient { Step::Try } else { Step::Wait }
+        // Behind long scripts, though, the rest of the pipeline would have to wait for them all over again.
+        let is_piped =
+            matches!(&self.wait_queue.run(ticket).work, Some(Work::Batch(it)) if it.batch.follows.len() > 1);
+        let stays_whole = is_piped && hopeless.is_empty() && self.is_held_up();
+        if is_impatient && !stays_whole { Step::Try } else { Step::Wait }
     }
 
     /// Begins the attempt of a run, and returns its work. `time` is the present reply to TIME.

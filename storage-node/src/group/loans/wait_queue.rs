@@ -64,6 +64,8 @@ pub struct Run {
     pub(super) waiter: Option<Waiter>,
     pub entered_at: Instant,
     pub deadline: Option<Instant>,
+    /// The least time that the run has left whenever it asks for further keys or records.
+    pub(super) time_after_progress: Duration,
     /// The time of the run's last progress, and the number of times that it has lost its patience.
     progressed_at: Instant,
     patience_losses: u32,
@@ -109,6 +111,15 @@ impl Run {
 
     pub fn note_progress(&mut self, now: Instant) {
         self.progressed_at = now;
+    }
+
+    /// Leaves the run at least this much time. Returns true if that moves its deadline.
+    pub(super) fn extend_deadline(&mut self, time: Duration, now: Instant) -> bool {
+        let is_sooner = self.deadline.is_some_and(|deadline| deadline < now + time);
+        if is_sooner {
+            self.deadline = Some(now + time);
+        }
+        is_sooner
     }
 
     /// Returns the time before which the run's keys may simply be too many to have come.
@@ -166,6 +177,7 @@ impl WaitQueue {
             waiter: None,
             entered_at: now,
             deadline: None,
+            time_after_progress: Duration::ZERO,
             progressed_at: now,
             patience_losses: 0,
             is_resting: false,

@@ -7,8 +7,6 @@
 //! - While it waits, it takes no messages but records, so that none of its loans begins or ends.
 //! - Only the misses of a command that is rolled back and repeated, or of a killed script, are forgotten.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use commands::{Id, wire};
 use datatypes::key;
@@ -24,6 +22,9 @@ use crate::group::execution::is_script;
 const WASTE_MAX: u32 = 32;
 const FEW_KEYS_WASTE: u32 = 4;
 const FEW_KEYS_MAX: usize = 64;
+/// The waste of an attempt with few keys that has read `LONG_READ_BYTES`, which each further attempt reads again.
+const LONG_READ_WASTE: u32 = 12;
+const LONG_READ_BYTES: usize = 32 << 10;
 /// The least bytes that a waiting script asks for. A further read request costs it little.
 const READ_BYTES_MIN: usize = 1 << 10;
 
@@ -40,8 +41,14 @@ pub(super) enum Waiting {
 }
 
 impl Loans {
-    /// Counts a void attempt that has found `new_keys`, and makes the run wide if it has had too many.
-    pub(super) fn count_waste(&mut self, ticket: Ticket, new_keys: usize, directory: &Directory) {
+    /// Counts a void attempt that has read `read_bytes` and found `new_keys`, and makes the run wide if it has had too many.
+    pub(super) fn count_waste(
+        &mut self,
+        ticket: Ticket,
+        new_keys: usize,
+        read_bytes: usize,
+        directory: &Directory,
+    ) {
         let has_too_many = self.are_too_many(self.wait_queue.run(ticket).claims());
         let run = self.wait_queue.run_mut(ticket);
         let Some(Work::Batch(incoming)) = &run.work else { return };
@@ -49,7 +56,11 @@ impl Loans {
         if run.is_wide || !first.is_some_and(|id| is_script(id) || id == Id::Transaction as u16) {
             return;
         }
-        run.waste += if (1..=FEW_KEYS_MAX).contains(&new_keys) { FEW_KEYS_WASTE } else { 1 };
+        run.waste += match new_keys {
+            1..=FEW_KEYS_MAX if read_bytes >= LONG_READ_BYTES => LONG_READ_WASTE,
+            1..=FEW_KEYS_MAX => FEW_KEYS_WASTE,
+            _ => 1,
+        };
         if run.waste >= WASTE_MAX || has_too_many {
             run.is_wide = true;
             self.wait_queue.come_back(ticket);
@@ -122,15 +133,14 @@ impl Loans {
         self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::For { .. }))
     }
 
-    /// Extends the deadline of the suspended script if its records have come, until its run is as old as `age_max`. Waiting
-    /// uses no processor time, so the limit on that would hardly end an endless script.
-    pub fn extend_if_answered(&mut self, age_max: Duration, now: Instant) {
+    /// Extends the deadline of the suspended script if its records have come.
+    pub fn extend_if_answered(&mut self, now: Instant) {
         let Some(turn) = &self.turn else { return };
         let Waiting::For { loans, .. } = &turn.waiting else { return };
         let is_answered = !loans.iter().any(|loan| self.home.is_reading(loan));
         let run = self.wait_queue.run_mut(turn.ticket);
-        if is_answered && now.duration_since(run.entered_at) < age_max {
-            run.deadline = run.deadline.map(|deadline| deadline.max(now + AFTER_SCRIPT));
+        if is_answered && now.duration_since(run.entered_at) < self.script_limit {
+            run.extend_deadline(AFTER_SCRIPT, now);
         }
     }
 

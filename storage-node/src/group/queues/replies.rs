@@ -274,8 +274,8 @@ fn change_weight(key: &[u8]) -> usize {
 /// side effects.
 fn chunks(reply: BatchReply) -> Vec<BatchReply> {
     let BatchReply { id, replies: whole, reads, mut aside, more: more_follows, .. } = reply;
-    let BatchReply { memory_use, lenders_use, .. } = reply;
-    let common = BatchReply { id, memory_use, lenders_use, ..BatchReply::default() };
+    let BatchReply { is_held_up, memory_use, lenders_use, .. } = reply;
+    let common = BatchReply { id, is_held_up, memory_use, lenders_use, ..BatchReply::default() };
     let mut chunks = Vec::new();
     let (mut rest, mut begin): (&[u8], usize) = (&whole, 0);
     while wire::take_bytes(&mut rest).is_ok() {

@@ -454,6 +454,9 @@ impl Kv for View<'_> {
             Found::Below => self.state.get(key).map_err(|error| self.unreadable(error))?,
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
+        if self.has_turn() {
+            self.overlay.loans.misses.read_bytes += value.as_ref().map_or(0, Bytes::len);
+        }
         Ok(value)
     }
 

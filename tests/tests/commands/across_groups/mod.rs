@@ -6,6 +6,7 @@ mod failures;
 mod found_keys;
 mod generated;
 mod large_values;
+mod long_scripts;
 mod maxmemory;
 mod own_promise;
 

@@ -23,7 +23,7 @@ use crate::{
     backend_api::{ClientId, RouteError, RunCounts},
 };
 
-/// The most commands that one plan looks at, and the most that go to a wait queue together.
+/// The most commands that one plan looks at, and the most that go to a wait queue together unless a group is held up.
 const WINDOW_MAX: usize = 1024;
 pub const QUEUED_RUN_MAX: usize = 128;
 /// The number of consecutive commands of one route that are worth a round trip, whatever follows them.
@@ -169,6 +169,11 @@ impl<S: Recipient> Planner<'_, S> {
         }
     }
 
+    /// Returns true if each run may have to wait for a long script, so that a pipeline must take as few as possible.
+    fn is_held_up(&self) -> bool {
+        self.now_ms < self.router.held_up_until_ms
+    }
+
     fn is_strict(&self, at: usize) -> bool {
         let own = self.client.commands[at].entry.promise;
         self.router.across_groups.is_none_or(|of_cluster| own.unwrap_or(of_cluster).is_strict())
@@ -295,9 +300,9 @@ impl<S: Recipient> Planner<'_, S> {
             return Ok(());
         }
         let has_failed_read = self.client.first < self.client.failed_read_end;
-        let spares_bundles = self.spares_bundles();
-        let spares_wait_queue =
-            has_failed_read || spares_bundles || *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX;
+        let spares_bundles = self.spares_bundles() && !self.is_held_up();
+        let is_crowded = *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX;
+        let spares_wait_queue = spares_bundles || (has_failed_read || is_crowded) && !self.is_held_up();
         let needs_wait_queue = |&&(at, queue): &&Placed| {
             queue.is_none()
                 || matches!(self.client.commands[at].stage, Stage::Deferred)
@@ -377,7 +382,11 @@ impl<S: Recipient> Planner<'_, S> {
             _ => None,
         };
         let first = self.client.first;
-        let length_max = if first < self.client.lone_end { 1 } else { QUEUED_RUN_MAX };
+        let length_max = match self.is_held_up() {
+            _ if first < self.client.lone_end => 1,
+            true => WINDOW_MAX,
+            false => QUEUED_RUN_MAX,
+        };
         let is_in_run = |&&(at, _): &&Placed| at < length_max || commands[at].is_joined;
         let run = &window[..window.iter().take_while(is_in_run).count()];
         let required = run.iter().find_map(own_queue);

@@ -385,3 +385,19 @@ fn a_pinned_command_whose_keys_a_move_has_divided_borrows_them_and_keeps_its_pla
         worker.has_answered_all();
     }
 }
+
+#[test]
+fn a_pipeline_takes_one_long_run_while_a_group_is_held_up() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    let keys = ["b,a"; 200].join(",");
+    worker.submit(Id::Get, &keys);
+    let [first, second] = ["b", "a"].map(|key| [key; 200].join(","));
+    for batch in worker.sends(&[&format!("1: {first}"), &format!("2: {second}")]) {
+        let replies = replies_to(&batch.commands, |_| DEFERRED.to_vec());
+        worker
+            .router
+            .reply(0, BatchReply { id: batch.id, replies, is_held_up: true, ..BatchReply::default() });
+    }
+    worker.exchange(&[&format!("1 queued: {keys}")], &[OK]);
+    worker.has_answered_all();
+}

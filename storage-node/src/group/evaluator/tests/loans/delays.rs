@@ -92,3 +92,20 @@ async fn runs_wait_beyond_their_deadlines_for_a_script_that_has_their_key() {
         assert_eq!(text(groups.carry_until(NONE, |_| arrived(&replies)).await), "$1\r\n1\r\n");
     }
 }
+
+#[tokio::test]
+async fn a_pipeline_stays_whole_while_a_script_holds_up_its_lender() {
+    let mut groups = Groups::start().await;
+    let notice =
+        LoanMessage { from: 3, body: Some(Body::Script(LoanScript::default())), ..LoanMessage::default() };
+    let commands = [any_slots(Id::Incr, &["b"]), any_slots(Id::Incr, &["a"])].concat();
+    let replies = groups.submit(1, in_wait_queue(run(5, commands)));
+    let end = tokio::time::Instant::now() + Duration::from_secs(1);
+    let keep_telling = |groups: &Groups| {
+        groups.deliver(&(1, notice.clone()));
+        (tokio::time::Instant::now() >= end).then_some(())
+    };
+    groups.carry_until(REQUESTS, keep_telling).await;
+    let answer = groups.carry_until(NONE, |_| arrived(&replies)).await;
+    assert_eq!((&answer.replies[..], answer.is_held_up), (&b"\x04:1\r\n\x04:1\r\n"[..], true));
+}

@@ -29,6 +29,16 @@ async fn a_run_keeps_one_key_while_another_comes_from_afar() {
 }
 
 #[tokio::test]
+async fn a_request_is_repeated_no_more_than_once_in_a_round_trip() {
+    let mut groups = distant_groups().await;
+    let _replies = groups.submit(1, in_wait_queue(incr(5, "a")));
+    let end = Instant::now() + 8 * ROUND_TRIP;
+    groups.carry_until(REQUESTS, |_| (Instant::now() >= end).then_some(())).await;
+    let requests = groups.sent.iter().filter(|(_, it)| it.body.as_ref().is_some_and(REQUESTS)).count();
+    assert!((4..=9).contains(&requests), "{requests} requests");
+}
+
+#[tokio::test]
 async fn transfers_between_distant_groups_meet_the_default_deadline() {
     const CLIENTS: u64 = 12;
     let mut groups = distant_groups().await;

@@ -225,3 +225,38 @@ async fn a_script_gets_no_further_time_for_keys_beyond_the_limit_of_scripts() {
     let answer = slow_sum(|| Options { script_limit_ms: 500, ..Options::default() }).await;
     assert!(answer.contains("still reading"), "{answer}");
 }
+
+#[tokio::test]
+async fn a_script_outlasts_its_deadline_while_each_attempt_gets_further() {
+    let mut groups = Groups::start().await;
+    fill(&groups, 3, "{a}").await;
+    let replies = groups.submit(1, Batch { queue_wait_ms: 1000, ..sum(5, "{a}") });
+    let mut notices = Vec::new();
+    let answer = loop {
+        // Only the single loans are slow.
+        if groups.last(READS).is_none() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        groups.carry_until(NONE, |_| Some(())).await;
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let Poll::Ready(mut message) = replies.poll_message(&mut context) else { continue };
+        notices.append(&mut message.running);
+        if let Some(reply) = message.replies.pop() {
+            break text(reply);
+        }
+    };
+    assert_eq!(answer, all_at(2));
+    assert!(notices[0].over, "the proxy waits too, and sends nobody BUSY");
+}
+
+#[tokio::test]
+async fn a_script_that_reads_a_long_list_again_for_each_key_soon_borrows_the_group() {
+    let mut groups = Groups::start().await;
+    fill(&groups, 3, "{a}").await;
+    let element = "x".repeat(100);
+    let list = Vec::from_iter(["b"].into_iter().chain([element.as_str(); 500]));
+    groups.ask(1, run(4, any_slots(Id::Rpush, &list))).await;
+    let script = walk(5, "{a}", "if i == 1 then redis.call('LRANGE', 'b', 0, -1) end visit(i)", "return sum");
+    assert_eq!(groups.execute(1, script, NONE).await, all_at(2));
+    assert_eq!(groups.last(|body| matches!(body, Body::Request(it) if it.key.ends_with(b"4:4"))), None);
+}
