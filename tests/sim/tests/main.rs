@@ -128,7 +128,6 @@ fn a_cut_that_another_group_ignores_is_caught() {
 }
 
 #[test]
-#[ignore = "takes many seeds"]
 fn a_booking_that_is_not_logged_is_caught() {
     is_caught_with("booking-only-in-memory", &["--bundles", "1"]);
 }
