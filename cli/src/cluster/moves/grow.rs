@@ -17,8 +17,8 @@ const ENDS_ONE_MASTER: &str = "\
 The cluster listener (port 6379 by default) then follows the rules of a Redis Cluster:
 - SELECT fails there, and so do most commands with keys in several slots.
 - KEYS, SCAN, DBSIZE, FLUSHDB and keyspace notifications cover only the slots of one server, without an error.
-- Connected clients get MOVED, beginning with a single command. Restart those that do not then reload the slots, or that
-  send only pipelines and transactions, or they take one server for all.
+- Connected clients get MOVED, beginning with a single command. Until a client has reloaded the slots, it takes one server
+  for all. So restart those that are idle, or send only SCAN, pipelines and transactions.
 - The plain listener (port 6380 by default) keeps serving all keys. `miraft cluster announce one-master` is the way back.
 ";
 const NEEDS_CONSENT: &str = "nothing was changed, because plain clients at the cluster listener would see only a part of the keys. \
@@ -119,6 +119,9 @@ fn describe(outlook: &Outlook, spread: bool) -> String {
     let load = format!("The busiest leader's thread is {leader_percent} % busy now");
     text += &match outlook.advice {
         Advice::Grow => format!("{load}, so further groups can help.\n"),
+        Advice::SpreadClients if spread && !outlook.spreads_clients => format!(
+            "{load}, and cluster clients are spread. Connect plain clients to all servers before you add groups.\n"
+        ),
         Advice::SpreadClients => format!(
             "{load}, so spreading the clients would do without growing:\n\
              - cluster clients with `miraft cluster grow --spread --groups {groups_before}`, which moves no key;\n\
@@ -147,7 +150,9 @@ fn effect(affected: &Affected, gains: bool) -> String {
         Who::SingleKeys => ("single commands on one key", "need more log entries on the same machines"),
         Who::SeveralKeys => ("commands, transactions and scripts with several keys", "may span groups"),
         Who::Pipelines if gains => ("the pipelines of many clients", "get more leaders"),
-        Who::Pipelines => ("strict pipelines", "wait for more commits, to keep their order across groups"),
+        Who::Pipelines => {
+            ("the strict pipelines of a few clients", "wait for more commits, to keep their order")
+        }
     };
     let share = match affected.percent {
         Some(0) => " (under 1 % of the commands)".to_owned(),

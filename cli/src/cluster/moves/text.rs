@@ -10,16 +10,16 @@ use crate::{
     table::{Cell, Table},
 };
 
-const NOTHING: &str = "The groups are already as you asked.\n";
+const NOTHING: &str = "No slot needs to move: the groups are already as you asked.\n";
 const STRICT: &str = "\
 The cluster stays one Redis, because `across-groups` is strict: any command takes any keys, and pipelines keep their order.
 - A command with keys in several groups takes two commits instead of one. A common hash tag saves that.
-- A pipeline that writes unrelated keys gets several times slower. For a cache, run `CONFIG SET across-groups-fast-users USER`.
+- A pipeline that writes unrelated keys takes three commits instead of one. For a cache, run `CONFIG SET across-groups-fast-users USER`.
 ";
 const FAST: &str = "\
 Any command takes any keys. A command with keys in several groups takes two commits instead of one.
 - `across-groups` is fast: MSET, MGET, DEL and FLUSHALL are atomic, and pipelines keep their order, only within each group.
-- `CONFIG SET across-groups strict` changes that, and makes pipelines that write unrelated keys several times slower.
+- `CONFIG SET across-groups strict` changes that, and makes pipelines that write unrelated keys slower.
 ";
 const WITHOUT_LOANS: &str = "\
 Until the upgrade is finished, a command, transaction or script with keys in different groups fails with CROSSSLOT.

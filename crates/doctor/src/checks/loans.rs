@@ -51,7 +51,7 @@ pub(super) fn suited(seen: &Collected) -> CheckResult {
     let setting = match promise {
         AcrossGroups::Strict if piped >= MANY_PERCENT => Some(
             Fault::notice(format!("{piped:.0} % of the recent commands were in pipelines over several groups"))
-                .because("keeping their order makes them several times slower")
+                .because("keeping their order takes further commits")
                 .next(
                     "name the users that need no order between different keys with `CONFIG SET across-groups-fast-users`, or \
                      let their connections send `CLIENT ACROSS-GROUPS FAST`; if no application needs it, run \

@@ -63,6 +63,12 @@ pub struct RunTurn {
     pub(super) lists: Lists,
 }
 
+/// Returns the error of a run that would borrow more than `bytes_max`.
+fn over_limit(bytes_max: u64) -> Reply {
+    let advice = b", or give the keys one hash tag, so that none is borrowed from another group";
+    Reply::Error([&CommandError::OverMemoryLimit(bytes_max).text()[..], &advice[..]].concat().into())
+}
+
 impl Loans {
     fn add(&mut self, work: Work, time_ms: u64, now: Instant) -> Ticket {
         self.is_due = true;
@@ -261,7 +267,7 @@ impl Loans {
             run.is_resting || writes && self.wait_queue_paused_until.is_some_and(|until| now < until);
         let (is_late, is_aside) = (run.deadline.is_some_and(|deadline| now >= deadline), run.is_aside());
         if run.charge.is_refused || self.would_exceed(ticket, 0) {
-            return Step::Fail(CommandError::OverMemoryLimit(bytes_max).into());
+            return Step::Fail(over_limit(bytes_max));
         }
         if !is_paused && self.has_all_claims(ticket) {
             return if self.read_named(ticket, now) { Step::Wait } else { Step::Try };

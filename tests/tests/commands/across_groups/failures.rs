@@ -60,6 +60,7 @@ async fn a_command_that_would_borrow_too_much_fails_and_changes_nothing() {
     let sum = "redis.call('SET', KEYS[1], 1) for at = 0, 7999 do redis.call('LINDEX', 'b', at) end";
     let refusal = eval(&mut client, sum, "1 a").await;
     assert!(refusal.starts_with('-') && refusal.contains("command_memory_bytes"), "{refusal}");
+    assert!(refusal.contains("borrowed from another group"), "{refusal}");
     play(&mut client, "EXISTS a => 0\nLLEN b => 8000").await;
     // A command that reads a part of a large value borrows only that part.
     assert_eq!(
