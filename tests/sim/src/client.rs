@@ -46,7 +46,7 @@ const TWIN_PAIRS: usize = 2;
 const LIFE_S: &str = "3600";
 /// The TTL of a lock, in ms. A lock is checked for [`LOCK_HELD_MS`], and the difference exceeds the largest jump
 /// that a majority of clocks can make together.
-const LOCK_LIFE_MS: &str = "45000";
+pub(super) const LOCK_LIFE_MS: u64 = 45_000;
 const LOCK_HELD_MS: u64 = 2_000;
 const LOCK_POLL: Duration = Duration::from_millis(100);
 /// The pause between two scripts that stop whole groups.
@@ -314,8 +314,8 @@ pub async fn locker(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         sleep(LOCK_POLL).await;
         let taken_ms = elapsed_ms();
         let key = format!("lock:{taken_ms}");
-        let mut is_held =
-            matches!(client.call(&["SET", &key, "1", "PX", LOCK_LIFE_MS]).await, Ok(Value::Status(_)));
+        let taken = client.call(&["SET", &key, "1", "PX", &LOCK_LIFE_MS.to_string()]).await;
+        let mut is_held = matches!(taken, Ok(Value::Status(_)));
         while is_held {
             sleep(LOCK_POLL).await;
             let reply = client.call(&["EXISTS", &key]).await;

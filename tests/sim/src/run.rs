@@ -295,6 +295,11 @@ impl World<'_> {
         }
         self.shared.phase.set(Phase::Ending);
         self.recover(|_, clients_done| clients_done)?;
+        if self.calm_ms > 0 && self.shared.moves.get() > 0 {
+            // A move leaves the entries of its locks in the source's expiry index. One that came due while the nodes stop
+            // one after another would make their replicas differ.
+            self.step_to(end + client::LOCK_LIFE_MS)?;
+        }
         self.step_to(self.now_ms() + QUIET_MS)?;
         self.bundled = self.cluster.bundled_commands();
         self.cluster.of(Role::Store).for_each(|store| store.stop());
