@@ -58,6 +58,7 @@ def whole_cost(meter: Meter, units: int, send: Callable[[], object]) -> Cost:
         return units
 
     settle()
+    meter.lower_idle()
     return meter.cost(work)
 
 

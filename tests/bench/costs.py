@@ -32,7 +32,13 @@ class Meter:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.idle_us_per_s = [min(samples) for samples in zip(*(self.sample_idle() for _ in range(3)), strict=True)]
+        self.idle_us_per_s = self.sample_idle()
+        for _ in range(2):
+            self.lower_idle()
+
+    def lower_idle(self) -> None:
+        """Takes a further sample of the idle cluster. The lowest counts, because a new cluster is busy at first."""
+        self.idle_us_per_s = [min(pair) for pair in zip(self.idle_us_per_s, self.sample_idle(), strict=True)]
 
     def sample_idle(self) -> list[float]:
         before = self.cluster.cpu_us()
