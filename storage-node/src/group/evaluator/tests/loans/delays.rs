@@ -52,11 +52,13 @@ async fn a_return_waits_for_room_and_keeps_no_deletion_waiting() {
 
 #[tokio::test]
 async fn a_late_run_blames_only_a_group_that_does_not_answer() {
+    // Each case loses the return, whose repeat would end the loan.
+    const TO_LENDER: fn(&Body) -> bool = |body| RETURNS(body) || REQUESTS(body);
     const TO_AND_FROM_HOME: fn(&Body) -> bool = |body| RETURNS(body) || RECALLS(body);
     let mut groups = Groups::start().await;
     groups.execute(1, incr(5, "a"), RETURNS).await;
     for (group, lost, queue_wait_ms, expected) in [
-        (2, REQUESTS, 100, "-CLUSTERDOWN Group 3 has not lent"),
+        (2, TO_LENDER, 100, "-CLUSTERDOWN Group 3 has not lent"),
         (2, RETURNS, 1000, "-TRYAGAIN The command has waited"),
         (2, TO_AND_FROM_HOME, 2500, "-CLUSTERDOWN Group 1 has not returned"),
         (3, TO_AND_FROM_HOME, 100, "-CLUSTERDOWN Group 1 has not returned"),
