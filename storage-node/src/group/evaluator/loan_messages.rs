@@ -228,7 +228,8 @@ impl Evaluator {
             return;
         }
         let answers = self.without_batch(state, |mut execution| {
-            Vec::from_iter(lent.into_iter().map(|(home, loan)| (home, execution.lend(loan))))
+            let memory_use = execution.own_use();
+            Vec::from_iter(lent.into_iter().map(|(home, loan)| (home, execution.lend(loan, memory_use))))
         });
         for (home, lend) in answers {
             let lend = lend.map(|lend| Body::Lend(self.with_awaited_keys(home, lend)));

@@ -77,7 +77,7 @@ impl Execution<'_> {
     }
 
     /// Returns the group's use of `maxmemory`, or `None` without a bound.
-    pub(super) fn own_use(&mut self) -> Option<MemoryUse> {
+    pub fn own_use(&mut self) -> Option<MemoryUse> {
         let (slots, has_loans) = (self.allowance?.slots, self.pending.loans().lender.loans().len() > 0);
         Some(MemoryUse { slots, bytes: self.used_bytes(), can_evict: self.evictable_keys().0 > 0, has_loans })
     }

@@ -11,7 +11,7 @@ use datatypes::{
     size::pair_bytes,
     slots, swap,
 };
-use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn};
+use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, MemoryUse};
 use topology::moves::MoveStage;
 
 use super::Execution;
@@ -240,9 +240,9 @@ impl Execution<'_> {
         fetched
     }
 
-    /// Returns the message that hands a loan over.
-    pub fn lend(&mut self, loan: LoanName) -> Result<LoanLend, StoreError> {
-        let (memory_use, maxmemory) = (self.own_use(), self.facts.settings.maxmemory);
+    /// Returns the message that hands a loan over. It reports the group's `memory_use`.
+    pub fn lend(&mut self, loan: LoanName, memory_use: Option<MemoryUse>) -> Result<LoanLend, StoreError> {
+        let maxmemory = self.facts.settings.maxmemory;
         // The home has a newer allowance, and so judges whether all groups together exceed the bound.
         let is_out_of_memory = memory_use.is_some_and(|it| it.bytes > maxmemory && !it.can_evict);
         let is_disk_full = self.disk.is_full();

@@ -1,34 +1,48 @@
 //! The lenders' use of `maxmemory`, which a home reports with its reply (ADR 50).
 //!
 //! A proxy that sends its writes to a home would otherwise learn of the lenders' growth and of their freed room only with its
-//! next probe. A figure lacks what the run has added, and is too low after a deletion of unknown size.
+//! next probe. A figure lacks what the run has added, and is too low after the deletion of a large value.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use datatypes::key;
+use datatypes::{Record, key, size::pair_bytes, string::INLINE_BYTES_MAX};
 use proto::v1::MemoryUse;
 
-use super::Home;
+use super::{Detail, Home, heads::Heads};
 use crate::group::{
     loans::{Loans, group_named_by},
     store::memory::Found,
 };
 
+/// Returns about the most bytes that deleting a key of a whole group frees, or `None` if the home cannot know.
+fn bytes_max_of(heads: &Heads, name: &[u8]) -> Option<u64> {
+    let value_bytes = match heads.get(name, Detail::Whole) {
+        Some(None) => return Some(0),
+        Some(Some(record)) => {
+            Record::decode(record.clone()).is_ok_and(|it| !it.large).then_some(record.len())?
+        }
+        None => heads.get(name, Detail::Outline).map(|_| INLINE_BYTES_MAX)?,
+    };
+    pair_bytes(name, value_bytes).try_into().ok()
+}
+
 impl Home {
-    /// Returns true if the pending entry deletes this key, or some key of this whole group. Returns `None` if it leaves the
-    /// key alone, whose loan may then be so old that the lender's figure is outdated.
-    fn deletes(&self, name: &Bytes) -> Option<bool> {
-        let layer = &self.written.layer;
+    /// Returns about the most bytes that the pending entry frees of a loan. Returns `None` if it leaves a single key alone, whose
+    /// loan may then be so old that the lender's figure is outdated.
+    fn freed_bytes(&self, name: &Bytes) -> Option<u64> {
+        let (layer, held) = (&self.written.layer, self.requests.get(name)?.held.as_ref()?);
         if group_named_by(name).is_none() {
             return match layer.get(name) {
-                Found::Here(record, _) => Some(record.is_none()),
+                Found::Here(record, _) => Some(if record.is_none() { held.stored_bytes_max } else { 0 }),
                 Found::Below => None,
             };
         }
-        let deleted = layer.points().filter(|(_, value)| value.get().is_none());
-        let mut heads = deleted.map(|(record, _)| record).filter(|record| key::parse_head(record).is_some());
-        Some(self.written.flushed != 0 || heads.any(|head| self.loan_of(head) == Some(name)))
+        let deleted = layer.points().filter(|(_, value)| value.get().is_none()).map(|(record, _)| record);
+        let heads =
+            deleted.filter(|record| key::parse_head(record).is_some() && self.loan_of(record) == Some(name));
+        let known: Option<u64> = heads.map(|head| bytes_max_of(&held.heads, head)).sum();
+        Some(known.filter(|_| self.written.flushed == 0).unwrap_or(u64::MAX).min(held.stored_bytes_max))
     }
 }
 
@@ -44,13 +58,13 @@ impl Loans {
         let mut lenders = BTreeSet::new();
         for name in self.wait_queue.run(turn.ticket).claims() {
             let Some(lender) = home.requests.get(name).and_then(|request| request.lender) else { continue };
-            let Some(is_deleted) = home.deletes(name) else { continue };
+            let Some(freed) = home.freed_bytes(name) else { continue };
             lenders.insert(lender);
-            if is_deleted
-                && let Some(held) = home.requests.get_mut(name).and_then(|request| request.held.as_mut())
+            if let Some(held) = home.requests.get_mut(name).and_then(|request| request.held.as_mut())
                 && let Some(used) = home.lenders_use.get_mut(&lender)
             {
-                used.bytes = used.bytes.saturating_sub(std::mem::take(&mut held.stored_bytes_max));
+                held.stored_bytes_max -= freed;
+                used.bytes = used.bytes.saturating_sub(freed);
             }
         }
         lenders.iter().filter_map(|lender| home.lenders_use.get(lender).copied()).collect()
