@@ -1,7 +1,7 @@
 //! The list of displaced values, whose parts lie in another slot or database than their head record (ADR 55).
 //!
 //! RENAME and MOVE leave the parts of a large value where they are. Whatever deletes or moves whole slots or
-//! databases finds the affected values here. Invariant: a head record has a [place](Record::place) if and only if
+//! databases finds the affected values here. Invariant: a head record has a [place](crate::Record::place) if and only if
 //! the list has its parts.
 //!
 //! ```text
@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 use crate::key::{self, Parts, System};
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::Record;
 
 /// One displaced value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,21 +40,6 @@ impl Displaced {
 
 pub(crate) fn key_of(parts: &Parts) -> Bytes {
     [&System::Displaced.prefix()[..], &parts.from].concat().into()
-}
-
-pub(crate) fn key_of_record(record: &Record) -> Option<Bytes> {
-    Some(key_of(&record.parts(&record.place?)?))
-}
-
-/// Lists a record that is about to be stored under `head`, if it is displaced.
-pub(crate) fn add(kv: &mut dyn KvMut, record: &Record, head: &Bytes) {
-    key_of_record(record).into_iter().for_each(|key| kv.put(key, head.clone()));
-}
-
-/// Takes a record that is about to be deleted or replaced off the list, if it is displaced.
-#[inline]
-pub(crate) fn remove(kv: &mut dyn KvMut, record: &Record) {
-    key_of_record(record).into_iter().for_each(|key| kv.delete(key));
 }
 
 /// Returns all displaced values, in the order of their parts.

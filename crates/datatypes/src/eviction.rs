@@ -8,10 +8,11 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::derived::{self, Derived};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
 use crate::view::WriteView;
-use crate::{database, event, expiry, key, layout};
+use crate::{database, event, key, layout};
 
 /// The most pairs that are read for each key of a sample.
 const PAIRS_PER_KEY: usize = 32;
@@ -161,11 +162,8 @@ pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) 
     if kv.is_withheld(head) {
         return Ok(false);
     }
-    if let Some(when_ms) = record.next_expiry() {
-        kv.delete(key::expiry(when_ms, head));
-    }
     layout::drop_parts(kv, head, &record);
-    expiry::remove_head(kv, head, at.db, &record);
+    derived::delete_head(kv, head.clone(), Derived::of(&record));
     kv.notify(at.db, at.key, event::EVICTED);
     Ok(true)
 }

@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::database;
+use crate::derived::{self, Derived};
 use crate::event::{self, Event};
 use crate::key::{self, ExpiryKey};
-use crate::kv::{Kv, KvMut, StoreError};
+use crate::kv::{Kv, StoreError};
 use crate::layout::{self, WRITTEN_BYTES_MAX};
 use crate::record::Record;
 use crate::view::WriteView;
@@ -115,9 +115,10 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
         kv.put(key::expiry(now_ms + HIDDEN_DELAY_MS, &entry.head), Bytes::new());
         return Ok(work);
     }
+    let old = Derived { indexed_ms: None, ..Derived::of(&record) };
     if !record.is_live(now_ms) {
         layout::drop_parts(kv, &entry.head, &record);
-        remove_head(kv, &entry.head, entry.db, &record);
+        derived::delete_head(kv, entry.head.clone(), old);
         notify(kv, entry, event::EXPIRED);
         return Ok(Work { expired: 1, ..work });
     }
@@ -132,13 +133,11 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
     let payload = left.as_ref().map_or(0, |record| record.payload.len());
     match left {
         None => {
-            remove_head(kv, &entry.head, entry.db, &record);
+            derived::delete_head(kv, entry.head.clone(), old);
             notify(kv, entry, event::DEL);
         }
         Some(record) => {
-            if let Some(when) = record.next_expiry() {
-                kv.put(key::expiry(when, &entry.head), Bytes::new());
-            }
+            derived::update(kv, &entry.head, Some(old), Some(Derived::of(&record)));
             kv.put(entry.head.clone(), record.encode());
         }
     }
@@ -153,17 +152,6 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
 fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {
     if let Some(at) = key::parse_head(&entry.head) {
         kv.notify(at.db, at.key, event);
-    }
-}
-
-/// Deletes a head record and takes it out of the key counts.
-pub(crate) fn remove_head(kv: &mut dyn KvMut, head: &Bytes, db: u8, record: &Record) {
-    crate::displaced::remove(kv, record);
-    kv.delete(head.clone());
-    let slot = key::slot_of_head(head);
-    kv.add_key_count(slot, db, -1);
-    if record.expiry_ms.is_some() {
-        kv.add_key_count(slot, database::expiring_of(db), -1);
     }
 }
 

@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use topology::Feature;
 
+use crate::derived::{self, Derived};
 use crate::event::{self, Event};
 use crate::key::{self, Parts};
 use crate::kv::StoreError;
@@ -21,7 +22,6 @@ use crate::layout::{Large, all_fields_expired, drop_parts};
 use crate::random::Random;
 use crate::record::{Record, Type};
 use crate::view::{ReadView, Usage, WriteView};
-use crate::{database, displaced};
 
 /// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Reader<'a> {
@@ -111,7 +111,6 @@ pub struct Keyspace<'a> {
 #[derive(Debug)]
 pub struct Entry {
     head: Bytes,
-    db: u8,
     /// The stored record, even if it has expired: an expired key is still counted and still in the expiry
     /// index.
     stored: Option<Record>,
@@ -121,7 +120,7 @@ pub struct Entry {
 impl Entry {
     /// Returns the entry of a record that has not expired, without counting that as an access.
     pub(crate) fn of_live(head: Bytes, record: Record) -> Self {
-        Self { db: key::place(&head)[2], head, stored: Some(record), live: true }
+        Self { head, stored: Some(record), live: true }
     }
 
     /// Returns the key's record, or `None` if the key is missing or has expired.
@@ -153,8 +152,8 @@ impl Entry {
         self.stored.as_ref().and_then(Record::collection_id)
     }
 
-    fn stored_next_expiry(&self) -> Option<u64> {
-        self.stored.as_ref().and_then(Record::next_expiry)
+    fn derived(&self) -> Option<Derived> {
+        self.stored.as_ref().map(Derived::of)
     }
 }
 
@@ -184,7 +183,7 @@ impl<'a> Keyspace<'a> {
     pub fn entry_in(&mut self, db: u8, key: &[u8]) -> Result<Entry, StoreError> {
         let head = key::head(db, key);
         let stored = self.kv.get(&head)?;
-        self.entry_of(db, head, stored)
+        self.entry_of(head, stored)
     }
 
     /// Looks up `key` only to delete it or to replace its value. The record may be an [outline](Record::outline), so the
@@ -192,11 +191,11 @@ impl<'a> Keyspace<'a> {
     pub fn blind_entry(&mut self, key: &[u8]) -> Result<Entry, StoreError> {
         let head = key::head(self.db, key);
         let stored = self.kv.get_outline(&head)?;
-        self.entry_of(self.db, head, stored)
+        self.entry_of(head, stored)
     }
 
     #[inline]
-    fn entry_of(&mut self, db: u8, head: Bytes, stored: Option<Bytes>) -> Result<Entry, StoreError> {
+    fn entry_of(&mut self, head: Bytes, stored: Option<Bytes>) -> Result<Entry, StoreError> {
         let stored = stored.map(Record::decode).transpose()?;
         let live = match &stored {
             Some(record) => is_visible(self.kv, record, &head, self.now_ms)?,
@@ -205,7 +204,7 @@ impl<'a> Keyspace<'a> {
         if live {
             self.kv.record_write(&head, self.now_ms);
         }
-        Ok(Entry { head, db, stored, live })
+        Ok(Entry { head, stored, live })
     }
 
     /// Emits a keyspace event for `key` in the selected database.
@@ -290,9 +289,8 @@ impl<'a> Keyspace<'a> {
     }
 
     fn put_in_place(&mut self, entry: Entry, record: &Record) {
-        let expiry = Expiry { key_ms: record.expiry_ms, next_ms: record.next_expiry() };
         let parts = record.parts(&entry.head);
-        if let Some(head) = self.prepare_put(entry, expiry, parts) {
+        if let Some(head) = self.prepare_put(entry, Derived::of(record), parts) {
             self.kv.amend(head, record.encode());
         }
     }
@@ -322,7 +320,6 @@ impl<'a> Keyspace<'a> {
         }
         self.remove_head(source);
         self.notify_replaced(&target);
-        displaced::add(self.kv, &record, &target.head);
         self.put_in_place(target, &record);
         Ok(())
     }
@@ -353,13 +350,9 @@ impl<'a> Keyspace<'a> {
 
     /// Deletes only the head record of a key whose parts are already deleted or now belong to another key.
     pub(crate) fn remove_head(&mut self, entry: Entry) {
-        let Some(record) = &entry.stored else { return };
-        displaced::remove(self.kv, record);
+        let Some(old) = entry.derived() else { return };
         self.notify_expired(&entry);
-        self.reindex(&entry, None);
-        self.count_expiring(&entry, false);
-        self.kv.add_key_count(key::slot_of_head(&entry.head), entry.db, -1);
-        self.kv.delete(entry.head);
+        derived::delete_head(self.kv, entry.head, old);
     }
 
     /// Returns an unpredictable random number.
@@ -379,14 +372,9 @@ impl<'a> Keyspace<'a> {
 
     /// Updates all that depends on a head record, whose new value has the range `parts` if it is large. Returns the key under
     /// which the caller must store the record, unless that has already expired.
-    pub(crate) fn prepare_put(
-        &mut self,
-        entry: Entry,
-        expiry: Expiry,
-        parts: Option<Parts>,
-    ) -> Option<Bytes> {
+    pub(crate) fn prepare_put(&mut self, entry: Entry, new: Derived, parts: Option<Parts>) -> Option<Bytes> {
         let stored_parts = entry.stored.as_ref().and_then(|stored| stored.parts(&entry.head));
-        if expiry.key_ms.is_some_and(|when| when <= self.now_ms) {
+        if new.expiry_ms.is_some_and(|when| when <= self.now_ms) {
             if let Some(parts) = parts.filter(|_| stored_parts != parts) {
                 self.kv.delete_range(Bytes::copy_from_slice(&parts.from), Bytes::copy_from_slice(&parts.to));
             }
@@ -395,13 +383,8 @@ impl<'a> Keyspace<'a> {
         }
         if let Some(replaced) = entry.stored.as_ref().filter(|_| stored_parts != parts) {
             drop_parts(self.kv, &entry.head, replaced);
-            displaced::remove(self.kv, replaced);
         }
-        self.reindex(&entry, expiry.next_ms);
-        self.count_expiring(&entry, expiry.key_ms.is_some());
-        if entry.stored.is_none() {
-            self.kv.add_key_count(key::slot_of_head(&entry.head), entry.db, 1);
-        }
+        derived::update(self.kv, &entry.head, entry.derived(), Some(new));
         if !entry.live {
             self.notify_expired(&entry);
             self.notify_for(&entry, event::NEW);
@@ -429,39 +412,5 @@ impl<'a> Keyspace<'a> {
         if let Some(at) = key::parse_head(&entry.head) {
             self.kv.notify(at.db, at.key, event);
         }
-    }
-
-    fn count_expiring(&mut self, entry: &Entry, expires: bool) {
-        let stored = entry.stored.as_ref().is_some_and(|record| record.expiry_ms.is_some());
-        if stored != expires {
-            let slot = key::slot_of_head(&entry.head);
-            self.kv.add_key_count(slot, database::expiring_of(entry.db), if expires { 1 } else { -1 });
-        }
-    }
-
-    fn reindex(&mut self, entry: &Entry, next_ms: Option<u64>) {
-        let stored = entry.stored_next_expiry();
-        if stored == next_ms {
-            return;
-        }
-        if let Some(when) = stored {
-            self.kv.delete(key::expiry(when, &entry.head));
-        }
-        if let Some(when) = next_ms {
-            self.kv.put(key::expiry(when, &entry.head), Bytes::new());
-        }
-    }
-}
-
-/// The expiry time of a key, and the earliest expiry time of the key or any of its fields.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Expiry {
-    key_ms: Option<u64>,
-    next_ms: Option<u64>,
-}
-
-impl From<Option<u64>> for Expiry {
-    fn from(key_ms: Option<u64>) -> Self {
-        Self { key_ms, next_ms: key_ms }
     }
 }

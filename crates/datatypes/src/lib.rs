@@ -8,7 +8,7 @@
 //!    [`mem`] implements both in memory.
 //! 3. [`key`], [`database`] and [`record`] define stored keys and head records. [`layout`] defines small and
 //!    large collections and the expiry of hash fields, and [`displaced`] lists the values that were renamed.
-//! 4. [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
+//! 4. `derived` keeps the key counts, the expiry index and that list. [`keyspace`] writes a key's head record and its parts.
 //!    [`expiry`], [`eviction`], [`lifetime`], [`size`], [`slots`] and [`swap`] also work on keys of any type.
 //! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`], [`json`], [`array`] and
 //!    [`bloom`] their types.
@@ -30,6 +30,7 @@ pub mod conversion;
 mod counting;
 pub mod database;
 mod database_map;
+mod derived;
 pub mod displaced;
 pub mod event;
 pub mod eviction;
@@ -78,4 +79,6 @@ pub use random::Random;
 pub use record::{Record, StringForm, Type};
 pub use string::{Text, TextEdit};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
-pub use view::{Observer, ReadView, ScanContext, TransactionView, Usage, WriteRules, WriteView};
+pub use view::{
+    Accesses, Events, Journal, ReadView, ScanContext, TransactionView, Usage, WriteRules, WriteView,
+};

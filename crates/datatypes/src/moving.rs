@@ -10,7 +10,9 @@ use bytes::Bytes;
 use topology::{SLOT_COUNT, SlotSet};
 
 use crate::{
-    DatabaseMap, Record, conversion, database, displaced, key,
+    DatabaseMap, Record, conversion, database,
+    derived::{self, Derived},
+    displaced, key,
     kv::{KvMut, StoreError},
     slots,
 };
@@ -78,12 +80,8 @@ pub fn write(
     is_new: bool,
 ) -> Result<(), StoreError> {
     if key::parse_head(&stored).is_some() {
-        if !is_new && let Some(old) = kv.get(&stored)? {
-            underive(kv, &stored, &Record::decode(old)?)?;
-        }
-        if let Some(value) = &value {
-            derive(kv, &stored, &Record::decode(value.clone())?);
-        }
+        let old = if is_new { None } else { derived_from_stored(kv, &stored)? };
+        derive(kv, &stored, old, value.clone().map(Record::decode).transpose()?.as_ref());
     }
     if is_new {
         kv.note_length(&stored, None);
@@ -95,39 +93,29 @@ pub fn write(
     Ok(())
 }
 
-/// Counts and lists a head record that is about to be stored.
-pub fn derive(kv: &mut dyn KvMut, head: &Bytes, record: &Record) {
-    count(kv, head, record, 1);
-    if let Some(when_ms) = record.next_expiry() {
-        kv.put(key::expiry(when_ms, head), Bytes::new());
-    }
-    displaced::add(kv, record, head);
-    if conversion::is_due(record, head) {
+/// Counts and lists a head record that is about to be stored, and whose key the store does not have.
+pub fn derive_new(kv: &mut dyn KvMut, head: &Bytes, record: &Record) {
+    derive(kv, head, None, Some(record));
+}
+
+fn derive(kv: &mut dyn KvMut, head: &Bytes, old: Option<Derived>, new: Option<&Record>) {
+    derived::update(kv, head, old, new.map(Derived::of));
+    if new.is_some_and(|record| conversion::is_due(record, head)) {
         kv.delete(Bytes::from_static(conversion::CURSOR_KEY));
     }
 }
 
-/// Undoes [`derive`].
-fn underive(kv: &mut dyn KvMut, head: &Bytes, record: &Record) -> Result<(), StoreError> {
-    count(kv, head, record, -1);
-    if let Some(when_ms) = record.next_expiry() {
-        kv.delete(key::expiry(when_ms, head));
-    }
+/// Returns what is derived from the stored record of a key.
+fn derived_from_stored(kv: &mut dyn KvMut, head: &Bytes) -> Result<Option<Derived>, StoreError> {
+    let Some(stored) = kv.get(head)? else { return Ok(None) };
+    let mut old = Derived::of(&Record::decode(stored)?);
     // After a RENAME, the value's new head record may have arrived first.
-    if let Some(listed) = displaced::key_of_record(record)
-        && kv.get(&listed)?.as_ref() == Some(head)
+    if let Some(parts) = old.listed
+        && kv.get(&displaced::key_of(&parts))?.as_ref() != Some(head)
     {
-        kv.delete(listed);
+        old.listed = None;
     }
-    Ok(())
-}
-
-fn count(kv: &mut dyn KvMut, head: &[u8], record: &Record, delta: i64) {
-    let (slot, [.., db]) = (key::slot_of_head(head), key::place(head));
-    kv.add_key_count(slot, db, delta);
-    if record.expiry_ms.is_some() {
-        kv.add_key_count(slot, database::expiring_of(db), delta);
-    }
+    Ok(Some(old))
 }
 
 /// Deletes ranges of store keys. Each has all head records of a slot's database or none, as those of commands do.

@@ -12,6 +12,7 @@ use topology::{Feature, SlotSet};
 
 use crate::{
     Record, System,
+    derived::{self, Derived},
     displaced::{self, Displaced},
     key::{self, Parts, Place},
     kv::{KvMut, StoreError},
@@ -110,10 +111,10 @@ impl Staged {
             return Ok(Some(Self { cursor, ..self }));
         }
         let place = Some(self.to).filter(|place| *place != home);
-        let record = Record { place, ..Record::decode(kv.get(&value.head)?.ok_or(DAMAGED)?)? };
+        let old = Record::decode(kv.get(&value.head)?.ok_or(DAMAGED)?)?;
+        let record = Record { place, ..old.clone() };
         delete(kv, &value.parts);
-        kv.delete(value.key());
-        displaced::add(kv, &record, &value.head);
+        derived::update(kv, &value.head, Some(Derived::of(&old)), Some(Derived::of(&record)));
         kv.put(value.head.clone(), record.encode());
         Ok(None)
     }

@@ -7,6 +7,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 use topology::Feature;
 
+use crate::derived::Derived;
 use crate::key;
 use crate::keyspace::{Entry, Keyspace, Reader};
 use crate::kv::{Kv, StoreError};
@@ -136,7 +137,7 @@ impl<'kv> Keyspace<'kv> {
                 return self.put(entry, &chunks.record(expiry_ms));
             }
         }
-        if let Some(head) = self.prepare_put(entry, expiry_ms.into(), None) {
+        if let Some(head) = self.prepare_put(entry, Derived::of_short_string(expiry_ms), None) {
             self.kv.put(head, encode_string(value, form, expiry_ms));
         }
     }

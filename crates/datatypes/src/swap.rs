@@ -6,10 +6,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::database;
+use crate::derived::{self, Derived};
 use crate::displaced::{self, Displaced};
 use crate::key;
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::{self, Record};
+use crate::record::Record;
 use crate::slots::used_slots;
 use crate::view::WriteView;
 use topology::{Slot, SlotSet};
@@ -19,19 +20,12 @@ use topology::{Slot, SlotSet};
 pub const SWAP_PAIRS_MAX: usize = 100_000;
 pub const SWAP_BYTES_MAX: usize = 64 << 20;
 
-/// A copy in memory of all key-value pairs and key counts of one database.
+/// A copy in memory of all key-value pairs of one database.
 #[derive(Default)]
 struct Contents {
-    slots: Vec<SlotCounts>,
+    slots: Vec<Slot>,
     pairs: Vec<(Bytes, Bytes)>,
     bytes: usize,
-}
-
-/// The key counts of one non-empty slot: all keys, and keys that have an expiry.
-struct SlotCounts {
-    slot: Slot,
-    keys: u64,
-    expiring: u64,
 }
 
 impl Contents {
@@ -45,15 +39,7 @@ impl Contents {
         let mut contents = Self::default();
         for slot in used_slots(kv, slots, db)? {
             let range = key::database_in_slot(slot, db);
-            let (mut counted, mut failed) = (SlotCounts { slot, keys: 0, expiring: 0 }, None);
             let mut visit = |stored: &[u8], value: &[u8]| {
-                if key::parse_head(stored).is_some() {
-                    counted.keys += 1;
-                    match record::peek(value) {
-                        Ok((_, expiry_ms)) => counted.expiring += u64::from(expiry_ms.is_some()),
-                        Err(error) => failed = Some(error),
-                    }
-                }
                 contents.bytes += stored.len() + value.len();
                 contents.pairs.push((Bytes::copy_from_slice(stored), Bytes::copy_from_slice(value)));
                 if contents.exceeds_limits() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -61,13 +47,10 @@ impl Contents {
             for (from, to) in displaced::around(&range.from, &range.to, kept) {
                 kv.scan(from, to, &mut visit)?;
             }
-            if let Some(error) = failed {
-                return Err(error);
-            }
             if contents.exceeds_limits() {
                 return Ok(None);
             }
-            contents.slots.push(counted);
+            contents.slots.push(slot);
         }
         Ok(Some(contents))
     }
@@ -77,44 +60,29 @@ impl Contents {
     }
 
     fn remove(&self, kv: &mut dyn KvMut, db: u8, kept: &[Displaced]) -> Result<(), StoreError> {
-        for &SlotCounts { slot, keys, expiring } in &self.slots {
+        for &slot in &self.slots {
             let range = key::database_in_slot(slot, db);
             displaced::delete_around(kv, &range.from, &range.to, kept);
-            let slots = (slot.number(), slot.number());
-            kv.clear_key_count(slots, db, keys);
-            kv.clear_key_count(slots, database::expiring_of(db), expiring);
         }
         for (stored, value) in &self.pairs {
-            if let Some(when) = next_expiry(stored, value)? {
-                kv.delete(key::expiry(when, stored));
-            }
+            derived::update(kv, stored, derived_from(stored, value)?, None);
         }
         Ok(())
     }
 
     fn write(self, kv: &mut dyn KvMut, db: u8) -> Result<(), StoreError> {
-        for SlotCounts { slot, keys, expiring } in self.slots {
-            kv.add_key_count(slot, db, keys.cast_signed());
-            kv.add_key_count(slot, database::expiring_of(db), expiring.cast_signed());
-        }
         for (stored, value) in self.pairs {
             let moved = key::in_database(&stored, db);
-            if let Some(when) = next_expiry(&moved, &value)? {
-                kv.put(key::expiry(when, &moved), Bytes::new());
-            }
+            derived::update(kv, &moved, None, derived_from(&moved, &value)?);
             kv.put(moved, value);
         }
         Ok(())
     }
 }
 
-/// Returns the time under which a stored pair is listed in the expiry index, if it is an expiring head
-/// record.
-fn next_expiry(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> {
-    match key::parse_head(stored) {
-        Some(_) => Ok(Record::decode(value.clone())?.next_expiry()),
-        None => Ok(None),
-    }
+/// Returns what is derived from a stored pair, if that is a head record.
+fn derived_from(stored: &[u8], value: &Bytes) -> Result<Option<Derived>, StoreError> {
+    key::parse_head(stored).map(|_| Ok(Derived::of(&Record::decode(value.clone())?))).transpose()
 }
 
 /// Swaps two of the clients' databases in the slots of the view's scope: by their numbers, or else by rewriting them.
@@ -142,13 +110,6 @@ pub fn swap_databases(kv: &mut dyn KvMut, slots: &SlotSet, a: u8, b: u8) -> Resu
     };
     of_a.remove(kv, a, &kept)?;
     of_b.remove(kv, b, &kept)?;
-    for value in kept.iter().filter(|value| slots.contains(key::slot_of_head(&value.head))) {
-        match key::place(&value.head) {
-            [_, _, db] if db == a => kv.put(value.key(), key::in_database(&value.head, b)),
-            [_, _, db] if db == b => kv.put(value.key(), key::in_database(&value.head, a)),
-            _ => {}
-        }
-    }
     of_a.write(kv, b)?;
     of_b.write(kv, a)?;
     Ok(true)

@@ -155,7 +155,7 @@ fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Resul
             continue;
         }
         if let Kind::Head(record) = &pair.kind {
-            moving::derive(kv, &stored, record);
+            moving::derive_new(kv, &stored, record);
         }
         kv.put(stored, value);
     }
