@@ -6,7 +6,7 @@ use topology::Slot;
 
 use crate::kv::{Kv, KvMut, StoreError, Visit};
 use crate::mem::MemKv;
-use crate::view::{Observer, ScanContext};
+use crate::view::{Accesses, Events, Journal, ScanContext, WriteRules};
 
 #[derive(Default)]
 pub(crate) struct Counting {
@@ -75,6 +75,14 @@ impl KvMut for Counting {
     }
 }
 
-impl Observer for Counting {}
+impl Accesses for Counting {}
+
+impl Journal for Counting {
+    fn write_rules(&self) -> WriteRules {
+        WriteRules::default()
+    }
+}
+
+impl Events for Counting {}
 
 impl ScanContext for Counting {}

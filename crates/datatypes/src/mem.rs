@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::event::Event;
 use crate::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use crate::view::{Observer, ScanContext};
+use crate::view::{Accesses, Events, Journal, ScanContext, WriteRules};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
 /// A database number and a slot number.
@@ -163,7 +163,15 @@ impl ScanContext for MemKv {
     }
 }
 
-impl Observer for MemKv {
+impl Accesses for MemKv {}
+
+impl Journal for MemKv {
+    fn write_rules(&self) -> WriteRules {
+        WriteRules::default()
+    }
+}
+
+impl Events for MemKv {
     fn notify(&mut self, db: u8, key: &[u8], event: Event) {
         if let Some(events) = &mut self.events {
             events.push(RecordedEvent { db, key: Bytes::copy_from_slice(key), event });

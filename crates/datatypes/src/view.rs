@@ -1,13 +1,13 @@
 //! The interfaces that a command runs against: storage ([`crate::kv`]) combined with the server's hooks.
 //!
 //! ```text
-//! ReadView         = Kv + Observer + ScanContext      for commands that only read
-//! WriteView        = ReadView + KvMut                 for commands that write
-//! TransactionView  = WriteView + Savepoints           for scripts
+//! ReadView         = Kv + Events + Accesses + ScanContext   for commands that only read
+//! WriteView        = ReadView + KvMut + Journal             for commands that write
+//! TransactionView  = WriteView + Savepoints                 for scripts
 //! ```
 //!
-//! The three views are implemented automatically. Every method of [`Observer`] and [`ScanContext`] has a
-//! default, so a new store or test double implements [`Kv`] and [`KvMut`] and leaves those two traits empty.
+//! The three views are implemented automatically. A store that keeps no events, accesses or bookmarks leaves those traits
+//! empty, but every store that is written must state its [`WriteRules`].
 //! Code that only reads or writes key-value pairs takes `dyn Kv` or `dyn KvMut`, to which a view coerces.
 
 use bytes::Bytes;
@@ -42,9 +42,8 @@ pub struct WriteRules {
     pub has_reserved_keys: bool,
 }
 
-/// The hooks through which a command reports how it uses keys: keyspace events, accesses, hits and misses,
-/// and modifications. By default every report is ignored.
-pub trait Observer {
+/// The hooks through which a command reports what has happened to keys. By default every report is ignored.
+pub trait Events {
     /// Records a keyspace event. Subscribed clients are notified once the command's writes are committed.
     fn notify(&mut self, _db: u8, _key: &[u8], _event: Event) {}
 
@@ -68,6 +67,13 @@ pub trait Observer {
     /// `head`, was not rewritten. A write of the head record itself needs no such report.
     fn signal_modified(&mut self, _head: &[u8]) {}
 
+    /// Reports that a read found an expired key or field that is still stored. The reply then depends on the
+    /// current time, so a replicated store must commit that time before it replies.
+    fn record_expired_read(&mut self) {}
+}
+
+/// The statistics of key lookups, and the past accesses by which keys are evicted. By default none are kept.
+pub trait Accesses {
     /// Counts a read lookup of a key as a keyspace hit (`found`) or miss.
     fn record_lookup(&mut self, _found: bool) {}
 
@@ -91,14 +97,11 @@ pub trait Observer {
     fn idle_ms(&self, _head: &[u8], _now_ms: u64) -> u64 {
         0
     }
+}
 
-    /// Reports that a read found an expired key or field that is still stored. The reply then depends on the
-    /// current time, so a replicated store must commit that time before it replies.
-    fn record_expired_read(&mut self) {}
-
-    fn write_rules(&self) -> WriteRules {
-        WriteRules::default()
-    }
+/// The rules for writes, and the journal of the commands that have written. By default nothing is recorded.
+pub trait Journal {
+    fn write_rules(&self) -> WriteRules;
 
     /// Reports the start or the end of a handler that may use a reserved key, because it only adds.
     fn set_adding(&mut self, _is_adding: bool) {}
@@ -137,14 +140,14 @@ pub trait ScanContext {
 }
 
 /// The interface of a read-only command: readable storage and the server's hooks.
-pub trait ReadView: Kv + Observer + ScanContext {}
+pub trait ReadView: Kv + Events + Accesses + ScanContext {}
 
-impl<T: Kv + Observer + ScanContext> ReadView for T {}
+impl<T: Kv + Events + Accesses + ScanContext> ReadView for T {}
 
 /// The interface of a write command: writable storage and the server's hooks.
-pub trait WriteView: ReadView + KvMut {}
+pub trait WriteView: ReadView + KvMut + Journal {}
 
-impl<T: ReadView + KvMut> WriteView for T {}
+impl<T: ReadView + KvMut + Journal> WriteView for T {}
 
 /// The interface of a script: writable storage with savepoints, and the server's hooks.
 pub trait TransactionView: WriteView + Savepoints {}

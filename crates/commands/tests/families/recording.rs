@@ -5,7 +5,7 @@ use command_kit::shard::Shard;
 use commands::{Args, Handler, resolve};
 use datatypes::kv::{StoreError, Visit};
 use datatypes::mem::MemKv;
-use datatypes::{Kv, KvMut, Observer, ScanContext, Slot};
+use datatypes::{Accesses, Events, Journal, Kv, KvMut, ScanContext, Slot, WriteRules};
 use resp::Reply;
 
 /// The calls that one command has made.
@@ -95,7 +95,15 @@ impl KvMut for RecordingKv<'_> {
     }
 }
 
-impl Observer for RecordingKv<'_> {
+impl Accesses for RecordingKv<'_> {}
+
+impl Journal for RecordingKv<'_> {
+    fn write_rules(&self) -> WriteRules {
+        WriteRules::default()
+    }
+}
+
+impl Events for RecordingKv<'_> {
     fn signal_modified(&mut self, head: &[u8]) {
         self.calls.signalled.push(Bytes::copy_from_slice(head));
     }

@@ -1,5 +1,5 @@
 //! Checks that every change of a value is visible to WATCH and to blocked clients. A command must write the
-//! key's head record or call [`datatypes::Observer::signal_modified`], even if it changes only part of a large value.
+//! key's head record or call [`datatypes::Events::signal_modified`], even if it changes only part of a large value.
 
 use command_kit::shard::Shard;
 use datatypes::collection::ListpackLimits;

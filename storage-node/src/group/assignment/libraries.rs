@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use commands::{Id, wire};
 use datatypes::{
-    Observer, System,
+    Journal, System,
     kv::{Kv, KvMut, StoreError},
 };
 use scripting::Library;
@@ -53,7 +53,7 @@ pub fn adopt(view: &mut dyn KvMut, assigned: &AssignedLibraries) -> Result<bool,
 
 /// Appends the commands that give another server these libraries, if there is a journal. With the `earlier` libraries, the
 /// commands touch only those that have changed: the origin of an import may have others, which the cluster never had.
-pub fn append_to_journal(view: &mut dyn Observer, assigned: &AssignedLibraries, earlier: Option<&[u8]>) {
+pub fn append_to_journal(view: &mut dyn Journal, assigned: &AssignedLibraries, earlier: Option<&[u8]>) {
     if !view.write_rules().has_journal {
         return;
     }
@@ -80,7 +80,7 @@ pub fn append_to_journal(view: &mut dyn Observer, assigned: &AssignedLibraries, 
     }
 }
 
-fn append_load(view: &mut dyn Observer, code: &[u8]) {
+fn append_load(view: &mut dyn Journal, code: &[u8]) {
     view.append_to_journal(0, Id::FunctionLoad as u16, &[b"FUNCTION", b"LOAD", b"REPLACE", code]);
 }
 

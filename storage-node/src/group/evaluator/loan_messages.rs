@@ -103,7 +103,7 @@ impl Evaluator {
     /// Makes sure that the pending entry will be proposed, although it may change nothing but the group's time.
     pub(super) fn need_entry(&mut self) {
         if self.pending.is_empty() {
-            self.pending.effects().drop_session(0);
+            self.pending.effects().force_entry();
         }
     }
 

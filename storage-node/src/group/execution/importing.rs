@@ -185,7 +185,7 @@ impl Execution<'_> {
         }
         if self.incoming.batch.seq > 0 {
             // The batch must be logged, although only the head of the journal may have changed.
-            effects.drop_session(0);
+            effects.force_entry();
         }
         let read = || {
             let head = Head::applied(state)?;

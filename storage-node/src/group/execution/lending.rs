@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use commands::wire::put_bytes;
 use datatypes::{
-    DatabaseMap, Kv, KvMut, Observer as _, Record, Savepoints as _, ScanContext as _, Slot, StoreError,
+    Accesses as _, DatabaseMap, Kv, KvMut, Record, Savepoints as _, ScanContext as _, Slot, StoreError,
     database, key,
     moving::{self, Renumbering},
     size::pair_bytes,

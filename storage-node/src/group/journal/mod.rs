@@ -283,7 +283,7 @@ impl Journal {
     ) -> Result<(), read::Error> {
         if (1..time_ms).contains(&self.head.replicas_until_ms) {
             self.keep(0, 0, effects, |head| head.replicas_until_ms = 0);
-            effects.drop_session(0);
+            effects.force_entry();
         }
         let bytes_max = self.head.bytes_max();
         if self.head.end_byte - self.head.first_byte <= bytes_max + bytes_max / 8 {
@@ -329,7 +329,7 @@ impl Journal {
             effects.put_shared(&record_key(part.group, track.end), record);
             track.end += 1;
         }
-        effects.drop_session(0);
+        effects.force_entry();
     }
 }
 

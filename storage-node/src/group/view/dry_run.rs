@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use datatypes::{
-    DatabaseMap, Observer, ScanContext,
+    Accesses, DatabaseMap, Events, Journal, ScanContext, WriteRules,
     kv::{Kv, KvMut, StoreError, Visit},
 };
 use topology::Slot;
@@ -141,7 +141,15 @@ impl KvMut for DryRun<'_> {
     fn clear_key_count(&mut self, _: (u16, u16), _: u8, _: u64) {}
 }
 
-impl Observer for DryRun<'_> {}
+impl Accesses for DryRun<'_> {}
+
+impl Journal for DryRun<'_> {
+    fn write_rules(&self) -> WriteRules {
+        WriteRules::default()
+    }
+}
+
+impl Events for DryRun<'_> {}
 
 impl ScanContext for DryRun<'_> {
     fn load_bookmark(&self, number: u64) -> Option<Bytes> {

@@ -1,7 +1,7 @@
 //! Appends to the journal what a view's commands have changed, and what has expired or was evicted.
 
 use commands::Id;
-use datatypes::{Event, Kv as _, ScanContext as _, database, event};
+use datatypes::{Event, Journal, Kv as _, ScanContext as _, WriteRules, database, event};
 use planted::Bug;
 use topology::{SLOT_COUNT, namespace::name_of};
 
@@ -49,5 +49,29 @@ impl View<'_> {
         } else if event == event::HASH_EXPIRED && !fields.is_empty() {
             self.append(db, Id::Hdel as u16, &[&[b"HDEL", key], fields].concat());
         }
+    }
+}
+
+impl Journal for View<'_> {
+    #[inline]
+    fn write_rules(&self) -> WriteRules {
+        let rules = self.overlay.journal.head.rules(self.overlay.settings.import.is_read_only());
+        WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
+    }
+
+    fn set_adding(&mut self, is_adding: bool) {
+        self.overlay.loans.reserved.is_adding = is_adding;
+    }
+
+    fn write_count(&self) -> usize {
+        self.undo.len()
+    }
+
+    fn append_to_journal(&mut self, db: u8, id: u16, words: &[&[u8]]) {
+        self.append(db, id, words);
+    }
+
+    fn journal_refuses(&self, id: u16) -> bool {
+        self.overlay.journal.head.refuses(id)
     }
 }

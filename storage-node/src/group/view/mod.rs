@@ -4,6 +4,7 @@
 mod borrowed;
 mod cursor_cache;
 mod dry_run;
+mod events;
 mod journaling;
 mod key_counts;
 mod memory_quota;
@@ -25,7 +26,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{DatabaseMap, Event, Observer, ScanContext, Usage, WideChange, WriteRules};
+use datatypes::{DatabaseMap, ScanContext, WideChange};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
@@ -54,10 +55,7 @@ use super::{
         state::GroupState,
     },
 };
-use crate::{
-    engine::EngineError,
-    events::{Announcement, KeyspaceEvent},
-};
+use crate::engine::EngineError;
 
 /// The most bytes that a command may read while disk reads are forbidden.
 const MEMORY_BYTES_MAX: usize = 16 << 10;
@@ -362,16 +360,6 @@ impl<'a> View<'a> {
         self.seen.set(self.seen.get().max(entry_seq));
     }
 
-    #[inline]
-    fn announce(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
-        let classes = self.overlay.settings.event_classes;
-        if classes.announces() {
-            let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
-                .map(|event| event.with_fields(fields));
-            self.written.notifications.events.extend(event.map(Announcement::Event));
-        }
-    }
-
     /// Exchanges the stored numbers of two databases, also during a move.
     pub fn exchange_numbers(&mut self, a: u8, b: u8) {
         self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
@@ -656,101 +644,6 @@ impl Savepoints for View<'_> {
 
     fn exceeded_memory(&self) -> Option<u64> {
         self.quota_guard.is_refused().then_some(self.overlay.settings.command_bytes)
-    }
-}
-
-impl Observer for View<'_> {
-    fn notify(&mut self, db: u8, key: &[u8], event: Event) {
-        self.notify_fields(db, key, event, &mut std::iter::empty());
-    }
-
-    fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
-        if !self.overlay.journal.head.is_on() {
-            return self.announce(db, key, event, fields);
-        }
-        let fields = Vec::from_iter(fields);
-        self.append_event(db, key, event, &fields);
-        self.announce(db, key, event, &mut fields.into_iter());
-    }
-
-    fn wants_fields(&self) -> bool {
-        self.overlay.settings.event_classes.announces_fields() || self.overlay.journal.head.is_on()
-    }
-
-    #[inline]
-    fn write_rules(&self) -> WriteRules {
-        let rules = self.overlay.journal.head.rules(self.overlay.settings.import.is_read_only());
-        WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
-    }
-
-    fn set_adding(&mut self, is_adding: bool) {
-        self.overlay.loans.reserved.is_adding = is_adding;
-    }
-
-    fn write_count(&self) -> usize {
-        self.undo.len()
-    }
-
-    fn append_to_journal(&mut self, db: u8, id: u16, words: &[&[u8]]) {
-        self.append(db, id, words);
-    }
-
-    fn journal_refuses(&self, id: u16) -> bool {
-        self.overlay.journal.head.refuses(id)
-    }
-
-    fn wants_events(&self) -> bool {
-        self.overlay.settings.event_classes.announces()
-    }
-
-    fn signal_modified(&mut self, head: &[u8]) {
-        if self.is_borrowed(head) {
-            // The lender tells its observers of the head records that come back.
-            let unchanged = self.get(head).ok().flatten();
-            return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
-        }
-        self.overlay.read_stamps.note(head);
-        if self.overlay.settings.observed {
-            self.written.modified.push(Bytes::copy_from_slice(head));
-        }
-    }
-
-    fn record_lookup(&mut self, found: bool) {
-        let Lookups { hits, misses } = &mut self.overlay.lookups;
-        *(if found { hits } else { misses }) += 1;
-    }
-
-    fn record_access(&mut self, head: &[u8], now_ms: u64) {
-        if !self.overlay.usage.is_lrm() {
-            self.record_write(head, now_ms);
-        }
-    }
-
-    fn record_write(&mut self, head: &[u8], now_ms: u64) {
-        // An imported command runs at time 0.
-        if now_ms > 0 && (!self.overlay.settings.no_touch || self.overlay.usage.is_lrm()) {
-            self.overlay.usage.record(head, now_ms);
-        }
-    }
-
-    fn set_usage(&mut self, head: &[u8], now_ms: u64, usage: Usage) {
-        if now_ms > 0 {
-            self.overlay.usage.set(head, now_ms, usage);
-        }
-    }
-
-    fn frequency(&self, head: &[u8], now_ms: u64) -> Option<u8> {
-        self.overlay.usage.frequency(head, now_ms)
-    }
-
-    fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
-        self.overlay.usage.idle_ms(head, now_ms)
-    }
-
-    /// Makes the reply wait for the pending entry after the command found an expired key. That entry
-    /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
-    fn record_expired_read(&mut self) {
-        self.depend_on(self.entry_seq);
     }
 }
 

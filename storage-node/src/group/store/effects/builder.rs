@@ -265,6 +265,11 @@ impl EffectsBuilder {
         self.session(id, 0, 0, b"");
     }
 
+    /// Makes sure that the entry is proposed, although it may have no other effect. No session has the id 0.
+    pub fn force_entry(&mut self) {
+        self.drop_session(0);
+    }
+
     pub fn slots(&mut self, version: u64, ranges: &[(u16, u16)]) {
         self.slots.clear();
         self.slots.extend_from_slice(&version.to_le_bytes());
