@@ -75,6 +75,6 @@ impl Evaluator {
             }
         }
         // No value has changed for clients.
-        self.pending.changes_since(&state, self.pending.writes());
+        self.pending.take_changes(&state);
     }
 }

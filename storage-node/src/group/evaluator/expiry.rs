@@ -71,7 +71,8 @@ impl Evaluator {
             return;
         }
         let (shared, settings) = (self.shared.clone(), self.pending.settings());
-        (settings.event_classes, settings.observed) = (self.role.facts().notifications, true);
+        settings.event_classes = self.role.facts().notifications;
+        self.pending.set_observed(true);
         self.pending.effects().begin_batch();
         self.without_batch(&shared.state.lock(), |mut execution| execution.serve(due.into_iter().collect()));
     }
@@ -113,7 +114,7 @@ impl Evaluator {
         let is_observed = broadcasts || !self.observers.is_empty();
         let settings = self.pending.settings();
         settings.event_classes = self.role.facts().notifications;
-        settings.observed = is_observed;
+        self.pending.set_observed(is_observed);
         // Start a new batch, so that the previous batch's replies do not count against the entry's size
         // limit.
         self.pending.effects().begin_batch();
@@ -134,8 +135,7 @@ impl Evaluator {
                     (self.expiry.checked_entry, self.expiry.next_ms) = (entry_seq, next.unwrap_or(u64::MAX));
                 }
                 view.commit();
-                if is_observed {
-                    let changes = self.pending.changes_since(state, before);
+                if let Some(changes) = self.pending.take_changes(state) {
                     self.observers.expired(&changes, broadcasts, self.pending.notifications());
                     self.retry_blocked(state, changes.heads);
                 }

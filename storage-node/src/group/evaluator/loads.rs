@@ -129,7 +129,7 @@ impl Evaluator {
             view.discard()
         };
         // The records of a load are not served yet, so no client is notified of them.
-        self.pending.changes_since(&state, self.pending.writes());
+        self.pending.take_changes(&state);
         self.pending.settings().staged = staged;
         self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
         let (marker, record) = records?;

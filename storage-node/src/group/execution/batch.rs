@@ -125,8 +125,7 @@ enum Ended {
 /// dropped too.
 pub struct SuspendedBatch {
     progress: Progress,
-    /// The number of keys written before the interrupted command began, and that command's saved state.
-    interrupted: Option<(usize, Interrupted)>,
+    interrupted: Option<Interrupted>,
     side_effects: Aside,
     reads: Vec<u8>,
     seeds: Option<datatypes::Random>,
@@ -136,23 +135,21 @@ pub struct SuspendedBatch {
 impl SuspendedBatch {
     /// Notifies a paused script that the entries up to `entry_seq` are now part of the committed state.
     pub fn settle(&mut self, entry_seq: EntrySeq) {
-        if let Some(script) = self.interrupted.as_mut().and_then(|(_, command)| command.script_mut()) {
+        if let Some(script) = self.interrupted.as_mut().and_then(Interrupted::script_mut) {
             script.view.settle(entry_seq);
         }
     }
 
     /// Adjusts the saved positions after the effects before this batch were split off into their own entry.
     pub fn shift(&mut self, by: &Extent) {
-        let Some((before, command)) = &mut self.interrupted else { return };
-        *before -= by.keys;
-        if let Some(script) = command.script_mut() {
+        if let Some(script) = self.interrupted.as_mut().and_then(Interrupted::script_mut) {
             script.view.shift(by);
         }
     }
 
     /// Returns the script in which the batch is suspended, if there is one.
     pub fn script(&self) -> Option<&scripts::Paused> {
-        self.interrupted.as_ref().and_then(|(_, command)| command.script())
+        self.interrupted.as_ref().and_then(Interrupted::script)
     }
 }
 
@@ -182,8 +179,8 @@ impl Execution<'_> {
         let reserved = &mut self.pending.loans().reserved;
         reserved.written.clear();
         let has_awaited = reserved.has_awaited();
+        self.pending.set_observed(self.tracking.broadcasts || has_awaited || !self.observers.is_empty());
         let settings = self.pending.settings();
-        settings.observed = self.tracking.broadcasts || has_awaited || !self.observers.is_empty();
         settings.entry_bytes = if self.incoming.batch.seq > 0 { self.disk.entry_bytes() } else { 0 };
         settings.batch_bytes = if self.incoming.batch.seq > 0 { self.shared.settings.batch_bytes } else { 0 };
         self.pending.effects().begin_batch();
@@ -197,7 +194,7 @@ impl Execution<'_> {
         self.run_slice(progress, interrupted)
     }
 
-    fn suspend(self, mut progress: Progress, interrupted: Option<(usize, Interrupted)>) -> Executed {
+    fn suspend(self, mut progress: Progress, interrupted: Option<Interrupted>) -> Executed {
         progress.slowest = Some(progress.commands - u64::from(interrupted.is_none()));
         let (side_effects, reads) = (self.side_effects, self.tracking.reads);
         Executed::Suspended(Box::new(SuspendedBatch {
@@ -228,7 +225,7 @@ impl Execution<'_> {
         }
     }
 
-    fn run_slice(mut self, mut done: Progress, mut interrupted: Option<(usize, Interrupted)>) -> Executed {
+    fn run_slice(mut self, mut done: Progress, mut interrupted: Option<Interrupted>) -> Executed {
         let batch = &self.incoming.batch;
         let mut scratch = Vec::new();
         let mut more = false;
@@ -279,15 +276,11 @@ impl Execution<'_> {
             self.tracking.begin_command(&command, done.commands as usize);
             let (denied, called) = (self.side_effects.denied.len(), script_calls(&self.side_effects));
             self.pending.loans().access = self.access(&command);
-            let (before, step) = match interrupted.take() {
-                None if is_backlogged => {
-                    (self.pending.writes(), Step::Done((Err(CommandError::TooMuchAtOnce), 0)))
-                }
-                None if has_runs && let Some(step) = self.step_instead(&command) => {
-                    (self.pending.writes(), step)
-                }
-                None => (self.pending.writes(), self.run_one(batch.session, &command)),
-                Some((before, saved)) => (before, self.resume_one(&command, saved)),
+            let step = match interrupted.take() {
+                None if is_backlogged => Step::Done((Err(CommandError::TooMuchAtOnce), 0)),
+                None if has_runs && let Some(step) = self.step_instead(&command) => step,
+                None => self.run_one(batch.session, &command),
+                Some(saved) => self.resume_one(&command, saved),
             };
             let ended = self.conclude(&command, step);
             let has_missed = self.pending.loans().has_missed();
@@ -315,7 +308,7 @@ impl Execution<'_> {
             let (result, seen) = match ended {
                 Ended::With(result, seen) => (result, seen),
                 Ended::Waits(reason) => return Executed::Waits(reason),
-                Ended::Interrupted(saved) => return self.suspend(done, Some((before, *saved))),
+                Ended::Interrupted(saved) => return self.suspend(done, Some(*saved)),
             };
             self.kept_time = None;
             self.publish_script_messages();
@@ -335,9 +328,7 @@ impl Execution<'_> {
                 Outcome::Stamped { stamp, reply: Default::default() }.encode(command.flags, &mut scratch);
             }
             done.put(&command, result, &mut scratch);
-            if self.pending.settings().observed {
-                self.notify_observers(before);
-            }
+            self.notify_observers();
         }
         let Progress { replies, seen, waits, commands, slowest, .. } = done;
         Executed::Done {

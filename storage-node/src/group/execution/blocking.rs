@@ -22,6 +22,7 @@ use super::{Execution, protocol, reply_of};
 use crate::group::{
     EntrySeq,
     loans::{Access, Misses},
+    observers::Changes,
     queues::{Position, Reason, ReplyQueue},
 };
 
@@ -49,11 +50,13 @@ enum Attempt {
 }
 
 impl Execution<'_> {
-    /// Notifies watchers, client caches and blocked commands of the keys written after the first `before`
-    /// keys.
-    pub(super) fn notify_observers(&mut self, before: usize) {
-        let changed = self.record_changes(before);
-        self.serve(changed);
+    /// Tells watchers, client caches and blocked commands of the keys that have changed since the last call.
+    #[inline]
+    pub fn notify_observers(&mut self) {
+        if let Some(changes) = self.pending.take_changes(self.state) {
+            let changed = self.record_changes(changes);
+            self.serve(changed);
+        }
     }
 
     /// Retries the commands that are blocked on these keys, outside any batch.
@@ -68,13 +71,16 @@ impl Execution<'_> {
             let (mut from, mut is_gone) = (0, false);
             while let Some(position) = self.observers.waiting.next(&head, from, is_gone) {
                 from = position + 1;
-                let before = self.pending.writes();
                 match self.attempt_with_loans(position, &head) {
                     Attempt::Missed(misses) => {
                         self.pending.loans().wake(head, misses, &self.facts.directory, self.time_ms);
                         continue 'keys;
                     }
-                    Attempt::Served => changed.extend(self.record_changes(before)),
+                    Attempt::Served => {
+                        if let Some(changes) = self.pending.take_changes(self.state) {
+                            changed.extend(self.record_changes(changes));
+                        }
+                    }
                     Attempt::StillBlocked => {}
                     Attempt::KeyMissing => is_gone = true,
                 }
@@ -87,10 +93,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Invalidates watches and client caches for the keys written after the first `before` keys. Returns,
-    /// without duplicates, the changed keys that commands are blocked on.
-    fn record_changes(&mut self, before: usize) -> VecDeque<Bytes> {
-        let changes = self.pending.changes_since(self.state, before);
+    /// Invalidates the watches and cached copies of changed keys. Returns, without duplicates, those that commands are blocked on.
+    fn record_changes(&mut self, changes: Changes) -> VecDeque<Bytes> {
         self.invalidate_caches(&changes);
         if changes.flushed {
             for (head, existed) in self.observers.watches.of_databases(&changes.swapped) {

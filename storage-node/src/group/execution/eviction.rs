@@ -124,14 +124,11 @@ impl Execution<'_> {
 
     fn evict_down_to(&mut self, goal: u64, keys_max: usize) {
         if self.used_bytes() > goal && self.slot_states.all_serve() && !self.pending.is_read_only() {
-            let before = self.pending.writes();
             if let Err(error) = self.evict(goal, keys_max) {
                 tracing::error!(group = self.shared.group.0, %error, "cannot evict keys; retrying");
             }
-            if self.pending.settings().observed {
-                self.tracking.writer = 0;
-                self.notify_observers(before);
-            }
+            self.tracking.writer = 0;
+            self.notify_observers();
         }
         self.evictor.level = Some(self.used_bytes());
     }

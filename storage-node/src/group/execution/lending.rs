@@ -332,7 +332,6 @@ impl Execution<'_> {
     /// Ends the loans of a return, with its changes if the group has them all. After an error nothing has changed.
     pub fn take_back(&mut self, returned: &LoanReturn) -> Result<(), StoreError> {
         self.begin_batch();
-        let before = self.pending.writes();
         let lender = &self.pending.loans().lender;
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
             let changes =
@@ -350,9 +349,7 @@ impl Execution<'_> {
         }
         let (loans, effects) = self.pending.loans_and_effects();
         returned.loans.iter().for_each(|loan| loans.lender.end(loan, effects));
-        if self.pending.settings().observed {
-            self.notify_observers(before);
-        }
+        self.notify_observers();
         Ok(())
     }
 }

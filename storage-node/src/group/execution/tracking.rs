@@ -74,7 +74,7 @@ impl Execution<'_> {
         let Some(number) = self.tracking.reader else { return };
         wire::put_read(&mut self.tracking.reads, number, key);
         // Observe changes from now on, because a later command of the same batch may change the key.
-        self.pending.settings().observed = true;
+        self.pending.set_observed(true);
         let invalidations = &mut self.pending.notifications().invalidations;
         self.observers.tracking.track(key, &self.incoming.sink, invalidations);
         // Only the lender learns of the changes to a borrowed key.

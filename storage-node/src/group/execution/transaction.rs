@@ -39,7 +39,7 @@ pub struct TransactionProgress {
 impl Execution<'_> {
     /// Starts watching the keys of WATCH, and replies with one token for each.
     pub(super) fn watch(&mut self, command: &WireCommand<'_>) -> Evaluated {
-        self.pending.settings().observed = true;
+        self.pending.set_observed(true);
         let mut tokens = Vec::with_capacity(command.args.len());
         for name in &command.args {
             match self.exists(command.db, name).0 {

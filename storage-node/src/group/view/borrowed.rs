@@ -63,7 +63,7 @@ impl View<'_> {
 
     fn borrowed_name(&self, stored: &[u8]) -> Bytes {
         if self.overlay.loans.home.has_changes() {
-            self.depend_on(self.entry_seq);
+            self.depend_on(self.progress.entry_seq);
         }
         self.outward().key(Bytes::copy_from_slice(stored))
     }
@@ -110,14 +110,14 @@ impl View<'_> {
         let name = self.borrowed_name(stored);
         if key::parse_head(&name).is_some() {
             _ = self.overlay.loans.admit(&name);
-            if self.overlay.settings.observed {
+            if self.changes.is_observed {
                 self.overlay.loans.reserved.note_written(&name);
             }
         }
         let bytes = 2 * name.len() + value.map_or(0, Bytes::len);
-        self.overfull |=
+        self.progress.overfull |=
             !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up();
-        if !self.overfull || value.is_none() {
+        if !self.progress.overfull || value.is_none() {
             let renumbered =
                 |value: &Bytes| self.outward().value(stored, value.clone()).unwrap_or_else(|_| value.clone());
             let value = value.map(renumbered);
@@ -135,7 +135,7 @@ impl View<'_> {
     }
 
     fn keep_undo(&mut self, undo: impl IntoIterator<Item = changes::Undo>) {
-        self.undo.extend(undo.into_iter().map(|undo| Undo::Borrowed(Box::new(undo))));
+        self.progress.undo.extend(undo.into_iter().map(|undo| Undo::Borrowed(Box::new(undo))));
         self.effects.borrowed_bytes = self.overlay.loans.home.written.bytes();
     }
 
@@ -206,7 +206,7 @@ impl View<'_> {
         span: Span<'_>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        if self.overfull || self.quota.is_used_up() {
+        if self.progress.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
         let (from, to) = (self.borrowed_name(span.from), self.borrowed_name(span.to));

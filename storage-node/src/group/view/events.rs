@@ -13,7 +13,7 @@ impl View<'_> {
         if classes.announces() {
             let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
                 .map(|event| event.with_fields(fields));
-            self.written.notifications.events.extend(event.map(Announcement::Event));
+            self.changes.notifications.events.extend(event.map(Announcement::Event));
         }
     }
 }
@@ -24,7 +24,7 @@ impl Events for View<'_> {
     }
 
     fn notify_fields(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
-        if !self.overlay.journal.head.is_on() {
+        if !self.changes.journal.head.is_on() {
             return self.announce(db, key, event, fields);
         }
         let fields = Vec::from_iter(fields);
@@ -37,7 +37,7 @@ impl Events for View<'_> {
     }
 
     fn wants_fields(&self) -> bool {
-        self.overlay.settings.event_classes.announces_fields() || self.overlay.journal.head.is_on()
+        self.overlay.settings.event_classes.announces_fields() || self.changes.journal.head.is_on()
     }
 
     fn signal_modified(&mut self, head: &[u8]) {
@@ -47,15 +47,15 @@ impl Events for View<'_> {
             return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
         }
         self.overlay.read_stamps.note(head);
-        if self.overlay.settings.observed {
-            self.written.modified.push(Bytes::copy_from_slice(head));
+        if self.changes.is_observed {
+            self.changes.modified.push(Bytes::copy_from_slice(head));
         }
     }
 
     /// Makes the reply wait for the pending entry after the command found an expired key. That entry
     /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
     fn record_expired_read(&mut self) {
-        self.depend_on(self.entry_seq);
+        self.depend_on(self.progress.entry_seq);
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Scope, View};
 impl View<'_> {
     /// Returns true if the journal goes to the origin of an import.
     pub fn has_way_back(&self) -> bool {
-        self.overlay.journal.head.has_way_back()
+        self.changes.journal.head.has_way_back()
     }
 
     /// Appends a command in the stored database `db`. One on a shard gets the name of its namespace, and one on whole
@@ -18,7 +18,7 @@ impl View<'_> {
     pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {
         let (db, is) =
             (self.databases().selected(db), |ids: &[Id]| ids.iter().any(|known| *known as u16 == id));
-        if self.overlay.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim]) {
+        if self.changes.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim]) {
             return;
         }
         if database::is_shards(db)
@@ -26,24 +26,24 @@ impl View<'_> {
         {
             let rest = if is(&[Id::Del, Id::Unlink]) { &[] } else { rest };
             let words = [&[command, name_of(shard).unwrap_or(shard)], rest].concat();
-            self.overlay.journal.push(db - database::shards_of(0), &words, false);
+            self.changes.journal.push(db - database::shards_of(0), &words, false);
         } else if is(&[Id::Flushall, Id::Flushdb, Id::Swapdb])
             && !matches!(self.scope, Scope::Cluster)
             && let slots = self.scope().intersection(self.overlay.loans.served())
             && slots.len() < SLOT_COUNT.into()
         {
-            self.overlay.journal.push(db, &[words, &[b"SLOTS", slots.to_string().as_bytes()]].concat(), true);
+            self.changes.journal.push(db, &[words, &[b"SLOTS", slots.to_string().as_bytes()]].concat(), true);
         } else {
-            self.overlay.journal.push(db, words, false);
+            self.changes.journal.push(db, words, false);
         }
-        self.effects.journal_bytes = self.overlay.journal.bytes();
-        self.overfull |= !self.effects.has_room(0) || !self.batch_has_room(0);
+        self.effects.journal_bytes = self.changes.journal.bytes();
+        self.progress.overfull |= !self.effects.has_room(0) || !self.batch_has_room(0);
     }
 
     /// Appends the deletion that an event stands for, if no command has asked for it.
     pub(super) fn append_event(&mut self, db: u8, key: &[u8], event: Event, fields: &[&[u8]]) {
         if event == event::EXPIRED
-            || event == event::EVICTED && !self.overlay.journal.planted.has(Bug::UnjournalledEviction)
+            || event == event::EVICTED && !self.changes.journal.planted.has(Bug::UnjournalledEviction)
         {
             self.append(db, Id::Del as u16, &[b"DEL", key]);
         } else if event == event::HASH_EXPIRED && !fields.is_empty() {
@@ -55,7 +55,7 @@ impl View<'_> {
 impl Journal for View<'_> {
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        let rules = self.overlay.journal.head.rules(self.overlay.settings.import.is_read_only());
+        let rules = self.changes.journal.head.rules(self.overlay.settings.import.is_read_only());
         WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
     }
 
@@ -64,7 +64,7 @@ impl Journal for View<'_> {
     }
 
     fn write_count(&self) -> usize {
-        self.undo.len()
+        self.progress.undo.len()
     }
 
     fn append_to_journal(&mut self, db: u8, id: u16, words: &[&[u8]]) {
@@ -72,6 +72,6 @@ impl Journal for View<'_> {
     }
 
     fn journal_refuses(&self, id: u16) -> bool {
-        self.overlay.journal.head.refuses(id)
+        self.changes.journal.head.refuses(id)
     }
 }

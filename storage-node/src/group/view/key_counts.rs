@@ -8,8 +8,11 @@ impl View<'_> {
         let at = index_of(db);
         self.depend_on(self.overlay.counts.changed_by(at));
         let earlier = self.overlay.transaction.iter().flat_map(|transaction| &transaction.counts);
-        let change =
-            earlier.chain(&self.counts).filter(|(index, _)| *index == at).map(|(_, delta)| delta).sum();
+        let change = earlier
+            .chain(&self.progress.counts)
+            .filter(|(index, _)| *index == at)
+            .map(|(_, delta)| delta)
+            .sum();
         self.overlay.counts.get(self.state, at).saturating_add_signed(change)
     }
 

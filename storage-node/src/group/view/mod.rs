@@ -2,6 +2,7 @@
 //! uncommitted writes on top.
 
 mod borrowed;
+mod change_set;
 mod cursor_cache;
 mod dry_run;
 mod events;
@@ -31,18 +32,20 @@ use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
 
-pub use self::{
-    dry_run::DryRun,
-    overlay::DiskReads,
-    overlay::{Lookups, ViewSettings},
-    pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry, Written},
-    scope::{Scope, reach},
-    usage::UsageTable,
-};
 use self::{
+    change_set::ChangeSet,
     memory_quota::{MemoryQuota, QuotaGuard},
     overlay::{Overlay, Tag},
     undo::{RollbackPoint, Undo},
+};
+pub use self::{
+    change_set::Written,
+    dry_run::DryRun,
+    overlay::DiskReads,
+    overlay::{Lookups, ViewSettings},
+    pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry},
+    scope::{Scope, reach},
+    usage::UsageTable,
 };
 use super::{
     EntrySeq,
@@ -72,15 +75,8 @@ pub struct View<'a> {
     state: &'a GroupState,
     overlay: &'a mut Overlay,
     effects: &'a mut EffectsBuilder,
-    written: &'a mut Written,
-    /// The entry that will contain this command's writes.
-    entry_seq: EntrySeq,
-    /// The latest unsettled entry whose writes the command has read.
-    seen: Cell<EntrySeq>,
-    undo: Vec<Undo>,
-    counts: CountChanges,
-    start: RollbackPoint,
-    latest_before: EntrySeq,
+    changes: &'a mut ChangeSet,
+    progress: Progress,
     /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
@@ -92,24 +88,25 @@ pub struct View<'a> {
     scope: Scope<'a>,
     /// True if the command has changed the databases of other groups, and now changes the group's own.
     sees_only_own: bool,
-    /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
-    overfull: bool,
 }
 
-/// The saved state of a view while its script is paused, or while the commands of its transaction run. Meanwhile
+/// The part of a view that lasts while its script is paused, or while the commands of its transaction run. Meanwhile
 /// no other batch is evaluated, but entries in flight may settle, and the effects before the batch may be
 /// proposed.
-pub struct Paused {
+pub struct Progress {
+    /// The entry that will contain this command's writes.
     entry_seq: EntrySeq,
-    seen: EntrySeq,
+    /// The latest unsettled entry whose writes the command has read.
+    seen: Cell<EntrySeq>,
     undo: Vec<Undo>,
     counts: CountChanges,
     start: RollbackPoint,
     latest_before: EntrySeq,
+    /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
 }
 
-impl Paused {
+impl Progress {
     /// Drops the undo records of writes from entries up to `entry_seq`. Those writes are in the committed
     /// state now, and a rollback must not put them back into the overlay.
     pub fn settle(&mut self, entry_seq: EntrySeq) {
@@ -129,9 +126,7 @@ impl Paused {
     /// Adjusts the saved positions after the first `by` of the pending entry was split off.
     pub fn shift(&mut self, by: &Extent) {
         self.start.effects = self.start.effects.minus(&by.effects);
-        self.start.keys -= by.keys;
-        self.start.events -= by.events;
-        self.start.journal -= by.journal;
+        self.start.changes = self.start.changes.minus(by.changes);
     }
 }
 
@@ -148,18 +143,33 @@ impl<'a> View<'a> {
         state: &'a GroupState,
         overlay: &'a mut Overlay,
         effects: &'a mut EffectsBuilder,
-        written: &'a mut Written,
+        changes: &'a mut ChangeSet,
         entry_seq: EntrySeq,
     ) -> Self {
-        let (undo, quota) =
-            (std::mem::take(&mut overlay.undo), MemoryQuota::new(overlay.settings.command_bytes));
-        Self {
+        let undo = std::mem::take(&mut overlay.undo);
+        let progress = Progress {
             entry_seq,
             seen: Cell::new(overlay.import_changed_by),
-            start: RollbackPoint::now(&undo, effects, written, overlay),
+            start: RollbackPoint::now(&undo, effects, changes, overlay),
             undo,
             counts: CountChanges::new(),
             latest_before: overlay.latest,
+            overfull: false,
+        };
+        Self::resume(progress, state, overlay, effects, changes)
+    }
+
+    #[inline]
+    fn resume(
+        progress: Progress,
+        state: &'a GroupState,
+        overlay: &'a mut Overlay,
+        effects: &'a mut EffectsBuilder,
+        changes: &'a mut ChangeSet,
+    ) -> Self {
+        let quota = MemoryQuota::new(overlay.settings.command_bytes);
+        Self {
+            progress,
             marks: Vec::new(),
             quota,
             quota_guard: QuotaGuard::begin(quota),
@@ -167,11 +177,10 @@ impl<'a> View<'a> {
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
             sees_only_own: false,
-            overfull: false,
             state,
             overlay,
             effects,
-            written,
+            changes,
         }
     }
 
@@ -182,30 +191,9 @@ impl<'a> View<'a> {
     }
 
     /// Saves the view's state between two commands of a script.
-    pub fn pause(self) -> Paused {
+    pub fn pause(self) -> Progress {
         assert!(self.marks.is_empty(), "within a command");
-        let Self { entry_seq, undo, counts, start, latest_before, overfull, .. } = self;
-        let seen = self.seen.get();
-        Paused { entry_seq, seen, undo, counts, start, latest_before, overfull }
-    }
-
-    fn resume(
-        paused: Paused,
-        state: &'a GroupState,
-        overlay: &'a mut Overlay,
-        effects: &'a mut EffectsBuilder,
-        written: &'a mut Written,
-    ) -> Self {
-        let Paused { entry_seq, seen, undo, counts, start, latest_before, overfull } = paused;
-        Self {
-            undo,
-            counts,
-            start,
-            latest_before,
-            overfull,
-            seen: Cell::new(seen),
-            ..Self::new(state, overlay, effects, written, entry_seq)
-        }
+        self.progress
     }
 
     /// Ends the command: commits its writes if it succeeded and they and the reply fit into the entry and
@@ -215,13 +203,13 @@ impl<'a> View<'a> {
         let result = match self.exceeded_memory() {
             _ if self.overlay.loans.has_missed() => Err(CommandError::Store(StoreError::NotCached)),
             Some(limit) => Err(CommandError::OverMemoryLimit(limit)),
-            None if self.overfull => Err(CommandError::TooMuchAtOnce),
+            None if self.progress.overfull => Err(CommandError::TooMuchAtOnce),
             None => result,
         };
         let result = result.and_then(|reply| self.reserve_reply(reply));
         let keeps = match &result {
             Ok(_) => true,
-            Err(CommandError::WouldBlock(_)) => !self.overfull,
+            Err(CommandError::WouldBlock(_)) => !self.progress.overfull,
             Err(_) => false,
         };
         let seen = if keeps { self.commit() } else { self.discard() };
@@ -255,36 +243,41 @@ impl<'a> View<'a> {
     pub fn commit(mut self) -> EntrySeq {
         if let Some(transaction) = &mut self.overlay.transaction {
             let from = self.effects.position_at(&transaction.start.effects);
-            self.effects.release(&self.start.effects, from);
+            self.effects.release(&self.progress.start.effects, from);
             let borrowed = transaction.start.borrowed;
-            transaction.undo.extend(self.undo.drain(..).filter(|undo| !undo.is_obsolete(from, borrowed)));
-            self.counts.iter().for_each(|&(at, delta)| add_count(&mut transaction.counts, at, delta));
+            transaction
+                .undo
+                .extend(self.progress.undo.drain(..).filter(|undo| !undo.is_obsolete(from, borrowed)));
+            self.progress
+                .counts
+                .iter()
+                .for_each(|&(at, delta)| add_count(&mut transaction.counts, at, delta));
         } else {
-            for &(at, delta) in &self.counts {
-                self.overlay.counts.add(self.state, at, delta, self.entry_seq);
+            for &(at, delta) in &self.progress.counts {
+                self.overlay.counts.add(self.state, at, delta, self.progress.entry_seq);
             }
-            self.effects.release(&self.start.effects, 0);
-            self.overlay.journal.end_unit();
+            self.effects.release(&self.progress.start.effects, 0);
+            self.changes.journal.end_unit();
         }
-        let wrote = self.effects.mark() != self.start.effects;
-        self.overlay.reuse(self.undo);
-        if wrote { self.entry_seq } else { self.seen.get() }
+        let wrote = self.effects.mark() != self.progress.start.effects;
+        self.overlay.reuse(self.progress.undo);
+        if wrote { self.progress.entry_seq } else { self.progress.seen.get() }
     }
 
     /// Rolls back the command's writes. Returns the latest unsettled entry that the command read from, or 0.
     pub fn discard(mut self) -> EntrySeq {
-        self.roll_back_to(self.start);
-        self.overlay.latest = self.latest_before;
-        self.overlay.reuse(self.undo);
-        self.seen.get()
+        self.roll_back_to(self.progress.start);
+        self.overlay.latest = self.progress.latest_before;
+        self.overlay.reuse(self.progress.undo);
+        self.progress.seen.get()
     }
 
     /// Rolls back everything done since `point`, except the changes of key counts.
     fn roll_back_to(&mut self, point: RollbackPoint) {
-        if self.undo.len() > point.undo {
+        if self.progress.undo.len() > point.undo {
             self.overlay.lengths.clear();
         }
-        for undo in self.undo.drain(point.undo..).rev() {
+        for undo in self.progress.undo.drain(point.undo..).rev() {
             match undo {
                 Undo::Point(key, previous) => {
                     match &previous {
@@ -304,23 +297,14 @@ impl<'a> View<'a> {
             }
         }
         self.effects.rewind(point.effects);
-        if self.overlay.journal.len() > point.journal
-            && !self.overlay.journal.planted.has(planted::Bug::JournalledRollback)
-        {
-            self.overlay.journal.truncate(point.journal);
-            self.effects.journal_bytes = self.overlay.journal.bytes();
-        }
-        self.written.keys.truncate(point.keys);
-        self.written.modified.truncate(point.modified);
-        self.written.notifications.events.truncate(point.events);
-        self.written.flushed = point.flushed;
+        self.changes.rewind(point.changes, self.effects);
         self.effects.release_reply(self.effects.reserved_bytes().saturating_sub(point.replies));
     }
 
     /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
     /// back anyway.
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
-        self.overfull = true;
+        self.progress.overfull = true;
         Err(StoreError::LimitExceeded)
     }
 
@@ -329,7 +313,7 @@ impl<'a> View<'a> {
     fn batch_has_room(&self, bytes: usize) -> bool {
         let limit = self.overlay.settings.batch_bytes;
         let has_room =
-            limit == 0 || self.effects.len_with(bytes) + self.written.keys.len() * WRITE_BYTES <= limit;
+            limit == 0 || self.effects.len_with(bytes) + self.changes.keys.len() * WRITE_BYTES <= limit;
         if !has_room {
             self.quota_guard.set_refused(true);
         }
@@ -353,11 +337,11 @@ impl<'a> View<'a> {
     }
 
     fn tag(&self) -> Tag {
-        Tag { entry_seq: self.entry_seq, position: self.effects.position(), patch_cost: 0 }
+        Tag { entry_seq: self.progress.entry_seq, position: self.effects.position(), patch_cost: 0 }
     }
 
     fn depend_on(&self, entry_seq: EntrySeq) {
-        self.seen.set(self.seen.get().max(entry_seq));
+        self.progress.seen.set(self.progress.seen.get().max(entry_seq));
     }
 
     /// Exchanges the stored numbers of two databases, also during a move.
@@ -365,9 +349,9 @@ impl<'a> View<'a> {
         self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
         self.overlay.has_swapped = true;
         self.overlay.read_stamps.note_all();
-        if self.overlay.settings.observed {
-            self.written.flushed = true;
-            self.written.swapped.extend([a, b]);
+        if self.changes.is_observed {
+            self.changes.flushed = true;
+            self.changes.swapped.extend([a, b]);
         }
     }
 
@@ -379,7 +363,7 @@ impl<'a> View<'a> {
         let patch = self.patch(&key, &value, is_edited);
         let bytes = key.len() + patch.map_or(value.len(), |(patch, _)| patch.middle.len());
         if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
-            self.overfull = true;
+            self.progress.overfull = true;
             return;
         }
         self.resize(&key, Some(value.len()));
@@ -399,9 +383,9 @@ impl<'a> View<'a> {
     /// Writes a key into the overlay after its operation was added to the effects. `supersedes` is true if
     /// the operation does not depend on the old value, and so supersedes the previous operation on the key.
     fn set(&mut self, key: &[u8], value: Value, tag: Tag, supersedes: bool) {
-        self.overlay.latest = self.entry_seq;
+        self.overlay.latest = self.progress.entry_seq;
         if let Some(part) = datatypes::key::parse_part(key) {
-            self.overlay.collections.insert(part.id, self.entry_seq);
+            self.overlay.collections.insert(part.id, self.progress.entry_seq);
         }
         self.overlay.scan_cache.write(key, value.get());
         self.overlay.read_stamps.note(key);
@@ -410,14 +394,14 @@ impl<'a> View<'a> {
         if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
             self.effects.supersede(tag.position);
         }
-        self.undo.push(Undo::Point(key.clone(), previous));
-        self.written.keys.push(key);
+        self.progress.undo.push(Undo::Point(key.clone(), previous));
+        self.changes.keys.push(key);
     }
 }
 
 impl Kv for View<'_> {
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if self.overfull || self.quota.is_used_up() {
+        if self.progress.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
         if self.is_guarded()
@@ -452,7 +436,7 @@ impl Kv for View<'_> {
         if !self.is_guarded() || !self.is_borrowed(head) {
             return self.get(head);
         }
-        if self.overfull || self.quota.is_used_up() {
+        if self.progress.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
         self.get_borrowed(head, Detail::Outline)
@@ -510,7 +494,7 @@ impl KvMut for View<'_> {
             return;
         }
         // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
-        self.overfull |= !self.effects.has_room(key.len());
+        self.progress.overfull |= !self.effects.has_room(key.len());
         self.resize(&key, None);
         let tag = self.tag();
         self.effects.delete(&key);
@@ -545,8 +529,8 @@ impl KvMut for View<'_> {
             return;
         }
         match collection {
-            Some(id) => _ = self.overlay.collections.insert(id, self.entry_seq),
-            None => self.overlay.latest_wide = self.entry_seq,
+            Some(id) => _ = self.overlay.collections.insert(id, self.progress.entry_seq),
+            None => self.overlay.latest_wide = self.progress.entry_seq,
         }
         match collection {
             Some(_) => self.overlay.read_stamps.note(&from),
@@ -555,24 +539,24 @@ impl KvMut for View<'_> {
         self.resize_range(&from, &to);
         let tag = self.tag();
         self.effects.delete_range(&from, &to);
-        self.written.flushed |= datatypes::key::spans_heads(&from);
-        self.overlay.latest = self.entry_seq;
+        self.changes.flushed |= datatypes::key::spans_heads(&from);
+        self.overlay.latest = self.progress.entry_seq;
         self.overlay.scan_cache.delete_range(&from, &to);
         let hidden = self.overlay.layer.clear_range(from.clone(), to.clone(), tag);
-        self.undo.push(Undo::Range(from, to, hidden));
+        self.progress.undo.push(Undo::Range(from, to, hidden));
     }
 
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
         if delta != 0 && !self.is_foreign(slot) {
             self.effects.count(slot, db, delta);
-            add_count(&mut self.counts, index_of(db), delta);
+            add_count(&mut self.progress.counts, index_of(db), delta);
         }
     }
 
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
         if removed > 0 {
             self.effects.clear_count(slots, db, removed);
-            add_count(&mut self.counts, index_of(db), -removed.cast_signed());
+            add_count(&mut self.progress.counts, index_of(db), -removed.cast_signed());
         }
     }
 
@@ -596,25 +580,28 @@ impl KvMut for View<'_> {
 impl Savepoints for View<'_> {
     fn savepoint(&mut self) {
         self.sees_only_own = false;
-        let now = RollbackPoint::now(&self.undo, self.effects, self.written, self.overlay);
-        self.marks.push((now, self.counts.clone(), self.overfull));
+        let now = RollbackPoint::now(&self.progress.undo, self.effects, self.changes, self.overlay);
+        self.marks.push((now, self.progress.counts.clone(), self.progress.overfull));
     }
 
     fn release(&mut self) {
         let (kept, ..) = self.marks.pop().expect("a savepoint is open");
-        let before = self.marks.last().map_or(self.start, |(outer, ..)| *outer);
+        let before = self.marks.last().map_or(self.progress.start, |(outer, ..)| *outer);
         // A key that was written both before and after this savepoint, within the enclosing one, never rolls
         // back to the earlier write. Free that value and its undo record.
         let from = self.effects.position_at(&before.effects);
         self.effects.release(&kept.effects, from);
-        self.undo.extract_if(kept.undo.., |undo| undo.is_obsolete(from, before.borrowed)).for_each(drop);
+        self.progress
+            .undo
+            .extract_if(kept.undo.., |undo| undo.is_obsolete(from, before.borrowed))
+            .for_each(drop);
     }
 
     fn roll_back(&mut self) {
         let (point, counts, overfull) = self.marks.pop().expect("a savepoint is open");
         self.roll_back_to(point);
-        self.counts = counts;
-        self.overfull = overfull;
+        self.progress.counts = counts;
+        self.progress.overfull = overfull;
         self.quota_guard.set_refused(false);
     }
 
@@ -639,7 +626,7 @@ impl Savepoints for View<'_> {
     }
 
     fn is_overfull(&self) -> bool {
-        self.overfull || self.quota_guard.is_refused()
+        self.progress.overfull || self.quota_guard.is_refused()
     }
 
     fn exceeded_memory(&self) -> Option<u64> {

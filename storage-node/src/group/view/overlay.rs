@@ -6,12 +6,11 @@ use datatypes::DatabaseMap;
 use topology::{Classes, Format, SlotSet};
 
 use super::{
-    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, read_stamps::ReadStamps,
+    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, read_stamps::ReadStamps,
     scan_cache::ScanCache, sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
-    journal::Journal,
     loans::Loans,
     store::{
         counts::{ByDatabase, database_at},
@@ -37,9 +36,6 @@ pub struct Tag {
 /// The settings that apply to the views of the following commands.
 #[derive(Default)]
 pub struct ViewSettings {
-    /// True if watchers, blocked commands or client caches need to know of keys that change without a write
-    /// of their head record.
-    pub observed: bool,
     /// The classes of keyspace events to publish.
     pub event_classes: Classes,
     /// The most memory, in bytes, that one command may allocate; 0 means no limit.
@@ -106,14 +102,13 @@ pub struct Overlay {
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
     /// The view of the MULTI … EXEC that is running. It takes over the undo log of each command that ends.
-    pub(super) transaction: Option<Paused>,
+    pub(super) transaction: Option<Progress>,
     pub(super) scan_cache: ScanCache,
     pub cursors: CursorCache,
     pub usage: UsageTable,
     pub loans: Loans,
     /// The lookups before the last command that could wait for records.
     pub lookups_before_wait: Lookups,
-    pub journal: Journal,
     pub read_stamps: ReadStamps,
     pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.

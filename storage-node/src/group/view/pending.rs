@@ -2,10 +2,13 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
-use datatypes::{DatabaseMap, moving::Renumbering};
 use topology::{Feature, Format, SlotSet};
 
-use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings, read_stamps::ReadStamps};
+use super::{
+    DryRun, Lookups, Overlay, Progress, UsageTable, View, ViewSettings, Written,
+    change_set::{ChangeMark, ChangeSet},
+    read_stamps::ReadStamps,
+};
 use crate::group::{
     EntrySeq,
     journal::Journal,
@@ -13,48 +16,15 @@ use crate::group::{
     observers::{Changes, Notifications},
     store::{
         effects::{EffectsBuilder, Mark},
-        memory::Key,
         state::GroupState,
     },
 };
 
-/// The keys that one entry wrote, and the notifications to send once the entry is settled.
-#[derive(Default)]
-pub struct Written {
-    pub(super) keys: Vec<Key>,
-    /// The head keys of collections that changed without a write of their head record. Collected only while
-    /// [`ViewSettings::observed`] is set.
-    pub(super) modified: Vec<Bytes>,
-    /// True if a range of user keys was deleted, as by FLUSHDB.
-    pub(super) flushed: bool,
-    /// The databases that were swapped. Collected like `modified`.
-    pub(super) swapped: Vec<u8>,
-    pub notifications: Notifications,
-}
-
-impl Written {
-    /// Splits off and returns everything before `end`, for an entry of its own.
-    pub(super) fn split(&mut self, end: &Extent) -> Self {
-        let Notifications { events, invalidations, changed } = &mut self.notifications;
-        let notifications = Notifications {
-            events: events.drain(..end.events).collect(),
-            invalidations: invalidations.drain(..end.invalidations.min(invalidations.len())).collect(),
-            // Prefix invalidations may be sent early: a client that reads the key again waits until the
-            // suspended batch has ended.
-            changed: std::mem::take(changed),
-        };
-        Self { keys: self.keys.drain(..end.keys).collect(), notifications, ..Self::default() }
-    }
-}
-
-/// The size of the pending entry at some moment: its effects, written keys, events and invalidations.
+/// The size of the pending entry at some moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Extent {
     pub(super) effects: Mark,
-    pub keys: usize,
-    pub(super) events: usize,
-    pub(super) invalidations: usize,
-    pub(super) journal: usize,
+    pub(super) changes: ChangeMark,
 }
 
 /// The point in the pending entry at which a batch began.
@@ -87,14 +57,14 @@ pub struct SealedEntry {
 pub struct Pending {
     overlay: Overlay,
     effects: EffectsBuilder,
-    written: Written,
+    changes: ChangeSet,
     entry_seq: EntrySeq,
 }
 
 impl Default for Pending {
     fn default() -> Self {
-        let (overlay, effects, written) = Default::default();
-        Self { overlay, effects, written, entry_seq: 1 }
+        let (overlay, effects, changes) = Default::default();
+        Self { overlay, effects, changes, entry_seq: 1 }
     }
 }
 
@@ -107,7 +77,7 @@ impl Pending {
     /// Opens the view of one command, which writes into the pending entry.
     #[inline]
     pub fn view<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
-        View::new(state, &mut self.overlay, &mut self.effects, &mut self.written, self.entry_seq)
+        View::new(state, &mut self.overlay, &mut self.effects, &mut self.changes, self.entry_seq)
     }
 
     /// Opens a view in which commands are only tried.
@@ -121,8 +91,8 @@ impl Pending {
     }
 
     /// Reopens the view of a paused script.
-    pub fn resume_view<'a>(&'a mut self, state: &'a GroupState, paused: Paused) -> View<'a> {
-        View::resume(paused, state, &mut self.overlay, &mut self.effects, &mut self.written)
+    pub fn resume_view<'a>(&'a mut self, state: &'a GroupState, paused: Progress) -> View<'a> {
+        View::resume(paused, state, &mut self.overlay, &mut self.effects, &mut self.changes)
     }
 
     /// Begins a transaction: the commands that follow can be rolled back together.
@@ -169,7 +139,7 @@ impl Pending {
 
     /// Returns the notifications that will be sent once the pending entry is settled.
     pub fn notifications(&mut self) -> &mut Notifications {
-        &mut self.written.notifications
+        &mut self.changes.notifications
     }
 
     pub fn settings(&mut self) -> &mut ViewSettings {
@@ -199,11 +169,11 @@ impl Pending {
     }
 
     pub fn journal(&mut self) -> &mut Journal {
-        &mut self.overlay.journal
+        &mut self.changes.journal
     }
 
     pub fn journal_and_effects(&mut self) -> (&mut Journal, &mut EffectsBuilder) {
-        (&mut self.overlay.journal, &mut self.effects)
+        (&mut self.changes.journal, &mut self.effects)
     }
 
     /// Makes the following commands see a phase that the pending entry stores. Their replies wait for that entry.
@@ -251,30 +221,28 @@ impl Pending {
 
     /// Returns the number of key writes in the pending entry.
     pub fn writes(&self) -> usize {
-        self.written.keys.len()
+        self.changes.keys.len()
     }
 
-    /// Returns the user keys that changed after the first `from` writes of the pending entry.
-    pub fn changes_since(&mut self, state: &GroupState, from: usize) -> Changes {
-        let Written { keys, modified, flushed, swapped, .. } = &mut self.written;
-        let selected = Renumbering { from: self.overlay.databases(state).0, to: DatabaseMap::default() };
-        let heads = keys[from..].iter().filter(|stored| datatypes::key::parse_head(stored).is_some());
-        let mut heads: Vec<Bytes> = heads.map(|head| selected.key(Bytes::copy_from_slice(head))).collect();
-        let written = heads.len();
-        heads.extend(modified.drain(..).map(|head| selected.key(head)));
-        Changes { heads, written, flushed: std::mem::take(flushed), swapped: std::mem::take(swapped) }
+    /// Sets whether watchers, blocked commands or client caches need to know of the following changes.
+    pub fn set_observed(&mut self, is_observed: bool) {
+        self.changes.is_observed = is_observed;
+    }
+
+    /// Takes the user keys that have changed since the last call. Returns `None` if nobody observes them.
+    #[inline]
+    pub fn take_changes(&mut self, state: &GroupState) -> Option<Changes> {
+        if !self.changes.is_observed {
+            self.changes.drop_queued();
+            return None;
+        }
+        Some(self.changes.dequeue(self.overlay.databases(state).0))
     }
 
     /// Marks the start of a batch. The batch's writes get a new entry number, so that the effects before them
     /// can be proposed without the batch.
     pub fn mark_batch(&mut self) -> BatchStart {
-        let extent = Extent {
-            effects: self.effects.mark(),
-            keys: self.written.keys.len(),
-            events: self.written.notifications.events.len(),
-            invalidations: self.written.notifications.invalidations.len(),
-            journal: self.overlay.journal.len(),
-        };
+        let extent = Extent { effects: self.effects.mark(), changes: self.changes.mark() };
         let start = BatchStart { entry_seq: self.entry_seq, extent, follows_effects: !self.is_empty() };
         self.entry_seq += u64::from(start.follows_effects);
         start
@@ -283,28 +251,27 @@ impl Pending {
     /// Returns true if the batch that began at `start` has added neither effects nor events.
     pub fn is_unchanged_since(&self, start: &BatchStart) -> bool {
         self.effects.mark() == start.extent.effects
-            && self.written.notifications.events.len() == start.extent.events
+            && self.changes.mark().events == start.extent.changes.events
     }
 
     /// Encodes the pending entry and starts the next one.
     pub fn seal(&mut self, header: &EntryHeader) -> SealedEntry {
         let entry_seq = self.entry_seq;
         self.entry_seq += 1;
-        let journal = &mut self.overlay.journal;
-        journal.seal(journal.len(), header.time_ms, header.format, &mut self.effects);
+        let written = self.changes.split(self.changes.mark(), header, &mut self.effects);
         self.effects.journal_bytes = 0;
         let encoded = encode(&mut self.overlay, &mut self.effects, entry_seq, header);
-        SealedEntry { entry_seq, encoded, written: std::mem::take(&mut self.written) }
+        SealedEntry { entry_seq, encoded, written }
     }
 
     /// Encodes the effects before a batch as an entry of their own. The batch's effects stay pending.
     pub fn seal_before(&mut self, start: &BatchStart, header: &EntryHeader) -> SealedEntry {
         self.overlay.transaction.iter_mut().for_each(|transaction| transaction.shift(&start.extent));
         let mut effects = self.effects.split(&start.extent.effects);
-        self.overlay.journal.seal(start.extent.journal, header.time_ms, header.format, &mut effects);
-        self.effects.journal_bytes = self.overlay.journal.bytes();
+        let written = self.changes.split(start.extent.changes, header, &mut effects);
+        self.effects.journal_bytes = self.changes.journal.bytes();
         let encoded = encode(&mut self.overlay, &mut effects, start.entry_seq, header);
-        SealedEntry { entry_seq: start.entry_seq, encoded, written: self.written.split(&start.extent) }
+        SealedEntry { entry_seq: start.entry_seq, encoded, written }
     }
 
     /// Removes the writes of an entry from the overlay, because they are in the committed state now.

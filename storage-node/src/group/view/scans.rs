@@ -41,7 +41,7 @@ impl View<'_> {
     }
 
     pub(super) fn scan_own(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        if self.overfull {
+        if self.progress.overfull {
             return self.fail_overfull();
         }
         if self.overlay.settings.disk != DiskReads::Allowed {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Written,
+    change_set::{ChangeMark, ChangeSet},
     overlay::{Overlay, Tag},
 };
 use crate::group::{
@@ -19,29 +19,21 @@ use crate::group::{
 pub(super) struct RollbackPoint {
     pub undo: usize,
     pub effects: Mark,
-    pub keys: usize,
-    pub modified: usize,
-    pub events: usize,
-    pub flushed: bool,
+    pub changes: ChangeMark,
     /// The bytes reserved for the batch's replies.
     pub replies: usize,
     /// The number of the next write to a borrowed key.
     pub borrowed: u64,
-    pub journal: usize,
 }
 
 impl RollbackPoint {
-    pub fn now(undo: &[Undo], effects: &EffectsBuilder, written: &Written, overlay: &Overlay) -> Self {
+    pub fn now(undo: &[Undo], effects: &EffectsBuilder, changes: &ChangeSet, overlay: &Overlay) -> Self {
         Self {
             undo: undo.len(),
             effects: effects.mark(),
-            keys: written.keys.len(),
-            modified: written.modified.len(),
-            events: written.notifications.events.len(),
-            flushed: written.flushed,
+            changes: changes.mark(),
             replies: effects.reserved_bytes(),
             borrowed: overlay.loans.home.written.writes(),
-            journal: overlay.journal.len(),
         }
     }
 }

@@ -93,7 +93,7 @@ pub fn store_scripts(view: &mut dyn KvMut, bodies: &[Bytes]) -> Result<(), Store
 
 /// A script that is paused between two time slices.
 pub struct Paused {
-    pub view: view::Paused,
+    pub view: view::Progress,
     ticket: Ticket,
     context: ScriptContext,
     stored: Option<String>,

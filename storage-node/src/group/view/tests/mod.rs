@@ -12,9 +12,9 @@ use datatypes::kv::{Kv, KvMut, Savepoints};
 use datatypes::{EncodingLimits, Keyspace, Slot};
 use proptest::prelude::*;
 use resp::{Protocol, Reply};
-use topology::GroupId;
+use topology::{Format, GroupId};
 
-use super::{Extent, Overlay, View, Written};
+use super::{ChangeSet, EntryHeader, Extent, Overlay, View, Written};
 use crate::{
     engine::Engine,
     group::store::{
@@ -98,12 +98,18 @@ fn slot(k: u8) -> Slot {
     Slot::new(k.into()).unwrap()
 }
 
+const HEADER: EntryHeader = EntryHeader { term: 1, time_ms: 1, format: Format::NEWEST };
+
+fn seal(changes: &mut ChangeSet) -> Written {
+    changes.split(changes.mark(), &HEADER, &mut EffectsBuilder::default())
+}
+
 struct World {
     engine: Engine,
     state: GroupState,
     overlay: Overlay,
     effects: EffectsBuilder,
-    written: Written,
+    changes: ChangeSet,
     entry_seq: u64,
     unsettled: Option<Written>,
     log: Vec<Bytes>,
@@ -121,7 +127,7 @@ impl World {
             state,
             overlay: Overlay::default(),
             effects: EffectsBuilder::default(),
-            written: Written::default(),
+            changes: ChangeSet::default(),
             entry_seq: 1,
             unsettled: None,
             log: Vec::new(),
@@ -131,7 +137,7 @@ impl World {
     }
 
     fn view(&mut self) -> View<'_> {
-        View::new(&self.state, &mut self.overlay, &mut self.effects, &mut self.written, self.entry_seq)
+        View::new(&self.state, &mut self.overlay, &mut self.effects, &mut self.changes, self.entry_seq)
     }
 
     fn step(&mut self, step: Step) {
@@ -238,7 +244,7 @@ impl World {
         self.log.push(entry.clone());
         let index = self.log.len() as u64;
         self.state.apply(log_id(index), &entry).unwrap();
-        self.unsettled = Some(std::mem::take(&mut self.written));
+        self.unsettled = Some(seal(&mut self.changes));
         self.entry_seq += 1;
     }
 
@@ -407,8 +413,8 @@ fn an_overfull_command_stays_overfull_after_a_savepoint_or_pause() {
     view.roll_back();
     assert!(view.is_overfull());
     let paused = view.pause();
-    let World { state, overlay, effects, written, .. } = &mut world;
-    let view = View::resume(paused, state, overlay, effects, written);
+    let World { state, overlay, effects, changes, .. } = &mut world;
+    let view = View::resume(paused, state, overlay, effects, changes);
     assert!(matches!(view.finish(Ok(Reply::OK)).0, Err(CommandError::TooMuchAtOnce)));
     assert!(world.effects.is_empty());
 }
@@ -534,24 +540,18 @@ fn a_view_may_pause_while_an_entry_settles() {
         let (mut overlay, mut effects) = (Overlay::default(), EffectsBuilder::default());
         let text = Bytes::from_static;
         // Entry 1 is in flight and writes three keys. The pending entry 2 writes one of them again.
-        let mut first = Written::default();
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut first, 1);
+        let mut changes = ChangeSet::default();
+        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 1);
         [key(1), key(2), key(5)].into_iter().for_each(|key| view.put(key, text(b"in flight")));
         view.commit();
         effects.finish(1, 1);
-        let mut written = Written::default();
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut written, 2);
+        let first = seal(&mut changes);
+        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 2);
         view.put(key(5), text(b"gathered"));
         view.add_key_count(slot(5), 0, 1);
         view.commit();
-        let extent = Extent {
-            journal: 0,
-            effects: effects.mark(),
-            keys: written.keys.len(),
-            events: 0,
-            invalidations: 0,
-        };
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut written, 3);
+        let extent = Extent { effects: effects.mark(), changes: changes.mark() };
+        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 3);
         view.put(key(1), text(b"mine"));
         if clears {
             view.delete_range(key(1), key(3));
@@ -559,23 +559,22 @@ fn a_view_may_pause_while_an_entry_settles() {
         view.put(key(6), text(b"mine"));
         let mut paused = view.pause();
         // While the view is paused, entry 2 is split off and entry 1 is settled.
-        effects.split(&extent.effects);
-        let second = written.split(&extent);
+        let second = changes.split(extent.changes, &HEADER, &mut effects.split(&extent.effects));
         assert_eq!(second.keys, [Key::from(&key(5)[..])]);
         paused.shift(&extent);
         overlay.settle(1, &first);
         paused.settle(1);
-        let mut view = View::resume(paused, &state, &mut overlay, &mut effects, &mut written);
+        let mut view = View::resume(paused, &state, &mut overlay, &mut effects, &mut changes);
         view.put(key(2), text(b"mine too"));
         assert_eq!(view.get(&key(6)).unwrap(), Some(text(b"mine")));
         assert_eq!(view.get(&key(5)).unwrap(), Some(text(b"gathered")));
         if keeps {
             assert_eq!(view.commit(), 3);
             overlay.settle(2, &second);
-            overlay.settle(3, &written);
+            overlay.settle(3, &seal(&mut changes));
         } else {
             view.discard();
-            assert!(effects.is_empty() && written.keys.is_empty());
+            assert!(effects.is_empty() && changes.keys.is_empty());
             overlay.settle(2, &second);
         }
         assert!(overlay.layer.is_empty(), "cleared {clears}, kept {keeps}");
