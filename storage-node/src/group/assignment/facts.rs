@@ -14,6 +14,7 @@ use topology::{Classes, ClusterState, Format, GroupId, SLOT_COUNT, Settings, Slo
 use crate::group::{
     loans::Directory,
     store::{effects::EffectsBuilder, state::GroupState},
+    view::ClusterFacts,
 };
 
 const KEY: &[u8] = &System::Facts.prefix();
@@ -92,6 +93,16 @@ impl Facts {
             addresses: Addresses::of(state),
             has_moves: state.moves.involve(group),
             started_move: state.moves.started_of(group).cloned(),
+        }
+    }
+
+    #[inline]
+    pub fn for_views(&self) -> ClusterFacts {
+        ClusterFacts {
+            format: self.format,
+            event_classes: self.notifications,
+            is_bounded: self.settings.maxmemory > 0,
+            has_started_move: self.started_move.is_some(),
         }
     }
 

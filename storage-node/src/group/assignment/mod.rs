@@ -9,7 +9,7 @@ mod desired;
 mod facts;
 pub mod libraries;
 
-use datatypes::kv::{Savepoints as _, StoreError};
+use datatypes::StoreError;
 use topology::{Namespaces, SlotSet};
 
 use self::conflicts::Search;
@@ -21,7 +21,7 @@ pub use self::{
 use super::{
     EntrySeq,
     store::state::{Applied, GroupState},
-    view::Pending,
+    view::{Cause, Pending},
 };
 
 /// A topology version and a value that this leader has proposed and that is not applied yet.
@@ -77,33 +77,21 @@ impl Assignment {
         if assigned.version <= self.libraries_version {
             return Ok(true);
         }
-        // Start a new batch, so that the previous batch's replies do not count against the entry's size
-        // limit.
-        pending.effects().begin_batch();
-        let entry_seq = pending.entry_seq();
-        let mut view = pending.view(state);
-        let earlier = view.has_way_back().then(|| libraries::encoded(&mut view)).transpose();
-        let (wrote, earlier) = match earlier {
-            Ok(earlier) => (libraries::adopt(&mut view, assigned), earlier),
-            Err(error) => (Err(error), None),
-        };
-        // Every group adopts the libraries, and one journal has them.
-        if matches!(wrote, Ok(true))
-            && state.applied.slots.iter().next().is_some_and(|slot| slot.number() == 0)
-        {
-            libraries::append_to_journal(&mut view, assigned, earlier.as_deref());
+        let stored = pending.write(state, Cause::Libraries, |view| {
+            let earlier = view.has_way_back().then(|| libraries::encoded(view)).transpose()?;
+            let has_written = libraries::adopt(view, assigned)?;
+            // Every group adopts the libraries, and one journal has them.
+            if has_written && state.applied.slots.iter().next().is_some_and(|slot| slot.number() == 0) {
+                libraries::append_to_journal(view, assigned, earlier.as_deref());
+            }
+            Ok(has_written)
+        });
+        match stored {
+            Ok(true) => self.libraries_entry = Some(pending.entry_seq()),
+            Ok(false) => {}
+            Err(StoreError::LimitExceeded) => return Ok(false),
+            Err(error) => return Err(error),
         }
-        if view.is_overfull() {
-            view.discard();
-            return Ok(false);
-        }
-        if matches!(wrote, Ok(true)) {
-            view.commit();
-            self.libraries_entry = Some(entry_seq);
-        } else {
-            view.discard();
-        }
-        wrote?;
         self.libraries_version = assigned.version;
         Ok(true)
     }
@@ -192,9 +180,7 @@ impl Assignment {
         }
         let running = self.search.take().filter(|search| search.version() == newest);
         let mut search = running.unwrap_or_else(|| Search::new(newest));
-        let mut view = pending.view(state);
-        let is_done = search.resume(&mut view, &desired.namespaces, now_ms);
-        view.discard();
+        let (is_done, _) = pending.read(state, |view| search.resume(view, &desired.namespaces, now_ms));
         if is_done? {
             meta.report_conflicts(search.into_found());
         } else {

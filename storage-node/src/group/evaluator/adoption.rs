@@ -65,6 +65,7 @@ impl Evaluator {
                 );
             }
         }
+        self.begin_own_writes();
         let state = shared.state.lock();
         // Adopt the libraries first, so that no slot is served without the libraries that were loaded before
         // it was assigned.

@@ -97,7 +97,7 @@ impl Evaluator {
         self.format().allows(Feature::Bundles)
             && !self.executor.room.is_last
             && self.executor.slot_states.all_serve()
-            && self.pending.settings().import == ImportPhase::NoImport
+            && self.pending.import_phase() == ImportPhase::NoImport
     }
 
     /// Returns true if the group can book a share with this many bytes, and has room to execute all its bookings.

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use datatypes::{
-    Kv, KvMut, Savepoints as _, StoreError,
+    Kv, KvMut, StoreError,
     conversion::{self, CURSOR_KEY, END},
 };
 use topology::Feature;
 
 use super::Evaluator;
-use crate::group::view::View;
+use crate::group::view::{Cause, View};
 
 /// The number of slices after which the cursor is stored.
 const STORED_EVERY: u64 = 32;
@@ -33,11 +33,7 @@ impl Conversion {
         if slices % STORED_EVERY == 0 || slices > 1 && cursor == END {
             view.put(Bytes::from_static(CURSOR_KEY), cursor.clone());
         }
-        if view.is_overfull() {
-            Err(StoreError::LimitExceeded)
-        } else {
-            Ok(Self { cursor: Some(cursor), slices })
-        }
+        Ok(Self { cursor: Some(cursor), slices })
     }
 }
 
@@ -62,19 +58,15 @@ impl Evaluator {
         }
         self.begin_own_writes();
         let state = self.shared.state.lock();
-        let mut view = self.pending.view(&state);
-        match self.conversion.advanced(&mut view, self.time.now_ms()) {
-            Ok(progress) => {
-                self.conversion = progress;
-                view.commit();
-            }
+        match self
+            .pending
+            .write(&state, Cause::Conversion, |view| self.conversion.advanced(view, self.time.now_ms()))
+        {
+            Ok(progress) => self.conversion = progress,
             Err(error) => {
                 tracing::error!(group = self.shared.group.0, %error, "cannot convert older values; the next leader tries again");
                 self.conversion.cursor = Some(Bytes::from_static(END));
-                view.discard();
             }
         }
-        // No value has changed for clients.
-        self.pending.take_changes(&state);
     }
 }

@@ -125,9 +125,9 @@ impl Evaluator {
         let lookups = self.pending.lookups();
         // Without a fetcher, as in the simulation, no result may depend on what RocksDB happens to have in memory.
         let may_wait = shared.node.fetcher.is_none() || thread == Thread::Node && !self.uses_disk();
-        self.pending.settings().disk = if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden };
+        self.pending.replace_disk_reads(if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden });
         let executed = self.execution(&state, incoming).run();
-        let disk = std::mem::take(&mut self.pending.settings().disk);
+        let disk = self.pending.replace_disk_reads(DiskReads::Allowed);
         if disk != DiskReads::Missed && matches!(executed, Executed::Done { seen: 0, more: false, .. }) {
             return Some(executed);
         }

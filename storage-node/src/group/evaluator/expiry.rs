@@ -1,18 +1,18 @@
 //! The deletions that no command asks for: the leader expires and evicts keys through the log.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
-use bytes::Bytes;
-use datatypes::{expiry::Round, kv::Savepoints as _};
+use datatypes::{StoreError, expiry::Round};
 use planted::Bug;
 use proto::v1::Batch;
 
 use super::Evaluator;
 use crate::group::{
-    EntrySeq, execution::Execution, queues::Incoming, store::state::GroupState, view::Pending,
+    EntrySeq,
+    execution::Execution,
+    queues::Incoming,
+    store::state::GroupState,
+    view::{Cause, Pending},
 };
 
 /// The most expired keys that one entry deletes. An entry that writes more keys may delete as many as it
@@ -70,8 +70,7 @@ impl Evaluator {
         {
             return;
         }
-        let (shared, settings) = (self.shared.clone(), self.pending.settings());
-        settings.event_classes = self.role.facts().notifications;
+        let shared = self.shared.clone();
         self.pending.set_observed(true);
         self.pending.effects().begin_batch();
         self.without_batch(&shared.state.lock(), |mut execution| execution.serve(due.into_iter().collect()));
@@ -92,10 +91,10 @@ impl Evaluator {
     pub(super) fn expire_keys(&mut self) {
         let shared = self.shared.clone();
         let ignored =
-            self.pending.settings().hidden.take_if(|_| shared.settings.planted.has(Bug::HiddenExpiry));
+            shared.settings.planted.has(Bug::HiddenExpiry).then(|| self.pending.replace_hidden_slots(None));
         self.expire(&shared.state.lock());
-        if ignored.is_some() {
-            self.pending.settings().hidden = ignored;
+        if let Some(hidden) = ignored {
+            self.pending.replace_hidden_slots(hidden);
         }
     }
 
@@ -109,50 +108,30 @@ impl Evaluator {
         {
             return;
         }
-        let before = self.pending.writes();
-        let broadcasts = self.shared.node.events.broadcasts();
-        let is_observed = broadcasts || !self.observers.is_empty();
-        let settings = self.pending.settings();
-        settings.event_classes = self.role.facts().notifications;
-        self.pending.set_observed(is_observed);
-        // Start a new batch, so that the previous batch's replies do not count against the entry's size
-        // limit.
-        self.pending.effects().begin_batch();
-        let mut view = self.pending.view(state);
-        match datatypes::active_expire(&mut view, now_ms, before.max(EXPIRE_PER_ENTRY)) {
-            // The deletions do not fit into this entry; the next entry will take them.
-            _ if view.is_overfull() => {
-                view.discard();
-            }
+        self.begin_own_writes();
+        self.pending.set_observed(self.shared.node.events.broadcasts() || !self.observers.is_empty());
+        let keys_max = self.pending.writes().max(EXPIRE_PER_ENTRY);
+        match self
+            .pending
+            .write(state, Cause::Expiry, |view| datatypes::active_expire(view, now_ms, keys_max))
+        {
             Ok(Round { expired, fields, is_full }) => {
                 self.expiry.overdue = is_full.then_some(entry_seq);
                 self.shared.stats.expired_keys.fetch_add((expired - fields) as u64, Ordering::Relaxed);
                 self.shared.stats.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
                 if expired == 0
                     && self.proposals.is_empty()
-                    && let Ok(next) = datatypes::next_expiry(&mut view)
+                    && let (Ok(next), _) = self.pending.read(state, |view| datatypes::next_expiry(view))
                 {
                     (self.expiry.checked_entry, self.expiry.next_ms) = (entry_seq, next.unwrap_or(u64::MAX));
                 }
-                view.commit();
-                if let Some(changes) = self.pending.take_changes(state) {
-                    self.observers.expired(&changes, broadcasts, self.pending.notifications());
-                    self.retry_blocked(state, changes.heads);
-                }
+                self.without_batch(state, |mut execution| execution.notify_observers());
             }
+            // The deletions do not fit into this entry; the next entry will take them.
+            Err(StoreError::LimitExceeded) => {}
             Err(error) => {
                 tracing::error!(group = self.shared.group.0, %error, "cannot delete expired keys; retrying");
-                view.discard();
             }
-        }
-    }
-
-    /// Retries the commands blocked on expired keys, so that XREADGROUP fails when its stream has expired.
-    fn retry_blocked(&mut self, state: &GroupState, expired: Vec<Bytes>) {
-        let has_blocked = |head: &Bytes| self.observers.waiting.is_blocked_on(head);
-        let expired: VecDeque<_> = expired.into_iter().filter(has_blocked).collect();
-        if !expired.is_empty() {
-            self.without_batch(state, |mut execution| execution.serve(expired));
         }
     }
 }

@@ -94,7 +94,7 @@ impl Evaluator {
             let (Ok(marker), Ok(head)) = (Marker::applied(&state), Head::applied(&state)) else {
                 return state.note_disk_failure();
             };
-            self.pending.settings().import = marker.phase();
+            self.pending.follow_import(marker.phase());
             *self.pending.journal() = Journal::new(shared.group, head, shared.settings.planted);
             let leader = *leader;
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };

@@ -3,7 +3,7 @@
 //! Invariant: the states of the slots, and the hidden ones, are those that the records at the end of the log give.
 
 use commands::journal::cursor::stamp_at;
-use datatypes::kv::Savepoints as _;
+use datatypes::StoreError;
 use planted::Bug;
 use proto::v1::ImportPhase;
 use tokio::sync::oneshot;
@@ -16,6 +16,7 @@ use crate::group::{
     observers::Watches,
     queues::{LoadAnswer, LoadRequest, LoadTarget, OpenLoans},
     slot_states::{self, SlotStates},
+    view::{Cause, ClusterFacts, Rejection},
 };
 
 /// The answer to a load, which waits until the entry `due` is settled.
@@ -25,6 +26,12 @@ pub(super) struct HeldAnswer {
     to: oneshot::Sender<LoadAnswer>,
     /// True if the load has begun or ended a restore, or a stage of a move, which meta must learn.
     is_news: bool,
+}
+
+impl From<Rejection> for Status {
+    fn from(_: Rejection) -> Self {
+        Self::invalid_argument("it has more than fits into a log entry")
+    }
 }
 
 impl Evaluator {
@@ -66,11 +73,10 @@ impl Evaluator {
         }
     }
 
-    /// Prepares for writes that belong to no batch, to which the limits of the previous batch do not apply.
+    /// Prepares for writes that belong to no batch. The replies of the previous batch do not count against them.
     pub(super) fn begin_own_writes(&mut self) {
         self.pending.effects().begin_batch();
-        let (format, settings) = (self.format(), self.pending.settings());
-        (settings.command_bytes, settings.batch_bytes, settings.format) = (0, 0, format);
+        self.pending.follow_cluster(ClusterFacts { format: self.format(), ..self.role.facts().for_views() });
     }
 
     /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
@@ -81,9 +87,7 @@ impl Evaluator {
             .min(self.measure_room().bytes)
             .saturating_sub(self.pending.len() as u64);
         self.begin_own_writes();
-        // A step looks after the staged parts itself.
-        let staged = self.pending.settings().staged.take();
-        let search = self.pending.settings().separation.take();
+        let search = self.pending.replace_separation(None);
         self.executor.forget_stored_scripts();
         let facts = self.role.facts().clone();
         let state = shared.state.lock();
@@ -93,46 +97,41 @@ impl Evaluator {
             loans.lender.has_loans(),
             loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts(),
         );
-        let is_importing = self.pending.settings().import != ImportPhase::NoImport;
+        let is_importing = self.pending.import_phase() != ImportPhase::NoImport;
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
-        let mut view = self.pending.view(&state);
-        let listed = facts.started_move.as_ref();
-        let (slots, time_ms) = (before.clone(), self.time.now_ms());
-        let mut target = LoadTarget {
-            kv: &mut view,
-            slots,
-            time_ms,
-            listed,
-            format,
-            planted: shared.settings.planted,
-            room_bytes,
-            search,
-            loans: OpenLoans { has_lent, has_returns, ..OpenLoans::default() },
-            is_importing,
-            journal,
-            journal_event: None,
-        };
-        let answer = step(&mut target);
-        let LoadTarget { slots, time_ms, search, loans, journal_event, .. } = target;
-        let records = match answer {
-            _ if view.is_overfull() => {
-                Err(Status::invalid_argument("it has more than fits into a log entry"))
-            }
-            Err(refusal) => Err(refusal),
-            Ok(()) => slot_states::marker(&mut view)
-                .and_then(|marker| Ok((marker, MoveRecord::read(&mut view)?)))
-                .map_err(|error| Status::unavailable(error.to_string())),
-        };
-        if records.is_ok() {
-            view.commit()
-        } else {
-            view.discard()
-        };
-        // The records of a load are not served yet, so no client is notified of them.
-        self.pending.take_changes(&state);
-        self.pending.settings().staged = staged;
+        let mut loans = OpenLoans { has_lent, has_returns, ..OpenLoans::default() };
+        let written = self.pending.write(&state, Cause::Load, |view| {
+            let mut target = LoadTarget {
+                kv: view,
+                slots: before.clone(),
+                time_ms: self.time.now_ms(),
+                listed: facts.started_move.as_ref(),
+                format,
+                planted: shared.settings.planted,
+                room_bytes,
+                search,
+                loans: std::mem::take(&mut loans),
+                is_importing,
+                journal,
+                journal_event: None,
+            };
+            let answer = step(&mut target);
+            loans = target.loans;
+            answer?;
+            let unreadable = |error: StoreError| Status::unavailable(error.to_string());
+            let marker = slot_states::marker(target.kv).map_err(unreadable)?;
+            let record = MoveRecord::read(target.kv).map_err(unreadable)?;
+            Ok::<_, Status>((
+                target.slots,
+                target.time_ms,
+                target.search,
+                target.journal_event,
+                marker,
+                record,
+            ))
+        });
         self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
-        let (marker, record) = records?;
+        let (slots, time_ms, search, journal_event, marker, record) = written?;
         self.executor.slot_states = SlotStates::marked(&marker);
         let (journal, effects) = self.pending.journal_and_effects();
         journal_event
@@ -158,16 +157,14 @@ impl Evaluator {
         }
         let is_same_stage = self.move_stage == (record.started, record.stage);
         self.follow_move(record);
-        self.pending.settings().separation = search.filter(|_| is_same_stage);
+        self.pending.replace_separation(search.filter(|_| is_same_stage));
         Ok(())
     }
 
     /// Makes commands follow the record of the group's latest move.
     pub(super) fn follow_move(&mut self, MoveRecord { started, stage, hidden, staged, .. }: MoveRecord) {
         self.move_stage = (started, stage);
-        self.pending.settings().separation = None;
         self.assignment.has_moved = started > 0 && !self.shared.settings.planted.has(Bug::MetaDecidesSlots);
-        self.pending.settings().hidden = (!hidden.is_empty()).then_some(hidden);
-        self.pending.settings().staged = staged;
+        self.pending.follow_move(hidden, staged);
     }
 }

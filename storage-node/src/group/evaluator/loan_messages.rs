@@ -258,7 +258,7 @@ impl Evaluator {
         }
         let (group, has_room) = (self.shared.group, self.has_room_to_lend());
         let all_serve = self.executor.slot_states.all_serve()
-            && self.pending.settings().import != ImportPhase::ImportLoading;
+            && self.pending.import_phase() != ImportPhase::ImportLoading;
         let in_force = self.assignment.in_force(&state.applied);
         // The home may not know a new namespace rule yet, whose search for conflicting keys this group has finished.
         let can_lend = |name: &[u8]| match key::parse_head(name) {

@@ -49,7 +49,7 @@ impl Evaluator {
         // A revert waits until the origin has reached the end of the journal, so that end must stand still.
         let is_wanted = self.is_serving()
             && self.pending.journal().head.is_followed(self.time.now_ms())
-            && self.pending.settings().import != ImportPhase::ImportReturning
+            && self.pending.import_phase() != ImportPhase::ImportReturning
             && self.format().allows(Feature::JournalParts);
         self.shared.messages.set_open(is_wanted);
         let mut room = None;

@@ -13,6 +13,7 @@ use crate::group::{
     loans::{Failure, Step, Ticket, Work},
     queues::{Incoming, Lap},
     store::state::GroupState,
+    view::{Cause, Limits},
 };
 
 /// The most runs that are scouted at once, and the number of scoutings from which on a run asks for no further one.
@@ -153,7 +154,7 @@ impl Evaluator {
             return;
         }
         let lookups = self.pending.lookups();
-        self.pending.begin_transaction(state);
+        self.pending.begin_transaction(state, Cause::Command { limits: Limits::default(), no_touch: false });
         for (ticket, _) in scripts {
             let work = self.pending.loans().wait_queue.run_mut(ticket).work.take();
             if let Some(Work::Batch(incoming)) = &work {

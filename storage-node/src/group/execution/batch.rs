@@ -16,7 +16,12 @@ use super::{
     runs::{Reports, VOID_MAX},
     scripts,
 };
-use crate::group::{EntrySeq, loans::Access, queues::Reason, view::Extent};
+use crate::group::{
+    EntrySeq,
+    loans::Access,
+    queues::Reason,
+    view::{Extent, Limits},
+};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
@@ -130,6 +135,7 @@ pub struct SuspendedBatch {
     reads: Vec<u8>,
     seeds: Option<datatypes::Random>,
     kept_time: Option<Duration>,
+    view_limits: Limits,
 }
 
 impl SuspendedBatch {
@@ -180,15 +186,14 @@ impl Execution<'_> {
         reserved.written.clear();
         let has_awaited = reserved.has_awaited();
         self.pending.set_observed(self.tracking.broadcasts || has_awaited || !self.observers.is_empty());
-        let settings = self.pending.settings();
-        settings.entry_bytes = if self.incoming.batch.seq > 0 { self.disk.entry_bytes() } else { 0 };
-        settings.batch_bytes = if self.incoming.batch.seq > 0 { self.shared.settings.batch_bytes } else { 0 };
         self.pending.effects().begin_batch();
     }
 
     /// Resumes the batch where it was suspended.
     pub fn resume(mut self, suspended: SuspendedBatch) -> Executed {
-        let SuspendedBatch { progress, interrupted, side_effects, reads, seeds, kept_time } = suspended;
+        let SuspendedBatch { progress, interrupted, side_effects, reads, seeds, kept_time, view_limits } =
+            suspended;
+        self.view_limits = view_limits;
         (self.seeds, self.kept_time) = (seeds, kept_time);
         (self.side_effects, self.tracking.reads) = (side_effects, reads);
         self.run_slice(progress, interrupted)
@@ -204,6 +209,7 @@ impl Execution<'_> {
             reads,
             seeds: self.seeds,
             kept_time: self.kept_time,
+            view_limits: self.view_limits,
         }))
     }
 

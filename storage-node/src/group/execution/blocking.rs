@@ -12,7 +12,7 @@ use commands::{
     handler::stream,
     wire::{self, WireCommand},
 };
-use datatypes::{key, kv::Kv, record};
+use datatypes::{key, record};
 use planted::Bug;
 use proto::v1::{Batch, LoanAwait};
 use resp::Reply;
@@ -20,7 +20,6 @@ use topology::{Feature, GroupId};
 
 use super::{Execution, protocol, reply_of};
 use crate::group::{
-    EntrySeq,
     loans::{Access, Misses},
     observers::Changes,
     queues::{Position, Reason, ReplyQueue},
@@ -123,7 +122,11 @@ impl Execution<'_> {
             ready.extend(heads);
         }
         for (at, head) in changes.heads.into_iter().enumerate() {
-            self.observers.watches.changed(&head);
+            if changes.is_expiry {
+                self.observers.watches.expired(&head);
+            } else {
+                self.observers.watches.changed(&head);
+            }
             // A home that asks again may have lacked a further key for its blocked commands.
             let writer = writer.filter(|home| !self.pending.loans().lender.is_asked_by(&head, *home));
             self.observers.awaited.changed_by(&head, writer);
@@ -133,6 +136,10 @@ impl Execution<'_> {
             if may_serve && seen.insert(head.clone()) {
                 ready.push_back(head);
             }
+        }
+        if changes.is_expiry {
+            // An expired key has no value to keep for a blocked command.
+            return ready;
         }
         self.reserve_for_woken(woken_before);
         if self.pending.loans().home.has_changes() {
@@ -172,7 +179,7 @@ impl Execution<'_> {
 
     /// Makes an attempt with the keys that are at hand, whichever batch has caused it.
     fn attempt_with_loans(&mut self, position: Position, head: &Bytes) -> Attempt {
-        if !self.pending.settings().format.allows(Feature::Loans) {
+        if !self.facts.format.allows(Feature::Loans) {
             return self.attempt(position, head);
         }
         let loans = self.pending.loans();
@@ -250,10 +257,10 @@ impl Execution<'_> {
             return Vec::new();
         }
         let cx = self.context(command);
-        let mut view = self.pending.view(self.state);
-        let cx = cx.for_store(&view);
-        let pinned = stream::resolve_last_ids(&mut view, &Args::new(&command.args), &cx);
-        view.discard();
+        let (pinned, _) = self.pending.read(self.state, |view| {
+            let cx = cx.for_store(view);
+            stream::resolve_last_ids(view, &Args::new(&command.args), &cx)
+        });
         pinned.ok().flatten().into_iter().flatten().map(Bytes::from).collect()
     }
 
@@ -278,10 +285,10 @@ impl Execution<'_> {
             return None;
         }
         let cx = self.context(command);
-        let mut view = self.pending.view(self.state);
-        let cx = cx.for_store(&view);
-        let next_ms = stream::next_claim_ms(&mut view, &Args::new(&command.args), &cx);
-        view.discard();
+        let (next_ms, _) = self.pending.read(self.state, |view| {
+            let cx = cx.for_store(view);
+            stream::next_claim_ms(view, &Args::new(&command.args), &cx)
+        });
         next_ms.ok().flatten()
     }
 
@@ -310,11 +317,10 @@ impl Execution<'_> {
     }
 
     fn stored(&mut self, head: &[u8]) -> Option<Bytes> {
-        let mut view = self.pending.view(self.state);
-        let stored =
-            view.get(&key::in_database(head, view.databases().stored(key::place(head)[2]))).ok().flatten();
-        let _: EntrySeq = view.discard();
-        stored
+        let (stored, _) = self.pending.read(self.state, |view| {
+            view.get(&key::in_database(head, view.databases().stored(key::place(head)[2])))
+        });
+        stored.ok().flatten()
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use commands::{Spec, flags::flag};
 use datatypes::{
-    Kv as _, Savepoints as _, StoreError, database,
+    StoreError, database,
     eviction::{self, Candidate, Sweep},
     slots,
 };
@@ -15,7 +15,7 @@ use proto::v1::{Allowance, MemoryUse};
 use topology::{EvictionPolicy, Feature, SlotSet};
 
 use super::{Execution, reservoir::Reservoir};
-use crate::group::assignment::Facts;
+use crate::group::{assignment::Facts, view::Cause};
 
 /// The bytes that an empty group counts as. As in Redis, `used_memory` is never 0, and a bound of a few bytes is
 /// always exceeded.
@@ -124,8 +124,12 @@ impl Execution<'_> {
 
     fn evict_down_to(&mut self, goal: u64, keys_max: usize) {
         if self.used_bytes() > goal && self.slot_states.all_serve() && !self.pending.is_read_only() {
-            if let Err(error) = self.evict(goal, keys_max) {
-                tracing::error!(group = self.shared.group.0, %error, "cannot evict keys; retrying");
+            match self.evict(goal, keys_max) {
+                // If the entry is full, the next one takes the deletions.
+                Ok(()) | Err(StoreError::LimitExceeded) => {}
+                Err(error) => {
+                    tracing::error!(group = self.shared.group.0, %error, "cannot evict keys; retrying")
+                }
             }
             self.tracking.writer = 0;
             self.notify_observers();
@@ -151,15 +155,7 @@ impl Execution<'_> {
                 // The key was accessed after it had been sampled.
                 continue;
             }
-            let mut view = self.pending.view(self.state);
-            let result = eviction::evict(&mut view, &victim);
-            if view.is_overfull() || result.is_err() {
-                // If the entry is full, the next one takes the deletions.
-                view.discard();
-                return result.map(drop);
-            }
-            view.commit();
-            if result? {
+            if self.pending.write(self.state, Cause::Eviction, |view| eviction::evict(view, &victim))? {
                 (evicted, failed_samples) = (evicted + 1, 0);
                 self.shared.stats.evicted_keys.fetch_add(1, Ordering::Relaxed);
             }
@@ -181,18 +177,14 @@ impl Execution<'_> {
         } else {
             (self.facts.settings.maxmemory_samples as usize).clamp(1, SAMPLES_MAX)
         };
-        let (mut view, evictor) = (self.pending.view(self.state), &mut *self.evictor);
+        let evictor = &mut *self.evictor;
         let wanted = (VICTIMS * samples).max(if evictor.has_missed { ENTRIES_AFTER_MISS } else { 0 });
-        let sample = match is_by_ttl || keys / evictable >= EXPIRING_RARE {
-            true => evictor.expiring_keys.expiring_keys(&mut view, wanted),
-            false => evictor.keys.keys(&mut view, wanted, policy.is_volatile()).map(|sample| (sample, 0)),
-        };
-        if view.is_overfull() || sample.is_err() {
-            view.discard()
-        } else {
-            view.commit()
-        };
-        let (sample, passed) = sample?;
+        let (sample, passed) = self.pending.write(self.state, Cause::Eviction, |view| {
+            match is_by_ttl || keys / evictable >= EXPIRING_RARE {
+                true => evictor.expiring_keys.expiring_keys(view, wanted),
+                false => evictor.keys.keys(view, wanted, policy.is_volatile()).map(|sample| (sample, 0)),
+            }
+        })?;
         evictor.has_missed = sample.is_empty();
         // The sweep returns to the earliest expiry as often as it can without spending most of its time on the way back.
         evictor.passed = (evictor.passed + passed).saturating_sub(VICTIMS * sample.len());
@@ -226,11 +218,10 @@ impl Execution<'_> {
         let cold = sample.iter().filter(|(score, _)| *score >= threshold).count();
         // Keys that are gone look ever colder, and so would raise the threshold beyond reach.
         if cold * share < sample.len() {
-            let mut view = self.pending.view(self.state);
-            let pruned =
-                reservoir.prune(share, |key| key.is_there(&mut view, self.evictor.policy.is_volatile()));
-            view.discard();
-            pruned?;
+            let only_expiring = self.evictor.policy.is_volatile();
+            self.pending
+                .read(self.state, |view| reservoir.prune(share, |key| key.is_there(view, only_expiring)))
+                .0?;
         }
         Ok(cold)
     }
@@ -246,21 +237,23 @@ impl Execution<'_> {
 
     /// Returns the number of keys that the policy may evict, and the number of all keys.
     fn evictable_keys(&mut self) -> (u64, u64) {
-        let mut view = self.pending.view(self.state);
-        let served = view.hidden_slots().is_some().then(|| self.routing.slots());
-        let mut keys_of = |counter: u8| match served {
-            Some(served) => slots::key_count(&mut view, served, counter).unwrap_or(0),
-            None => view.key_count(counter),
-        };
-        let mut count =
-            |counter: fn(u8) -> u8| (0..self.facts.settings.databases).map(|db| keys_of(counter(db))).sum();
-        let keys = count(|db| db);
-        let evictable = match self.facts.settings.maxmemory_policy {
-            EvictionPolicy::Noeviction => 0,
-            policy if policy.is_volatile() => count(database::expiring_of),
-            _ => keys,
-        };
-        view.discard();
-        (evictable, keys)
+        let served = self.pending.hidden_slots().is_some().then(|| self.routing.slots());
+        let settings = &self.facts.settings;
+        let (counts, _) = self.pending.read(self.state, |view| {
+            let mut keys_of = |counter: u8| match served {
+                Some(served) => slots::key_count(view, served, counter).unwrap_or(0),
+                None => view.key_count(counter),
+            };
+            let mut count =
+                |counter: fn(u8) -> u8| (0..settings.databases).map(|db| keys_of(counter(db))).sum();
+            let keys = count(|db| db);
+            let evictable = match settings.maxmemory_policy {
+                EvictionPolicy::Noeviction => 0,
+                policy if policy.is_volatile() => count(database::expiring_of),
+                _ => keys,
+            };
+            (evictable, keys)
+        });
+        counts
     }
 }

@@ -90,13 +90,13 @@ impl Execution<'_> {
         if is_step != self.pending.is_in_transaction() || !is_read && self.incoming.batch.seq == 0 {
             return (Err(CommandError::Syntax), 0);
         }
-        if matches!(request.step, Some(Step::Begin(_))) && self.pending.settings().is_moving {
+        if matches!(request.step, Some(Step::Begin(_))) && self.pending.is_moving() {
             return (Ok(Reply::error(IS_MOVING)), 0);
         }
         let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
         let (has_lent, replication) =
             (self.pending.has_lent(), Head::applied(self.state).map(|head| head.end()));
-        let mut view = self.pending.view(self.state);
+        let mut view = self.pending.view(self.state, self.cause(command));
         let mut marker = match view.get(marker::KEY).and_then(Marker::of) {
             Ok(marker) => marker,
             Err(error) => return (Err(error.into()), view.discard()),

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use commands::{CommandError, wire::WireCommand};
 use datatypes::{
-    Kv as _, StoreError,
+    StoreError,
     database::{self, DATABASES_DEFAULT},
     lifetime::{hashes_with_expiring_fields, mean_ttl_ms},
     slots,
@@ -32,18 +32,20 @@ impl Execution<'_> {
         let [expired, evicted, fields] = [&stats.expired_keys, &stats.evicted_keys, &stats.expired_fields]
             .map(|keys| keys.load(Ordering::Relaxed));
         let DiskUsage { used: on_disk, free, total } = *self.shared.node.disk_space.usage.lock();
-        let mut view = self.pending.view(self.state);
-        let scripts = scripts::stored_count(&mut view);
         let mut of_fields = vec![fields];
-        let of_database = |db| {
-            let db = view.databases().stored(db);
-            let keys = slots::key_count(&mut view, &slots, db)?;
-            let expiring = slots::key_count(&mut view, &slots, database::expiring_of(db))?;
-            of_fields.push(hashes_with_expiring_fields(&mut view, &slots, db)?);
-            Ok([keys, expiring, mean_ttl_ms(&mut view, &slots, db, self.time_ms)?])
-        };
-        let databases: Result<Vec<[u64; 3]>, StoreError> =
-            (0..self.facts.settings.databases).map(of_database).collect();
+        let (counters, seen) = self.pending.read(self.state, |view| {
+            let scripts = scripts::stored_count(view)?;
+            let of_database = |db| {
+                let db = view.databases().stored(db);
+                let keys = slots::key_count(view, &slots, db)?;
+                let expiring = slots::key_count(view, &slots, database::expiring_of(db))?;
+                of_fields.push(hashes_with_expiring_fields(view, &slots, db)?);
+                Ok([keys, expiring, mean_ttl_ms(view, &slots, db, self.time_ms)?])
+            };
+            let databases: Result<Vec<[u64; 3]>, StoreError> =
+                (0..self.facts.settings.databases).map(of_database).collect();
+            Ok((scripts, databases?))
+        });
         let shown = |(scripts, databases): (u64, Vec<[u64; 3]>)| {
             let (first, further) = databases.split_at(databases.len().min(DATABASES_DEFAULT.into()));
             let mut numbers = vec![scripts, expired, hits, misses];
@@ -55,7 +57,6 @@ impl Execution<'_> {
                 .map(|numbers| Reply::Array(numbers.iter().map(int).collect()));
             Reply::Array(numbers.iter().map(int).chain(nested).collect())
         };
-        let counters = scripts.and_then(|scripts| Ok((scripts, databases?)));
-        (counters.map(shown).map_err(CommandError::Store), view.discard())
+        (counters.map(shown).map_err(CommandError::Store), seen)
     }
 }

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use commands::wire::put_bytes;
 use datatypes::{
-    Accesses as _, DatabaseMap, Kv, KvMut, Record, Savepoints as _, ScanContext as _, Slot, StoreError,
-    database, key,
+    DatabaseMap, Kv, KvMut, ReadView, Record, Savepoints as _, ScanContext as _, Slot, StoreError, database,
+    key,
     moving::{self, Renumbering},
     size::pair_bytes,
     slots, swap,
@@ -21,7 +21,7 @@ use crate::group::{
         group_named_by,
     },
     move_record::MoveRecord,
-    view::View,
+    view::{Cause, View},
 };
 
 /// The bytes of a large value's parts that are lent with its head record.
@@ -32,7 +32,11 @@ const READ_BYTES_MAX: usize = 16 << 20;
 const LISTED_BYTES: usize = 9;
 
 /// Returns the records of a range, up to the first that begins after `bytes`.
-fn read_range(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result<FetchedRange, StoreError> {
+fn read_range(
+    view: &mut dyn ReadView,
+    mut range: LoanRange,
+    bytes: usize,
+) -> Result<FetchedRange, StoreError> {
     if range.listed_db.is_none() && key::parse_part(&range.from).is_none() {
         return read_head_range(view, range);
     }
@@ -54,7 +58,7 @@ fn read_range(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result
         ControlFlow::Continue(())
     };
     let (from, to) = (inward.key(range.from.clone()), inward.key(range.to.clone()));
-    let mut scan = |view: &mut View<'_>, from: &[u8], to: &[u8]| {
+    let mut scan = |view: &mut dyn ReadView, from: &[u8], to: &[u8]| {
         let mut flow = ControlFlow::Continue(());
         let mut visit = |stored: &[u8], value: &[u8]| {
             flow = visit(stored, value);
@@ -90,7 +94,7 @@ fn read_range(view: &mut View<'_>, mut range: LoanRange, bytes: usize) -> Result
 }
 
 /// Returns the head record with which a range begins, or its outline if that suffices.
-fn read_head_range(view: &mut View<'_>, range: LoanRange) -> Result<FetchedRange, StoreError> {
+fn read_head_range(view: &mut dyn ReadView, range: LoanRange) -> Result<FetchedRange, StoreError> {
     let mut fetched = FetchedRange::default();
     if let Some(head) = head_of(view, &range.from)? {
         let is_long = range.head_bytes_max > 0 && head.len() > range.head_bytes_max as usize;
@@ -111,7 +115,7 @@ fn pair(name: &[u8], value: &[u8]) -> Bytes {
 
 /// Adds guessed head records to an answer while it has at most `bytes_max`. An unreadable one ends them without an error.
 fn add_guesses(
-    view: &mut View<'_>,
+    view: &mut dyn ReadView,
     found: &mut Vec<FetchedRange>,
     guesses: Vec<LoanRange>,
     bytes_max: usize,
@@ -130,7 +134,7 @@ fn add_guesses(
 /// Returns the first records of each range, about `bytes` in all. Where the ranges are dense, they become one long scan.
 /// No range begins after `bytes_max`.
 fn read_ranges(
-    view: &mut View<'_>,
+    view: &mut dyn ReadView,
     mut ranges: Vec<LoanRange>,
     bytes: usize,
     bytes_max: usize,
@@ -154,7 +158,7 @@ fn read_ranges(
 }
 
 /// Returns a head record with the database numbers that clients select.
-fn head_of(view: &mut View<'_>, name: &Bytes) -> Result<Option<Bytes>, StoreError> {
+fn head_of(view: &mut dyn ReadView, name: &Bytes) -> Result<Option<Bytes>, StoreError> {
     let stored = Renumbering { from: DatabaseMap::default(), to: view.databases() }.key(name.clone());
     let head = view.get(&stored)?;
     head.map(|head| Renumbering { from: view.databases(), to: DatabaseMap::default() }.value(name, head))
@@ -163,7 +167,7 @@ fn head_of(view: &mut View<'_>, name: &Bytes) -> Result<Option<Bytes>, StoreErro
 
 /// Returns the first records of a key: a range with its head record, and for a large value one with its first parts.
 fn read_first_ranges(
-    view: &mut View<'_>,
+    view: &mut dyn ReadView,
     name: &Bytes,
     head: Option<&Bytes>,
 ) -> Result<Vec<FetchedRange>, StoreError> {
@@ -220,16 +224,11 @@ fn swap_anyhow(view: &mut View<'_>, a: u8, b: u8) -> Result<(), StoreError> {
 }
 
 impl Execution<'_> {
-    /// Runs work of the lender in a view without limits, and discards its writes.
     fn reading<T>(
         &mut self,
-        work: impl FnOnce(&mut View<'_>) -> Result<T, StoreError>,
+        work: impl FnOnce(&mut dyn ReadView) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        self.pending.settings().command_bytes = 0;
-        let mut view = self.pending.view(self.state);
-        let result = work(&mut view);
-        view.discard();
-        result
+        self.pending.read(self.state, work).0
     }
 
     fn with_token(&self, mut fetched: FetchedRange) -> FetchedRange {
@@ -260,7 +259,6 @@ impl Execution<'_> {
             return Ok(LoanLend { loan: Some(loan), ..lend });
         }
         self.pending.read_stamps().note(name);
-        self.pending.settings().no_touch = false;
         let bytes_max = self.pending.loans().lender.bytes_max(name);
         let slot = key::slot_of_head(name).number();
         let slot_bytes = memory_use.map(|_| self.state.sizes.of(slot, slot));
@@ -297,7 +295,6 @@ impl Execution<'_> {
     ) -> Result<LoanRecords, StoreError> {
         let bytes_max = if bytes_max == 0 { READ_BYTES_MAX } else { READ_BYTES_MAX.min(bytes_max as usize) };
         let time_ms = self.time_ms;
-        self.pending.settings().no_touch = false;
         let fetched_ranges = self.reading(|view| match &loan {
             Some(loan) if ranges.is_empty() && key::parse_head(&loan.key).is_some() => {
                 let head = head_of(view, &loan.key)?;
@@ -336,16 +333,7 @@ impl Execution<'_> {
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
             let changes =
                 ReturnedChanges::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
-            self.pending.settings().command_bytes = 0;
-            let mut view = self.pending.view(self.state);
-            let applied = apply(&mut view, changes).and(if view.is_overfull() {
-                Err(StoreError::LimitExceeded)
-            } else {
-                Ok(())
-            });
-            _ = if applied.is_ok() { view.commit() } else { view.discard() };
-            applied?;
-            self.pending.settings().command_bytes = self.shared.settings.command_bytes;
+            self.pending.write(self.state, Cause::Return, |view| apply(view, changes))?;
         }
         let (loans, effects) = self.pending.loans_and_effects();
         returned.loans.iter().for_each(|loan| loans.lender.end(loan, effects));

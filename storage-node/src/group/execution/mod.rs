@@ -54,7 +54,7 @@ use super::{
     shared::Shared,
     slot_states::SlotStates,
     store::state::GroupState,
-    view::Pending,
+    view::{Cause, Limits, Pending},
 };
 
 /// The time after which a batch or transaction yields to other work, so that the node keeps sending
@@ -159,17 +159,11 @@ impl Executor {
         let shared = &*self.shared;
         // A configuration that is older or newer than the facts proves nothing about the routing.
         let desired = shared.meta.desired().filter(|it| it.version() == facts.version);
-        let settings = pending.settings();
-        settings.event_classes = facts.notifications;
-        settings.command_bytes = shared.settings.command_bytes;
-        settings.format = facts.format;
+        pending.follow_cluster(facts.for_views());
         self.allowance =
             eviction::allowance(facts, assignment.slots, incoming.batch.allowance.or(self.allowance));
-        let hidden_bytes = settings.hidden.as_ref().map_or(0, |hidden| state.sizes.of_slots(hidden))
-            + settings.staged.as_ref().map_or(0, |staged| staged.bytes);
-        let is_moving = facts.has_moves || settings.hidden.is_some();
-        settings.is_moving = facts.started_move.is_some() || settings.hidden.is_some();
-        settings.is_bounded = self.allowance.is_some();
+        let hidden_bytes = pending.hidden_bytes(state);
+        let is_moving = facts.has_moves || pending.hidden_slots().is_some();
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&facts.settings);
         pending.loans().follow_slots(assignment.slots);
@@ -178,6 +172,16 @@ impl Executor {
         let turn = pending.loans().turn.as_ref();
         let disk_bytes =
             if turn.is_some_and(|turn| turn.is_disk_full) { 0 } else { shared.node.disk_space.bytes() };
+        let disk = DiskLimit::new(disk_bytes, self.room);
+        let command_bytes = shared.settings.command_bytes;
+        let view_limits = match incoming.batch.seq {
+            0 => Limits { command_bytes, ..Limits::default() },
+            _ => Limits {
+                command_bytes,
+                batch_bytes: shared.settings.batch_bytes,
+                entry_bytes: disk.entry_bytes(),
+            },
+        };
         Execution {
             shared,
             raft: &self.raft,
@@ -205,7 +209,8 @@ impl Executor {
                 shared.settings.planted,
             ),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
-            disk: DiskLimit::new(disk_bytes, self.room),
+            view_limits,
+            disk,
             facts,
             allowance: self.allowance,
             hidden_bytes,
@@ -253,6 +258,8 @@ pub struct Execution<'a> {
     routing: Routing<'a>,
     /// The size limits of the compact encodings of collections.
     limits: EncodingLimits,
+    /// The limits of the batch's commands, as of its first time slice.
+    view_limits: Limits,
     disk: DiskLimit,
     facts: &'a Facts,
     /// The group's part of `maxmemory`.
@@ -271,7 +278,6 @@ pub struct Execution<'a> {
 impl Execution<'_> {
     /// Checks one command and dispatches it to its handler.
     fn run_one(&mut self, session: u64, command: &WireCommand<'_>) -> Step {
-        self.set_no_touch(command);
         let Some(spec) = commands::by_id(command.id) else {
             let unknown = "ERR unknown command id: the proxy is newer than this node";
             return Step::Done((Ok(Reply::error(unknown)), 0));
@@ -282,7 +288,7 @@ impl Execution<'_> {
         if !self.slot_states.all_serve() && routing::reaches_loading(self.slot_states, spec, command) {
             return Step::Done((Err(CommandError::Loading), 0));
         }
-        if self.pending.settings().import == ImportPhase::ImportLoading
+        if self.pending.import_phase() == ImportPhase::ImportLoading
             && command.flags & wire::FLAG_IMPORT == 0
             && routing::reaches_keys(spec)
         {
@@ -316,7 +322,6 @@ impl Execution<'_> {
 
     /// Runs the next time slice of an interrupted command.
     fn resume_one(&mut self, command: &WireCommand<'_>, interrupted: Interrupted) -> Step {
-        self.set_no_touch(command);
         match (interrupted, &*command.args) {
             (Interrupted::Script(script), _) => self.resume_script(command, script),
             (Interrupted::Transaction(progress, script), [_, commands]) => {
@@ -326,10 +331,11 @@ impl Execution<'_> {
         }
     }
 
-    /// Sets whether the command updates the idle time of its keys (CLIENT NO-TOUCH).
-    fn set_no_touch(&mut self, command: &WireCommand<'_>) {
-        let is_requested = command.flags & wire::FLAG_NO_TOUCH != 0;
-        self.pending.settings().no_touch = is_requested && command.id != Id::Touch as u16;
+    /// Returns the cause for the view of a command.
+    #[inline]
+    fn cause(&self, command: &WireCommand<'_>) -> Cause {
+        let no_touch = command.flags & wire::FLAG_NO_TOUCH != 0 && command.id != Id::Touch as u16;
+        Cause::Command { limits: self.view_limits, no_touch }
     }
 
     /// Returns the context for one command, with a fresh random seed.
@@ -355,7 +361,8 @@ impl Execution<'_> {
         }
         let (cx, scope) = (self.context(command), self.routing.named_scope(command));
         let is_imported = command.flags & wire::FLAG_IMPORT != 0 && self.pending.is_in_transaction();
-        let (mut view, args) = (self.pending.view(self.state).with_scope(scope), Args::new(&command.args));
+        let mut view = self.pending.view(self.state, self.cause(command)).with_scope(scope);
+        let args = Args::new(&command.args);
         let cx = cx.for_store(&view);
         let result = match spec.handler() {
             _ if is_imported => commands::replicated::execute(spec, &mut view, &command.args, &cx),
@@ -384,7 +391,7 @@ impl Execution<'_> {
         }
         self.track_namespace(&task);
         let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };
-        let mut view = self.pending.view(self.state);
+        let mut view = self.pending.view(self.state, self.cause(command));
         let cx = cx.for_store(&view);
         let result = task.run(&mut view, &cx);
         Step::Done(view.finish(result))

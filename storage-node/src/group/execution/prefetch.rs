@@ -33,7 +33,7 @@ impl Execution<'_> {
     fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {
         let Some(spec) = commands::by_id(command.id).filter(|_| command.db < DATABASES_MAX) else { return };
         let cx = self.context(command);
-        let mut view = self.pending.dry_run(self.state);
+        let mut view = self.pending.dry_run(self.state, self.view_limits.command_bytes);
         let cx = cx.for_store(&view);
         view.begin(command.args.len());
         let (mut has_keys, mut has_parts) = (false, false);

@@ -5,7 +5,7 @@ use commands::{
     error::NamespaceError,
     wire::{self, WireCommand},
 };
-use datatypes::{Kv as _, Reader, key};
+use datatypes::{Reader, key};
 use planted::Bug;
 use proto::v1::Publication;
 use resp::Reply;
@@ -108,7 +108,7 @@ impl Execution<'_> {
                 return Step::Done((Err(CommandError::SeveralGroups(spec.full_name)), 0));
             }
         }
-        self.pending.begin_transaction(self.state);
+        self.pending.begin_transaction(self.state, self.cause(command));
         let is_imported = command.flags & wire::FLAG_IMPORT != 0
             && wire::first_id(commands) == Some(Id::Marker as u16)
             && !self.shared.settings.planted.has(Bug::SkippedFailure);
@@ -219,12 +219,16 @@ impl Execution<'_> {
         let is_shard = rest == [wire::SHARD_CHANNEL];
         progress.messages.push((message(is_shard, channel, payload), Some(progress.replies.len())));
         let longest_reply = Reply::Array(vec![Reply::Int(0); 2]);
-        Step::Done(self.pending.view(self.state).finish(Ok(longest_reply)))
+        Step::Done(self.pending.view(self.state, self.cause(command)).finish(Ok(longest_reply)))
     }
 
     fn commit_transaction(&mut self, progress: TransactionProgress) -> Step {
         let TransactionProgress { mut replies, latest, is_imported, messages, .. } = progress;
-        self.pending.end_transaction(self.state).commit();
+        if let (Err(error), _) = self.pending.end_transaction(self.state).end::<_, CommandError>(Ok(()), None)
+        {
+            self.scripts.forget_stored();
+            return Step::Aborted(error.into(), latest);
+        }
         for (message, reply) in messages {
             match reply {
                 Some(at) => replies[at] = self.publish_for_transaction(message),
@@ -243,9 +247,9 @@ impl Execution<'_> {
 
     /// Returns whether a key exists, and the latest unsettled entry that the answer depends on.
     pub(super) fn exists(&mut self, db: u8, key: &[u8]) -> (Result<bool, CommandError>, EntrySeq) {
-        let mut view = self.pending.view(self.state);
-        let db = view.databases().stored(db);
-        let found = Reader::new(&mut view, db, self.time_ms).peek(key);
-        (found.map(|record| record.is_some()).map_err(CommandError::Store), view.discard())
+        self.pending.read(self.state, |view| {
+            let db = view.databases().stored(db);
+            Ok(Reader::new(view, db, self.time_ms).peek(key)?.is_some())
+        })
     }
 }

@@ -38,6 +38,8 @@ pub struct Changes {
     pub flushed: bool,
     /// The databases that were swapped.
     pub swapped: Vec<u8>,
+    /// True if the keys were deleted because they had expired.
+    pub is_expiry: bool,
 }
 
 /// The notifications that are held with a log entry and sent once that entry is settled.
@@ -90,15 +92,6 @@ impl Observers {
     pub fn awaited_outside(&self, home: GroupId) -> Vec<Bytes> {
         let heads = BTreeSet::from_iter(self.awaited.heads().cloned().chain(self.waiting.heads()));
         heads.into_iter().filter(|head| self.is_awaited_outside(head, home)).take(AWAITED_NAMES_MAX).collect()
-    }
-
-    /// Invalidates the cached copies and the watches of keys that expiry has deleted.
-    pub fn expired(&mut self, changes: &Changes, broadcasts: bool, notifications: &mut Notifications) {
-        self.tracking.invalidate(changes, 0, broadcasts, notifications);
-        for head in &changes.heads {
-            self.watches.expired(head);
-            self.awaited.changed(head);
-        }
     }
 
     /// Counts one tick. Returns true if keys are tracked and the lease has been missing for so many ticks

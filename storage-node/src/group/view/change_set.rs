@@ -28,6 +28,8 @@ pub(super) struct ChangeSet {
     dequeued: usize,
     /// True if watchers, blocked commands or client caches need to know of changes.
     pub is_observed: bool,
+    /// True if the queued changes are those of active expiry.
+    pub is_expiry: bool,
     /// The head keys of collections that changed without a write of their head record. Collected only while `is_observed`.
     pub modified: Vec<Bytes>,
     /// True if a range of user keys was deleted, as by FLUSHDB.
@@ -120,7 +122,13 @@ impl ChangeSet {
         let written = heads.len();
         heads.extend(self.modified.drain(..).map(|head| selected.key(head)));
         self.dequeued = self.keys.len();
-        Changes { heads, written, flushed: take(&mut self.flushed), swapped: take(&mut self.swapped) }
+        Changes {
+            heads,
+            written,
+            flushed: take(&mut self.flushed),
+            swapped: take(&mut self.swapped),
+            is_expiry: take(&mut self.is_expiry),
+        }
     }
 
     /// Empties the queue without telling any observer.
@@ -129,6 +137,7 @@ impl ChangeSet {
         self.dequeued = self.keys.len();
         self.modified.clear();
         self.flushed = false;
+        self.is_expiry = false;
         self.swapped.clear();
     }
 }

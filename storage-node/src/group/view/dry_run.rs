@@ -35,8 +35,8 @@ pub struct DryRun<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    pub(super) fn new(state: &'a GroupState, overlay: &'a mut Overlay) -> Self {
-        let _quota_guard = QuotaGuard::begin(MemoryQuota::new(overlay.settings.command_bytes));
+    pub(super) fn new(state: &'a GroupState, overlay: &'a mut Overlay, command_bytes: u64) -> Self {
+        let _quota_guard = QuotaGuard::begin(MemoryQuota::new(command_bytes));
         Self { state, overlay, pairs_left: 0, misses: Vec::new(), _quota_guard }
     }
 

@@ -9,8 +9,8 @@ use crate::events::{Announcement, KeyspaceEvent};
 impl View<'_> {
     #[inline]
     fn announce(&mut self, db: u8, key: &[u8], event: Event, fields: &mut dyn Iterator<Item = &[u8]>) {
-        let classes = self.overlay.settings.event_classes;
-        if classes.announces() {
+        let classes = self.overlay.facts.cluster.event_classes;
+        if classes.announces() && self.progress.rules.is_observed {
             let event = KeyspaceEvent::new(classes, self.databases().selected(db), key, event)
                 .map(|event| event.with_fields(fields));
             self.changes.notifications.events.extend(event.map(Announcement::Event));
@@ -33,11 +33,11 @@ impl Events for View<'_> {
     }
 
     fn wants_events(&self) -> bool {
-        self.overlay.settings.event_classes.announces()
+        self.overlay.facts.cluster.event_classes.announces()
     }
 
     fn wants_fields(&self) -> bool {
-        self.overlay.settings.event_classes.announces_fields() || self.changes.journal.head.is_on()
+        self.overlay.facts.cluster.event_classes.announces_fields() || self.changes.journal.head.is_on()
     }
 
     fn signal_modified(&mut self, head: &[u8]) {
@@ -73,7 +73,7 @@ impl Accesses for View<'_> {
 
     fn record_write(&mut self, head: &[u8], now_ms: u64) {
         // An imported command runs at time 0.
-        if now_ms > 0 && (!self.overlay.settings.no_touch || self.overlay.usage.is_lrm()) {
+        if now_ms > 0 && (!self.progress.rules.no_touch || self.overlay.usage.is_lrm()) {
             self.overlay.usage.record(head, now_ms);
         }
     }

@@ -18,7 +18,9 @@ impl View<'_> {
     pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {
         let (db, is) =
             (self.databases().selected(db), |ids: &[Id]| ids.iter().any(|known| *known as u16 == id));
-        if self.changes.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim]) {
+        if !self.progress.rules.is_journalled
+            || self.changes.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim])
+        {
             return;
         }
         if database::is_shards(db)
@@ -55,7 +57,7 @@ impl View<'_> {
 impl Journal for View<'_> {
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        let rules = self.changes.journal.head.rules(self.overlay.settings.import.is_read_only());
+        let rules = self.changes.journal.head.rules(self.overlay.facts.import.is_read_only());
         WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
     }
 

@@ -2,10 +2,13 @@
 //! uncommitted writes on top.
 
 mod borrowed;
+mod cause;
 mod change_set;
 mod cursor_cache;
 mod dry_run;
+mod end;
 mod events;
+mod facts;
 mod journaling;
 mod key_counts;
 mod memory_quota;
@@ -25,24 +28,25 @@ mod usage;
 use std::cell::Cell;
 
 use bytes::Bytes;
-use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
 use datatypes::{DatabaseMap, ScanContext, WideChange};
-use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
 
 use self::{
+    cause::Rules,
     change_set::ChangeSet,
     memory_quota::{MemoryQuota, QuotaGuard},
     overlay::{Overlay, Tag},
     undo::{RollbackPoint, Undo},
 };
 pub use self::{
+    cause::{Cause, Limits},
     change_set::Written,
     dry_run::DryRun,
-    overlay::DiskReads,
-    overlay::{Lookups, ViewSettings},
+    end::Rejection,
+    facts::ClusterFacts,
+    overlay::{DiskReads, Lookups},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry},
     scope::{Scope, reach},
     usage::UsageTable,
@@ -70,7 +74,7 @@ const UNDO_KEPT_MAX: usize = 64;
 /// A command's changes to key counts, by [database index](index_of). Most commands change one or two counts.
 type CountChanges = SmallVec<[(usize, i64); 2]>;
 
-/// The transaction of one command, which ends with [`commit`](View::commit) or [`discard`](View::discard).
+/// The transaction of one command, or of one write of the group itself. Only [`end`](View::end) keeps its writes.
 pub struct View<'a> {
     state: &'a GroupState,
     overlay: &'a mut Overlay,
@@ -94,6 +98,7 @@ pub struct View<'a> {
 /// no other batch is evaluated, but entries in flight may settle, and the effects before the batch may be
 /// proposed.
 pub struct Progress {
+    rules: Rules,
     /// The entry that will contain this command's writes.
     entry_seq: EntrySeq,
     /// The latest unsettled entry whose writes the command has read.
@@ -144,10 +149,11 @@ impl<'a> View<'a> {
         overlay: &'a mut Overlay,
         effects: &'a mut EffectsBuilder,
         changes: &'a mut ChangeSet,
-        entry_seq: EntrySeq,
+        (entry_seq, rules): (EntrySeq, Rules),
     ) -> Self {
         let undo = std::mem::take(&mut overlay.undo);
         let progress = Progress {
+            rules,
             entry_seq,
             seen: Cell::new(overlay.import_changed_by),
             start: RollbackPoint::now(&undo, effects, changes, overlay),
@@ -167,7 +173,7 @@ impl<'a> View<'a> {
         effects: &'a mut EffectsBuilder,
         changes: &'a mut ChangeSet,
     ) -> Self {
-        let quota = MemoryQuota::new(overlay.settings.command_bytes);
+        let quota = MemoryQuota::new(progress.rules.limits.command_bytes);
         Self {
             progress,
             marks: Vec::new(),
@@ -196,111 +202,6 @@ impl<'a> View<'a> {
         self.progress
     }
 
-    /// Ends the command: commits its writes if it succeeded and they and the reply fit into the entry and
-    /// onto the disk, or else discards them. A command that would block keeps its writes, since XREADGROUP
-    /// may have created a consumer.
-    pub fn finish(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
-        let result = match self.exceeded_memory() {
-            _ if self.overlay.loans.has_missed() => Err(CommandError::Store(StoreError::NotCached)),
-            Some(limit) => Err(CommandError::OverMemoryLimit(limit)),
-            None if self.progress.overfull => Err(CommandError::TooMuchAtOnce),
-            None => result,
-        };
-        let result = result.and_then(|reply| self.reserve_reply(reply));
-        let keeps = match &result {
-            Ok(_) => true,
-            Err(CommandError::WouldBlock(_)) => !self.progress.overfull,
-            Err(_) => false,
-        };
-        let seen = if keeps { self.commit() } else { self.discard() };
-        (result, seen)
-    }
-
-    fn reserve_reply(&mut self, reply: Reply) -> Result<Reply, CommandError> {
-        // The elements of a reply may share their bytes until it is encoded.
-        let (bytes, limit) = (reply.weight(), self.overlay.settings.command_bytes);
-        let earlier = self
-            .overlay
-            .transaction
-            .as_ref()
-            .map_or(0, |it| self.effects.reserved_bytes().saturating_sub(it.start.replies));
-        if limit > 0 && (earlier + bytes) as u64 > limit || !self.batch_has_room(bytes) {
-            return Err(CommandError::OverMemoryLimit(limit));
-        }
-        if !self.effects.has_room(bytes) {
-            return Err(CommandError::TooMuchAtOnce);
-        }
-        let most = self.overlay.settings.entry_bytes;
-        if most > 0 && self.effects.len_with(bytes) > most {
-            return Err(CommandError::DiskFull);
-        }
-        self.effects.reserve_reply(bytes);
-        Ok(reply)
-    }
-
-    /// Keeps the command's writes, unless its transaction is rolled back later. Returns the latest unsettled
-    /// entry that the command read from or wrote to, or 0.
-    pub fn commit(mut self) -> EntrySeq {
-        if let Some(transaction) = &mut self.overlay.transaction {
-            let from = self.effects.position_at(&transaction.start.effects);
-            self.effects.release(&self.progress.start.effects, from);
-            let borrowed = transaction.start.borrowed;
-            transaction
-                .undo
-                .extend(self.progress.undo.drain(..).filter(|undo| !undo.is_obsolete(from, borrowed)));
-            self.progress
-                .counts
-                .iter()
-                .for_each(|&(at, delta)| add_count(&mut transaction.counts, at, delta));
-        } else {
-            for &(at, delta) in &self.progress.counts {
-                self.overlay.counts.add(self.state, at, delta, self.progress.entry_seq);
-            }
-            self.effects.release(&self.progress.start.effects, 0);
-            self.changes.journal.end_unit();
-        }
-        let wrote = self.effects.mark() != self.progress.start.effects;
-        self.overlay.reuse(self.progress.undo);
-        if wrote { self.progress.entry_seq } else { self.progress.seen.get() }
-    }
-
-    /// Rolls back the command's writes. Returns the latest unsettled entry that the command read from, or 0.
-    pub fn discard(mut self) -> EntrySeq {
-        self.roll_back_to(self.progress.start);
-        self.overlay.latest = self.progress.latest_before;
-        self.overlay.reuse(self.progress.undo);
-        self.progress.seen.get()
-    }
-
-    /// Rolls back everything done since `point`, except the changes of key counts.
-    fn roll_back_to(&mut self, point: RollbackPoint) {
-        if self.progress.undo.len() > point.undo {
-            self.overlay.lengths.clear();
-        }
-        for undo in self.progress.undo.drain(point.undo..).rev() {
-            match undo {
-                Undo::Point(key, previous) => {
-                    match &previous {
-                        Some((value, _)) => self.overlay.scan_cache.write(&key, value.get()),
-                        None => self.overlay.scan_cache.forget(&key, &scans::successor(&key)),
-                    }
-                    self.overlay.layer.restore(&key, previous);
-                }
-                Undo::Range(from, to, hidden) => {
-                    self.overlay.scan_cache.forget(&from, &to);
-                    self.overlay.layer.restore_range(&from, &to, hidden);
-                }
-                Undo::Borrowed(undo) => {
-                    self.overlay.loans.home.written.roll_back(*undo);
-                    self.effects.borrowed_bytes = self.overlay.loans.home.written.bytes();
-                }
-            }
-        }
-        self.effects.rewind(point.effects);
-        self.changes.rewind(point.changes, self.effects);
-        self.effects.release_reply(self.effects.reserved_bytes().saturating_sub(point.replies));
-    }
-
     /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
     /// back anyway.
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
@@ -311,7 +212,7 @@ impl<'a> View<'a> {
     /// Returns true if the entry may hold `bytes` more in memory, and otherwise marks the command as refused. The quota does
     /// not see what earlier commands of the batch hold, or earlier time slices of a script.
     fn batch_has_room(&self, bytes: usize) -> bool {
-        let limit = self.overlay.settings.batch_bytes;
+        let limit = self.progress.rules.limits.batch_bytes;
         let has_room =
             limit == 0 || self.effects.len_with(bytes) + self.changes.keys.len() * WRITE_BYTES <= limit;
         if !has_room {
@@ -322,7 +223,7 @@ impl<'a> View<'a> {
 
     /// Fails a read that [`DiskReads`] forbids.
     fn fail_not_cached<T>(&mut self) -> Result<T, StoreError> {
-        self.overlay.settings.disk = DiskReads::Missed;
+        self.overlay.disk = DiskReads::Missed;
         Err(StoreError::NotCached)
     }
 
@@ -333,7 +234,7 @@ impl<'a> View<'a> {
 
     #[inline]
     fn mirror(&self, key: &[u8]) -> Option<Bytes> {
-        self.overlay.settings.staged.as_ref()?.mirror(key)
+        self.overlay.facts.staged.as_ref().filter(|_| self.progress.rules.follows_move)?.mirror(key)
     }
 
     fn tag(&self) -> Tag {
@@ -367,7 +268,7 @@ impl<'a> View<'a> {
             return;
         }
         self.resize(&key, Some(value.len()));
-        if let Some(search) = &mut self.overlay.settings.separation {
+        if let Some(search) = &mut self.overlay.facts.separation {
             search.note(&key, &value);
         }
         let tag = Tag { patch_cost: patch.map_or(0, |(_, cost)| cost), ..self.tag() };
@@ -416,7 +317,7 @@ impl Kv for View<'_> {
                 self.depend_on(tag.entry_seq);
                 value
             }
-            Found::Below if self.overlay.settings.disk != DiskReads::Allowed => {
+            Found::Below if self.overlay.disk != DiskReads::Allowed => {
                 let Some(value) = self.state.get_from_memory(key, self.memory_bytes_left) else {
                     return self.fail_not_cached();
                 };
@@ -466,7 +367,7 @@ impl Kv for View<'_> {
     }
 
     fn hidden_slots(&self) -> Option<&SlotSet> {
-        self.overlay.settings.hidden.as_ref()
+        self.overlay.facts.hidden.as_ref()
     }
 
     fn is_withheld(&self, head: &[u8]) -> bool {
@@ -519,9 +420,9 @@ impl KvMut for View<'_> {
         {
             return self.delete_borrowed(&from, &to);
         }
-        if let Some(staged) = self.overlay.settings.staged.take() {
+        if let Some(staged) = self.overlay.facts.staged.take_if(|_| self.progress.rules.follows_move) {
             staged.deletions(&from, &to).into_iter().for_each(|(from, to)| self.delete_range(from, to));
-            self.overlay.settings.staged = Some(staged);
+            self.overlay.facts.staged = Some(staged);
             return;
         }
         let collection = datatypes::key::collection_of_range(&from, &to);
@@ -561,7 +462,7 @@ impl KvMut for View<'_> {
     }
 
     fn swap_numbers(&mut self, a: u8, b: u8) -> bool {
-        if self.overlay.settings.is_moving || !self.format().allows(Feature::DatabaseMaps) {
+        if self.overlay.facts.is_moving() || !self.format().allows(Feature::DatabaseMaps) {
             return false;
         }
         self.exchange_numbers(a, b);
@@ -573,7 +474,7 @@ impl KvMut for View<'_> {
     }
 
     fn format(&self) -> Format {
-        self.overlay.settings.format
+        self.overlay.facts.cluster.format
     }
 }
 
@@ -630,7 +531,7 @@ impl Savepoints for View<'_> {
     }
 
     fn exceeded_memory(&self) -> Option<u64> {
-        self.quota_guard.is_refused().then_some(self.overlay.settings.command_bytes)
+        self.quota_guard.is_refused().then_some(self.progress.rules.limits.command_bytes)
     }
 }
 

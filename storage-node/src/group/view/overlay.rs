@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 
 use datatypes::DatabaseMap;
-use topology::{Classes, Format, SlotSet};
 
 use super::{
-    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, read_stamps::ReadStamps,
-    scan_cache::ScanCache, sizes::KnownLengths,
+    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, facts::GroupFacts,
+    read_stamps::ReadStamps, scan_cache::ScanCache, sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
@@ -31,36 +30,6 @@ pub struct Tag {
     pub position: u64,
     /// The cost in bytes of the patches of the key within that entry.
     pub patch_cost: usize,
-}
-
-/// The settings that apply to the views of the following commands.
-#[derive(Default)]
-pub struct ViewSettings {
-    /// The classes of keyspace events to publish.
-    pub event_classes: Classes,
-    /// The most memory, in bytes, that one command may allocate; 0 means no limit.
-    pub command_bytes: u64,
-    /// The most memory, in bytes, that the writes and replies of the current batch may hold; 0 means no limit.
-    pub batch_bytes: usize,
-    /// The largest entry, in bytes, that fits on the disk while a write batch runs; 0 means no limit.
-    pub entry_bytes: usize,
-    /// True if `maxmemory` is set.
-    pub is_bounded: bool,
-    /// True if the group takes part in a move, or stores slots that it does not serve.
-    pub is_moving: bool,
-    /// True if the current command does not update the idle time of its keys.
-    pub no_touch: bool,
-    /// The phase of the live import at the end of the log.
-    pub import: proto::v1::ImportPhase,
-    pub disk: DiskReads,
-    /// The newest format that the cluster is known to write.
-    pub format: Format,
-    /// The slots that the group stores and does not serve; `None` instead of an empty set.
-    pub hidden: Option<SlotSet>,
-    /// The copy of a renamed value on which the writes to that value are repeated.
-    pub staged: Option<datatypes::separation::Staged>,
-    /// This leader's search for renamed values, while it is about to give slots up.
-    pub separation: Option<datatypes::separation::Search>,
 }
 
 /// The permission of commands to wait for the disk.
@@ -98,7 +67,8 @@ pub struct Overlay {
     pub(super) import_changed_by: EntrySeq,
     /// True if this leader has written the [`DatabaseMap`].
     pub has_swapped: bool,
-    pub settings: ViewSettings,
+    pub(super) facts: GroupFacts,
+    pub(super) disk: DiskReads,
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
     /// The view of the MULTI … EXEC that is running. It takes over the undo log of each command that ends.

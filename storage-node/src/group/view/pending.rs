@@ -2,10 +2,12 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
-use topology::{Feature, Format, SlotSet};
+use datatypes::ReadView;
+use topology::{Feature, Format};
 
 use super::{
-    DryRun, Lookups, Overlay, Progress, UsageTable, View, ViewSettings, Written,
+    Cause, DiskReads, DryRun, Lookups, Overlay, Progress, Rejection, UsageTable, View, Written,
+    cause::Rules,
     change_set::{ChangeMark, ChangeSet},
     read_stamps::ReadStamps,
 };
@@ -55,7 +57,7 @@ pub struct SealedEntry {
 /// The leader's uncommitted writes: the entry that commands currently write into, and the overlay of all
 /// unsettled entries.
 pub struct Pending {
-    overlay: Overlay,
+    pub(super) overlay: Overlay,
     effects: EffectsBuilder,
     changes: ChangeSet,
     entry_seq: EntrySeq,
@@ -74,15 +76,47 @@ impl Pending {
         self.overlay.counts.begin(state);
     }
 
-    /// Opens the view of one command, which writes into the pending entry.
     #[inline]
-    pub fn view<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
-        View::new(state, &mut self.overlay, &mut self.effects, &mut self.changes, self.entry_seq)
+    fn open<'a>(&'a mut self, state: &'a GroupState, rules: Rules) -> View<'a> {
+        View::new(state, &mut self.overlay, &mut self.effects, &mut self.changes, (self.entry_seq, rules))
     }
 
-    /// Opens a view in which commands are only tried.
-    pub fn dry_run<'a>(&'a mut self, state: &'a GroupState) -> DryRun<'a> {
-        DryRun::new(state, &mut self.overlay)
+    /// Opens a view that writes into the pending entry. The caller must end, discard or pause it.
+    #[inline]
+    pub fn view<'a>(&'a mut self, state: &'a GroupState, cause: Cause) -> View<'a> {
+        self.open(state, cause.rules())
+    }
+
+    /// Runs `work` in a view of its own, whose writes are kept if it succeeds and they fit into the pending entry.
+    pub fn write<T, E: From<Rejection>>(
+        &mut self,
+        state: &GroupState,
+        cause: Cause,
+        work: impl FnOnce(&mut View<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut view = self.view(state, cause);
+        let result = work(&mut view);
+        view.end(result, None).0
+    }
+
+    /// Runs `work` in a view that cannot write. Also returns the latest unsettled entry that it has read from, or 0.
+    pub fn read<T>(
+        &mut self,
+        state: &GroupState,
+        work: impl FnOnce(&mut dyn ReadView) -> T,
+    ) -> (T, EntrySeq) {
+        let mut view = self.open(state, Rules::default());
+        (work(&mut view), view.discard())
+    }
+
+    /// Opens a view in which commands are only tried, each within `command_bytes` of memory.
+    pub fn dry_run<'a>(&'a mut self, state: &'a GroupState, command_bytes: u64) -> DryRun<'a> {
+        DryRun::new(state, &mut self.overlay, command_bytes)
+    }
+
+    /// Sets whether the following views may wait for the disk, and returns the state until now.
+    pub fn replace_disk_reads(&mut self, disk: DiskReads) -> DiskReads {
+        std::mem::replace(&mut self.overlay.disk, disk)
     }
 
     /// Limits the memory of the scan cache, in bytes.
@@ -96,16 +130,16 @@ impl Pending {
     }
 
     /// Begins a transaction: the commands that follow can be rolled back together.
-    pub fn begin_transaction(&mut self, state: &GroupState) {
+    pub fn begin_transaction(&mut self, state: &GroupState, cause: Cause) {
         assert!(!self.is_in_transaction(), "transactions do not nest");
-        self.overlay.transaction = Some(self.view(state).pause());
+        self.overlay.transaction = Some(self.view(state, cause).pause());
     }
 
     pub fn is_in_transaction(&self) -> bool {
         self.overlay.transaction.is_some()
     }
 
-    /// Ends the transaction and returns a view with the writes of all its commands, to be committed or
+    /// Ends the transaction and returns a view with the writes of all its commands, to be ended or
     /// discarded.
     pub fn end_transaction<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
         let transaction = self.overlay.transaction.take().expect("a transaction has begun");
@@ -142,10 +176,6 @@ impl Pending {
         &mut self.changes.notifications
     }
 
-    pub fn settings(&mut self) -> &mut ViewSettings {
-        &mut self.overlay.settings
-    }
-
     pub fn lookups(&self) -> Lookups {
         self.overlay.lookups
     }
@@ -176,17 +206,6 @@ impl Pending {
         (&mut self.changes.journal, &mut self.effects)
     }
 
-    /// Makes the following commands see a phase that the pending entry stores. Their replies wait for that entry.
-    pub fn change_import(&mut self, phase: proto::v1::ImportPhase) {
-        self.overlay.settings.import = phase;
-        self.overlay.import_changed_by = self.entry_seq;
-    }
-
-    /// Returns true if a live import keeps clients from writing, and the group from expiring and evicting.
-    pub fn is_read_only(&self) -> bool {
-        self.overlay.settings.import.is_read_only()
-    }
-
     /// Returns true if the group takes part in no loan, and no run waits.
     pub fn has_no_loans(&self) -> bool {
         self.overlay.loans.is_idle()
@@ -208,10 +227,6 @@ impl Pending {
 
     pub fn read_stamps(&mut self) -> &mut ReadStamps {
         &mut self.overlay.read_stamps
-    }
-
-    pub fn hidden_slots(&self) -> Option<&SlotSet> {
-        self.overlay.settings.hidden.as_ref()
     }
 
     /// Returns the stored bytes of the group, including all uncommitted writes.

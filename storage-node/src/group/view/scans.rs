@@ -44,7 +44,7 @@ impl View<'_> {
         if self.progress.overfull {
             return self.fail_overfull();
         }
-        if self.overlay.settings.disk != DiskReads::Allowed {
+        if self.overlay.disk != DiskReads::Allowed {
             return self.fail_not_cached();
         }
         if !self.overlay.layer.is_empty() {

@@ -88,7 +88,8 @@ impl View<'_> {
 
     /// Returns the bytes in a range, or `None` if the command may not read that much.
     fn measure(&mut self, from: &[u8], to: &[u8]) -> Option<i64> {
-        let most = if self.overlay.settings.is_bounded { MEASURED_PAIRS_BOUNDED } else { MEASURED_PAIRS };
+        let most =
+            if self.overlay.facts.cluster.is_bounded { MEASURED_PAIRS_BOUNDED } else { MEASURED_PAIRS };
         let (measured, mut bytes) = (&mut self.measured_pairs, 0);
         if *measured < most {
             let mut visit = |stored: &[u8], value: &[u8]| {

@@ -164,8 +164,7 @@ impl<'e> Execution<'e> {
             in_transaction: self.pending.is_in_transaction(),
             is_out_of_memory: self.is_out_of_memory,
         };
-        let view = self.pending.view(self.state);
-        let mut view = view.with_scope(env.scope);
+        let mut view = self.pending.view(self.state, self.cause(command)).with_scope(env.scope);
         let scripts = &mut *self.scripts;
         let done = match request.begin(what, scripts, &mut view) {
             Some(Ok(active)) => {

@@ -1,5 +1,6 @@
 //! Model tests: overlay, in-memory layers and RocksDB together behave like one map, also across crashes.
 
+mod causes;
 mod counts;
 mod history;
 mod time;
@@ -14,7 +15,7 @@ use proptest::prelude::*;
 use resp::{Protocol, Reply};
 use topology::{Format, GroupId};
 
-use super::{ChangeSet, EntryHeader, Extent, Overlay, View, Written};
+use super::{Cause, ChangeSet, EntryHeader, Extent, Limits, Overlay, Rules, View, Written};
 use crate::{
     engine::Engine,
     group::store::{
@@ -100,6 +101,10 @@ fn slot(k: u8) -> Slot {
 
 const HEADER: EntryHeader = EntryHeader { term: 1, time_ms: 1, format: Format::NEWEST };
 
+fn rules(limits: Limits) -> Rules {
+    Cause::Command { limits, no_touch: false }.rules()
+}
+
 fn seal(changes: &mut ChangeSet) -> Written {
     changes.split(changes.mark(), &HEADER, &mut EffectsBuilder::default())
 }
@@ -111,6 +116,7 @@ struct World {
     effects: EffectsBuilder,
     changes: ChangeSet,
     entry_seq: u64,
+    limits: Limits,
     unsettled: Option<Written>,
     log: Vec<Bytes>,
     model: BTreeMap<Bytes, Bytes>,
@@ -129,6 +135,7 @@ impl World {
             effects: EffectsBuilder::default(),
             changes: ChangeSet::default(),
             entry_seq: 1,
+            limits: Limits::default(),
             unsettled: None,
             log: Vec::new(),
             model: BTreeMap::new(),
@@ -137,7 +144,13 @@ impl World {
     }
 
     fn view(&mut self) -> View<'_> {
-        View::new(&self.state, &mut self.overlay, &mut self.effects, &mut self.changes, self.entry_seq)
+        View::new(
+            &self.state,
+            &mut self.overlay,
+            &mut self.effects,
+            &mut self.changes,
+            (self.entry_seq, rules(self.limits)),
+        )
     }
 
     fn step(&mut self, step: Step) {
@@ -424,7 +437,7 @@ fn an_overfull_command_stays_overfull_after_a_savepoint_or_pause() {
 fn an_entry_is_limited_by_free_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::new(dir.path());
-    world.overlay.settings.entry_bytes = 1000;
+    world.limits.entry_bytes = 1000;
     let text = |bytes: usize| Bytes::from(vec![b'x'; bytes]);
     let finish = |world: &mut World, bytes: usize, reply: usize| {
         let mut view = world.view();
@@ -446,7 +459,7 @@ fn a_scan_is_limited_by_the_memory_quota() {
     let mut view = world.view();
     (0..100).for_each(|k| view.put(Bytes::from(vec![0, k]), Bytes::from(vec![k; 100_000])));
     view.commit();
-    world.overlay.settings.command_bytes = 1 << 20;
+    world.limits.command_bytes = 1 << 20;
     for keeps in [false, true] {
         let (mut view, mut kept, mut visited) = (world.view(), Vec::new(), 0);
         let scanned = view.scan(&[0], &[1], &mut |_, value| {
@@ -541,17 +554,20 @@ fn a_view_may_pause_while_an_entry_settles() {
         let text = Bytes::from_static;
         // Entry 1 is in flight and writes three keys. The pending entry 2 writes one of them again.
         let mut changes = ChangeSet::default();
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 1);
+        let mut view =
+            View::new(&state, &mut overlay, &mut effects, &mut changes, (1, rules(Limits::default())));
         [key(1), key(2), key(5)].into_iter().for_each(|key| view.put(key, text(b"in flight")));
         view.commit();
         effects.finish(1, 1);
         let first = seal(&mut changes);
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 2);
+        let mut view =
+            View::new(&state, &mut overlay, &mut effects, &mut changes, (2, rules(Limits::default())));
         view.put(key(5), text(b"gathered"));
         view.add_key_count(slot(5), 0, 1);
         view.commit();
         let extent = Extent { effects: effects.mark(), changes: changes.mark() };
-        let mut view = View::new(&state, &mut overlay, &mut effects, &mut changes, 3);
+        let mut view =
+            View::new(&state, &mut overlay, &mut effects, &mut changes, (3, rules(Limits::default())));
         view.put(key(1), text(b"mine"));
         if clears {
             view.delete_range(key(1), key(3));
