@@ -12,15 +12,12 @@ use smallvec::SmallVec;
 use topology::{Feature, Format, GroupId, Version};
 
 use super::{
-    Client, Numbered, Router,
+    Client, Router,
     command::Stage,
     plan::{LONG_PIECE, Placed, Planner, QUEUED_RUN_MAX, Stalled, WRITE_PIECES_MAX, Window},
 };
 use crate::{
-    backend::router::{
-        Recipient,
-        batch::{Entry, Mark},
-    },
+    backend::router::{Recipient, batch::Mark},
     backend_api::ClientId,
 };
 
@@ -176,9 +173,7 @@ fn send_run<S: Recipient>(
                 let command = &mut client.commands[at];
                 assert!(command.is_waiting(), "no command is in flight twice");
                 command.stage = Stage::Sent;
-                let number = Some(client.first + at as u64);
-                let sink = command.entry.sink.take().map(|sink| Numbered { sink, number });
-                push(Entry { mark, ..command.entry.with(sink) }, &command.encoded);
+                push(command.take_entry(client.first + at as u64, mark), &command.encoded);
                 mark = Mark::Follows;
             }
         });

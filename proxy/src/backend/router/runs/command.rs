@@ -8,8 +8,9 @@ use commands::{
 use smallvec::SmallVec;
 use topology::{SLOT_COUNT, Slot, SlotSet, slot_of};
 
+use super::Numbered;
 use crate::{
-    backend::router::batch::{Entry, Payload},
+    backend::router::batch::{Entry, Mark, Payload},
     backend_api::{Outgoing, Target},
 };
 
@@ -110,6 +111,12 @@ impl<S> Command<S> {
             rest,
             weight,
         }
+    }
+
+    /// Returns the entry with which the command is sent as the `number` of its client. That entry gets the sink.
+    pub fn take_entry(&mut self, number: u64, mark: Mark) -> Entry<Numbered<S>> {
+        let sink = self.entry.sink.take().map(|sink| Numbered { sink, number: Some(number) });
+        Entry { mark, ..self.entry.with(sink) }
     }
 
     pub fn is_waiting(&self) -> bool {

@@ -16,10 +16,7 @@ use super::{
     homes::Heat,
 };
 use crate::{
-    backend::router::{
-        Recipient,
-        batch::{Entry, Mark},
-    },
+    backend::router::{Recipient, batch::Mark},
     backend_api::{ClientId, RouteError, RunCounts},
 };
 
@@ -432,6 +429,8 @@ impl<S: Recipient> Planner<'_, S> {
                         assert!(command.is_waiting(), "no command is in flight twice")
                     }
                 }
+                let mark = if position == 0 { Mark::Begins } else { Mark::Follows };
+                let entry = command.take_entry(client.first + at as u64, mark);
                 let encoded = match std::mem::replace(&mut command.stage, Stage::Sent) {
                     Stage::Stamped(stamp, reply) if form == Form::SecondHalf => {
                         command.stage = Stage::Confirming(reply);
@@ -440,10 +439,7 @@ impl<S: Recipient> Planner<'_, S> {
                     _ if form == Form::FirstHalf => Cow::Owned(command.encode_with(wire::FLAG_STAMP, None)),
                     _ => Cow::Borrowed(&command.encoded[..]),
                 };
-                let number = Some(client.first + at as u64);
-                let sink = command.entry.sink.take().map(|sink| Numbered { sink, number });
-                let mark = if position == 0 { Mark::Begins } else { Mark::Follows };
-                push(Entry { mark, ..command.entry.with(sink) }, &encoded);
+                push(entry, &encoded);
             }
         });
         let group = self.router.queues[queue].group;
