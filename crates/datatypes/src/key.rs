@@ -70,6 +70,10 @@ pub enum System {
     Facts = 19,
     /// `FF 14 …`: the bookings and verdicts of bundles.
     Bundle = 20,
+    /// `FF 15`: the definitions and aliases of the search indexes.
+    Catalog = 21,
+    /// `FF 16 index:u32be …`: the records of one search index.
+    Index = 22,
 }
 
 impl System {

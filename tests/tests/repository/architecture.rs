@@ -17,6 +17,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("commands", "datatypes resp topology"),
     ("acl", "commands resp"),
     ("scripting", "commands datatypes resp"),
+    ("search", "datatypes resp topology"),
     ("planted", ""),
     ("proto", ""),
     ("raft-rocks", "proto topology"),
@@ -47,7 +48,7 @@ const MAY_USE: &[(&str, &str)] = &[
 pub const FOR_TESTS: &[&str] = &["miraft-tests", "test-kit", "command-kit", "simulation", "workspace-hack"];
 
 /// The crates that must not depend, even indirectly, on I/O, a runtime, consensus, storage or randomness.
-const PURE: &[&str] = &["resp", "datatypes", "commands", "acl", "scripting", "topology"];
+const PURE: &[&str] = &["resp", "datatypes", "commands", "acl", "scripting", "search", "topology"];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "rocksdb", "rand", "getrandom", "daemon", "proto"];
 
 /// The restricted libraries, each with the only crates that may depend on it directly.
@@ -80,6 +81,7 @@ const SIMULATED: &[&str] = &[
     "crates/commands/src",
     "crates/acl/src",
     "crates/scripting/src",
+    "crates/search/src",
     "crates/topology/src",
 ];
 const WORLD: &[&str] = &[

@@ -1,0 +1,11 @@
+//! The logic of search indexes on hashes and JSON documents, on top of a key-value store.
+
+#![allow(dead_code, unused_imports)]
+
+mod budget;
+mod codec;
+mod error;
+mod text;
+mod value;
+mod vector;
+mod words;
