@@ -5,6 +5,7 @@
 mod budget;
 mod codec;
 mod error;
+mod expression;
 mod text;
 mod value;
 mod vector;
