@@ -4,6 +4,7 @@
 
 mod budget;
 mod codec;
+mod definition;
 mod error;
 mod expression;
 mod text;
