@@ -3,10 +3,12 @@
 #![allow(dead_code, unused_imports)]
 
 mod budget;
+mod catalog;
 mod codec;
 mod definition;
 mod error;
 mod expression;
+mod index;
 mod text;
 mod value;
 mod vector;
