@@ -9,6 +9,7 @@ mod definition;
 mod error;
 mod expression;
 mod index;
+mod query;
 mod text;
 mod value;
 mod vector;
