@@ -8,6 +8,7 @@ mod codec;
 mod definition;
 mod error;
 mod expression;
+mod find;
 mod index;
 mod query;
 mod text;

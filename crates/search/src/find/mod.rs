@@ -1,0 +1,311 @@
+//! Finds the documents that match a query, with their scores and distances.
+//!
+//! Invariant: a key counts as it is at the query's time. The documents of which something has expired by then are derived again
+//! from their keys, so the result does not depend on how far active expiry has come.
+
+mod check;
+mod postings;
+mod score;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    ops::ControlFlow,
+};
+
+use bytes::Bytes;
+use datatypes::{ReadView, memory};
+use topology::SlotSet;
+
+pub use self::score::{Formula, Scoring};
+use self::{
+    check::Examined,
+    postings::{Candidates, Postings},
+    score::Scorer,
+};
+use crate::{
+    budget::Budget,
+    codec::CORRUPT,
+    definition::Kind,
+    error::Error,
+    index::{
+        Index, Source, derive,
+        document::{Content, Document},
+        keys::{self, DocumentId},
+    },
+    query::{Node, Origin, Query},
+    value::{Row, Value},
+    vector::Ruler,
+};
+
+/// The work of reading one record by its key, and the bytes that count as one more unit of work.
+const READ_WORK: usize = 8;
+const BYTES_PER_WORK: usize = 256;
+
+/// The distance of each of some documents from a vector.
+type Distances = BTreeMap<DocumentId, f64>;
+type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error> + 'a;
+
+/// The store, the keys and the time on which a query runs.
+pub struct Context<'a> {
+    pub kv: &'a mut dyn ReadView,
+    /// The stored number of the database with the keys.
+    pub db: u8,
+    /// The slots whose keys count.
+    pub slots: &'a SlotSet,
+    pub now_ms: u64,
+    pub budget: Budget<'a>,
+}
+
+impl Context<'_> {
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
+        let mut result = Ok(());
+        self.kv.scan(from, to, &mut |stored, value| {
+            let flow =
+                self.budget.spend(1 + value.len() / BYTES_PER_WORK).and_then(|()| visit(stored, value));
+            flow.unwrap_or_else(|error| {
+                result = Err(error);
+                ControlFlow::Break(())
+            })
+        })?;
+        result
+    }
+
+    fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {
+        let record = index.record(self.kv, id)?;
+        self.budget.spend(READ_WORK + record.len() / BYTES_PER_WORK)?;
+        Ok(record)
+    }
+
+    /// Opens the value of a key that has matched.
+    pub(crate) fn source<'i>(&mut self, index: &'i Index, key: Bytes) -> Result<Source<'i>, Error> {
+        let source = Source::open(self.kv, &index.definition, (self.db, key), self.now_ms)?.ok_or(CORRUPT)?;
+        self.budget.spend(READ_WORK + source.record.payload.len() / BYTES_PER_WORK)?;
+        Ok(source)
+    }
+
+    /// Returns the name of the key of a document.
+    pub(crate) fn key_of(&mut self, index: &Index, hit: &Hit) -> Result<Bytes, Error> {
+        let key = match &hit.document {
+            Some(document) => document.key.clone(),
+            None => Document::key_of(&self.record(index, hit.id)?)?,
+        };
+        // The key would otherwise keep its whole document in memory.
+        Ok(Bytes::copy_from_slice(&key))
+    }
+}
+
+/// One document that matches.
+pub struct Hit {
+    pub id: DocumentId,
+    /// The document, if it had to be read or was asked for.
+    pub document: Option<Document>,
+    pub score: f64,
+    /// The distance from the origin of KNN, or 0.
+    pub distance: f64,
+    /// The distances that the query has given names.
+    pub distances: Row,
+}
+
+/// The parts of a hit that a command needs.
+#[derive(Clone, Copy)]
+pub struct Wanted<'a> {
+    pub scoring: Option<Scoring>,
+    pub document: bool,
+    /// The only keys that count, if not all do.
+    pub keys: Option<&'a [Bytes]>,
+}
+
+/// The execution of one query.
+struct Finder<'a, 'c> {
+    cx: &'a mut Context<'c>,
+    index: &'a Index,
+    query: &'a Query,
+    /// The present form of each document of which something has expired, or `None` if it is no longer indexed.
+    due: BTreeMap<DocumentId, Option<Document>>,
+    balls: Vec<Distances>,
+    /// The scorer, unless all matches have the constant score.
+    scorer: Option<Scorer>,
+    constant_score: f64,
+    need_check: bool,
+    needs_document: bool,
+}
+
+/// Shows each match to `visit`: those of KNN from the nearest on, and all others in the order of their ids.
+pub fn find(
+    cx: &mut Context<'_>,
+    index: &Index,
+    query: &Query,
+    wanted: Wanted<'_>,
+    visit: &mut dyn FnMut(&mut Context<'_>, Hit) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let constant_score =
+        wanted.scoring.map_or(Some(0.0), |it| Scorer::constant(it, &index.definition, &query.root));
+    let scoring = wanted.scoring.filter(|_| constant_score.is_none());
+    let scorer =
+        scoring.map(|scoring| index.totals(cx.kv).map(|totals| Scorer::new(scoring, &totals))).transpose()?;
+    let needs_document = wanted.document || scorer.is_some();
+    let mut finder = Finder {
+        cx,
+        index,
+        query,
+        due: BTreeMap::new(),
+        balls: Vec::new(),
+        scorer,
+        constant_score: constant_score.unwrap_or_default(),
+        need_check: false,
+        needs_document,
+    };
+    finder.derive_due()?;
+    for (origin, radius) in &query.balls {
+        let inside =
+            finder.measure(origin, None)?.into_iter().filter(|(_, distance)| distance <= radius).collect();
+        finder.balls.push(inside);
+    }
+    let Some((origin, count)) = &query.nearest else {
+        for id in finder.candidates(wanted.keys)? {
+            if let Some(hit) = finder.examine(id, 0.0)? {
+                visit(finder.cx, hit)?;
+            }
+        }
+        return Ok(());
+    };
+    let is_filtered = wanted.keys.is_some() || !matches!(query.root, Node::All);
+    let candidates = is_filtered.then(|| finder.candidates(wanted.keys)).transpose()?;
+    let measured = finder.measure(origin, candidates.as_deref())?.into_iter();
+    // Distances may be negative, so they need the same encoding as numbers do in postings.
+    let mut nearest =
+        BinaryHeap::from_iter(measured.map(|(id, it)| Reverse((keys::sortable(it), id, it.to_bits()))));
+    let mut left = *count;
+    while let Some(Reverse((_, id, distance))) = nearest.pop().filter(|_| left > 0) {
+        if let Some(hit) = finder.examine(id, f64::from_bits(distance))? {
+            left -= 1;
+            visit(finder.cx, hit)?;
+        }
+    }
+    Ok(())
+}
+
+impl Finder<'_, '_> {
+    fn derive_due(&mut self) -> Result<(), Error> {
+        for id in (Postings { cx: self.cx, index: self.index, balls: &[] }).due()? {
+            let old = Document::decode(&self.cx.record(self.index, id)?)?;
+            let Context { kv, db, now_ms, .. } = self.cx;
+            let source = Source::open(*kv, &self.index.definition, (*db, old.key.clone()), *now_ms)?;
+            let derived = source.map(|mut source| derive(*kv, &mut source, Some(&old))).transpose()?;
+            self.due.insert(id, derived.map(|derived| derived.document).filter(Document::is_indexed));
+        }
+        Ok(())
+    }
+
+    /// Returns, in order, the ids among which the matches are.
+    fn candidates(&mut self, keys: Option<&[Bytes]>) -> Result<Vec<DocumentId>, Error> {
+        let mut found = Candidates { ids: Vec::new(), need_check: true };
+        if let Some(keys) = keys {
+            for key in keys {
+                self.cx.budget.spend(READ_WORK)?;
+                found
+                    .ids
+                    .extend(self.index.id_of(self.cx.kv, key)?.filter(|id| self.cx.slots.contains(id.slot)));
+            }
+        } else {
+            found = Postings { cx: self.cx, index: self.index, balls: &self.balls }
+                .candidates(&self.query.root)?;
+            found.ids.extend(self.due.keys());
+        }
+        found.ids.sort();
+        found.ids.dedup();
+        self.need_check = found.need_check;
+        Ok(found.ids)
+    }
+
+    /// Returns the distance of each document that has a vector, or of each of some ascending `candidates`.
+    fn measure(
+        &mut self,
+        origin: &Origin,
+        candidates: Option<&[DocumentId]>,
+    ) -> Result<Vec<(DocumentId, f64)>, Error> {
+        let field = &self.index.definition.fields[usize::from(origin.field)];
+        let Kind::Vector(kind) = &field.kind else { unreachable!("the parser has checked the field") };
+        let mut ruler = Ruler::new(kind.element, kind.metric, &origin.vector);
+        let (keys, slots) = (self.index.keys(), self.cx.slots);
+        let mut distances = Vec::new();
+        let documents = self.index.totals(self.cx.kv)?.documents as usize;
+        if let Some(few) = candidates.filter(|ids| ids.len() * READ_WORK < documents) {
+            for &id in few {
+                self.cx.budget.spend(READ_WORK + kind.bytes() / BYTES_PER_WORK)?;
+                distances.extend(
+                    self.cx.kv.get(&keys.vectors(field.number, id))?.map(|it| (id, ruler.distance(&it))),
+                );
+            }
+        } else {
+            let start = keys.all_vectors(field.number);
+            self.cx.scan(&start, &keys::after(&start), &mut |stored, vectors| {
+                let (_, id) = DocumentId::split_off(stored).ok_or(CORRUPT)?;
+                if slots.contains(id.slot) && candidates.is_none_or(|ids| ids.binary_search(&id).is_ok()) {
+                    distances.push((id, ruler.distance(vectors)));
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        distances.retain(|(id, _)| !self.due.contains_key(id));
+        for (id, document) in
+            self.due.iter().filter(|(id, _)| candidates.is_none_or(|ids| ids.binary_search(id).is_ok()))
+        {
+            // Only the fields of a hash expire, and those have their vectors as they are stored.
+            if let Some(document) =
+                document.as_ref().filter(|it| it.content(field.number) != Some(&Content::Missing))
+            {
+                let vectors = self
+                    .cx
+                    .source(self.index, document.key.clone())?
+                    .hash_field(self.cx.kv, &field.identifier)?;
+                distances.extend(vectors.map(|vectors| (*id, ruler.distance(&vectors))));
+            }
+        }
+        memory::check(2 * size_of_val(&distances[..]))?;
+        Ok(distances)
+    }
+
+    /// Returns the hit of a candidate, unless it does not match.
+    fn examine(&mut self, id: DocumentId, distance: f64) -> Result<Option<Hit>, Error> {
+        self.cx.budget.spend(1)?;
+        let (document, needs_check) = match self.due.remove(&id) {
+            Some(None) => return Ok(None),
+            Some(present) => (present, true),
+            None if self.need_check || self.needs_document => {
+                (Some(Document::decode(&self.cx.record(self.index, id)?)?), self.need_check)
+            }
+            None => (None, false),
+        };
+        let mut score = self.constant_score;
+        if let Some(document) = &document {
+            let terms = if self.query.patterns > 0 {
+                document.texts().map(|(_, text)| text.terms.len()).sum()
+            } else {
+                0
+            };
+            self.cx.budget.spend(self.query.clauses + self.query.patterns * terms / READ_WORK)?;
+            let examined = Examined { definition: &self.index.definition, balls: &self.balls, id, document };
+            if !document.is_indexed() || needs_check && !examined.meets(&self.query.root) {
+                return Ok(None);
+            }
+            if let Some(scorer) = &mut self.scorer {
+                let mut postings = Postings { cx: self.cx, index: self.index, balls: &[] };
+                score = scorer.score(&mut postings, &examined, &self.query.root)?;
+            }
+        }
+        let all = self
+            .query
+            .nearest
+            .iter()
+            .map(|_| Some(distance))
+            .chain(self.balls.iter().map(|it| it.get(&id).copied()));
+        let named = self
+            .query
+            .aliases()
+            .zip(all)
+            .filter_map(|(alias, it)| Some((alias?.clone(), Value::Number(it?))));
+        Ok(Some(Hit { id, document, score, distance, distances: Row(named.collect()) }))
+    }
+}
