@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unused_imports)]
 
+mod aggregate;
 mod budget;
 mod catalog;
 mod codec;

@@ -1,0 +1,338 @@
+//! FT.AGGREGATE: its options, the partial result of one group, and the table of all groups.
+
+mod hybrid;
+mod reducer;
+mod steps;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use resp::{Protocol, Reply};
+
+pub use self::hybrid::{Contender, Hybrid};
+use self::{
+    reducer::Reducer,
+    steps::{Collected, Order, Placed, Stage, Step},
+};
+use crate::{
+    budget::Budget,
+    definition::Definition,
+    error::{Error, check_limit},
+    expression::Expression,
+    find::{Context, Formula, Hit, Scoring, Wanted, find},
+    index::Index,
+    query::{Query, Syntax},
+    request::{ROWS_MAX, parse_projection, property, results_map},
+    value::{Row, Value},
+    words::Words,
+};
+
+const KEY: Bytes = Bytes::from_static(b"__key");
+const SCORE: Bytes = Bytes::from_static(b"__score");
+/// The most steps, and the most properties that an aggregation names.
+const STEPS_MAX: usize = 256;
+const PROPERTIES_MAX: usize = 1024;
+
+/// The options of WITHCURSOR.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Cursor {
+    pub count: Option<usize>,
+    pub idle_ms_max: Option<u64>,
+}
+
+/// A value that is read from each key.
+#[derive(Debug, Clone)]
+struct Load {
+    identifier: Bytes,
+    name: Bytes,
+    /// True if only a step has named it, so that it must be in the schema.
+    is_implicit: bool,
+}
+
+/// The arguments of FT.AGGREGATE.
+#[derive(Debug, Clone, Default)]
+pub struct Aggregation {
+    pub index: Bytes,
+    /// The time that the client allows, where 0 means no limit.
+    pub timeout_ms: Option<u64>,
+    pub cursor: Option<Cursor>,
+    query: Bytes,
+    syntax: Syntax,
+    scoring: Scoring,
+    adds_scores: bool,
+    loads_all: bool,
+    loads: Vec<Load>,
+    steps: Vec<Step>,
+    /// The names of the properties after the steps so far, and true once a GROUPBY has made those the only ones.
+    known: Vec<Bytes>,
+    is_grouped: bool,
+}
+
+/// The result of an aggregation in some slots.
+#[derive(Debug, Clone, Default)]
+pub struct Partial {
+    /// The number of neighbours that KNN asks for. Their rows have then passed no step.
+    nearest: Option<usize>,
+    collected: Collected,
+}
+
+/// The rows of a whole aggregation that have not been returned yet.
+#[derive(Debug, Clone)]
+pub struct Table {
+    total: usize,
+    rows: VecDeque<Row>,
+}
+
+impl Table {
+    /// Returns the table that some steps make of these rows, of which there were `total` before any limit.
+    fn after(
+        mut steps: &[Step],
+        mut total: usize,
+        mut rows: Vec<Row>,
+        budget: &mut Budget<'_>,
+    ) -> Result<Self, Error> {
+        while !steps.is_empty() {
+            let stage;
+            (stage, steps) = Stage::first_of(steps);
+            let mut collected = Collected::default();
+            for (number, row) in (0..).zip(rows) {
+                stage.add(&mut collected, Placed { place: (Value::Null, number), row }, budget)?;
+            }
+            let counted;
+            (rows, counted) = stage.finish(collected);
+            total = if stage.recounts() { counted } else { total };
+        }
+        Ok(Self { total, rows: rows.into() })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Takes the next `count` rows, and returns their reply.
+    pub fn take_reply(&mut self, count: usize, protocol: Protocol) -> Reply {
+        let rows = self.rows.drain(..count.min(self.rows.len())).map(Row::into_reply);
+        match protocol {
+            Protocol::Resp2 => {
+                Reply::Array([Reply::Int(self.total as i64)].into_iter().chain(rows).collect())
+            }
+            Protocol::Resp3 => results_map(self.total, rows.map(|row| vec![("extra_attributes", row)])),
+        }
+    }
+}
+
+impl Aggregation {
+    pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {
+        let mut words = Words::new("FT.AGGREGATE", arguments);
+        let mut parsed = Self { index: words.bytes()?, query: words.bytes()?, ..Self::default() };
+        parsed.parse_options(words)?;
+        if parsed.adds_scores && parsed.scoring.formula == Formula::Bm25Normalized {
+            return Err(Error::Unsupported("BM25STD.NORM with ADDSCORES".into()));
+        }
+        Ok(parsed)
+    }
+
+    fn parse_options(&mut self, mut words: Words<'_>) -> Result<(), Error> {
+        while let Some(option) = words.option() {
+            if !self.syntax.parse_option(&option, &mut words)?
+                && !self.scoring.parse_option(&option, &mut words)?
+            {
+                self.parse_option(&option, &mut words)?;
+            }
+            check_limit(self.steps.len(), STEPS_MAX, "steps in an aggregation")?;
+        }
+        Ok(())
+    }
+
+    fn parse_option(&mut self, option: &str, words: &mut Words<'_>) -> Result<(), Error> {
+        match option {
+            "ADDSCORES" => self.adds_scores = true,
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "TIMEOUT" => self.timeout_ms = Some(words.count()? as u64),
+            "WITHCURSOR" => self.cursor = Some(Cursor::default()),
+            "COUNT" if let Some(cursor) = &mut self.cursor => cursor.count = Some(words.count()?),
+            "MAXIDLE" if let Some(cursor) = &mut self.cursor => {
+                cursor.idle_ms_max = Some(words.count()? as u64)
+            }
+            "LOAD" if self.is_grouped => return Err(words.bad("no GROUPBY before it")),
+            "LOAD" if words.has("*") => self.loads_all = true,
+            "LOAD" => {
+                for (identifier, name) in parse_projection(words.counted()?)? {
+                    self.load(Load {
+                        identifier: property(identifier),
+                        name: property(name),
+                        is_implicit: false,
+                    })?;
+                }
+            }
+            "APPLY" => {
+                let text = words.bytes()?;
+                let expression = self.expression(&text)?;
+                let name = if words.has("AS") { words.bytes()? } else { text };
+                self.know(name.clone())?;
+                self.steps.push(Step::Apply(expression, name));
+            }
+            "FILTER" => {
+                let expression = self.expression(words.word()?)?;
+                self.steps.push(Step::Filter(expression));
+            }
+            "GROUPBY" => self.parse_group(words)?,
+            "SORTBY" => {
+                let order = Order::parse(&mut words.counted()?)?;
+                self.need(order.properties())?;
+                let count = if words.has("MAX") { words.count()? } else { 0 };
+                self.steps.push(Step::Arrange {
+                    order,
+                    offset: 0,
+                    count: if count == 0 { usize::MAX } else { count },
+                });
+            }
+            "LIMIT" => {
+                let limit = (words.count()?, words.count()?);
+                check_limit(limit.0.saturating_add(limit.1), ROWS_MAX, "rows in LIMIT")?;
+                match self.steps.last_mut() {
+                    Some(Step::Arrange { offset: offset @ 0, count, .. }) => {
+                        (*offset, *count) = (limit.0, limit.1.min(count.saturating_sub(limit.0)));
+                    }
+                    _ => self.steps.push(Step::Arrange {
+                        order: Order::default(),
+                        offset: limit.0,
+                        count: limit.1,
+                    }),
+                }
+            }
+            "FORMAT" | "WITHSCHEMA" => return Err(words.unsupported()),
+            _ => return Err(words.unknown()),
+        }
+        Ok(())
+    }
+
+    fn parse_group(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
+        let properties =
+            Vec::from_iter(words.counted()?.rest().iter().map(|name| property(Bytes::copy_from_slice(name))));
+        let mut reducers = Vec::new();
+        while words.has("REDUCE") {
+            reducers.push(Reducer::parse(words)?);
+        }
+        self.need(properties.iter().cloned().chain(reducers.iter().flat_map(Reducer::properties)))?;
+        self.known =
+            properties.iter().chain(reducers.iter().map(|reducer| &reducer.alias)).cloned().collect();
+        check_limit(self.known.len(), PROPERTIES_MAX, "properties in an aggregation")?;
+        self.is_grouped = true;
+        self.steps.push(Step::Group(properties, reducers));
+        Ok(())
+    }
+
+    fn expression(&mut self, text: &[u8]) -> Result<Expression, Error> {
+        let expression = Expression::parse(text)?;
+        self.need(expression.properties.iter().cloned())?;
+        Ok(expression)
+    }
+
+    fn know(&mut self, name: Bytes) -> Result<(), Error> {
+        self.known.push(name);
+        check_limit(self.known.len(), PROPERTIES_MAX, "properties in an aggregation")
+    }
+
+    fn load(&mut self, load: Load) -> Result<(), Error> {
+        self.know(load.name.clone())?;
+        self.loads.push(load);
+        Ok(())
+    }
+
+    /// Makes sure that rows have these properties at the next step.
+    fn need(&mut self, names: impl Iterator<Item = Bytes>) -> Result<(), Error> {
+        for name in names {
+            match self.known.contains(&name) {
+                true => {}
+                false if self.is_grouped => return Err(Error::UnknownProperty((&name).into())),
+                false => self.load(Load { identifier: name.clone(), name, is_implicit: true })?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the steps that each group of slots runs, and those that run on the merged rows.
+    fn stages(&self, nearest: Option<usize>) -> (Stage<'_>, &[Step]) {
+        if nearest.is_some() { (Stage::first_of(&[]).0, &self.steps) } else { Stage::first_of(&self.steps) }
+    }
+
+    /// Returns the values that must be read from each key, which are all but those that the query computes.
+    fn loads(
+        &self,
+        definition: &Definition,
+        is_computed: impl Fn(&Bytes) -> bool,
+    ) -> Result<Vec<&Load>, Error> {
+        let loads = Vec::from_iter(
+            self.loads.iter().filter(|load| load.identifier != load.name || !is_computed(&load.name)),
+        );
+        let is_unknown =
+            |load: &&&Load| load.is_implicit && load.name != KEY && definition.field(&load.name).is_none();
+        match loads.iter().find(is_unknown) {
+            Some(load) if !self.loads_all => Err(Error::UnknownProperty((&load.name).into())),
+            _ => Ok(loads),
+        }
+    }
+
+    /// Aggregates the slots of `cx`.
+    pub fn run(&self, cx: &mut Context<'_>, index: &Index) -> Result<Partial, Error> {
+        let query = Query::parse(&self.query, &index.definition, &self.syntax)?;
+        let nearest = query.nearest.as_ref().map(|(_, count)| *count);
+        let is_computed =
+            |name: &Bytes| self.adds_scores && *name == SCORE || query.aliases().any(|it| it == Some(name));
+        let loads = self.loads(&index.definition, is_computed)?;
+        let (stage, _) = self.stages(nearest);
+        let mut collected = Collected::default();
+        let wanted =
+            Wanted { scoring: self.adds_scores.then_some(self.scoring), document: false, keys: None };
+        find(cx, index, &query, wanted, &mut |cx, hit| {
+            let place = (Value::Number(hit.distance), hit.id.number);
+            let row = self.row(cx, index, &loads, hit)?;
+            stage.add(&mut collected, Placed { place, row }, &mut cx.budget)
+        })?;
+        stage.arrange(&mut collected);
+        Ok(Partial { nearest, collected })
+    }
+
+    fn row(&self, cx: &mut Context<'_>, index: &Index, loads: &[&Load], hit: Hit) -> Result<Row, Error> {
+        let key = (self.loads_all || !loads.is_empty()).then(|| cx.key_of(index, &hit)).transpose()?;
+        let mut row = hit.distances;
+        if self.adds_scores {
+            row.set(&SCORE, Value::Number(hit.score));
+        }
+        let Some(key) = key else { return Ok(row) };
+        let mut source = cx.source(index, key)?;
+        let as_array = self.syntax.returns_arrays();
+        if self.loads_all {
+            row.0.append(&mut source.all(cx.kv, as_array)?.0);
+        }
+        for Load { identifier, name, is_implicit } in loads {
+            cx.budget.spend(1 + row.0.len())?;
+            let value = match row.find(identifier).filter(|_| index.definition.field(identifier).is_none()) {
+                Some(computed) => computed.clone(),
+                None => source.value(cx.kv, identifier, as_array && !is_implicit)?,
+            };
+            match value {
+                Value::Null => {}
+                // The text would otherwise keep its whole hash in memory.
+                Value::Text(text) => row.set(name, Value::text(text.to_vec())),
+                value => row.set(name, value),
+            }
+        }
+        Ok(row)
+    }
+
+    /// Merges the results of all slots, and runs the remaining steps.
+    pub fn finish(&self, partials: Vec<Partial>, budget: &mut Budget<'_>) -> Result<Table, Error> {
+        let nearest = partials.first().and_then(|partial| partial.nearest);
+        let (stage, steps) = self.stages(nearest);
+        let mut collected = Collected::default();
+        partials.into_iter().for_each(|partial| stage.merge(&mut collected, partial.collected));
+        let (mut rows, mut total) = stage.finish(collected);
+        if let Some(count) = nearest {
+            rows.truncate(count);
+            total = rows.len();
+        }
+        Table::after(steps, total, rows, budget)
+    }
+}
