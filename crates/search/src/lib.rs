@@ -1,6 +1,16 @@
-//! The logic of search indexes on hashes and JSON documents, on top of a key-value store.
-
-#![allow(dead_code, unused_imports)]
+//! The logic of search indexes on hashes and JSON documents, on top of a key-value store (ADR 93).
+//!
+//! The layers, lowest first. A module uses only those before it.
+//! 1. `error`, `words`, `budget`, `codec`, `text`, `vector` and `value` are helpers.
+//! 2. `expression` is the language of APPLY and FILTER.
+//! 3. `definition` has the schema of an index.
+//! 4. `index` derives the records of a key from its value, and keeps them in the store. `catalog` lists the indexes.
+//! 5. `query` parses the query language, and `find` selects and scores the documents that match.
+//! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO. Each group computes a partial result, and
+//!    those are merged.
+//!
+//! The crate deliberately knows no clock, thread, loan or move. The caller refreshes each key that has changed, and names the
+//! slots that a query covers.
 
 mod aggregate;
 mod budget;
@@ -14,7 +24,19 @@ mod index;
 mod info;
 mod query;
 mod request;
+#[cfg(test)]
+mod tests;
 mod text;
 mod value;
 mod vector;
 mod words;
+
+pub use aggregate::{Aggregation, Contender, Cursor, Hybrid, Partial, Table};
+pub use budget::Budget;
+pub use catalog::Catalog;
+pub use definition::Definition;
+pub use error::Error;
+pub use find::Context;
+pub use index::{Index, Totals};
+pub use info::info;
+pub use request::{Found, Search};

@@ -1,0 +1,223 @@
+//! Tests of whole commands on a store in memory. Each query runs on all slots, and on three parts whose results are merged.
+
+mod aggregate;
+mod definitions;
+mod fuzz;
+mod model;
+mod queries;
+mod work;
+
+use datatypes::{
+    EncodingLimits, Keyspace, Type,
+    json::{Document, Json},
+    mem::MemKv,
+};
+use resp::{Protocol, Reply};
+use topology::SlotSet;
+
+use crate::{Aggregation, Budget, Catalog, Context, Error, Hybrid, Index, Search, info};
+
+/// Splits a command at its spaces, except between backticks.
+fn split(line: &str) -> Vec<&[u8]> {
+    let pieces = line.split('`').enumerate();
+    let words = pieces
+        .flat_map(|(at, piece)| if at % 2 == 1 { vec![piece] } else { piece.split_whitespace().collect() });
+    words.map(str::as_bytes).collect()
+}
+
+/// Prints a reply on one line, with brackets for arrays and braces for maps.
+fn shown(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) => (*text).to_owned(),
+        Reply::Bulk(text) | Reply::Status(text) | Reply::Error(text) => {
+            String::from_utf8_lossy(text).into_owned()
+        }
+        Reply::Int(number) => number.to_string(),
+        Reply::Double(number) => format!("{}", (number * 1e4).round() / 1e4),
+        Reply::Array(replies) => format!("[{}]", Vec::from_iter(replies.iter().map(shown)).join(" ")),
+        Reply::Map(pairs) => {
+            format!(
+                "{{{}}}",
+                Vec::from_iter(pairs.iter().map(|(name, it)| format!("{}={}", shown(name), shown(it))))
+                    .join(" ")
+            )
+        }
+        _ => "nil".to_owned(),
+    }
+}
+
+struct Store {
+    kv: MemKv,
+    now_ms: u64,
+    protocol: Protocol,
+    /// The indexes, as they were last read from the store.
+    catalog: Catalog,
+    /// The units of work of the last query.
+    work: usize,
+}
+
+impl Store {
+    /// Returns a store with the index `idx`, whose definition has these further words.
+    fn with(definition: &str) -> Self {
+        let mut store = Self {
+            kv: MemKv::default(),
+            now_ms: 1000,
+            protocol: Protocol::Resp2,
+            catalog: Catalog::default(),
+            work: 0,
+        };
+        assert_eq!(store.run(&format!("CREATE idx {definition}")), "OK");
+        store
+    }
+
+    fn index(&self) -> Index {
+        self.catalog.index(b"idx").unwrap().clone()
+    }
+
+    /// Changes a key, and refreshes it in all indexes.
+    fn change(&mut self, key: &str, change: impl FnOnce(&mut Keyspace<'_>, datatypes::Entry)) {
+        self.now_ms += 1;
+        let mut keyspace = Keyspace::new(&mut self.kv, 0, self.now_ms, self.now_ms);
+        let entry = keyspace.entry(key.as_bytes()).unwrap();
+        change(&mut keyspace, entry);
+        self.refresh(key);
+    }
+
+    fn refresh(&mut self, key: &str) {
+        for index in self.catalog.indexes() {
+            index.refresh(&mut self.kv, 0, key.as_bytes(), self.now_ms).unwrap();
+        }
+    }
+
+    /// Replaces a key by a hash, each of whose fields may have an expiry.
+    fn put_hash(&mut self, key: &str, fields: &[(&[u8], &[u8], Option<u64>)], expiry_ms: Option<u64>) {
+        self.change(key, |keyspace, entry| {
+            let mut hash = keyspace.create(entry, Type::Hash, EncodingLimits::DEFAULT.hash, expiry_ms);
+            for (name, value, expiry_ms) in fields {
+                hash.put_expiring(name, value, *expiry_ms).unwrap();
+            }
+            hash.save();
+        });
+    }
+
+    /// Stores a hash for each line, which has its key and then its fields and values.
+    fn hashes(mut self, lines: &str) -> Self {
+        for words in lines.lines().map(split).filter(|words| !words.is_empty()) {
+            let fields = Vec::from_iter(words[1..].chunks(2).map(|pair| (pair[0], pair[1], None)));
+            self.put_hash(str::from_utf8(words[0]).unwrap(), &fields, None);
+        }
+        self
+    }
+
+    fn put_json(&mut self, key: &str, text: &str) {
+        let document = Document::new(Json::parse(text.as_bytes()).unwrap());
+        self.change(key, |keyspace, entry| keyspace.put_document(entry, document, None).unwrap());
+    }
+
+    fn delete(&mut self, key: &str) {
+        self.change(key, |keyspace, entry| keyspace.remove(entry));
+    }
+
+    /// Runs `work` on each of so many parts of the slots.
+    fn on_parts<T>(
+        &mut self,
+        parts: usize,
+        index: &[u8],
+        work: impl Fn(&mut Context<'_>, &Index) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let index = self.catalog.index(index)?;
+        let results = (0..parts).map(|part| {
+            let slots = SlotSet::share(part, parts);
+            let mut cx = Context {
+                kv: &mut self.kv,
+                db: 0,
+                slots: &slots,
+                now_ms: self.now_ms,
+                budget: Budget::new(&|| false),
+            };
+            let result = work(&mut cx, index);
+            self.work = cx.budget.spent();
+            result
+        });
+        results.collect()
+    }
+
+    fn execute(&mut self, words: &[&[u8]], parts: usize) -> Result<Reply, Error> {
+        let (kv, catalog, arguments) = (&mut self.kv, &mut self.catalog, &words[1..]);
+        match (words[0], arguments) {
+            (b"SEARCH", _) => {
+                let search = Search::parse(arguments)?;
+                let results = self.on_parts(parts, &search.index, |cx, index| search.run(cx, index))?;
+                let mut all = crate::Found::default();
+                results.into_iter().for_each(|found| all.merge(found));
+                return Ok(search.reply(all, self.protocol));
+            }
+            (b"AGGREGATE", _) => {
+                let aggregation = Aggregation::parse(arguments)?;
+                let partials =
+                    self.on_parts(parts, &aggregation.index, |cx, index| aggregation.run(cx, index))?;
+                return Ok(aggregation
+                    .finish(partials, &mut Budget::new(&|| false))?
+                    .take_reply(usize::MAX, self.protocol));
+            }
+            (b"HYBRID", _) => {
+                let hybrid = Hybrid::parse(arguments)?;
+                let contenders =
+                    self.on_parts(parts, &hybrid.aggregation.index, |cx, index| hybrid.run(cx, index))?;
+                return Ok(hybrid
+                    .finish(contenders.concat(), &mut Budget::new(&|| false))?
+                    .into_hybrid_reply(0.0));
+            }
+            (b"INFO", [name]) => {
+                let index = catalog.index(name)?;
+                return Ok(info(&index.definition, &index.totals(kv)?, 1.0, self.protocol));
+            }
+            (b"ALIASLIST", [name]) => {
+                return Ok(Reply::Array(catalog.aliases_of(name)?.into_iter().map(Reply::Bulk).collect()));
+            }
+            (b"CREATE", _) => _ = catalog.create(kv, arguments)?,
+            (b"ALTER", _) => _ = catalog.alter(kv, arguments)?,
+            (b"DROPINDEX", [name]) => catalog.drop_index(kv, name)?,
+            (b"ALIASADD", [alias, name]) => catalog.set_alias(kv, alias, name, false)?,
+            (b"ALIASUPDATE", [alias, name]) => catalog.set_alias(kv, alias, name, true)?,
+            (b"ALIASDEL", [alias]) => catalog.delete_alias(kv, alias)?,
+            _ => return Err(Error::UnknownArgument(words[0].into())),
+        }
+        self.catalog = Catalog::read(&mut self.kv)?;
+        Ok(Reply::OK)
+    }
+
+    fn run_words(&mut self, words: &[&[u8]]) -> String {
+        let mut run = |parts| shown(&self.execute(words, parts).unwrap_or_else(Reply::from));
+        let merged = matches!(words[0], b"SEARCH" | b"AGGREGATE" | b"HYBRID").then(|| run(3));
+        let whole = run(1);
+        assert!(merged.as_ref().is_none_or(|merged| *merged == whole), "{merged:?} differs from {whole}");
+        whole
+    }
+
+    fn run(&mut self, line: &str) -> String {
+        self.run_words(&split(line))
+    }
+
+    /// Runs lines of the form `command ==> reply`.
+    fn play(&mut self, script: &str) {
+        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (command, expected) = line.split_once(" ==> ").unwrap();
+            assert_eq!(self.run(command), expected, "{command}");
+        }
+    }
+
+    /// Runs lines of the form `query ==> keys`, with these further options. The keys are in alphabetical order.
+    fn find(&mut self, options: &str, script: &str) {
+        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (query, expected) = line.split_once(" ==>").unwrap();
+            let reply = self.run(&format!("SEARCH idx `{query}` NOCONTENT {options}"));
+            let keys = reply.strip_prefix('[').map(|keys| {
+                let mut keys = Vec::from_iter(keys.trim_end_matches(']').split(' ').skip(1));
+                keys.sort_unstable();
+                keys.join(" ")
+            });
+            assert_eq!(keys.unwrap_or(reply), expected.trim(), "{query} {options}");
+        }
+    }
+}

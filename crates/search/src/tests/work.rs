@@ -1,0 +1,77 @@
+//! Tests that the work of a query follows its result and not the size of the index, and that a refresh writes only what differs.
+
+use std::collections::BTreeMap;
+
+use datatypes::System;
+use topology::SlotSet;
+
+use super::{Store, split};
+use crate::{Budget, Context, Error, Search};
+
+fn numbered(keys: usize) -> Store {
+    let mut store = Store::with(
+        "SCHEMA id TAG kind TAG n NUMERIC t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2",
+    );
+    for n in 0..keys {
+        let rare = if n < 5 { "zebra" } else { "" };
+        store = store.hashes(&format!("key:{n} id {n} kind common n {n} t `usual words {rare}` v x"));
+    }
+    store
+}
+
+#[test]
+fn a_narrow_query_costs_the_same_among_ten_times_the_keys() {
+    let mut stores = [200, 2000].map(numbered);
+    for query in [
+        "@id:{1|2|3}",
+        "@kind:{common} @id:{7}",
+        "@kind:{common} (@n:[0 inf] (@n:[3 9] | @id:{20})) -@id:{4}",
+        "zebra",
+        "%zebre% @kind:{*mon}",
+        "*bra",
+        "(@n:[1 5])=>[KNN 2 @v $q]",
+    ] {
+        let [small, large] = stores.each_mut().map(|store| {
+            assert_ne!(store.run(&format!("SEARCH idx `{query}` DIALECT 2 PARAMS 2 q y")), "[0]");
+            store.work
+        });
+        assert_eq!(small, large, "{query}");
+    }
+}
+
+#[test]
+fn a_late_query_fails_and_has_no_partial_result() {
+    let mut store = numbered(2000);
+    let (index, slots) = (store.index(), SlotSet::all());
+    for query in ["*", "usual", "@kind:{common}", "*=>[KNN 1 @v $q]"] {
+        let search = Search::parse(&split(&format!("idx `{query}` DIALECT 2 PARAMS 2 q y"))).unwrap();
+        let mut cx =
+            Context { kv: &mut store.kv, db: 0, slots: &slots, now_ms: 0, budget: Budget::new(&|| true) };
+        assert!(matches!(search.run(&mut cx, &index), Err(Error::Timeout)), "{query}");
+        assert!(cx.budget.spent() < 1100);
+    }
+}
+
+#[test]
+fn a_refresh_writes_only_what_differs() {
+    let records = |store: &Store| {
+        let pairs = store.kv.pairs().filter(|(key, _)| key.starts_with(&System::Index.prefix()));
+        BTreeMap::from_iter(pairs.map(|(key, value)| (key.clone(), value.clone())))
+    };
+    let mut store = numbered(1);
+    // A write replaces the value's allocation, even if its bytes stay the same.
+    let mut written_by = |fields: &str| {
+        let before = records(&store);
+        let words = split(fields);
+        store.put_hash("key:0", &Vec::from_iter(words.chunks(2).map(|pair| (pair[0], pair[1], None))), None);
+        let after = records(&store);
+        let put = after
+            .iter()
+            .filter(|(key, value)| before.get(*key).is_none_or(|old| old.as_ptr() != value.as_ptr()));
+        (put.count(), before.keys().filter(|key| !after.contains_key(*key)).count())
+    };
+    assert_eq!(written_by("id 0 kind common n 0 t `usual words zebra` v x other 1"), (0, 0));
+    // Each change also writes the document and the totals.
+    assert_eq!(written_by("id 0 kind common,new n 0 t `usual words zebra` v x"), (3, 0));
+    assert_eq!(written_by("id 0 kind common,new n 0 t `zebra usual` v y"), (3, 2));
+}
