@@ -1,5 +1,7 @@
 //! Redis Cluster hash slots, and sets of slots.
 
+use std::{array, sync::LazyLock};
+
 use serde::{Deserialize, Serialize};
 
 /// The number of hash slots of a Redis Cluster.
@@ -26,7 +28,27 @@ impl Slot {
 /// is a non-empty part between the first `{` and the next `}` (Redis Cluster specification, "Hash tags").
 #[inline]
 pub fn slot_of(key: &[u8]) -> Slot {
-    Slot(crc16::State::<crc16::XMODEM>::calculate(hash_tag(key)) % SLOT_COUNT)
+    Slot(checksum(hash_tag(key)) % SLOT_COUNT)
+}
+
+/// The CRC16 of each byte that is followed by 0 to 7 zeros.
+static CHECKSUMS: LazyLock<[[u16; 256]; 8]> = LazyLock::new(|| {
+    let of = |byte: usize, zeros: usize| {
+        crc16::State::<crc16::XMODEM>::calculate(&(byte as u64).to_le_bytes()[..=zeros])
+    };
+    array::from_fn(|zeros| array::from_fn(|byte| of(byte, zeros)))
+});
+
+/// Computes the CRC16 eight bytes at a time, whose lookups do not wait for each other ("slicing by 8"). Every command hashes its keys
+/// in the proxy and again in the storage node.
+fn checksum(bytes: &[u8]) -> u16 {
+    let tables = &*CHECKSUMS;
+    let (words, rest) = bytes.as_chunks();
+    let crc = words.iter().fold(0, |crc, word| {
+        let word = (u64::from_be_bytes(*word) ^ u64::from(crc) << 48).to_le_bytes();
+        tables.iter().zip(word).fold(0u16, |sum, (table, byte)| sum ^ table[usize::from(byte)])
+    });
+    rest.iter().fold(crc, |crc, byte| crc << 8 ^ tables[0][usize::from((crc >> 8) as u8 ^ byte)])
 }
 
 fn hash_tag(key: &[u8]) -> &[u8] {
@@ -190,6 +212,14 @@ mod tests {
         assert_eq!(slot_of(b"foo{}{bar}").number(), 8363, "an empty tag: the whole key counts");
         assert_eq!(slot_of(b"foo{{bar}}zap"), slot_of(b"{bar"));
         assert_eq!(slot_of(b"foo{bar}{zap}"), slot_of(b"bar"));
+    }
+
+    #[test]
+    fn the_sliced_checksum_is_that_of_the_library() {
+        for length in 0..100 {
+            let bytes = test_kit::noise(length as u64, length);
+            assert_eq!(checksum(&bytes), crc16::State::<crc16::XMODEM>::calculate(&bytes), "{bytes:?}");
+        }
     }
 
     #[test]

@@ -342,20 +342,39 @@ fn take_watched<'a>(input: &mut &'a [u8]) -> Result<Watched<'a>, Malformed> {
     Ok(Watched { db, token: take_bytes(input)?, key: take_bytes(input)? })
 }
 
-/// Takes the first command of a batch.
-pub fn take_command<'a>(input: &mut &'a [u8]) -> Result<WireCommand<'a>, Malformed> {
+/// Takes the id, the flags, the database, the writer and the number of arguments of a command.
+#[inline]
+fn take_head(input: &mut &[u8]) -> Result<(u16, Flags, u8, u64, usize), Malformed> {
     let [id_low, id_high, low, db] = take_array(input)?;
     let id = u16::from_le_bytes([id_low, id_high]);
     let [high] = if id & WIDE == 0 { [0] } else { take_array(input)? };
     let flags = Flags::from_le_bytes([low, high]);
     let writer = if flags & FLAG_WRITER == 0 { 0 } else { u64::from_le_bytes(take_array(input)?) };
-    let argc = take_varint(input)?;
+    Ok((id & !WIDE, flags, db, writer, take_varint(input)?))
+}
+
+/// Returns true if a command of a batch has at least `count` arguments. This is cheaper than decoding the commands.
+pub fn has_arguments(mut batch: &[u8], count: usize) -> bool {
+    while let Ok((.., argc)) = take_head(&mut batch) {
+        if argc >= count {
+            return true;
+        } else if (0..argc).any(|_| take_bytes(&mut batch).is_err()) {
+            break;
+        }
+    }
+    false
+}
+
+/// Takes the first command of a batch.
+#[inline]
+pub fn take_command<'a>(input: &mut &'a [u8]) -> Result<WireCommand<'a>, Malformed> {
+    let (id, flags, db, writer, argc) = take_head(input)?;
     let mut args = ArgVec::new();
     for _ in 0..argc {
         args.push(take_bytes(input)?);
     }
     let slots = if flags & FLAG_SLOTS == 0 { &[][..] } else { args.pop().ok_or(Malformed)? };
-    Ok(WireCommand { id: id & !WIDE, flags, db, writer, args, slots })
+    Ok(WireCommand { id, flags, db, writer, args, slots })
 }
 
 fn take_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Malformed> {
@@ -381,6 +400,7 @@ mod tests {
         assert_eq!((decoded[0].id, decoded[0].flags, decoded[0].db), (513, 1, 3));
         assert_eq!(decoded[0].args.as_slice(), [b"key" as &[u8], b"", &long]);
         assert!(decoded[1].args.is_empty());
+        assert!(has_arguments(&batch, 3) && !has_arguments(&batch, 4));
     }
 
     #[test]

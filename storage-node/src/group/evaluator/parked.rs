@@ -145,8 +145,7 @@ impl Evaluator {
 
     fn needs_dry_run(&mut self, incoming: &Incoming) -> bool {
         let commands = &incoming.batch.commands;
-        let has_many_args =
-            || wire::commands(commands).map_while(Result::ok).any(|it| it.args.len() >= MANY_ARGS);
+        let has_many_args = || wire::has_arguments(commands, MANY_ARGS);
         !incoming.is_urgent()
             && (self.uses_disk()
                 || commands.len() >= MANY_ARGS_BYTES && incoming.batch.seq == 0 && has_many_args())

@@ -361,7 +361,8 @@ impl Execution<'_> {
         }
         let (cx, scope) = (self.context(command), self.routing.named_scope(command));
         let is_imported = command.flags & wire::FLAG_IMPORT != 0 && self.pending.is_in_transaction();
-        let mut view = self.pending.view(self.state, self.cause(command)).with_scope(scope);
+        let mut view = self.pending.view(self.state, self.cause(command));
+        view.set_scope(scope);
         let args = Args::new(&command.args);
         let cx = cx.for_store(&view);
         let result = match spec.handler() {

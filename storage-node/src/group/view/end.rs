@@ -52,6 +52,7 @@ impl View<'_> {
     }
 
     /// Ends the view of a command. One that would block keeps its writes, since XREADGROUP may have created a consumer.
+    #[inline]
     pub fn finish(self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
         if matches!(result, Err(CommandError::WouldBlock(_))) {
             let (ended, seen) = self.end(Ok(()), None);
@@ -61,6 +62,7 @@ impl View<'_> {
         self.end(result, reply_bytes)
     }
 
+    #[inline]
     fn check_limits(&mut self, reply_bytes: Option<usize>) -> Result<(), Rejection> {
         let rules = &self.progress.rules;
         if rules.may_miss_keys && self.overlay.loans.has_missed() {

@@ -144,6 +144,7 @@ fn add_count(counts: &mut CountChanges, at: usize, delta: i64) {
 }
 
 impl<'a> View<'a> {
+    #[inline]
     fn new(
         state: &'a GroupState,
         overlay: &'a mut Overlay,
@@ -191,9 +192,8 @@ impl<'a> View<'a> {
     }
 
     /// Sets the slots that whole-database commands cover in this view.
-    pub fn with_scope(mut self, scope: Scope<'a>) -> Self {
+    pub fn set_scope(&mut self, scope: Scope<'a>) {
         self.scope = scope;
-        self
     }
 
     /// Saves the view's state between two commands of a script.

@@ -164,7 +164,8 @@ impl<'e> Execution<'e> {
             in_transaction: self.pending.is_in_transaction(),
             is_out_of_memory: self.is_out_of_memory,
         };
-        let mut view = self.pending.view(self.state, self.cause(command)).with_scope(env.scope);
+        let mut view = self.pending.view(self.state, self.cause(command));
+        view.set_scope(env.scope);
         let scripts = &mut *self.scripts;
         let done = match request.begin(what, scripts, &mut view) {
             Some(Ok(active)) => {
@@ -206,7 +207,8 @@ impl<'e> Execution<'e> {
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, "", command);
         let Paused { view, ticket, context, stored, side_effects, words, is_function, time_offset } = paused;
-        let view = self.pending.resume_view(self.state, view).with_scope(env.scope);
+        let mut view = self.pending.resume_view(self.state, view);
+        view.set_scope(env.scope);
         let Some(lua) = ticket.redeem() else {
             let lost = ScriptError::Vm("the script is lost".to_owned());
             return Step::Aborted(lost.into(), view.discard());
