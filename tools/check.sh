@@ -39,12 +39,15 @@ build_manual() {
     python3 -B docs/book/build.py "${1:-$target/manual}"
 }
 
-check_rust() {
+check_format() {
     need_lint_tools
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
+}
+
+# lint_rust [COMMAND…]: runs clippy, under a command such as `nice` if one is given.
+lint_rust() {
     # Cargo leaves the test programs of the full tier out of "all targets".
-    cargo clippy --workspace --test '*' -- -D warnings
+    "$@" cargo clippy --workspace --all-targets -- -D warnings && "$@" cargo clippy --workspace --test '*' -- -D warnings
 }
 
 # Checks the scripts, the workflows and the manual.

@@ -94,7 +94,7 @@ summarise() {
         }' "$2" "$1"
 }
 
-# prepare_tier TIER IS_WHOLE: installs what the tier needs, and tells the tests about it. A whole tier also has its checks.
+# prepare_tier TIER IS_WHOLE: installs what the tier needs, and tells the tests about it. A whole tier also has the quick checks.
 prepare_tier() {
     if [ "$1" = quick ]; then prepare_cargo 10 debug; else prepare_cargo 18 .; fi
     need_rust_tool cargo-nextest 0.9.132
@@ -110,7 +110,7 @@ prepare_tier() {
     fi
     if $2; then
         # Installing leaves a core idle. The two sides of a pipeline run at once, and both end on Ctrl-C.
-        want_test_tools >&2 | check_rust
+        want_test_tools >&2 | { check_format && build --example sim; }
         export_test_tools
         check_other_files
         cargo test --workspace --doc --quiet
@@ -142,9 +142,21 @@ build_tested_programs() {
     export MIRAFT_PROGRAMS="$programs"
 }
 
+# lint_beside LOG: passes nextest's output on. Once the tests have started, and so cargo's directory is free, it runs clippy on the
+# processor time that they leave. Fails if clippy does, whose output is then in LOG.
+lint_beside() {
+    local line
+    while IFS= read -r line; do
+        printf '%s\n' "$line"
+        [[ $line =~ ^\ *Starting\ [0-9]+\ test ]] || continue
+        { cat >&3 | lint_rust nice -n 19 >"$1" 2>&1; } 3>&1 || return
+        rm "$1"
+    done
+}
+
 # run_tests [quick|full|slow] [FILTER | -p CRATE | --test PROGRAM]… [-- ARGUMENT OF NEXTEST…]
 run_tests() {
-    local tier=quick filters=() selection=() options=() is_whole=true is_basic=false status=0 filter
+    local tier=quick filters=() selection=() options=() is_whole=true is_basic=false status=0 filter output=(cat)
     if [[ ${1:-} =~ ^(quick|full|slow)$ ]]; then tier=$1 && shift; fi
     [ $# = 0 ] || is_whole=false
     while [ $# -gt 0 ]; do
@@ -184,10 +196,12 @@ run_tests() {
         [ -s "$logs/matches" ] || die "no test has \"$filter\" in its name; give a part of one"
     done
 
+    if $is_whole && [ "$tier" != quick ]; then output=(lint_beside "$logs/lints"); fi
     # Each core has room for 12 units of the weights in .config/nextest.toml.
     NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((12 * $(nproc)))}" \
         cargo nextest run --color=never --no-tests=fail "${selection[@]}" "${options[@]}" "${filters[@]}" 2>&1 |
-        tee "$logs/tests" || status=$?
+        tee "$logs/tests" | "${output[@]}" || status=$?
+    [ ! -e "$logs/lints" ] || { grep -vE '^ *(Checking|Compiling) ' "$logs/lints"; say "clippy has failed"; }
     grep -q '^ *Summary \[' "$logs/tests" || return "$status"
     if $is_basic; then
         cat <<'END'
