@@ -74,6 +74,8 @@ pub enum System {
     Catalog = 21,
     /// `FF 16 index:u32be …`: the records of one search index.
     Index = 22,
+    /// `FF 17 …`: the keys and slots that have yet to be indexed.
+    Backlog = 23,
 }
 
 impl System {

@@ -1,18 +1,20 @@
 //! The list of a group's indexes and aliases, and the commands that change it.
 //!
-//! A definition is stored as the words of its commands, and parsed again when it is read. Numbers are varints.
+//! All groups store the same catalog. A change is computed once, and each group then [adopts](Catalog::adopt) the new record. A
+//! definition is stored as the words of its commands, and parsed again when it is read. Numbers are varints.
 //!
 //! ```text
-//! FF 15  →  format=1  version  next-id  n × (id  text-version  n × (n × word))  n × (alias  id)
+//! FF 15  →  format=1  version  next-id  n × (id  text-version  scans  n × (n × word))  n × (alias  id)
 //! ```
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use datatypes::{Kv, KvMut, StoreError, System};
+use topology::SlotSet;
 
 use crate::{
-    codec::{CORRUPT, Decoder, Encoder},
+    codec::{CORRUPT, Decoder, Encoder, Wire, wire},
     definition::Definition,
     error::{Error, check_limit},
     index::Index,
@@ -20,11 +22,16 @@ use crate::{
     words::Words,
 };
 
-const KEY: &[u8] = &System::Catalog.prefix();
 const FORMAT: u64 = 1;
 const INDEXES_MAX: usize = 1000;
 const ALIASES_MAX: usize = 10_000;
 const ALIAS_BYTES_MAX: usize = 1024;
+const BYTES_MAX: usize = 2 << 20;
+
+thread_local! {
+    /// The record that this thread has parsed last, and its catalog.
+    static PARSED: RefCell<(Bytes, Arc<Catalog>)> = RefCell::default();
+}
 
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
@@ -36,34 +43,68 @@ pub struct Catalog {
     aliases: BTreeMap<Bytes, u32>,
 }
 
+wire!(Catalog { version, next_id, indexes, aliases });
+
 impl Catalog {
-    pub fn read(kv: &mut dyn Kv) -> Result<Self, StoreError> {
-        let Some(record) = kv.get(KEY)? else { return Ok(Self::default()) };
-        let mut decoder = Decoder::new(&record, FORMAT)?;
-        Ok(Self {
-            version: decoder.number()?,
-            next_id: decoder.number()?,
-            indexes: decoder.list(decode_index)?,
-            aliases: decoder.list(|decoder| Ok((decoder.bytes()?, decoder.number()?)))?,
+    /// The store key of the record.
+    pub const KEY: &[u8] = &System::Catalog.prefix();
+
+    pub fn read(kv: &mut dyn Kv) -> Result<Arc<Self>, StoreError> {
+        Self::decode(&kv.get(Self::KEY)?.unwrap_or_default())
+    }
+
+    /// Decodes a record. An empty one stands for a store that has never had an index.
+    pub fn decode(record: &Bytes) -> Result<Arc<Self>, StoreError> {
+        PARSED.with_borrow_mut(|(known, catalog)| {
+            if record.is_empty() {
+                return Ok(Arc::default());
+            } else if known != record {
+                let record = Bytes::copy_from_slice(record);
+                *catalog = Arc::new(Self::take(&mut Decoder::new(&record, FORMAT)?)?);
+                *known = record;
+            }
+            Ok(catalog.clone())
         })
     }
 
-    fn store(&mut self, kv: &mut dyn KvMut) {
-        self.version += 1;
-        let mut encoder = Encoder::default();
-        [FORMAT, self.version, self.next_id.into()].into_iter().for_each(|number| encoder.number(number));
-        encoder.list(&self.indexes, |encoder, index| {
-            encoder.number(index.id.into());
-            encoder.number(index.text_version);
-            encoder.list(&index.definition.commands, |encoder, words| {
-                encoder.list(words, |it, word| it.bytes(word))
-            });
-        });
-        encoder.list(&self.aliases, |encoder, (alias, id)| {
-            encoder.bytes(alias);
-            encoder.number((*id).into());
-        });
-        kv.amend(Bytes::from_static(KEY), encoder.0.into());
+    /// Returns the record of the next version, which `change` makes of this one.
+    pub fn changed(&self, change: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<Bytes, Error> {
+        let (mut next, mut encoder) =
+            (Self { version: self.version + 1, ..self.clone() }, Encoder::default());
+        change(&mut next)?;
+        encoder.number(FORMAT);
+        next.put(&mut encoder);
+        check_limit(encoder.0.len(), BYTES_MAX, "bytes in all definitions and aliases")?;
+        Ok(encoder.0.into())
+    }
+
+    /// Stores a record, unless the store has that version or a later one. Deletes the indexes that it lacks, and makes all slots
+    /// stale in those that ask for it.
+    pub fn adopt(kv: &mut dyn KvMut, record: &Bytes) -> Result<(), StoreError> {
+        let (old, new) = (Self::read(kv)?, Self::decode(record)?);
+        if new.version <= old.version {
+            return Ok(());
+        }
+        kv.amend(Bytes::from_static(Self::KEY), record.clone());
+        let mut gone = BTreeMap::from_iter(old.indexes.iter().map(|index| (index.id, index)));
+        for index in &new.indexes {
+            if gone.remove(&index.id).map_or(0, |before| before.scans) != index.scans {
+                index.make_stale(kv, &SlotSet::all())?;
+            }
+        }
+        gone.into_values().for_each(|index| index.clear(kv));
+        Ok(())
+    }
+
+    /// Records that any key of these slots may have changed.
+    pub fn make_stale(&self, kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> {
+        self.indexes.iter().try_for_each(|index| index.make_stale(kv, slots))
+    }
+
+    /// Returns true if any index covers a key.
+    #[inline]
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.indexes.iter().any(|index| index.definition.covers(key))
     }
 
     pub fn indexes(&self) -> &[Index] {
@@ -85,51 +126,60 @@ impl Catalog {
         self.indexes.iter().find(|index| index.definition.name == name).ok_or(Error::UnknownIndex)
     }
 
-    /// Executes FT.CREATE. The caller must then refresh the keys that exist.
-    pub fn create(&mut self, kv: &mut dyn KvMut, arguments: &[&[u8]]) -> Result<Index, Error> {
-        let definition = Definition::parse(arguments)?;
+    /// Executes FT.CREATE.
+    pub fn create(&mut self, definition: Definition) -> Result<(), Error> {
         if self.index(&definition.name).is_ok() {
             return Err(Error::IndexExists);
         }
         check_limit(self.indexes.len() + 1, INDEXES_MAX, "indexes")?;
         check_limit(self.next_id as usize, u32::MAX as usize - 1, "indexes that were ever created")?;
-        let index = Index { id: self.next_id, text_version: text::VERSION, definition: Arc::new(definition) };
+        let (id, scans) = (self.next_id, (!definition.skips_initial_scan).into());
+        self.indexes.push(Index { id, text_version: text::VERSION, scans, definition: Arc::new(definition) });
         self.next_id += 1;
-        self.indexes.push(index.clone());
-        self.store(kv);
-        Ok(index)
+        Ok(())
     }
 
-    /// Executes FT.ALTER. Returns the index, and true if the caller must refresh the keys that exist.
-    pub fn alter(&mut self, kv: &mut dyn KvMut, arguments: &[&[u8]]) -> Result<(Index, bool), Error> {
+    /// Executes FT.ALTER.
+    pub fn alter(&mut self, arguments: &[&[u8]]) -> Result<(), Error> {
         let mut words = Words::new("FT.ALTER", arguments);
         let at = self.position(words.word()?)?;
-        let needs_scan = !words.has("SKIPINITIALSCAN");
+        let index = &mut self.indexes[at];
+        index.scans += u64::from(!words.has("SKIPINITIALSCAN"));
         if !words.has("SCHEMA") || !words.has("ADD") {
             return Err(words.bad("SCHEMA ADD"));
         }
-        self.indexes[at].definition = Arc::new(self.indexes[at].definition.with_fields(words.rest())?);
-        self.store(kv);
-        Ok((self.indexes[at].clone(), needs_scan))
+        index.definition = Arc::new(index.definition.with_fields(words.rest())?);
+        Ok(())
     }
 
-    /// Deletes an index with its records and aliases. Its keys stay.
-    pub fn drop_index(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<(), Error> {
+    /// Removes an index with its aliases.
+    pub fn drop_index(&mut self, name: &[u8]) -> Result<(), Error> {
         let index = self.indexes.remove(self.position(name)?);
         self.aliases.retain(|_, id| *id != index.id);
-        index.clear(kv);
-        self.store(kv);
+        Ok(())
+    }
+
+    /// Removes all indexes and aliases.
+    pub fn drop_all(&mut self) {
+        (self.indexes, self.aliases) = Default::default();
+    }
+
+    /// Adds the indexes and aliases of another catalog whose names are free.
+    pub fn add_missing(&mut self, other: &Self) -> Result<(), Error> {
+        for Index { definition, .. } in &other.indexes {
+            if self.index(&definition.name).is_err() {
+                self.create(Definition { skips_initial_scan: false, ..(**definition).clone() })?;
+                let aliases = other.aliases_of(&definition.name)?;
+                for alias in Vec::from_iter(aliases.into_iter().filter(|alias| self.index(alias).is_err())) {
+                    self.set_alias(&alias, &definition.name, false)?;
+                }
+            }
+        }
         Ok(())
     }
 
     /// Executes FT.ALIASADD, or with `may_replace` FT.ALIASUPDATE.
-    pub fn set_alias(
-        &mut self,
-        kv: &mut dyn KvMut,
-        alias: &[u8],
-        name: &[u8],
-        may_replace: bool,
-    ) -> Result<(), Error> {
+    pub fn set_alias(&mut self, alias: &[u8], name: &[u8], may_replace: bool) -> Result<(), Error> {
         let id = self.index_by_own_name(name)?.id;
         let exists = self.aliases.contains_key(alias);
         if exists && !may_replace || self.index_by_own_name(alias).is_ok() {
@@ -138,13 +188,11 @@ impl Catalog {
         check_limit(alias.len(), ALIAS_BYTES_MAX, "bytes in an alias")?;
         check_limit(self.aliases.len() + usize::from(!exists), ALIASES_MAX, "aliases")?;
         self.aliases.insert(Bytes::copy_from_slice(alias), id);
-        self.store(kv);
         Ok(())
     }
 
-    pub fn delete_alias(&mut self, kv: &mut dyn KvMut, alias: &[u8]) -> Result<(), Error> {
+    pub fn delete_alias(&mut self, alias: &[u8]) -> Result<(), Error> {
         self.aliases.remove(alias).ok_or(Error::UnknownAlias)?;
-        self.store(kv);
         Ok(())
     }
 
@@ -154,12 +202,15 @@ impl Catalog {
     }
 }
 
-fn decode_index(decoder: &mut Decoder<'_>) -> Result<Index, StoreError> {
-    let (id, text_version) = (decoder.number()?, decoder.number()?);
-    let commands: Vec<Vec<Bytes>> = decoder.list(|decoder| decoder.list(Decoder::bytes))?;
-    let mut commands = commands.iter().map(|words| Vec::from_iter(words.iter().map(|word| &word[..])));
-    let created = Definition::parse(&commands.next().ok_or(CORRUPT)?);
-    let altered =
-        created.and_then(|created| commands.try_fold(created, |it, fields| it.with_fields(&fields)));
-    Ok(Index { id, text_version, definition: Arc::new(altered.map_err(|_| CORRUPT)?) })
+impl Wire for Index {
+    fn put(&self, encoder: &mut Encoder) {
+        [self.id.into(), self.text_version, self.scans].into_iter().for_each(|number| encoder.number(number));
+        self.definition.commands.put(encoder);
+    }
+
+    fn take(decoder: &mut Decoder<'_>) -> Result<Self, StoreError> {
+        let (id, text_version, scans) = (decoder.number()?, decoder.number()?, decoder.number()?);
+        let definition = Definition::of_commands(&Vec::take(decoder)?).ok_or(CORRUPT)?;
+        Ok(Self { id, text_version, scans, definition: Arc::new(definition) })
+    }
 }

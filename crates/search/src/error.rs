@@ -45,11 +45,34 @@ pub enum Error {
     Limit { what: &'static str, most: usize },
     #[error("Timeout limit was reached: narrow the query, or raise TIMEOUT")]
     Timeout,
+    #[error(
+        "TRYAGAIN The index is still being built ({0:.0} %): repeat the query once FT.INFO shows `indexing` 0"
+    )]
+    Building(f64),
+    #[error("ERR a query may take {0} ms in a script or transaction: narrow it, or send it by itself")]
+    TooLongForAtomic(u64),
     /// A path is checked before it is used, so only its work or its matches can be too much.
     #[error("ERR a JSON path takes too much work or memory in this document")]
     Json(JsonError),
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl Error {
+    /// Returns the error for a text of which `rest` follows the fault.
+    pub(crate) fn syntax(offset: usize, rest: &[u8], expected: &'static str) -> Self {
+        Self::Syntax { offset, near: if rest.is_empty() { b"the end" } else { rest }.into(), expected }
+    }
+
+    /// Returns the error of a query that has found so many slots stale.
+    pub fn building(stale: usize) -> Self {
+        Self::Building((100.0 * progress(stale)).floor())
+    }
+}
+
+/// Returns the share of the slots that is current, if so many are stale.
+pub fn progress(stale: usize) -> f64 {
+    (1.0 - stale as f64 / f64::from(datatypes::SLOT_COUNT)).max(0.0)
 }
 
 impl From<JsonError> for Error {

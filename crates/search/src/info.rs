@@ -102,10 +102,7 @@ pub fn info(definition: &Definition, totals: &Totals, progress: f64, protocol: P
         ("inverted_sz_mb", ratio(totals.posting_bytes, MEBIBYTE)),
         ("vector_index_sz_mb", ratio(totals.vector_bytes, MEBIBYTE)),
         ("doc_table_size_mb", ratio(totals.document_bytes, MEBIBYTE)),
-        (
-            "total_index_memory_sz_mb",
-            ratio(totals.posting_bytes + totals.vector_bytes + totals.document_bytes, MEBIBYTE),
-        ),
+        ("total_index_memory_sz_mb", ratio(totals.bytes(), MEBIBYTE)),
         ("records_per_doc_avg", ratio(totals.postings, totals.documents as f64)),
         ("bytes_per_record_avg", ratio(totals.posting_bytes, totals.postings as f64)),
         ("hash_indexing_failures", count(totals.failures)),

@@ -4,15 +4,17 @@
 //! 1. `error`, `words`, `budget`, `codec`, `text`, `vector` and `value` are helpers.
 //! 2. `expression` is the language of APPLY and FILTER.
 //! 3. `definition` has the schema of an index.
-//! 4. `index` derives the records of a key from its value, and keeps them in the store. `catalog` lists the indexes.
+//! 4. `index` derives the records of a key from its value, and keeps them in the store. `backlog` has the keys that
+//!    have yet to be indexed, and `catalog` lists the indexes.
 //! 5. `query` parses the query language, and `find` selects and scores the documents that match.
-//! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO. Each group computes a partial result, and
-//!    those are merged.
+//! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO.
+//! 7. `inquiry` runs any of those in one group, and merges the answers of all.
 //!
 //! The crate deliberately knows no clock, thread, loan or move. The caller refreshes each key that has changed, and names the
 //! slots that a query covers.
 
 mod aggregate;
+pub mod backlog;
 mod budget;
 mod catalog;
 mod codec;
@@ -22,6 +24,7 @@ mod expression;
 mod find;
 mod index;
 mod info;
+mod inquiry;
 mod query;
 mod request;
 #[cfg(test)]
@@ -31,12 +34,12 @@ mod value;
 mod vector;
 mod words;
 
-pub use aggregate::{Aggregation, Contender, Cursor, Hybrid, Partial, Table};
+pub use aggregate::{Aggregation, Cursor, Hybrid, Table};
 pub use budget::Budget;
 pub use catalog::Catalog;
 pub use definition::Definition;
-pub use error::Error;
+pub use error::{Error, progress};
 pub use find::Context;
-pub use index::{Index, Totals};
-pub use info::info;
-pub use request::{Found, Search};
+pub use index::{Index, Totals, keys::is_posting};
+pub use inquiry::{Answer, Finished, Inquiry, Share};
+pub use request::Search;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use resp::{Protocol, Reply};
 
 use crate::{
+    codec::wire,
     definition::{Definition, Field, Kind},
     error::{Error, check_limit},
     find::{Context, Formula, Hit, Scoring, Wanted, find},
@@ -77,6 +78,10 @@ pub struct Found {
     nearest: Option<usize>,
     rows: Vec<Match>,
 }
+
+wire!(Rank { id, score, distance, sort_key });
+wire!(Match { rank, key, payload, content });
+wire!(Found { total, score_max, nearest, rows });
 
 impl Found {
     /// Adds the result of the same search in other slots.

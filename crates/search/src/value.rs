@@ -5,7 +5,10 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use resp::Reply;
 
-use crate::words::parse_number;
+use crate::{
+    codec::{wire, wire_variants},
+    words::parse_number,
+};
 
 /// The significant digits with which a number that is no integer is printed.
 const DIGITS: i32 = 12;
@@ -25,6 +28,9 @@ pub enum Value {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Row(pub Vec<(Bytes, Value)>);
 
+wire_variants!(Value { 1 => Number, 2 => Text, 3 => List, 4 => Row; 0 => Null });
+wire!(Row { 0 });
+
 impl Row {
     pub fn find(&self, name: &[u8]) -> Option<&Value> {
         self.0.iter().find(|(own, _)| own == name).map(|(_, value)| value)
@@ -39,6 +45,11 @@ impl Row {
             Some((_, old)) => *old = value,
             None => self.0.push((name.clone(), value)),
         }
+    }
+
+    /// Returns the approximate memory of the row, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| size_of_val(name) + name.len() + value.bytes()).sum()
     }
 
     pub fn into_reply(self) -> Reply {
@@ -69,6 +80,16 @@ pub fn print_number(number: f64) -> String {
 impl Value {
     pub fn text(text: impl Into<Bytes>) -> Self {
         Self::Text(text.into())
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Null | Self::Number(_) => 0,
+                Self::Text(text) => text.len(),
+                Self::List(values) => values.iter().map(Self::bytes).sum(),
+                Self::Row(row) => row.bytes(),
+            }
     }
 
     pub fn is_null(&self) -> bool {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     budget::Budget,
+    codec::wire,
     definition::{Field, Kind},
     error::{Error, check_limit},
     find::{Context, Formula, Hit, Wanted, find},
@@ -59,6 +60,8 @@ pub struct Contender {
     scores: [Option<f64>; 2],
     row: Row,
 }
+
+wire!(Contender { id, key, scores, row });
 
 impl Hybrid {
     pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {

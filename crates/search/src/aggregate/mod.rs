@@ -16,6 +16,7 @@ use self::{
 };
 use crate::{
     budget::Budget,
+    codec::wire,
     definition::Definition,
     error::{Error, check_limit},
     expression::Expression,
@@ -76,6 +77,8 @@ pub struct Partial {
     collected: Collected,
 }
 
+wire!(Partial { nearest, collected });
+
 /// The rows of a whole aggregation that have not been returned yet.
 #[derive(Debug, Clone)]
 pub struct Table {
@@ -103,6 +106,11 @@ impl Table {
             total = if stage.recounts() { counted } else { total };
         }
         Ok(Self { total, rows: rows.into() })
+    }
+
+    /// Returns the approximate memory of the rows, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.rows.iter().map(Row::bytes).sum()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -7,6 +7,7 @@ use twox_hash::XxHash3_64;
 
 use super::Order;
 use crate::{
+    codec::wire,
     error::Error,
     request::property,
     value::{Row, Value},
@@ -66,6 +67,9 @@ struct Kept {
     row_number: u64,
     value: Value,
 }
+
+wire!(State { count, sum, squares, distinct, kept });
+wire!(Kept { keys, row_number, value });
 
 impl Collect {
     fn parse(words: &mut Words<'_>) -> Result<Self, Error> {

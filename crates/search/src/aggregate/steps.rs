@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::reducer::{Reducer, State};
 use crate::{
     budget::Budget,
+    codec::wire,
     error::{Error, check_limit},
     expression::Expression,
     request::{ROWS_MAX, property},
@@ -77,6 +78,9 @@ pub struct Collected {
     rows: Vec<(Vec<Value>, Placed)>,
     groups: BTreeMap<Vec<Value>, Vec<State>>,
 }
+
+wire!(Placed { place, row });
+wire!(Collected { total, rows, groups });
 
 /// The steps that take one row at a time, and the one after them.
 #[derive(Clone, Copy)]

@@ -164,6 +164,20 @@ impl Definition {
         Ok(altered)
     }
 
+    /// Parses the stored words of a definition.
+    pub(crate) fn of_commands(commands: &[Vec<Bytes>]) -> Option<Self> {
+        let mut commands = commands.iter().map(|words| Vec::from_iter(words.iter().map(|word| &word[..])));
+        let created = Self::parse(&commands.next()?).ok()?;
+        commands.try_fold(created, |definition, fields| definition.with_fields(&fields)).ok()
+    }
+
+    /// Returns the bytes with which all covered keys begin.
+    pub(crate) fn common_prefix(&self) -> &[u8] {
+        self.prefixes.iter().fold(&self.prefixes[0], |common, prefix| {
+            &common[..common.iter().zip(prefix).take_while(|(a, b)| a == b).count()]
+        })
+    }
+
     /// Returns true if the name of a key begins with one of the prefixes.
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {

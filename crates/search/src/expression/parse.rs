@@ -50,7 +50,7 @@ impl Expression {
 
 impl Parser<'_> {
     fn expected(&self, expected: &'static str) -> Error {
-        Error::Syntax { offset: self.text.len() - self.rest.len(), near: self.rest.into(), expected }
+        Error::syntax(self.text.len() - self.rest.len(), self.rest, expected)
     }
 
     fn take(&mut self, token: &str) -> bool {

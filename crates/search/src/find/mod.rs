@@ -32,6 +32,7 @@ use crate::{
         Index, Source, derive,
         document::{Content, Document},
         keys::{self, DocumentId},
+        parse_id,
     },
     query::{Node, Origin, Query},
     value::{Row, Value},
@@ -69,6 +70,24 @@ impl Context<'_> {
             })
         })?;
         result
+    }
+
+    /// Shows the id of each document in some slots to `visit`, with true if it is indexed.
+    pub(crate) fn each_id(
+        &mut self,
+        index: &Index,
+        slots: &SlotSet,
+        visit: &mut dyn FnMut(DocumentId, bool),
+    ) -> Result<(), Error> {
+        for &(first, last) in slots.ranges() {
+            let [from, to] = [first, last + 1].map(|slot| index.keys().id_of(slot, b""));
+            self.scan(&from, &to, &mut |_, value| {
+                let (id, is_indexed) = parse_id(value).ok_or(CORRUPT)?;
+                visit(id, is_indexed);
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        Ok(())
     }
 
     fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {

@@ -18,7 +18,6 @@ use crate::{
         Index, decode_fields,
         document::WORD,
         keys::{self, DocumentId, EXPIRIES, MISSING, TERMS, is_unambiguous, posted, sortable},
-        parse_id,
     },
     query::{Node, Pattern, Terms, Verdict},
 };
@@ -97,14 +96,8 @@ impl Postings<'_, '_> {
     /// Returns all indexed documents.
     fn all(&mut self) -> Result<Vec<DocumentId>, Error> {
         let mut ids = Vec::new();
-        for &(first, last) in self.cx.slots.ranges() {
-            let [from, to] = [first, last + 1].map(|slot| self.index.keys().id_of(slot, b""));
-            self.cx.scan(&from, &to, &mut |_, value| {
-                let (id, is_indexed) = parse_id(value).ok_or(CORRUPT)?;
-                ids.extend(is_indexed.then_some(id));
-                Ok(ControlFlow::Continue(()))
-            })?;
-        }
+        self.cx
+            .each_id(self.index, self.cx.slots, &mut |id, is_indexed| ids.extend(is_indexed.then_some(id)))?;
         Ok(ids)
     }
 

@@ -13,6 +13,8 @@ use std::borrow::Cow;
 
 use datatypes::{Slot, System};
 
+use crate::codec::wire;
+
 /// The lists that belong to no single field: the terms of all TEXT fields, the expiry times, and the numbers of missing fields.
 pub const TERMS: u16 = u16::MAX;
 pub const EXPIRIES: u16 = u16::MAX - 1;
@@ -27,6 +29,8 @@ pub struct DocumentId {
     pub number: u64,
     pub slot: Slot,
 }
+
+wire!(DocumentId { number, slot });
 
 impl DocumentId {
     pub const BYTES: usize = 10;
@@ -129,4 +133,10 @@ pub fn after(prefix: &[u8]) -> Vec<u8> {
     let last =
         prefix.iter().rposition(|byte| *byte < u8::MAX).expect("the prefix has the kind of its record");
     [&prefix[..last], &[prefix[last] + 1]].concat()
+}
+
+/// Returns true if a store key is that of a posting, which only scans read.
+#[inline]
+pub fn is_posting(stored: &[u8]) -> bool {
+    stored.starts_with(&System::Index.prefix()) && stored.get(6) == Some(&3)
 }

@@ -11,6 +11,7 @@ mod totals;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
     sync::Arc,
 };
 
@@ -39,6 +40,8 @@ pub struct Index {
     pub id: u32,
     /// The version of the rules by which the index has split its texts.
     pub text_version: u64,
+    /// The number of commands that have asked for the existing keys to be indexed.
+    pub(crate) scans: u64,
     pub definition: Arc<Definition>,
 }
 
@@ -104,14 +107,35 @@ impl Index {
         Keys(self.id)
     }
 
+    /// Returns the store key of the totals.
+    pub fn totals_key(&self) -> Vec<u8> {
+        self.keys().totals()
+    }
+
     pub fn totals(&self, kv: &mut dyn Kv) -> Result<Totals, StoreError> {
         kv.get(&self.keys().totals())?.as_ref().map_or(Ok(Totals::default()), Totals::decode)
     }
 
-    /// Deletes all records.
-    pub fn clear(&self, kv: &mut dyn KvMut) {
-        let [from, to] = self.keys().all();
-        kv.delete_range(from.into(), to.into());
+    /// Returns the indexed keys of a slot range from the key `from` on, up to `most`, and the key with which the rest begins.
+    pub fn keys_from(
+        &self,
+        kv: &mut dyn Kv,
+        (first, end): (u16, u16),
+        from: &[u8],
+        most: usize,
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), StoreError> {
+        let (to, mut keys, mut passed, mut next) = (self.keys().id_of(end, b""), Vec::new(), 0, None);
+        kv.scan(&self.keys().id_of(first, from), &to, &mut |stored, value| {
+            let key = Bytes::copy_from_slice(&stored[to.len()..]);
+            if passed == most {
+                next = Some(key);
+                return ControlFlow::Break(());
+            }
+            keys.extend(parse_id(value).filter(|(_, is_indexed)| *is_indexed).map(|_| key));
+            passed += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok((keys, next))
     }
 
     pub(crate) fn id_of(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Option<DocumentId>, StoreError> {

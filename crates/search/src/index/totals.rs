@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use datatypes::StoreError;
 
-use crate::codec::{Decoder, Encoder};
+use crate::codec::{Decoder, Encoder, Wire, wire};
 
 const FORMAT: u64 = 1;
 
@@ -29,6 +29,18 @@ pub struct Totals {
     pub last_failure: (Bytes, Bytes),
 }
 
+wire!(Totals {
+    documents,
+    failures,
+    words,
+    postings,
+    posting_bytes,
+    document_bytes,
+    vector_bytes,
+    last_number,
+    last_failure
+});
+
 impl Totals {
     fn sums(&mut self) -> [&mut u64; 7] {
         let Self {
@@ -45,26 +57,31 @@ impl Totals {
         }
     }
 
-    pub(super) fn encode(mut self) -> Bytes {
+    /// Returns the bytes of all records.
+    pub fn bytes(&self) -> u64 {
+        self.posting_bytes.saturating_add(self.document_bytes).saturating_add(self.vector_bytes)
+    }
+
+    /// Returns the totals without so many documents. The other sums shrink in proportion.
+    pub(crate) fn without(mut self, indexed: u64, unindexed: u64) -> Self {
+        let (all, failures) = (self.documents, self.failures.saturating_sub(unindexed));
+        let documents = all.saturating_sub(indexed);
+        if documents < all {
+            self.sums()
+                .into_iter()
+                .for_each(|sum| *sum = (*sum as f64 * documents as f64 / all as f64) as u64);
+        }
+        Self { documents, failures, ..self }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
         let mut encoder = Encoder::default();
         encoder.number(FORMAT);
-        self.sums().into_iter().for_each(|sum| encoder.number(*sum));
-        encoder.number(self.last_number);
-        encoder.bytes(&self.last_failure.0);
-        encoder.bytes(&self.last_failure.1);
+        self.put(&mut encoder);
         encoder.0.into()
     }
 
-    pub(super) fn decode(record: &Bytes) -> Result<Self, StoreError> {
-        let mut decoder = Decoder::new(record, FORMAT)?;
-        let mut totals = Self::default();
-        for sum in totals.sums() {
-            *sum = decoder.number()?;
-        }
-        Ok(Self {
-            last_number: decoder.number()?,
-            last_failure: (decoder.bytes()?, decoder.bytes()?),
-            ..totals
-        })
+    pub fn decode(record: &Bytes) -> Result<Self, StoreError> {
+        Self::take(&mut Decoder::new(record, FORMAT)?)
     }
 }

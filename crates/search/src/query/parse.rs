@@ -43,15 +43,10 @@ impl Query {
             Parser { scanner, definition, syntax, balls: Vec::new(), depth: 0, clauses: 0, patterns: 0 };
         let is_searched =
             |field: &Field| syntax.fields.as_ref().is_none_or(|names| names.contains(&field.name));
-        let mut root = match parser.scanner.peek_clause() {
+        let root = match parser.scanner.peek_clause() {
             Some(_) => parser.query(definition.text_fields(is_searched))?.unwrap_or(Node::Nothing),
             None => Node::Nothing,
         };
-        if let Node::And(_, proximity) = &mut root
-            && *proximity == Proximity::default()
-        {
-            *proximity = syntax.proximity;
-        }
         let nearest = parser.scanner.take("=>").then(|| parser.nearest()).transpose()?;
         if parser.scanner.peek_clause().is_some() {
             return Err(parser.scanner.expected("the end of the query"));
@@ -65,11 +60,11 @@ fn joined(mut nodes: Vec<Node>, join: impl FnOnce(Vec<Node>) -> Node) -> Option<
     if nodes.len() > 1 { Some(join(nodes)) } else { nodes.pop() }
 }
 
-fn all_of(nodes: Vec<Node>) -> Option<Node> {
-    joined(nodes, |nodes| Node::And(nodes, Proximity::default()))
-}
-
 impl Parser<'_> {
+    fn all_of(&self, nodes: Vec<Node>) -> Option<Node> {
+        joined(nodes, |nodes| Node::And(nodes, self.syntax.proximity))
+    }
+
     fn is_first_dialect(&self) -> bool {
         self.syntax.dialect == 1
     }
@@ -105,7 +100,7 @@ impl Parser<'_> {
         while !matches!(self.scanner.peek_clause(), None | Some(b')' | b'|' | b'=')) {
             nodes.extend(part(self)?);
         }
-        Ok(all_of(nodes))
+        Ok(self.all_of(nodes))
     }
 
     /// Parses what follows the name of a TEXT field. In dialect 1, that includes further alternatives without a field of their own.
@@ -164,7 +159,7 @@ impl Parser<'_> {
             self.count_clause()?;
             words.extend(self.word(fields)?);
         }
-        Ok(all_of(words))
+        Ok(self.all_of(words))
     }
 
     fn matching(&mut self, pattern: Pattern, fields: TextFields) -> Parsed {

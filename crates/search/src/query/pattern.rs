@@ -67,7 +67,9 @@ impl Pattern {
             str::from_utf8(word).map_err(|_| Error::BadArgument { option: "%".into(), expected: "UTF-8" })?;
         let builder =
             BUILDERS[distance - 1].get_or_init(|| LevenshteinAutomatonBuilder::new(distance as u8, false));
-        Ok(Self::Fuzzy(builder.build_dfa(word)))
+        let automaton = builder.build_dfa(word);
+        datatypes::memory::check(0)?;
+        Ok(Self::Fuzzy(automaton))
     }
 
     /// Returns the bytes with which all matches begin.

@@ -28,7 +28,7 @@ impl<'a> Scanner<'a> {
     }
 
     pub fn expected(&self, expected: &'static str) -> Error {
-        Error::Syntax { offset: self.offset(), near: self.rest.into(), expected }
+        Error::syntax(self.offset(), self.rest, expected)
     }
 
     /// Skips to the next clause or operator, and returns its first byte.

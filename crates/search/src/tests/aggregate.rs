@@ -72,8 +72,11 @@ fn a_table_is_returned_in_pieces() {
     let aggregation =
         Aggregation::parse(&split("idx `@kg:[2 10]` SORTBY 1 @kg WITHCURSOR COUNT 2 MAXIDLE 50")).unwrap();
     assert_eq!(aggregation.cursor, Some(Cursor { count: Some(2), idle_ms_max: Some(50) }));
-    let partials = fruit().on_parts(2, b"idx", |cx, index| aggregation.run(cx, index)).unwrap();
-    let mut table = aggregation.finish(partials, &mut Budget::new(&|| false)).unwrap();
+    let (mut store, slots) = (fruit(), topology::SlotSet::all());
+    let (index, budget) = (store.index(), || Budget::new(&|_| false));
+    let mut cx = crate::Context { kv: &mut store.kv, db: 0, slots: &slots, now_ms: 0, budget: budget() };
+    let mut table =
+        aggregation.finish(vec![aggregation.run(&mut cx, &index).unwrap()], &mut budget()).unwrap();
     assert_eq!(shown(&table.take_reply(2, Protocol::Resp2)), "[3 {kg=2} {kg=4}]");
     assert!(
         shown(&table.take_reply(2, Protocol::Resp3))

@@ -1,6 +1,7 @@
 //! Tests of whole commands on a store in memory. Each query runs on all slots, and on three parts whose results are merged.
 
 mod aggregate;
+mod backlog;
 mod definitions;
 mod fuzz;
 mod model;
@@ -15,7 +16,10 @@ use datatypes::{
 use resp::{Protocol, Reply};
 use topology::SlotSet;
 
-use crate::{Aggregation, Budget, Catalog, Context, Error, Hybrid, Index, Search, info};
+use crate::{
+    Aggregation, Answer, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Index, Inquiry,
+    Search, backlog::Slice,
+};
 
 /// Splits a command at its spaces, except between backticks.
 fn split(line: &str) -> Vec<&[u8]> {
@@ -34,7 +38,9 @@ fn shown(reply: &Reply) -> String {
         }
         Reply::Int(number) => number.to_string(),
         Reply::Double(number) => format!("{}", (number * 1e4).round() / 1e4),
-        Reply::Array(replies) => format!("[{}]", Vec::from_iter(replies.iter().map(shown)).join(" ")),
+        Reply::Array(replies) | Reply::Set(replies) => {
+            format!("[{}]", Vec::from_iter(replies.iter().map(shown)).join(" "))
+        }
         Reply::Map(pairs) => {
             format!(
                 "{{{}}}",
@@ -51,7 +57,7 @@ struct Store {
     now_ms: u64,
     protocol: Protocol,
     /// The indexes, as they were last read from the store.
-    catalog: Catalog,
+    catalog: std::sync::Arc<Catalog>,
     /// The units of work of the last query.
     work: usize,
 }
@@ -63,7 +69,7 @@ impl Store {
             kv: MemKv::default(),
             now_ms: 1000,
             protocol: Protocol::Resp2,
-            catalog: Catalog::default(),
+            catalog: Default::default(),
             work: 0,
         };
         assert_eq!(store.run(&format!("CREATE idx {definition}")), "OK");
@@ -118,78 +124,65 @@ impl Store {
         self.change(key, |keyspace, entry| keyspace.remove(entry));
     }
 
-    /// Runs `work` on each of so many parts of the slots.
-    fn on_parts<T>(
-        &mut self,
-        parts: usize,
-        index: &[u8],
-        work: impl Fn(&mut Context<'_>, &Index) -> Result<T, Error>,
-    ) -> Result<Vec<T>, Error> {
-        let index = self.catalog.index(index)?;
-        let results = (0..parts).map(|part| {
-            let slots = SlotSet::share(part, parts);
-            let mut cx = Context {
-                kv: &mut self.kv,
-                db: 0,
-                slots: &slots,
-                now_ms: self.now_ms,
-                budget: Budget::new(&|| false),
-            };
-            let result = work(&mut cx, index);
+    /// Works off the backlog for so many steps. Returns true if nothing is left.
+    fn work_off(&mut self, mut steps: usize) -> bool {
+        let goes_on = &mut || steps.checked_sub(1).inspect(|left| steps = *left).is_some();
+        Slice { kv: &mut self.kv, indexes: self.catalog.indexes(), now_ms: self.now_ms, goes_on }
+            .run()
+            .unwrap()
+    }
+
+    /// Runs an inquiry on each of so many parts of the slots, and merges the decoded answers.
+    fn inquire(&mut self, inquiry: &Inquiry, parts: usize) -> Result<Reply, Error> {
+        let mut shares = Vec::new();
+        for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
+            let budget = Budget::new(&|_| false);
+            let mut cx = Context { kv: &mut self.kv, db: 0, slots: &slots, now_ms: self.now_ms, budget };
+            let answer = inquiry.answer(&mut cx, &self.catalog);
             self.work = cx.budget.spent();
-            result
-        });
-        results.collect()
+            match Answer::decode(&answer?.encode())? {
+                Answer::Done(share) => shares.push(share),
+                _ => return Ok(Reply::Simple("stale")),
+            }
+        }
+        Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut Budget::new(&|_| false))? {
+            Finished::Reply(reply) => reply,
+            Finished::Rows(mut table, _) => table.take_reply(usize::MAX, self.protocol),
+        })
     }
 
     fn execute(&mut self, words: &[&[u8]], parts: usize) -> Result<Reply, Error> {
-        let (kv, catalog, arguments) = (&mut self.kv, &mut self.catalog, &words[1..]);
-        match (words[0], arguments) {
-            (b"SEARCH", _) => {
-                let search = Search::parse(arguments)?;
-                let results = self.on_parts(parts, &search.index, |cx, index| search.run(cx, index))?;
-                let mut all = crate::Found::default();
-                results.into_iter().for_each(|found| all.merge(found));
-                return Ok(search.reply(all, self.protocol));
-            }
-            (b"AGGREGATE", _) => {
-                let aggregation = Aggregation::parse(arguments)?;
-                let partials =
-                    self.on_parts(parts, &aggregation.index, |cx, index| aggregation.run(cx, index))?;
-                return Ok(aggregation
-                    .finish(partials, &mut Budget::new(&|| false))?
-                    .take_reply(usize::MAX, self.protocol));
-            }
-            (b"HYBRID", _) => {
-                let hybrid = Hybrid::parse(arguments)?;
-                let contenders =
-                    self.on_parts(parts, &hybrid.aggregation.index, |cx, index| hybrid.run(cx, index))?;
-                return Ok(hybrid
-                    .finish(contenders.concat(), &mut Budget::new(&|| false))?
-                    .into_hybrid_reply(0.0));
-            }
-            (b"INFO", [name]) => {
-                let index = catalog.index(name)?;
-                return Ok(info(&index.definition, &index.totals(kv)?, 1.0, self.protocol));
-            }
-            (b"ALIASLIST", [name]) => {
-                return Ok(Reply::Array(catalog.aliases_of(name)?.into_iter().map(Reply::Bulk).collect()));
-            }
-            (b"CREATE", _) => _ = catalog.create(kv, arguments)?,
-            (b"ALTER", _) => _ = catalog.alter(kv, arguments)?,
-            (b"DROPINDEX", [name]) => catalog.drop_index(kv, name)?,
-            (b"ALIASADD", [alias, name]) => catalog.set_alias(kv, alias, name, false)?,
-            (b"ALIASUPDATE", [alias, name]) => catalog.set_alias(kv, alias, name, true)?,
-            (b"ALIASDEL", [alias]) => catalog.delete_alias(kv, alias)?,
-            _ => return Err(Error::UnknownArgument(words[0].into())),
-        }
+        let (arguments, owned) = (&words[1..], bytes::Bytes::copy_from_slice);
+        let inquiry = match (words[0], arguments) {
+            (b"SEARCH", _) => Inquiry::Search(Search::parse(arguments)?.into()),
+            (b"AGGREGATE", _) => Inquiry::Aggregate(Aggregation::parse(arguments)?.into()),
+            (b"HYBRID", _) => Inquiry::Hybrid(Hybrid::parse(arguments)?.into()),
+            (b"INFO", [name]) => Inquiry::Info(owned(name)),
+            (b"TAGVALS", [name, field]) => Inquiry::Tags(owned(name), owned(field)),
+            (b"ALIASLIST", [name]) => Inquiry::Aliases(owned(name)),
+            _ => return self.define(words).map(|()| self.work_off(usize::MAX)).map(|_| Reply::OK),
+        };
+        self.inquire(&inquiry, parts)
+    }
+
+    fn define(&mut self, words: &[&[u8]]) -> Result<(), Error> {
+        let record = self.catalog.changed(|catalog| match (words[0], &words[1..]) {
+            (b"CREATE", arguments) => catalog.create(Definition::parse(arguments)?),
+            (b"ALTER", arguments) => catalog.alter(arguments),
+            (b"DROPINDEX", [name]) => catalog.drop_index(name),
+            (b"ALIASADD", [alias, name]) => catalog.set_alias(alias, name, false),
+            (b"ALIASUPDATE", [alias, name]) => catalog.set_alias(alias, name, true),
+            (b"ALIASDEL", [alias]) => catalog.delete_alias(alias),
+            _ => Err(Error::UnknownArgument(words[0].into())),
+        })?;
+        Catalog::adopt(&mut self.kv, &record)?;
         self.catalog = Catalog::read(&mut self.kv)?;
-        Ok(Reply::OK)
+        Ok(())
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> String {
         let mut run = |parts| shown(&self.execute(words, parts).unwrap_or_else(Reply::from));
-        let merged = matches!(words[0], b"SEARCH" | b"AGGREGATE" | b"HYBRID").then(|| run(3));
+        let merged = matches!(words[0], b"SEARCH" | b"AGGREGATE" | b"HYBRID" | b"TAGVALS").then(|| run(3));
         let whole = run(1);
         assert!(merged.as_ref().is_none_or(|merged| *merged == whole), "{merged:?} differs from {whole}");
         whole

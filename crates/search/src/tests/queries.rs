@@ -112,7 +112,7 @@ fn an_error_names_its_place_or_its_option() {
     shop().find(
         "DIALECT 2",
         r#"
-        red (blue ==> Syntax error at offset 9 near : expected )
+        red (blue ==> Syntax error at offset 9 near the end: expected )
         red ) ==> Syntax error at offset 4 near ): expected the end of the query
         @price:[1 x] ==> Syntax error at offset 10 near x]: expected a number
         @tags:{a ==> Syntax error at offset 7 near a: expected }

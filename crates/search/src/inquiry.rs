@@ -1,0 +1,223 @@
+//! The commands that read indexes. Each group answers for some slots, and the answers are merged into one reply.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use datatypes::StoreError;
+use resp::{Protocol, Reply};
+use topology::SlotSet;
+
+use crate::{
+    aggregate::{Aggregation, Contender, Cursor, Hybrid, Partial, Table},
+    backlog,
+    budget::Budget,
+    catalog::Catalog,
+    codec::{CORRUPT, Decoder, Encoder, Wire, wire, wire_variants},
+    definition::{Definition, Kind},
+    error::{Error, progress},
+    find::{Context, Wanted, find},
+    index::{Index, Totals, document::Content},
+    info::info,
+    query::{Query, Syntax},
+    request::{Found, Search},
+};
+
+const FORMAT: u64 = 1;
+
+/// One parsed command.
+#[derive(Debug, Clone)]
+pub enum Inquiry {
+    Search(Box<Search>),
+    Aggregate(Box<Aggregation>),
+    Hybrid(Box<Hybrid>),
+    Info(Bytes),
+    /// FT.TAGVALS, with the names of the index and the field.
+    Tags(Bytes, Bytes),
+    /// FT.ALIASLIST.
+    Aliases(Bytes),
+    /// FT._LIST.
+    Indexes,
+}
+
+/// The answer of a group for some slots.
+#[derive(Debug)]
+pub enum Answer {
+    Done(Share),
+    /// The index is not current in so many of the slots.
+    Stale(usize),
+    /// The inquiry takes long, and has to be sent again to a reader. It then runs as of this time in Unix milliseconds, in
+    /// these encoded slots.
+    Long((u64, Bytes)),
+}
+
+/// The result of an inquiry in some slots.
+#[derive(Debug)]
+pub struct Share {
+    /// The id of the index. Shares of different indexes cannot be merged.
+    pub index: u32,
+    pub prefixes: Vec<Bytes>,
+    result: Outcome,
+}
+
+#[derive(Debug)]
+enum Outcome {
+    Found(Found),
+    Partial(Partial),
+    Contenders(Vec<Contender>),
+    Info(Described),
+    Names(BTreeSet<Bytes>),
+}
+
+/// The words of a definition, the totals of some slots, and the number of those that are stale.
+#[derive(Debug)]
+struct Described {
+    commands: Vec<Vec<Bytes>>,
+    totals: Totals,
+    stale: usize,
+}
+
+wire_variants!(Answer { 0 => Done, 1 => Stale, 2 => Long });
+wire!(Share { index, prefixes, result });
+wire_variants!(Outcome { 0 => Found, 1 => Partial, 2 => Contenders, 3 => Info, 4 => Names });
+wire!(Described { commands, totals, stale });
+
+impl Answer {
+    pub fn encode(&self) -> Bytes {
+        let mut encoder = Encoder::default();
+        encoder.number(FORMAT);
+        self.put(&mut encoder);
+        encoder.0.into()
+    }
+
+    pub fn decode(encoded: &Bytes) -> Result<Self, StoreError> {
+        Self::take(&mut Decoder::new(encoded, FORMAT)?)
+    }
+}
+
+/// The result of an inquiry in all slots.
+pub enum Finished {
+    Reply(Reply),
+    /// The rows of an aggregation that is read with a cursor.
+    Rows(Table, Cursor),
+}
+
+impl Inquiry {
+    /// Returns the name or alias of the index, unless the inquiry concerns all.
+    pub fn index(&self) -> Option<&Bytes> {
+        match self {
+            Self::Search(search) => Some(&search.index),
+            Self::Aggregate(aggregation) => Some(&aggregation.index),
+            Self::Hybrid(hybrid) => Some(&hybrid.aggregation.index),
+            Self::Info(name) | Self::Tags(name, _) | Self::Aliases(name) => Some(name),
+            Self::Indexes => None,
+        }
+    }
+
+    /// Returns true if the result depends on keys, and not only on definitions.
+    pub fn reads_keys(&self) -> bool {
+        !matches!(self, Self::Aliases(_) | Self::Indexes)
+    }
+
+    /// Returns the time that the client allows, where 0 means no limit.
+    pub fn timeout_ms(&self) -> Option<u64> {
+        match self {
+            Self::Search(search) => search.timeout_ms,
+            Self::Aggregate(aggregation) => aggregation.timeout_ms,
+            Self::Hybrid(hybrid) => hybrid.aggregation.timeout_ms,
+            _ => None,
+        }
+    }
+
+    /// Answers for the slots of `cx`.
+    pub fn answer(&self, cx: &mut Context<'_>, catalog: &Catalog) -> Result<Answer, Error> {
+        let Some(name) = self.index() else {
+            let names = catalog.indexes().iter().map(|index| index.definition.name.clone());
+            return Ok(Answer::Done(Share {
+                index: 0,
+                prefixes: Vec::new(),
+                result: Outcome::Names(names.collect()),
+            }));
+        };
+        let index = catalog.index(name)?;
+        let stale = backlog::stale_among(cx.kv, index, cx.slots)?;
+        let result = match self {
+            Self::Info(_) => {
+                let commands = index.definition.commands.clone();
+                Outcome::Info(Described { commands, totals: totals_in(cx, index)?, stale })
+            }
+            Self::Aliases(_) | Self::Indexes => {
+                Outcome::Names(catalog.aliases_of(name)?.into_iter().collect())
+            }
+            _ if stale > 0 => return Ok(Answer::Stale(stale)),
+            Self::Search(search) => Outcome::Found(search.run(cx, index)?),
+            Self::Aggregate(aggregation) => Outcome::Partial(aggregation.run(cx, index)?),
+            Self::Hybrid(hybrid) => Outcome::Contenders(hybrid.run(cx, index)?),
+            Self::Tags(_, field) => Outcome::Names(tags_of(cx, index, field)?),
+        };
+        Ok(Answer::Done(Share { index: index.id, prefixes: index.definition.prefixes.clone(), result }))
+    }
+
+    /// Merges the shares of all slots, which have taken `elapsed_ms`.
+    pub fn finish(
+        &self,
+        shares: Vec<Share>,
+        (protocol, elapsed_ms): (Protocol, f64),
+        budget: &mut Budget<'_>,
+    ) -> Result<Finished, Error> {
+        let (mut found, mut partials, mut contenders, mut names) =
+            (Found::default(), vec![], vec![], BTreeSet::new());
+        let mut described = Described { commands: Vec::new(), totals: Totals::default(), stale: 0 };
+        for share in shares {
+            match share.result {
+                Outcome::Found(other) => found.merge(other),
+                Outcome::Partial(other) => partials.push(other),
+                Outcome::Contenders(mut other) => contenders.append(&mut other),
+                Outcome::Names(mut other) => names.append(&mut other),
+                Outcome::Info(Described { commands, totals, stale }) => {
+                    (described.commands, described.stale) = (commands, described.stale.saturating_add(stale));
+                    described.totals.add(totals);
+                }
+            }
+        }
+        Ok(Finished::Reply(match self {
+            Self::Search(search) => search.reply(found, protocol),
+            Self::Aggregate(aggregation) => match (aggregation.finish(partials, budget)?, aggregation.cursor)
+            {
+                (table, Some(cursor)) => return Ok(Finished::Rows(table, cursor)),
+                (mut table, None) => table.take_reply(usize::MAX, protocol),
+            },
+            Self::Hybrid(hybrid) => hybrid.finish(contenders, budget)?.into_hybrid_reply(elapsed_ms),
+            Self::Info(_) => {
+                let definition = Definition::of_commands(&described.commands).ok_or(CORRUPT)?;
+                info(&definition, &described.totals, progress(described.stale), protocol)
+            }
+            Self::Tags(..) | Self::Aliases(_) | Self::Indexes => {
+                Reply::Set(names.into_iter().map(Reply::Bulk).collect())
+            }
+        }))
+    }
+}
+
+/// Returns the totals of the slots of `cx`. If the group stores documents of others, the sizes are estimates.
+fn totals_in(cx: &mut Context<'_>, index: &Index) -> Result<Totals, Error> {
+    let mut others = [0; 2];
+    cx.each_id(index, &SlotSet::all().difference(cx.slots), &mut |_, is_indexed| {
+        others[usize::from(is_indexed)] += 1
+    })?;
+    let [unindexed, indexed] = others;
+    Ok(index.totals(cx.kv)?.without(indexed, unindexed))
+}
+
+/// Returns the distinct values of a TAG field.
+fn tags_of(cx: &mut Context<'_>, index: &Index, name: &Bytes) -> Result<BTreeSet<Bytes>, Error> {
+    let field = index.definition.field(name).filter(|field| matches!(field.kind, Kind::Tag { .. }));
+    let field = field.ok_or(Error::BadArgument { option: name.into(), expected: "a TAG field" })?;
+    let (all, mut tags) = (Query::parse(b"*", &index.definition, &Syntax::default())?, BTreeSet::new());
+    find(cx, index, &all, Wanted { scoring: None, document: true, keys: None }, &mut |_, hit| {
+        if let Some(Content::Tags(own)) = hit.document.as_ref().and_then(|it| it.content(field.number)) {
+            tags.extend(own.iter().map(|tag| Bytes::copy_from_slice(tag)));
+        }
+        Ok(())
+    })?;
+    Ok(tags)
+}
