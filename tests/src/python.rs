@@ -17,3 +17,11 @@ pub fn python_with_redis5() -> PathBuf {
     test_kit::require(python.exists(), "Python with redis-py 5");
     python
 }
+
+/// Returns the Python executable of the environment with the libraries that use search
+/// (`python/requirements-search.txt`).
+pub fn python_with_search() -> PathBuf {
+    let python = python().with_file_name("../search/bin/python");
+    test_kit::require(python.exists(), "Python with the libraries that use search");
+    python
+}

@@ -9,6 +9,7 @@ mod pauses;
 mod program;
 mod python;
 mod redis_rs;
+mod search;
 mod sentinel;
 
 use std::{fmt, time::Duration};
