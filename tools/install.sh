@@ -176,6 +176,15 @@ need_job_frameworks() {
     export MIRAFT_BULLMQ_PYTHON="$cache/venv/redis5/bin/python" MIRAFT_PYTHON="$cache/venv/bin/python"
 }
 
+# Succeeds if one of the arguments is the source tree of redis-py or redisvl.
+names_search_suite() {
+    local word
+    for word; do
+        if [ -e "$word/tests/test_search.py" ] || [ -e "$word/redisvl/__init__.py" ]; then return 0; fi
+    done
+    return 1
+}
+
 # Installs what makes and tries a release: redis-cli, helm, and the tools for images if there is a Docker engine.
 want_release_tools() {
     local missing=()
@@ -196,6 +205,7 @@ want_test_tools() {
     local missing=() entry
     want_release_tools
     make_venv venv/redis5 tests/python/requirements-redis5.txt || say "going on without redis-py 5"
+    make_venv venv/search tests/python/requirements-search.txt || say "going on without the libraries that use search"
     has node || missing+=(nodejs)
     [ -d /usr/share/nodejs/redis ] || missing+=(node-redis)
     php --ri redis >/dev/null 2>&1 || missing+=(php-cli php-redis)
