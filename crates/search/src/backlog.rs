@@ -75,15 +75,25 @@ struct Stale {
     cursor: Option<Cursor>,
 }
 
+impl Stale {
+    fn decode(record: &Bytes) -> Result<Self, StoreError> {
+        let decoder = &mut Decoder::new(record, FORMAT)?;
+        Ok(Self { slots: SlotSet::from_bytes(&decoder.bytes()?), cursor: Wire::take(decoder)? })
+    }
+}
+
+/// Returns the number of slots in the record that is stored under [`Index::stale_key`].
+pub fn count_stale(record: &Bytes) -> usize {
+    Stale::decode(record).map_or(0, |stale| stale.slots.len())
+}
+
 impl Index {
-    fn stale_key(&self) -> Bytes {
+    pub fn stale_key(&self) -> Bytes {
         [&System::Backlog.key(2)[..], &self.id.to_be_bytes()].concat().into()
     }
 
     fn stale(&self, kv: &mut dyn Kv) -> Result<Stale, StoreError> {
-        let Some(record) = kv.get(&self.stale_key())? else { return Ok(Stale::default()) };
-        let decoder = &mut Decoder::new(&record, FORMAT)?;
-        Ok(Stale { slots: SlotSet::from_bytes(&decoder.bytes()?), cursor: Wire::take(decoder)? })
+        kv.get(&self.stale_key())?.as_ref().map_or(Ok(Stale::default()), Stale::decode)
     }
 
     fn put_stale(&self, kv: &mut dyn KvMut, Stale { slots, cursor }: &Stale) {

@@ -50,7 +50,14 @@ pub enum Error {
     )]
     Building(f64),
     #[error("ERR a query may take {0} ms in a script or transaction: narrow it, or send it by itself")]
-    TooLongForAtomic(u64),
+    TooLongForAtomic(u128),
+    #[error(
+        "ERR with several groups, a script or transaction cannot query an index after SWAPDB or a change of definitions: send the query by itself"
+    )]
+    ChangedInSameTransaction,
+    /// The text of the error that another group has returned.
+    #[error("{0}")]
+    OfLender(String),
     /// A path is checked before it is used, so only its work or its matches can be too much.
     #[error("ERR a JSON path takes too much work or memory in this document")]
     Json(JsonError),

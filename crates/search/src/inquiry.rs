@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use datatypes::StoreError;
+use datatypes::{StoreError, WriteView};
 use resp::{Protocol, Reply};
 use topology::SlotSet;
 
@@ -16,7 +16,10 @@ use crate::{
     definition::{Definition, Kind},
     error::{Error, progress},
     find::{Context, Wanted, find},
-    index::{Index, Totals, document::Content},
+    index::{
+        Index, Totals,
+        document::{Content, Document},
+    },
     info::info,
     query::{Query, Syntax},
     request::{Found, Search},
@@ -138,16 +141,33 @@ impl Inquiry {
                 result: Outcome::Names(names.collect()),
             }));
         };
-        let index = catalog.index(name)?;
+        self.answer_with(cx, catalog, catalog.index(name)?)
+    }
+
+    /// Answers for some keys that no index has yet. The caller must roll back the records that this writes.
+    pub fn answer_for_keys(
+        &self,
+        kv: &mut dyn WriteView,
+        (index, keys): (&Index, &[Bytes]),
+        now_ms: u64,
+        budget: Budget<'_>,
+    ) -> Result<Answer, Error> {
+        let (scratch, db) = (Index { id: u32::MAX, ..index.clone() }, kv.databases().stored(0));
+        keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, now_ms))?;
+        let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, budget };
+        self.answer_with(&mut cx, &Catalog::default(), &scratch)
+    }
+
+    fn answer_with(&self, cx: &mut Context<'_>, catalog: &Catalog, index: &Index) -> Result<Answer, Error> {
         let stale = backlog::stale_among(cx.kv, index, cx.slots)?;
         let result = match self {
             Self::Info(_) => {
                 let commands = index.definition.commands.clone();
                 Outcome::Info(Described { commands, totals: totals_in(cx, index)?, stale })
             }
-            Self::Aliases(_) | Self::Indexes => {
-                Outcome::Names(catalog.aliases_of(name)?.into_iter().collect())
-            }
+            Self::Aliases(_) | Self::Indexes => Outcome::Names(
+                catalog.aliases_of(self.index().unwrap_or(&index.definition.name))?.into_iter().collect(),
+            ),
             _ if stale > 0 => return Ok(Answer::Stale(stale)),
             Self::Search(search) => Outcome::Found(search.run(cx, index)?),
             Self::Aggregate(aggregation) => Outcome::Partial(aggregation.run(cx, index)?),
@@ -204,6 +224,9 @@ fn totals_in(cx: &mut Context<'_>, index: &Index) -> Result<Totals, Error> {
     cx.each_id(index, &SlotSet::all().difference(cx.slots), &mut |_, is_indexed| {
         others[usize::from(is_indexed)] += 1
     })?;
+    for id in cx.excluded_ids(index)? {
+        others[usize::from(Document::decode(&cx.record(index, id)?)?.is_indexed())] += 1;
+    }
     let [unindexed, indexed] = others;
     Ok(index.totals(cx.kv)?.without(indexed, unindexed))
 }

@@ -5,7 +5,7 @@
 //! 2. `expression` is the language of APPLY and FILTER.
 //! 3. `definition` has the schema of an index.
 //! 4. `index` derives the records of a key from its value, and keeps them in the store. `backlog` has the keys that
-//!    have yet to be indexed, and `catalog` lists the indexes.
+//!    have yet to be indexed, `catalog` lists the indexes, and `audit` checks one.
 //! 5. `query` parses the query language, and `find` selects and scores the documents that match.
 //! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO.
 //! 7. `inquiry` runs any of those in one group, and merges the answers of all.
@@ -14,6 +14,7 @@
 //! slots that a query covers.
 
 mod aggregate;
+pub mod audit;
 pub mod backlog;
 mod budget;
 mod catalog;

@@ -20,10 +20,25 @@ use crate::{
     request::{ROWS_MAX, map_of, property},
     value::{Row, Value},
     vector::Metric,
-    words::Words,
+    words::{Words, parse_count},
 };
 
 const ROWS_DEFAULT: usize = 10;
+/// The options that may follow the query of FILTER.
+const OPTIONS: [&str; 12] = [
+    "POLICY",
+    "BATCH_SIZE",
+    "YIELD_SCORE_AS",
+    "COMBINE",
+    "LOAD",
+    "GROUPBY",
+    "APPLY",
+    "FILTER",
+    "SORTBY",
+    "LIMIT",
+    "PARAMS",
+    "TIMEOUT",
+];
 
 /// The way in which the two rankings give one score.
 #[derive(Debug, Clone, Copy)]
@@ -134,6 +149,13 @@ impl Hybrid {
             }
         }
         if words.has("FILTER") {
+            // The number of words may precede the query.
+            let is_option =
+                |word: &[u8]| OPTIONS.iter().any(|option| word.eq_ignore_ascii_case(option.as_bytes()));
+            if matches!(words.rest(), [count, query, ..] if parse_count(count).is_some() && !is_option(query))
+            {
+                words.word()?;
+            }
             self.filter = words.bytes()?;
         }
         while words.has("POLICY") || words.has("BATCH_SIZE") {

@@ -145,7 +145,7 @@ mod tests {
             ("parsetime('2018-01-31', '%F') == day(1517417144)", "1"),
             ("dayofweek(1517417144) * 100 + dayofyear(1517417144) + monthofyear(1517417144)", "330"),
             ("floor(geodistance('13.361389,38.115556', 15.087269, 37.502669) / 1000)", "166"),
-            ("1 +", "Syntax error at offset 3 near : expected a value"),
+            ("1 +", "Syntax error at offset 3 near the end: expected a value"),
             ("(1 2", "Syntax error at offset 3 near 2: expected )"),
             ("abs()", "Bad arguments for abs: expected another number of arguments"),
             ("nope(1)", "ERR the function nope is not supported"),

@@ -54,6 +54,8 @@ pub struct Context<'a> {
     pub db: u8,
     /// The slots whose keys count.
     pub slots: &'a SlotSet,
+    /// The keys that do not count, because a transaction has changed them in another group.
+    pub excluded: &'a [Bytes],
     pub now_ms: u64,
     pub budget: Budget<'a>,
 }
@@ -90,7 +92,14 @@ impl Context<'_> {
         Ok(())
     }
 
-    fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {
+    /// Returns the documents of the excluded keys.
+    pub(crate) fn excluded_ids(&mut self, index: &Index) -> Result<Vec<DocumentId>, Error> {
+        self.budget.spend(READ_WORK * self.excluded.len())?;
+        let ids = self.excluded.iter().filter_map(|key| index.id_of(self.kv, key).transpose());
+        Ok(ids.collect::<Result<_, _>>()?)
+    }
+
+    pub(crate) fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {
         let record = index.record(self.kv, id)?;
         self.budget.spend(READ_WORK + record.len() / BYTES_PER_WORK)?;
         Ok(record)
@@ -214,6 +223,7 @@ impl Finder<'_, '_> {
             let derived = source.map(|mut source| derive(*kv, &mut source, Some(&old))).transpose()?;
             self.due.insert(id, derived.map(|derived| derived.document).filter(Document::is_indexed));
         }
+        self.due.extend(self.cx.excluded_ids(self.index)?.into_iter().map(|id| (id, None)));
         Ok(())
     }
 

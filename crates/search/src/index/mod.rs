@@ -161,7 +161,15 @@ impl Index {
         Ok(self.write(kv, key, stored, new, now_ms)?)
     }
 
-    fn stored(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Option<Stored>, StoreError> {
+    /// Returns the store keys and values of the postings that a document must have.
+    pub(crate) fn postings_of(&self, stored: &Stored) -> impl Iterator<Item = (Vec<u8>, Bytes)> {
+        let postings = postings(&self.definition, Some(&stored.document), None).into_iter();
+        postings.map(|((list, value), fields)| {
+            (self.keys().posting(list, &value, stored.id), encode_fields(fields))
+        })
+    }
+
+    pub(crate) fn stored(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Option<Stored>, StoreError> {
         let Some(id) = self.id_of(kv, key)? else { return Ok(None) };
         let record = self.record(kv, id)?;
         let document = Document::decode(&record)?;
@@ -283,10 +291,10 @@ impl Index {
 }
 
 /// The stored document of a key, and the length of its record.
-struct Stored {
+pub(crate) struct Stored {
     id: DocumentId,
-    document: Document,
-    bytes: usize,
+    pub document: Document,
+    pub bytes: usize,
 }
 
 /// Decodes the record of a key: the id of its document, and true if that is indexed.

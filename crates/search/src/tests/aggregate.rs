@@ -74,7 +74,14 @@ fn a_table_is_returned_in_pieces() {
     assert_eq!(aggregation.cursor, Some(Cursor { count: Some(2), idle_ms_max: Some(50) }));
     let (mut store, slots) = (fruit(), topology::SlotSet::all());
     let (index, budget) = (store.index(), || Budget::new(&|_| false));
-    let mut cx = crate::Context { kv: &mut store.kv, db: 0, slots: &slots, now_ms: 0, budget: budget() };
+    let mut cx = crate::Context {
+        kv: &mut store.kv,
+        db: 0,
+        slots: &slots,
+        excluded: &[],
+        now_ms: 0,
+        budget: budget(),
+    };
     let mut table =
         aggregation.finish(vec![aggregation.run(&mut cx, &index).unwrap()], &mut budget()).unwrap();
     assert_eq!(shown(&table.take_reply(2, Protocol::Resp2)), "[3 {kg=2} {kg=4}]");

@@ -1,9 +1,13 @@
-//! Tests of the indexing that is put off.
+//! Tests of the indexing that is put off, and of the audit.
 
 use std::mem::take;
 
 use super::{Store, split};
-use crate::{Catalog, backlog};
+use crate::{
+    Catalog,
+    audit::{Audit, Progress},
+    backlog,
+};
 
 /// Changes keys behind the back of all indexes.
 fn unnoticed(mut store: Store, change: impl FnOnce(Store) -> Store) -> Store {
@@ -64,4 +68,38 @@ fn a_catalog_is_adopted_once_and_never_replaces_a_later_one() {
 fn the_number_of_documents_is_exact_when_the_slots_are_divided() {
     let mut store = Store::with("PREFIX 1 p: SCHEMA t TAG").hashes(&hashes(70, "a"));
     assert!(super::shown(&store.execute(&split("INFO idx"), 3).unwrap()).contains(" num_docs=140 "));
+}
+
+#[test]
+fn the_audit_finds_each_difference_between_an_index_and_its_keys() {
+    let verdict = |change: fn(Store) -> Store| {
+        let mut store = unnoticed(
+            Store::with("PREFIX 1 p: SCHEMA t TAG x TEXT").hashes(&hashes(200, "a x word")),
+            change,
+        );
+        let index = store.index();
+        let mut audit = Audit::new(&mut store.kv, index, &topology::SlotSet::all()).unwrap();
+        std::iter::repeat_with(|| audit.step(&mut store.kv).unwrap())
+            .find(|it| !matches!(it, Progress::Read(_)))
+            .unwrap()
+    };
+    assert_eq!(verdict(|store| store), Progress::Agrees);
+    assert_eq!(verdict(|store| store.hashes("p:new t a")), Progress::Differs("it lacks a key"));
+    assert_eq!(verdict(|store| store.hashes("p:7 t b")), Progress::Differs("it has an outdated document"));
+    let delete = |mut store: Store| {
+        store.delete("p:7");
+        store
+    };
+    assert_eq!(verdict(delete), Progress::Differs("it has a key that does not exist"));
+    let litter = |mut store: Store| {
+        datatypes::KvMut::put(&mut store.kv, crate::index::keys::Keys(0).postings(0, b"b").into(), "".into());
+        store
+    };
+    assert_eq!(verdict(litter), Progress::Differs("its postings are not those of its documents"));
+    let marked = |store: Store| {
+        let mut store = store.hashes("p:7 t b");
+        backlog::mark(&mut store.kv, [&b"p:7"[..]].into_iter()).unwrap();
+        store
+    };
+    assert_eq!(verdict(marked), Progress::Agrees);
 }

@@ -14,11 +14,7 @@ fn indexes_and_aliases_are_created_changed_and_dropped() {
         SEARCH name one NOCONTENT ==> [1 a:1]
         ALTER name SCHEMA ADD t TAG ==> Duplicate field in schema - t
         ALTER name SCHEMA ADD SORTABLE TAG INDEXMISSING n NUMERIC ==> OK
-        SEARCH idx @n:[1] NOCONTENT ==> [0]",
-    );
-    store.refresh("a:1");
-    store.play(
-        "SEARCH idx `one @n:[1] ismissing(@SORTABLE)` NOCONTENT DIALECT 2 ==> [1 a:1]
+        SEARCH idx `one @n:[1] ismissing(@SORTABLE)` NOCONTENT DIALECT 2 ==> [1 a:1]
         ALIASUPDATE name other ==> OK
         ALIASLIST other ==> [name]
         ALIASLIST name ==> Unknown index name

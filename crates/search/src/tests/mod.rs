@@ -137,7 +137,14 @@ impl Store {
         let mut shares = Vec::new();
         for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
             let budget = Budget::new(&|_| false);
-            let mut cx = Context { kv: &mut self.kv, db: 0, slots: &slots, now_ms: self.now_ms, budget };
+            let mut cx = Context {
+                kv: &mut self.kv,
+                db: 0,
+                slots: &slots,
+                excluded: &[],
+                now_ms: self.now_ms,
+                budget,
+            };
             let answer = inquiry.answer(&mut cx, &self.catalog);
             self.work = cx.budget.spent();
             match Answer::decode(&answer?.encode())? {

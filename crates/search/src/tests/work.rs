@@ -45,8 +45,14 @@ fn a_late_query_fails_and_has_no_partial_result() {
     let (index, slots) = (store.index(), SlotSet::all());
     for query in ["*", "usual", "@kind:{common}", "*=>[KNN 1 @v $q]"] {
         let search = Search::parse(&split(&format!("idx `{query}` DIALECT 2 PARAMS 2 q y"))).unwrap();
-        let mut cx =
-            Context { kv: &mut store.kv, db: 0, slots: &slots, now_ms: 0, budget: Budget::new(&|_| true) };
+        let mut cx = Context {
+            kv: &mut store.kv,
+            db: 0,
+            slots: &slots,
+            excluded: &[],
+            now_ms: 0,
+            budget: Budget::new(&|_| true),
+        };
         assert!(matches!(search.run(&mut cx, &index), Err(Error::Timeout)), "{query}");
         assert!(cx.budget.spent() < 1100);
     }

@@ -1,0 +1,140 @@
+//! Checks an index against the keys of a store that no longer changes.
+//!
+//! A fault of the leader is the same on all replicas, so comparing those cannot find it. The audit derives each document again. It
+//! compares postings by the sums of their hashes, and so needs no memory for them.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use datatypes::{ReadView, StoreError, key, slot_of};
+use topology::{SLOT_COUNT, SlotSet};
+use twox_hash::XxHash3_64;
+
+use crate::{
+    backlog,
+    error::Error,
+    index::{Index, Source, derive, keys::after},
+};
+
+/// The most records of one step.
+const STEP_RECORDS: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Documents,
+    Postings,
+    Keys,
+}
+
+/// The result of one step.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The step has read so many bytes, and more follow.
+    Read(usize),
+    Agrees,
+    /// The index is wrong, as this says.
+    Differs(&'static str),
+}
+
+/// The audit of one index.
+pub struct Audit {
+    pub index: Index,
+    /// The slots in which the index must be current.
+    slots: SlotSet,
+    phase: Phase,
+    /// The store key at which the phase goes on.
+    next: Vec<u8>,
+    /// The sum of the hashes of the documents' postings, less those of the stored ones so far.
+    balance: u64,
+}
+
+fn hash(stored: &[u8], value: &[u8]) -> u64 {
+    XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(value), stored)
+}
+
+impl Audit {
+    pub fn new(kv: &mut dyn ReadView, index: Index, served: &SlotSet) -> Result<Self, StoreError> {
+        let slots = served.difference(&index.stale_slots(kv)?).difference(&backlog::marked_slots(kv)?);
+        Ok(Self { index, slots, phase: Phase::Documents, next: Vec::new(), balance: 0 })
+    }
+
+    pub fn step(&mut self, kv: &mut dyn ReadView) -> Result<Progress, Error> {
+        match self.advance(kv) {
+            Err(Error::Store(StoreError::Corrupt(_))) => Ok(Progress::Differs("a record cannot be read")),
+            progress => progress,
+        }
+    }
+
+    fn advance(&mut self, kv: &mut dyn ReadView) -> Result<Progress, Error> {
+        let (keys, db) = (self.index.keys(), kv.databases().stored(0));
+        let [from, to] = match self.phase {
+            Phase::Documents => [0, SLOT_COUNT].map(|slot| keys.id_of(slot, b"")),
+            Phase::Postings => [keys.postings(0, b""), after(&keys.postings(u16::MAX, b""))],
+            Phase::Keys => [0, SLOT_COUNT].map(|slot| slot.to_be_bytes().into()),
+        };
+        let (mut names, mut records, mut bytes, mut next) = (Vec::new(), 0, 0, None);
+        kv.scan((&from).max(&self.next), &to, &mut |stored, value| {
+            if records == STEP_RECORDS {
+                next = Some(stored.to_vec());
+                return ControlFlow::Break(());
+            }
+            records += 1;
+            bytes += stored.len() + value.len();
+            match self.phase {
+                Phase::Documents => names.push(Bytes::copy_from_slice(&stored[from.len()..])),
+                Phase::Postings => self.balance = self.balance.wrapping_sub(hash(stored, value)),
+                Phase::Keys => names.extend(
+                    key::parse_head(stored).filter(|it| it.db == db).map(|it| Bytes::copy_from_slice(it.key)),
+                ),
+            }
+            ControlFlow::Continue(())
+        })?;
+        for name in names {
+            match self.check(kv, db, name)? {
+                Progress::Read(read) => bytes += read,
+                verdict => return Ok(verdict),
+            }
+        }
+        self.phase = match self.phase {
+            _ if next.is_some() => self.phase,
+            Phase::Documents => Phase::Postings,
+            Phase::Postings if self.balance != 0 => {
+                return Ok(Progress::Differs("its postings are not those of its documents"));
+            }
+            Phase::Postings if self.is_complete() => Phase::Keys,
+            Phase::Postings | Phase::Keys => return Ok(Progress::Agrees),
+        };
+        self.next = next.unwrap_or_default();
+        Ok(Progress::Read(bytes))
+    }
+
+    /// Returns false if SKIPINITIALSCAN may have left keys or fields out.
+    fn is_complete(&self) -> bool {
+        self.index.scans >= self.index.definition.commands.len() as u64
+    }
+
+    fn check(&mut self, kv: &mut dyn ReadView, db: u8, name: Bytes) -> Result<Progress, Error> {
+        let (index, is_current) = (&self.index, self.slots.contains(slot_of(&name)));
+        if self.phase == Phase::Keys {
+            let is_missing = is_current
+                && index.definition.covers(&name)
+                && index.id_of(kv, &name)?.is_none()
+                && Source::open(kv, &index.definition, (db, name), 0)?.is_some();
+            return Ok(if is_missing { Progress::Differs("it lacks a key") } else { Progress::Read(0) });
+        }
+        let stored = index.stored(kv, &name)?.ok_or(crate::codec::CORRUPT)?;
+        for (posting, value) in index.postings_of(&stored) {
+            self.balance = self.balance.wrapping_add(hash(&posting, &value));
+        }
+        if !is_current {
+            return Ok(Progress::Read(stored.bytes));
+        }
+        let Some(mut source) = Source::open(kv, &index.definition, (db, name), 0)? else {
+            return Ok(Progress::Differs("it has a key that does not exist"));
+        };
+        if self.is_complete() && derive(kv, &mut source, None)?.document != stored.document {
+            return Ok(Progress::Differs("it has an outdated document"));
+        }
+        Ok(Progress::Read(stored.bytes + source.record.payload.len()))
+    }
+}
