@@ -43,7 +43,7 @@ pub(crate) fn key_of(parts: &Parts) -> Bytes {
 }
 
 /// Returns all displaced values, in the order of their parts.
-pub(crate) fn all(kv: &mut dyn Kv) -> Result<Vec<Displaced>, StoreError> {
+pub fn all(kv: &mut dyn Kv) -> Result<Vec<Displaced>, StoreError> {
     let (range, mut all) = (System::Displaced.range(), Vec::new());
     kv.scan(&range.from, &range.to, &mut |stored, head| {
         all.push(Displaced::parse(stored, head));

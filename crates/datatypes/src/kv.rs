@@ -88,11 +88,13 @@ pub trait Kv {
 }
 
 /// A change of whole databases, by the numbers that clients select.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WideChange {
     FlushAll,
     Flush(u8),
     Swap(u8, u8),
+    /// The new record with the definitions of the search indexes.
+    Catalog(Bytes),
 }
 
 /// Read and write access to an ordered key-value store. Later reads see the writes.
@@ -128,8 +130,8 @@ pub trait KvMut: Kv {
         false
     }
 
-    /// Makes a change to the keys of all other groups, if the command covers them. The rest of the command sees only the
-    /// store's own keys, and makes the change to those.
+    /// Makes a change to the keys of all other groups, if the command covers them. After a flush or swap, the command sees
+    /// only the store's own keys. It then makes the change to those.
     fn change_borrowed(&mut self, _change: WideChange) -> Result<(), StoreError> {
         Ok(())
     }

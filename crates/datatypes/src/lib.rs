@@ -80,5 +80,6 @@ pub use record::{Record, StringForm, Type};
 pub use string::{Text, TextEdit};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
 pub use view::{
-    Accesses, Events, Journal, ReadView, ScanContext, TransactionView, Usage, WriteRules, WriteView,
+    Accesses, Admitted, Borrowed, Coverage, Events, Journal, ReadView, ScanContext, TransactionView, Usage,
+    WriteRules, WriteView,
 };

@@ -10,11 +10,13 @@
 //! empty, but every store that is written must state its [`WriteRules`].
 //! Code that only reads or writes key-value pairs takes `dyn Kv` or `dyn KvMut`, to which a view coerces.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use topology::SlotSet;
 
 use crate::event::Event;
-use crate::kv::{Kv, KvMut, Savepoints};
+use crate::kv::{Kv, KvMut, Savepoints, StoreError};
 
 /// The past accesses that a key is given when it is created or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,12 +123,67 @@ pub trait Journal {
     }
 }
 
+/// The part of the cluster that a database-wide command covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    SomeSlots,
+    /// The command covers all slots, and the store has them all.
+    OwnStore,
+    /// The command covers all slots, and borrows those of other groups.
+    AllGroups,
+}
+
+/// The slots of which a search may read the store's own keys, and the latest time as of which it may do so.
+pub struct Admitted {
+    pub slots: SlotSet,
+    pub time_ms: u64,
+}
+
+/// The part of a search that concerns borrowed keys.
+#[derive(Default)]
+pub struct Borrowed {
+    /// The lenders' replies, which leave out the changed keys.
+    pub replies: Vec<Bytes>,
+    pub changed: Vec<Bytes>,
+}
+
 /// The context of commands that cover an entire database, such as SCAN, KEYS and FLUSHDB: the slots that they
 /// apply to, and the keys at which unfinished SCANs resume. By default they cover all slots and save no keys.
 pub trait ScanContext {
     /// Returns the slots that a database-wide command applies to.
     fn scope(&self) -> SlotSet {
         SlotSet::all()
+    }
+
+    fn coverage(&self) -> Coverage {
+        Coverage::OwnStore
+    }
+
+    /// Checks that the store has every acknowledged change of the indexes' definitions, and of the keys of database 0 for which
+    /// `is_needed` holds. Also brings the indexes up to date with the command's own writes.
+    fn admit_keys(&mut self, _is_needed: &dyn Fn(&[u8]) -> bool) -> Result<Admitted, StoreError> {
+        Ok(Admitted { slots: self.scope(), time_ms: u64::MAX })
+    }
+
+    /// Has all other groups answer an encoded inquiry, which concerns the keys for which `is_needed` holds. Returns `None` if the
+    /// command has swapped their database 0 or changed their indexes, of which they know nothing yet.
+    fn ask_lenders(
+        &mut self,
+        _inquiry: &[u8],
+        _is_needed: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Option<Borrowed>, StoreError> {
+        Ok(Some(Borrowed::default()))
+    }
+
+    /// Runs `work`, and rolls its writes back. Only a store that borrows keys has to offer this.
+    fn try_out(&mut self, _work: &mut dyn FnMut(&mut dyn WriteView)) {}
+
+    /// Sets whether the command reads the store's copies of lent keys.
+    fn ignore_loans(&mut self, _ignores: bool) {}
+
+    /// Returns a function that gives the time since this call.
+    fn stopwatch(&self) -> Box<dyn Fn() -> Duration> {
+        Box::new(Duration::default)
     }
 
     /// Remembers that a SCAN resumes at `key`. The next SCAN call looks the key up by `number`, which is

@@ -74,6 +74,18 @@ pub enum Bug {
     UnjournalledEviction,
     /// Keeps the commands of a rolled-back script in the journal.
     JournalledRollback,
+    /// Lets a search read an index while a covered key is lent.
+    SearchPassesLoan,
+    /// Leaves the changes of a return out of the indexes.
+    UnindexedReturn,
+    /// Changes the parts of an indexed value without its head record, so that the target of a move misses the key.
+    UnnamedParts,
+    /// Lets a search count the keys of slots that are moving in both groups.
+    SearchInHiddenSlots,
+    /// Keeps the indexes as they are when database 0 is swapped.
+    UnindexedSwap,
+    /// Lets a long query read RocksDB before the applied changes are there.
+    EarlySnapshot,
 }
 
 /// The bug that a node runs with. By default there is none.

@@ -94,6 +94,8 @@ pub enum Feature {
     DividedRuns,
     /// Groups book the shares of bundles, and execute them by the verdicts of a home.
     Bundles,
+    /// Groups store search indexes.
+    Search,
 }
 
 impl Feature {
@@ -128,6 +130,7 @@ impl Feature {
             | Self::ReservedKeys
             | Self::OwnPromises
             | Self::Bundles
+            | Self::Search
             | Self::DividedRuns => 13,
         })
     }
