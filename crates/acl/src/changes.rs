@@ -37,7 +37,7 @@ impl User {
         if keys.peek().is_some() {
             keys.all(sees)
         } else {
-            spec.is_database_wide() || self.sees_all_changes()
+            spec.is_database_wide() && !spec.is_search() || self.sees_all_changes()
         }
     }
 

@@ -1,7 +1,8 @@
 //! Checks whether an ACL user may execute a command with given arguments.
 
-use commands::Spec;
-use commands::keyspec::key_flag::ACCESS;
+use commands::indexes::deletes_keys;
+use commands::keyspec::key_flag::{ACCESS, DELETE};
+use commands::{Id, Spec};
 
 use crate::{
     Selector, User,
@@ -103,6 +104,29 @@ impl User {
             selector.reads_all_keys() && selector.check(db, spec, args, &mut None).is_ok()
         };
         self.selectors.iter().any(may)
+    }
+
+    /// Checks that a selector allows a command on an index of keys with these prefixes. The user must be able to read them all.
+    pub fn check_index(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        prefixes: &[impl AsRef<[u8]>],
+    ) -> Result<(), Denial> {
+        let deletes =
+            matches!(spec.id, Id::FtDropindex | Id::FtDropindexifx) && deletes_keys(args).unwrap_or(false);
+        let flags = if deletes { ACCESS | DELETE } else { ACCESS };
+        let may = |selector: &Selector| {
+            prefixes.iter().all(|prefix| selector.allows_prefix(prefix.as_ref(), flags))
+                && selector.check(0, spec, args, &mut None).is_ok()
+        };
+        if spec.id == Id::FtList || self.selectors.iter().any(may) { Ok(()) } else { Err(Denial::Key(0)) }
+    }
+
+    /// Checks a command of a script or transaction. There the prefixes of an index are not known, so its user needs all keys.
+    pub fn check_atomic(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        self.check(db, spec, args)?;
+        if spec.is_search() { self.check_index(spec, args, &[b""]) } else { Ok(()) }
     }
 
     /// Returns true if the user may read the key in the database. `None` stands for every database or every key.

@@ -118,6 +118,17 @@ impl Selector {
         self.all_keys || self.keys.iter().any(allows)
     }
 
+    /// Returns true if the selector allows this access to every key that begins with `prefix`.
+    pub fn allows_prefix(&self, prefix: &[u8], flags: u16) -> bool {
+        let needed = access::needed(flags);
+        // The final star must be neither escaped nor within a class.
+        let is_open = |pattern: &[u8]| {
+            pattern.ends_with(b"*") && !pattern.ends_with(b"\\*") && !pattern.contains(&b'[')
+        };
+        let matches = |pattern: &[u8]| pattern == b"*" || is_open(pattern) && glob::matches(pattern, prefix);
+        self.all_keys || self.keys.iter().any(|keys| keys.access & needed == needed && matches(&keys.pattern))
+    }
+
     /// Returns true if the selector allows reading every key.
     pub fn reads_all_keys(&self) -> bool {
         let reads = |keys: &KeyPattern| keys.access & grant::READ != 0 && keys.pattern == b"*";

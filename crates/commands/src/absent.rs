@@ -1,7 +1,7 @@
 //! The commands and ACL categories of Redis and Valkey that Miraft leaves out. ACL rules may name them.
 
 /// The ACL categories of the types that are left out.
-pub const CATEGORIES: [&str; 7] = ["search", "timeseries", "vectorset", "cuckoo", "cms", "topk", "tdigest"];
+pub const CATEGORIES: [&str; 6] = ["timeseries", "vectorset", "cuckoo", "cms", "topk", "tdigest"];
 
 /// The beginnings of the names of those types' commands.
 const PREFIXES: [&str; 9] =
@@ -25,7 +25,7 @@ const VECTOR_SETS: [&str; 13] = [
 const INTERNAL: [&str; 6] =
     ["trimslots", "sflush", "cluster|syncslots", "client|import-source", "bf.debug", "bf.load"];
 
-/// Returns true if the lower-case `name` is a command of a type that is left out.
+/// Returns true if the lower-case `name` is a command of search, or of a type that is left out.
 pub fn is_of_type(name: &[u8]) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
         || VECTOR_SETS.iter().any(|known| known.as_bytes() == name)
@@ -35,6 +35,11 @@ pub fn is_of_type(name: &[u8]) -> bool {
 pub fn contains(name: &[u8]) -> bool {
     match name {
         [b'@', category @ ..] => CATEGORIES.iter().any(|known| known.as_bytes() == category),
-        _ => is_of_type(name) || INTERNAL.iter().any(|known| known.as_bytes() == name),
+        _ if is_of_type(name) => {
+            let mut names = name.splitn(2, |byte| *byte == b'|');
+            let command = names.next().and_then(crate::lookup);
+            names.fold(command, |command, name| command?.subcommand(name)).is_none()
+        }
+        _ => INTERNAL.iter().any(|known| known.as_bytes() == name),
     }
 }

@@ -98,6 +98,7 @@ pub enum CommandError {
     OutOfMemory,
     /// The command would store data that some process of the cluster cannot read yet.
     NeedsUpgrade(topology::Feature),
+    Search(Box<search::Error>),
     FrequencyNotTracked,
     IdleTimeNotTracked,
     GetKeysUnknown,
@@ -192,6 +193,15 @@ impl From<StoreError> for CommandError {
     }
 }
 
+impl From<search::Error> for CommandError {
+    fn from(error: search::Error) -> Self {
+        match error {
+            search::Error::Store(error) => error.into(),
+            error => Self::Search(error.into()),
+        }
+    }
+}
+
 impl From<HllError> for CommandError {
     fn from(error: HllError) -> Self {
         Self::HyperLogLog(error)
@@ -252,6 +262,10 @@ impl CommandError {
     /// program expects it between two of its writes, so it rolls back the enclosing script or transaction.
     pub fn is_refusal(&self) -> bool {
         use JsonError::{TooDeep, TooLarge, TooMuchMemory, TooMuchWork};
+        if let Self::Search(error) = self {
+            use search::Error::{Building, ChangedInSameTransaction, TooLongForAtomic};
+            return matches!(**error, Building(_) | TooLongForAtomic(_) | ChangedInSameTransaction);
+        }
         matches!(
             self,
             Self::DiskFull
@@ -318,6 +332,7 @@ impl CommandError {
                 ]);
             }
             Self::Function(error) => return error.text(),
+            Self::Search(error) => return Cow::Owned(error.to_string().into_bytes()),
             Self::Sort(error) => error.text(),
             Self::Field(error) => return error.text(),
             Self::SortedSet(error) => return error.text(),

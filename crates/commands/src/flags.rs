@@ -49,6 +49,7 @@ pub mod category {
     pub const JSON: u32 = 1 << 21;
     pub const ARRAY: u32 = 1 << 22;
     pub const BLOOM: u32 = 1 << 23;
+    pub const SEARCH: u32 = 1 << 24;
 }
 
 /// The names of the command flags, in the order in which COMMAND INFO lists them.
@@ -75,7 +76,7 @@ const FLAG_NAMES: [(u32, &str); 19] = [
 ];
 
 /// The names of the ACL categories, in the order in which ACL CAT lists them.
-const CATEGORY_NAMES: [(u32, &str); 24] = [
+const CATEGORY_NAMES: [(u32, &str); 25] = [
     (category::KEYSPACE, "keyspace"),
     (category::READ, "read"),
     (category::WRITE, "write"),
@@ -100,6 +101,7 @@ const CATEGORY_NAMES: [(u32, &str); 24] = [
     (category::SCRIPTING, "scripting"),
     (category::JSON, "json"),
     (category::BLOOM, "bloom"),
+    (category::SEARCH, "search"),
 ];
 
 /// A set of command flags.

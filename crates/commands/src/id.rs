@@ -498,9 +498,35 @@ pub enum Id {
     Rewrite = 490,
     Xadopt = 491,
     ClientAcrossGroups = 492,
+    FtList = 493,
+    FtAggregate = 494,
+    FtAliasadd = 495,
+    FtAliasdel = 496,
+    FtAliaslist = 497,
+    FtAliasupdate = 498,
+    FtAlter = 499,
+    FtCreate = 500,
+    FtCursor = 501,
+    FtCursorDel = 502,
+    FtCursorHelp = 503,
+    FtCursorRead = 504,
+    FtDropindex = 505,
+    FtHybrid = 506,
+    FtInfo = 507,
+    FtSearch = 508,
+    FtTagvals = 509,
+    FtAliasaddifnx = 510,
+    FtAliasdelifx = 511,
+    FtAlterifnx = 512,
+    FtCreateifnx = 513,
+    FtDropindexifx = 514,
+    SearchPart = 515,
+    SearchLong = 516,
+    SearchPurge = 517,
+    DropIndexes = 518,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::ClientAcrossGroups as usize + 1;
+    pub const COUNT: usize = Self::DropIndexes as usize + 1;
 }

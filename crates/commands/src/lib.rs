@@ -5,6 +5,7 @@
 //! table/<family>.rs           the rows
 //! lookup                      finds a row by name or id
 //! handler/<family>            the handlers: pure functions over a `ReadView`
+//! indexes                     the handlers of the commands on search indexes
 //! introspect                  renders COMMAND …, HELP and docs/commands.md from the rows
 //! blocking                    the timeouts of blocking commands
 //! limits                      the CONFIG parameters that limit compact encodings
@@ -30,7 +31,7 @@ pub mod flags;
 pub mod functions;
 pub mod handler;
 mod id;
-
+pub mod indexes;
 pub mod introspect;
 pub mod journal;
 pub mod keyspec;

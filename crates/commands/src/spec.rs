@@ -114,6 +114,9 @@ pub enum GroupCommand {
     Marker,
     /// Reads the journal, or changes for whom it is kept.
     Journal,
+    /// Runs a long query of a search index on another thread. The arguments are its time, the milliseconds that it may take, and
+    /// those of `searchpart`.
+    Reader,
 }
 
 /// A command about Lua scripts or functions that a group's evaluator executes.
@@ -159,6 +162,8 @@ pub enum Merge {
     Scan,
     /// The result is one of the non-null replies, chosen at random (for RANDOMKEY).
     RandomKey,
+    /// The command concerns search indexes. The proxy merges the answers to an inquiry, and sends a change to one group.
+    Search,
 }
 
 /// One row of the command table: the complete definition of a command.
@@ -277,6 +282,11 @@ impl Spec {
     /// arguments.
     pub fn is_database_wide(&self) -> bool {
         matches!(self.kind, Kind::Broadcast { .. })
+    }
+
+    /// Returns true if the command reads or changes search indexes in groups.
+    pub fn is_search(&self) -> bool {
+        matches!(self.kind, Kind::Broadcast { merge: Merge::Search, .. })
     }
 
     /// Returns the [`GroupCommand`] if a group's evaluator executes this command itself.

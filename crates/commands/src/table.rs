@@ -16,6 +16,7 @@ mod keyspace;
 mod list;
 mod pubsub;
 mod scripting;
+mod search;
 mod server;
 mod set;
 mod sort;
@@ -39,6 +40,7 @@ static FAMILIES: &[&[Spec]] = &[
     array::ROWS,
     json::ROWS,
     bloom::ROWS,
+    search::ROWS,
     sorted_set::ROWS,
     sorted_set_range::ROWS,
     geo::ROWS,

@@ -403,8 +403,9 @@ fn for_version(payload: &[u8], version: u16) -> BytesMut {
 
 /// The beginnings of the names of commands that neither server has by itself: those of Miraft, of Sentinel, of
 /// modules and of Redis Enterprise.
-const OURS: [&str; 7] = [
+const OURS: [&str; 8] = [
     "miraft.",
+    "ft.",
     "client|across-groups",
     "cluster|metaraft",
     "sentinel",

@@ -276,7 +276,9 @@ fn reason_to_omit(spec: &Spec) -> Option<&'static str> {
             "the in-memory store runs no scripts"
         }
         (_, "delifeq") => "only Valkey has it",
-        (_, name) if name.starts_with("json.") || name.starts_with("bf.") => "Redis needs a module for it",
+        (_, name) if ["json.", "bf.", "ft."].iter().any(|it| name.starts_with(it)) => {
+            "Redis needs a module for it"
+        }
         _ => return None,
     })
 }

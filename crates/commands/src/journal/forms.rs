@@ -30,6 +30,10 @@ pub(super) enum Form {
     Entries,
     /// The pending entries that the command has touched, and the position of its group.
     Deliveries,
+    /// The command with only its first argument. The handler has recorded the keys that it has deleted.
+    OnlyName,
+    /// No record of its own, because the handler or the client's command is recorded.
+    Nothing,
 }
 
 impl Form {
@@ -65,6 +69,10 @@ impl Form {
             Brpop => Self::OnRepliedKey(Rpop),
             Bzpopmin => Self::OnRepliedKey(Zpopmin),
             Bzpopmax => Self::OnRepliedKey(Zpopmax),
+            FtDropindex | FtDropindexifx => Self::OnlyName,
+            SearchPurge | DropIndexes => Self::Nothing,
+            FtCreate | FtAlter | FtAliasadd | FtAliasupdate | FtAliasdel | FtCreateifnx | FtAlterifnx
+            | FtAliasaddifnx | FtAliasdelifx => Self::Unchanged,
             Spop => Self::RemovedMembers,
             Xadd | Xtrim => Self::Entries,
             Xreadgroup | Xclaim | Xautoclaim => Self::Deliveries,
@@ -99,6 +107,8 @@ impl Recorder<'_> {
     ) -> Result<(), CommandError> {
         match form {
             Form::Unchanged => self.put(spec.id, args),
+            Form::OnlyName => self.put(spec.id, &args[..1]),
+            Form::Nothing => Ok(()),
             Form::Values => {
                 keys.iter().filter(|key| key.is_written).try_for_each(|key| self.value(key.db, key.name))
             }

@@ -131,9 +131,12 @@ impl WireCommand<'_> {
 
     /// Returns true if the command may be executed by a group that has to borrow its keys.
     pub fn may_borrow(&self) -> bool {
-        use GroupCommand::{Journal, Marker, Replication, Spread, Stats, Watch};
+        use GroupCommand::{Journal, Marker, Reader, Replication, Spread, Stats, Watch};
         let is_pinned = |spec: &Spec| {
-            matches!(spec.group_command(), Some(Journal | Marker | Replication | Spread | Stats | Watch))
+            matches!(
+                spec.group_command(),
+                Some(Journal | Marker | Reader | Replication | Spread | Stats | Watch)
+            )
         };
         (self.flags & FLAG_ANY_SLOTS != 0 || self.can_block())
             && self.slots.is_empty()

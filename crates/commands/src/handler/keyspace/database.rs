@@ -3,8 +3,11 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::{ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
+use bytes::Bytes;
+use datatypes::{Coverage, ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
 use resp::Reply;
+use search::Catalog;
+use topology::Feature;
 
 use super::super::Outcome;
 use crate::args::is;
@@ -34,17 +37,49 @@ pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.
 pub fn flushdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     check_flush_mode(args)?;
-    kv.change_borrowed(WideChange::Flush(kv.databases().selected(cx.db)))?;
+    let selected = kv.databases().selected(cx.db);
+    if selected == 0 {
+        drop_indexes(kv, args, cx)?;
+    }
+    kv.change_borrowed(WideChange::Flush(selected))?;
     let slots = kv.scope();
     slots::flush_database(kv, &slots, cx.db)?;
     Ok(Reply::OK)
 }
 
-pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
+pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     check_flush_mode(args)?;
+    drop_indexes(kv, args, cx)?;
     kv.change_borrowed(WideChange::FlushAll)?;
     let slots = kv.scope();
     slots::flush_all(kv, &slots)?;
+    Ok(Reply::OK)
+}
+
+/// Drops all indexes, if there are any and the command covers all groups. A flush of database 0 begins with this.
+pub fn drop_indexes(kv: &mut dyn WriteView, _: &Args<'_>, _: &Cx) -> Outcome {
+    if kv.coverage() == Coverage::SomeSlots || !kv.format().allows(Feature::Search) {
+        return Ok(Reply::OK);
+    }
+    kv.admit_keys(&|_| false)?;
+    let catalog = Catalog::read(kv)?;
+    if catalog.indexes().is_empty() {
+        return Ok(Reply::OK);
+    }
+    let record = catalog.changed(|catalog| {
+        catalog.drop_all();
+        Ok(())
+    })?;
+    share_catalog(kv, &record)
+}
+
+/// Makes all groups adopt the record of a catalog.
+pub fn share_catalog(kv: &mut dyn WriteView, record: &Bytes) -> Outcome {
+    if kv.coverage() == Coverage::SomeSlots {
+        return Err(CommandError::SeveralGroups("ft.create"));
+    }
+    kv.change_borrowed(WideChange::Catalog(record.clone()))?;
+    Catalog::adopt(kv, record)?;
     Ok(Reply::OK)
 }
 

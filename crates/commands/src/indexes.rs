@@ -1,0 +1,307 @@
+//! The handlers of the commands on search indexes.
+//!
+//! A proxy sends each group an inquiry for its slots, and merges the answers. Only scripts and transactions run a whole inquiry here.
+//! No handler updates an index: the store does that after each write.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
+use resp::{Protocol, Reply};
+use search::{
+    Aggregation, Answer, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry, Search,
+    backlog,
+};
+use topology::{Feature, SlotSet};
+
+use crate::{Args, CommandError, Cx, Id, Spec, args::is, handler::keyspace, journal, wire};
+
+type Outcome = Result<Reply, CommandError>;
+
+/// The units of work and the time after which a group leaves an inquiry to a reader.
+const SHORT_WORK_MAX: usize = 6000;
+const SHORT_TIME_MAX: Duration = Duration::from_millis(3);
+/// The longest time for an inquiry in a script or transaction, during which its group does nothing else.
+const ATOMIC_TIME_MAX: Duration = Duration::from_millis(200);
+/// The most keys that one step of FT.DROPINDEX DD deletes.
+const PURGED_MAX: usize = 256;
+
+const OTHER_DATABASE: CommandError = CommandError::Specific("Cannot create index on db != 0");
+
+/// Parses a command that reads indexes.
+pub fn inquiry(id: Id, args: &[&[u8]]) -> Result<Inquiry, Error> {
+    let owned = Bytes::copy_from_slice;
+    Ok(match (id, args) {
+        (Id::FtSearch, _) => Inquiry::Search(Search::parse(args)?.into()),
+        (Id::FtAggregate, _) => Inquiry::Aggregate(Aggregation::parse(args)?.into()),
+        (Id::FtHybrid, _) => Inquiry::Hybrid(Hybrid::parse(args)?.into()),
+        (Id::FtInfo, [name]) => Inquiry::Info(owned(name)),
+        (Id::FtTagvals, [name, field]) => Inquiry::Tags(owned(name), owned(field)),
+        (Id::FtAliaslist, [name]) => Inquiry::Aliases(owned(name)),
+        (Id::FtList, []) => Inquiry::Indexes,
+        _ => return Err(Error::Unsupported(id.spec().full_name.into())),
+    })
+}
+
+/// Parses the arguments of an internal command that begin with the id of the client's command.
+pub fn wrapped_inquiry(args: &[&[u8]]) -> Result<Inquiry, CommandError> {
+    let spec = args.first().and_then(|id| crate::by_id(u16::from_le_bytes((*id).try_into().ok()?)));
+    Ok(inquiry(spec.ok_or(CommandError::Syntax)?.id, &args[1..])?)
+}
+
+/// Returns the indexes of the client's database. Only database 0 has any.
+fn catalog(kv: &mut dyn Kv, cx: &Cx) -> Result<Arc<Catalog>, CommandError> {
+    Ok(if kv.databases().selected(cx.db) == 0 { Catalog::read(kv)? } else { Arc::default() })
+}
+
+/// Answers an inquiry for the command's slots, or fails with [`Error::Timeout`]. Also returns its slots and its time.
+fn answer(
+    kv: &mut dyn ReadView,
+    inquiry: &Inquiry,
+    cx: &Cx,
+    is_late: &dyn Fn(usize) -> bool,
+) -> Result<(Result<Answer, Error>, Admitted), CommandError> {
+    let catalog = catalog(kv, cx)?;
+    let index = inquiry.index().filter(|_| inquiry.reads_keys()).and_then(|name| catalog.index(name).ok());
+    let mut admitted = kv.admit_keys(&|key| index.is_some_and(|index| index.definition.covers(key)))?;
+    kv.ignore_loans(true);
+    admitted.time_ms = admitted.time_ms.min(cx.now_ms);
+    let mut context = Context {
+        kv,
+        db: cx.db,
+        slots: &admitted.slots,
+        excluded: &[],
+        now_ms: admitted.time_ms,
+        budget: Budget::new(is_late),
+    };
+    let answer = inquiry.answer(&mut context, &catalog);
+    kv.ignore_loans(false);
+    Ok((answer, admitted))
+}
+
+/// Executes `searchpart id args…`, and returns the encoded answer.
+pub fn part(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let elapsed = kv.stopwatch();
+    let is_late = |work| work > SHORT_WORK_MAX || elapsed() > SHORT_TIME_MAX;
+    let answer = match answer(kv, &wrapped_inquiry(args.all())?, cx, &is_late)? {
+        (Err(Error::Timeout), admitted) => {
+            // The reader sees only what is committed. That must include this time, and the client's earlier writes.
+            kv.record_expired_read();
+            Answer::Long((admitted.time_ms, admitted.slots.to_bytes().into()))
+        }
+        (answer, _) => answer?,
+    };
+    Ok(Reply::Bulk(answer.encode()))
+}
+
+/// Executes the inquiry with this id in a script or transaction. A cursor gets all rows at once.
+pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let spec = crate::by_id(ID).expect("the row has its own id");
+    let inquiry = inquiry(spec.id, args.all())?;
+    let coverage = if inquiry.reads_keys() { kv.coverage() } else { Coverage::OwnStore };
+    if coverage == Coverage::SomeSlots {
+        return Err(CommandError::SeveralGroups(spec.full_name));
+    }
+    let elapsed = kv.stopwatch();
+    let is_late = |_| elapsed() > ATOMIC_TIME_MAX;
+    let mut answers = Vec::new();
+    if coverage == Coverage::AllGroups {
+        answers = borrowed_answers(kv, (spec, args.all()), &inquiry, cx, &is_late)?;
+    }
+    answers.push(answer(kv, &inquiry, cx, &is_late)?.0);
+    let shares = answers.into_iter().map(|answer| match answer {
+        Ok(Answer::Done(share)) => Ok(share),
+        Ok(Answer::Stale(slots)) => Err(Error::building(slots)),
+        Ok(Answer::Long(_)) | Err(Error::Timeout) => {
+            Err(Error::TooLongForAtomic(ATOMIC_TIME_MAX.as_millis()))
+        }
+        Err(error) => Err(error),
+    });
+    let shares = shares.collect::<Result<_, _>>()?;
+    Ok(
+        match inquiry.finish(
+            shares,
+            (cx.protocol, elapsed().as_secs_f64() * 1e3),
+            &mut Budget::new(&is_late),
+        )? {
+            Finished::Reply(reply) => reply,
+            Finished::Rows(mut table, _) => {
+                Reply::Array(vec![table.take_reply(usize::MAX, cx.protocol), Reply::Int(0)])
+            }
+        },
+    )
+}
+
+/// Returns the answers for the keys of other groups: those of the lenders, and one for the keys that the home has changed.
+fn borrowed_answers(
+    kv: &mut dyn ReadView,
+    (spec, args): (&Spec, &[&[u8]]),
+    inquiry: &Inquiry,
+    cx: &Cx,
+    is_late: &dyn Fn(usize) -> bool,
+) -> Result<Vec<Result<Answer, Error>>, CommandError> {
+    kv.admit_keys(&|_| false)?;
+    let catalog = catalog(kv, cx)?;
+    let index = catalog.index(inquiry.index().map_or(&[], |name| name))?;
+    let mut encoded = Vec::new();
+    wire::put_command(&mut encoded, spec.id as u16, 0, 0, args);
+    let Borrowed { replies, changed } = kv
+        .ask_lenders(&encoded, &|key| index.definition.covers(key))?
+        .ok_or(Error::ChangedInSameTransaction)?;
+    let mut answers = Vec::from_iter(replies.iter().map(|reply| match reply.first() {
+        Some(0) => Ok(Answer::decode(&reply.slice(1..))?),
+        _ => Err(Error::OfLender(String::from_utf8_lossy(reply).into_owned())),
+    }));
+    if !changed.is_empty() {
+        kv.try_out(&mut |kv| {
+            answers.push(inquiry.answer_for_keys(kv, (index, &changed), cx.now_ms, Budget::new(is_late)))
+        });
+    }
+    Ok(answers)
+}
+
+/// Answers the inquiry of a group that has borrowed all keys. Its `request` is the encoded command, and then the names of the keys
+/// that it has changed. The reply is a zero and the encoded answer, or the text of an error.
+pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Vec<u8> {
+    let mut answer = || {
+        let command =
+            wire::take_command(&mut request).ok().and_then(|it| crate::by_id(it.id).zip(Some(it.args)));
+        let (spec, args) = command.ok_or(CommandError::Syntax)?;
+        let changed = Vec::from_iter(
+            std::iter::from_fn(|| wire::take_bytes(&mut request).ok()).map(Bytes::copy_from_slice),
+        );
+        let (catalog, admitted, elapsed) = (Catalog::read(kv)?, kv.admit_keys(&|_| false)?, kv.stopwatch());
+        let is_late = |_| elapsed() > ATOMIC_TIME_MAX;
+        let db = kv.databases().stored(0);
+        let mut cx = Context {
+            kv,
+            db,
+            slots: &admitted.slots,
+            excluded: &changed,
+            now_ms,
+            budget: Budget::new(&is_late),
+        };
+        Ok::<_, CommandError>(match inquiry(spec.id, &args)?.answer(&mut cx, &catalog) {
+            Err(Error::Timeout) => Answer::Long(Default::default()),
+            answer => answer?,
+        })
+    };
+    answer().map_or_else(|error| error.text().into_owned(), |answer| [&[0], &answer.encode()[..]].concat())
+}
+
+/// Changes the catalog of all groups. A change that fails borrows nothing.
+fn define(
+    kv: &mut dyn WriteView,
+    cx: &Cx,
+    change: impl FnOnce(&mut Catalog) -> Result<(), Error>,
+) -> Outcome {
+    if !kv.format().allows(Feature::Search) {
+        return Err(CommandError::NeedsUpgrade(Feature::Search));
+    }
+    kv.admit_keys(&|_| false)?;
+    let record = catalog(kv, cx)?.changed(change)?;
+    keyspace::share_catalog(kv, &record)
+}
+
+pub fn create(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    if kv.databases().selected(cx.db) != 0 {
+        return Err(OTHER_DATABASE);
+    }
+    let definition = Definition::parse(args.all())?;
+    define(kv, cx, |catalog| catalog.create(definition))
+}
+
+pub fn alter(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    define(kv, cx, |catalog| catalog.alter(args.all()))
+}
+
+pub fn add_alias(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let (alias, name) = (args.at(0)?, args.at(1)?);
+    define(kv, cx, |catalog| catalog.set_alias(alias, name, false))
+}
+
+pub fn update_alias(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let (alias, name) = (args.at(0)?, args.at(1)?);
+    define(kv, cx, |catalog| catalog.set_alias(alias, name, true))
+}
+
+pub fn delete_alias(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let alias = args.at(0)?;
+    define(kv, cx, |catalog| catalog.delete_alias(alias))
+}
+
+/// Returns true if the arguments of FT.DROPINDEX ask for the deletion of the keys.
+pub fn deletes_keys(args: &[&[u8]]) -> Result<bool, Error> {
+    match args.get(1..).unwrap_or_default() {
+        [] => Ok(false),
+        // Libraries send an empty word instead of none.
+        [word] if word.is_empty() || is(word, "_FORCEKEEPDOCS") => Ok(false),
+        [word] if is(word, "DD") => Ok(true),
+        [.., word] => Err(Error::UnknownArgument(word.into())),
+    }
+}
+
+/// Executes `FT.DROPINDEX index [DD]`. Outside scripts and transactions, the proxy deletes the keys in steps.
+pub fn drop_index(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let name = args.at(0)?;
+    if deletes_keys(args.all())? {
+        let all: [&[u8]; 6] = [name, b"*", b"NOCONTENT", b"LIMIT", b"0", b"1000000"];
+        let found =
+            whole::<{ Id::FtSearch as u16 }>(kv, &Args::new(&all), &Cx { protocol: Protocol::Resp2, ..*cx })?;
+        let Reply::Array(found) = found else { unreachable!("FT.SEARCH returns an array") };
+        delete(
+            kv,
+            found.iter().filter_map(|it| if let Reply::Bulk(key) = it { Some(key) } else { None }),
+            cx,
+        )?;
+    }
+    define(kv, cx, |catalog| catalog.drop_index(name))
+}
+
+/// Turns the error of a change that was already made into success, for the commands that Redis sends to its replicas.
+pub fn once(outcome: Outcome) -> Outcome {
+    use Error::*;
+    match outcome {
+        Err(CommandError::Search(error))
+            if matches!(
+                *error,
+                IndexExists | DuplicateField(_) | UnknownIndex | AliasExists | UnknownAlias
+            ) =>
+        {
+            Ok(Reply::OK)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Executes `searchpurge index first-slot end-slot from-key`, which deletes some indexed keys. Returns the key with which the
+/// next step begins, or null.
+pub fn purge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let slot = |at| {
+        u16::try_from(args.int(at)?).ok().filter(|it| *it <= SLOT_COUNT).ok_or(CommandError::InvalidSlot)
+    };
+    let (first, end, catalog) = (slot(1)?, slot(2)?, catalog(kv, cx)?);
+    let index = catalog.index(args.at(0)?).ok();
+    kv.admit_keys(&|key| index.is_some_and(|index| index.definition.covers(key)))?;
+    let index = index.ok_or(Error::UnknownIndex)?;
+    let slots = SlotSet::from_ranges((first < end).then(|| (first, end - 1)));
+    if let stale @ 1.. = backlog::stale_among(kv, index, &slots)? {
+        return Err(Error::building(stale).into());
+    }
+    let (keys, next) = index.keys_from(kv, (first, end), args.at(3)?, PURGED_MAX)?;
+    delete(kv, keys.iter(), cx)?;
+    Ok(next.map_or(Reply::Null, Reply::Bulk))
+}
+
+/// Deletes keys, and records that in the journal as DEL.
+fn delete<'a>(
+    kv: &mut dyn WriteView,
+    keys: impl Iterator<Item = &'a Bytes>,
+    cx: &Cx,
+) -> Result<(), CommandError> {
+    let keys = Vec::from_iter(keys.map(|key| &key[..]));
+    if !keys.is_empty() {
+        journal::record(Id::Del.spec(), keyspace::del, kv, &Args::new(&keys), cx)?;
+    }
+    Ok(())
+}
