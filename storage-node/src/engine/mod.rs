@@ -386,6 +386,14 @@ impl GroupDb {
         self.db.property_int_value("rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
     }
 
+    /// Returns the first key and the size in bytes of each such file, in key order.
+    pub fn file_starts(&self) -> Vec<(Vec<u8>, u64)> {
+        let files = self.db.live_files().unwrap_or_default().into_iter();
+        let mut starts = Vec::from_iter(files.filter_map(|file| Some((file.start_key?, file.size as u64))));
+        starts.sort_unstable();
+        starts
+    }
+
     /// Returns the estimated bytes that compactions must still rewrite.
     pub fn compaction_bytes(&self) -> u64 {
         self.db.property_int_value("rocksdb.estimate-pending-compaction-bytes").ok().flatten().unwrap_or(0)
@@ -425,6 +433,11 @@ impl GroupDb {
 
     pub fn reader(&self) -> Reader<'_> {
         Reader::of(&self.db)
+    }
+
+    /// Runs `work` with a reader that sees no later write.
+    pub fn with_snapshot<T>(&self, work: impl FnOnce(Reader<'_>) -> T) -> T {
+        Reader::with_snapshot(&self.db, work)
     }
 
     /// Creates a RocksDB checkpoint (hard links) of the data written so far.

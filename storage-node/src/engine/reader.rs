@@ -1,7 +1,7 @@
 //! Reads a group's database or a checkpoint of it.
 
 use bytes::Bytes;
-use rocksdb::{DB, ReadOptions, ReadTier};
+use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
 
 use super::{EngineError, StoredPairs};
 
@@ -10,6 +10,7 @@ use super::{EngineError, StoredPairs};
 pub struct Reader<'a> {
     db: &'a DB,
     scans: Scans,
+    snapshot: Option<&'a Snapshot<'a>>,
 }
 
 /// The use that scans make of the block cache.
@@ -22,7 +23,20 @@ enum Scans {
 
 impl<'a> Reader<'a> {
     pub(super) fn of(db: &'a DB) -> Self {
-        Self { db, scans: Scans::Fill }
+        Self { db, scans: Scans::Fill, snapshot: None }
+    }
+
+    /// Runs `work` with a reader that sees no later write.
+    pub(super) fn with_snapshot<T>(db: &DB, work: impl FnOnce(Reader<'_>) -> T) -> T {
+        work(Reader { snapshot: Some(&db.snapshot()), ..Reader::of(db) })
+    }
+
+    fn options(self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        if let Some(snapshot) = self.snapshot {
+            options.set_snapshot(snapshot);
+        }
+        options
     }
 
     /// Returns a reader whose scans do not displace other blocks from the cache.
@@ -36,7 +50,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn get(self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.db.get(key)?.map(Bytes::from))
+        Ok(self.db.get_pinned_opt(key, &self.options())?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Returns an iterator over the keys in `from <= key < to`, positioned at the first key.
@@ -54,7 +68,7 @@ impl<'a> Reader<'a> {
     }
 
     fn iterator(self, from: &[u8], to: &[u8]) -> StoredPairs<'a> {
-        let mut options = ReadOptions::default();
+        let mut options = self.options();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         match self.scans {

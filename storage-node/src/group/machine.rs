@@ -364,6 +364,20 @@ impl StateMachine {
         self.flush().await.map(drop)
     }
 
+    /// Writes the applied changes to RocksDB, unless it has those up to the entry `index`. Callers that wait share one flush.
+    pub async fn store_through(&self, index: u64) -> io::Result<()> {
+        let is_stored = || self.shared.state.lock().stored_index() >= index;
+        if is_stored() {
+            return Ok(());
+        }
+        let _flushing = self.flushing.lock().await;
+        if is_stored() { Ok(()) } else { self.flush().await.map(drop) }
+    }
+
+    pub fn blocking(&self) -> Blocking {
+        self.blocking
+    }
+
     /// Sizes RocksDB's files for data of this many bytes, or for any amount.
     pub async fn fit_files_to(&self, bytes: Option<u64>) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();
@@ -374,7 +388,7 @@ impl StateMachine {
     }
 
     /// Rewrites the files that hold a range of keys, which drops what was deleted or overwritten.
-    pub async fn compact(&self, from: [u8; 2], to: [u8; 2]) -> io::Result<()> {
+    pub async fn compact(&self, from: Vec<u8>, to: Vec<u8>) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();
         self.blocking.run(move || db.compact(&from, &to)).await
     }

@@ -3,6 +3,7 @@
 
 mod commit_delay;
 mod disk_space;
+mod indexes;
 mod place;
 mod settings;
 mod status;
@@ -17,6 +18,7 @@ use topology::{GroupId, ReplicaId};
 
 use self::status::Status;
 pub use self::{
+    indexes::IndexFigures,
     commit_delay::CommitDelay,
     disk_space::{DiskSpace, DiskUsage},
     place::{Load, Place, Workers},
@@ -61,6 +63,10 @@ pub struct GroupStats {
     pub wait_queue_us: AtomicU64,
     /// The commands that were executed by the verdict on a bundle.
     pub bundled_commands: AtomicU64,
+    /// The search indexes that differed from their keys.
+    pub rebuilt_indexes: AtomicU64,
+    /// The number of long queries of each index, and the sum of their times in microseconds.
+    pub long_queries: Mutex<std::collections::BTreeMap<u32, (u64, u64)>>,
 }
 
 /// The services of the storage node that a replica uses.

@@ -14,6 +14,7 @@ pub mod record_cache;
 mod scan;
 pub mod sessions;
 pub mod sizes;
+pub mod snapshot;
 pub mod state;
 
 pub use scan::{Direction, Span};

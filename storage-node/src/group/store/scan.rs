@@ -61,7 +61,8 @@ impl<T: Copy> Layers<'_, T> {
     /// that it passed.
     pub fn scan(self, db: Reader<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Result<u64, EngineError> {
         let Self { upper, delta, frozen } = self;
-        let orders = [upper.order(span.from), delta.order(span.from), frozen.order(span.from)];
+        let Span { from, to, .. } = span;
+        let orders = [upper.order(from, to), delta.order(from, to), frozen.order(from, to)];
         let open = |layer: usize, span: Span<'_>| match layer {
             0 => LayerCursor::new(upper, &orders[0], span),
             1 => LayerCursor::new(delta, &orders[1], span),

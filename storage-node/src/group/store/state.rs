@@ -530,6 +530,11 @@ impl FlushJob {
 
 /// Reads the applied record from RocksDB. Returns the record of an empty state if none is stored.
 pub fn stored_applied(db: &GroupDb) -> Result<Applied, StateError> {
+    applied_in(db.reader())
+}
+
+/// Reads the applied record like [`stored_applied`], through a given reader.
+pub fn applied_in(db: Reader<'_>) -> Result<Applied, StateError> {
     match db.get(APPLIED_KEY)? {
         Some(json) => serde_json::from_slice(&json).map_err(|e| StateError::Record(e.to_string())),
         None => Ok(Applied::default()),

@@ -159,11 +159,12 @@ impl View<'_> {
     }
 
     pub(super) fn change_all(&mut self, change: WideChange) -> Result<(), StoreError> {
+        let is_of_keys = !matches!(change, WideChange::Catalog(_));
         if self.admit_all()? {
             let undo = self.overlay.loans.home.change(change);
             self.keep_undo(undo);
         }
-        self.sees_only_own = true;
+        self.sees_only_own |= is_of_keys;
         Ok(())
     }
 

@@ -29,6 +29,8 @@ pub enum Cause {
     Libraries,
     /// The conversion of older values, which changes nothing for clients.
     Conversion,
+    /// The work on the backlog of the search indexes.
+    Indexing,
 }
 
 /// The rules of one view. The default suits a view that only reads.
@@ -46,20 +48,28 @@ pub(super) struct Rules {
     pub is_journalled: bool,
     /// True if writes are repeated on the copy of a renamed value that a move is making.
     pub follows_move: bool,
+    /// True if the search indexes are updated for the written keys.
+    pub is_indexed: bool,
 }
 
 impl Cause {
     #[inline]
     pub(super) fn rules(self) -> Rules {
-        let all = Rules { is_observed: true, is_journalled: true, follows_move: true, ..Rules::default() };
+        let all = Rules {
+            is_observed: true,
+            is_journalled: true,
+            follows_move: true,
+            is_indexed: true,
+            ..Rules::default()
+        };
         match self {
             Self::Command { limits, no_touch } => Rules { limits, no_touch, may_miss_keys: true, ..all },
             Self::Expiry => Rules { is_expiry: true, ..all },
             Self::Eviction => all,
             Self::Return => Rules { is_journalled: false, ..all },
-            Self::Load => Rules::default(),
+            Self::Load | Self::Indexing => Rules::default(),
             Self::Libraries => Rules { is_observed: false, ..all },
-            Self::Conversion => Rules { is_observed: false, is_journalled: false, ..all },
+            Self::Conversion => Rules { is_observed: false, is_journalled: false, is_indexed: false, ..all },
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The end of a view, through which every write of a key passes: it checks the limits, and then commits or rolls back.
+//! The end of a view, through which every write of a key passes: it updates the indexes, checks the limits, and then commits
+//! or rolls back.
 
 use commands::CommandError;
 use datatypes::StoreError;
 use resp::Reply;
 
-use super::{RollbackPoint, Undo, View, add_count, scans};
+use super::{Effort, RollbackPoint, Undo, View, add_count, indexing::is_of_search, scans};
 use crate::group::EntrySeq;
 
 /// The reason for which the writes of a view cannot be kept.
@@ -44,6 +45,13 @@ impl View<'_> {
         result: Result<T, E>,
         reply_bytes: Option<usize>,
     ) -> (Result<T, E>, EntrySeq) {
+        if self.progress.notes.is_some()
+            && result.is_ok()
+            && self.check_limits(None).is_ok()
+            && !(self.progress.rules.may_miss_keys && self.is_void())
+        {
+            self.update_indexes(Effort::Bounded);
+        }
         match self.check_limits(reply_bytes) {
             Ok(()) if result.is_ok() => (result, self.commit()),
             Ok(()) => (result, self.discard()),
@@ -137,6 +145,9 @@ impl View<'_> {
     pub(super) fn roll_back_to(&mut self, point: RollbackPoint) {
         if self.progress.undo.len() > point.undo {
             self.overlay.lengths.clear();
+            if let Some(notes) = &mut self.progress.notes {
+                notes.roll_back_to(point.undo);
+            }
         }
         for undo in self.progress.undo.drain(point.undo..).rev() {
             match undo {
@@ -144,6 +155,9 @@ impl View<'_> {
                     match &previous {
                         Some((value, _)) => self.overlay.scan_cache.write(&key, value.get()),
                         None => self.overlay.scan_cache.forget(&key, &scans::successor(&key)),
+                    }
+                    if is_of_search(&key) {
+                        self.overlay.indexing.forget(&key);
                     }
                     self.overlay.layer.restore(&key, previous);
                 }

@@ -47,6 +47,7 @@ impl Events for View<'_> {
             return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
         }
         self.overlay.read_stamps.note(head);
+        self.note_for_indexes(head);
         if self.changes.is_observed {
             self.changes.modified.push(Bytes::copy_from_slice(head));
         }

@@ -25,6 +25,8 @@ pub struct ClusterFacts {
 pub(super) struct GroupFacts {
     pub cluster: ClusterFacts,
     pub import: ImportPhase,
+    /// The group time in milliseconds, by which new documents of search indexes are numbered.
+    pub time_ms: u64,
     /// The slots that the group stores and does not serve; `None` instead of an empty set.
     pub hidden: Option<SlotSet>,
     /// The copy of a renamed value on which the writes to that value are repeated.
@@ -43,6 +45,11 @@ impl Pending {
     #[inline]
     pub fn follow_cluster(&mut self, facts: ClusterFacts) {
         self.overlay.facts.cluster = facts;
+    }
+
+    #[inline]
+    pub fn follow_time(&mut self, time_ms: u64) {
+        self.overlay.facts.time_ms = time_ms;
     }
 
     /// Follows a phase of the live import that the state has applied.

@@ -53,6 +53,11 @@ impl QuotaGuard {
         Self(())
     }
 
+    /// Applies a quota of `bytes` to a thread that may run for long. It takes no turns, for which evaluators would have to wait.
+    pub fn apart(bytes: u64) -> Self {
+        Self::begin(MemoryQuota { large: u64::MAX, ..MemoryQuota::new(bytes) })
+    }
+
     /// Returns true if the command has asked for more memory than it may have.
     pub fn is_refused(&self) -> bool {
         IS_REFUSED.get()
@@ -77,13 +82,15 @@ pub struct MemoryQuota {
     /// The thread's usage when the command began.
     floor: u64,
     bytes: u64,
+    /// The bytes from which on the command is large.
+    large: u64,
 }
 
 impl MemoryQuota {
     /// Creates a quota of `bytes` beyond the thread's current usage; 0 means no limit.
     pub fn new(bytes: u64) -> Self {
         let counters = COUNTERS.with(|counters| *counters).filter(|_| bytes > 0);
-        Self { counters, floor: counters.map_or(0, Counters::held), bytes }
+        Self { counters, floor: counters.map_or(0, Counters::held), bytes, large: bytes / LARGE_DIVISOR }
     }
 
     /// Runs `work` without counting its memory towards this quota, which must be that of the running command.
@@ -106,7 +113,7 @@ impl MemoryQuota {
         let wanted = held.saturating_add(bytes as u64);
         if wanted > self.bytes {
             IS_REFUSED.set(true);
-        } else if wanted > self.bytes / LARGE_DIVISOR {
+        } else if wanted > self.large {
             TURN.with_borrow_mut(|turn| _ = turn.get_or_insert_with(|| LARGE_COMMAND.lock()));
         }
         wanted <= self.bytes

@@ -9,6 +9,7 @@ mod dry_run;
 mod end;
 mod events;
 mod facts;
+mod indexing;
 mod journaling;
 mod key_counts;
 mod memory_quota;
@@ -25,18 +26,19 @@ mod tests;
 mod undo;
 mod usage;
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{DatabaseMap, ScanContext, WideChange};
+use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView};
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
 
 use self::{
     cause::Rules,
     change_set::ChangeSet,
-    memory_quota::{MemoryQuota, QuotaGuard},
+    indexing::{Effort, Notes},
+    memory_quota::MemoryQuota,
     overlay::{Overlay, Tag},
     undo::{RollbackPoint, Undo},
 };
@@ -46,6 +48,7 @@ pub use self::{
     dry_run::DryRun,
     end::Rejection,
     facts::ClusterFacts,
+    memory_quota::QuotaGuard,
     overlay::{DiskReads, Lookups},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry},
     scope::{Scope, reach},
@@ -109,6 +112,8 @@ pub struct Progress {
     latest_before: EntrySeq,
     /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
+    /// The changes that concern search indexes, if there are any.
+    notes: Option<Box<Notes>>,
 }
 
 impl Progress {
@@ -162,6 +167,7 @@ impl<'a> View<'a> {
             counts: CountChanges::new(),
             latest_before: overlay.latest,
             overfull: false,
+            notes: None,
         };
         Self::resume(progress, state, overlay, effects, changes)
     }
@@ -249,6 +255,9 @@ impl<'a> View<'a> {
     pub fn exchange_numbers(&mut self, a: u8, b: u8) {
         self.put(Bytes::from_static(DatabaseMap::KEY), self.databases().swapped(a, b).into());
         self.overlay.has_swapped = true;
+        if a == 0 || b == 0 {
+            self.note_swap_for_indexes();
+        }
         self.overlay.read_stamps.note_all();
         if self.changes.is_observed {
             self.changes.flushed = true;
@@ -290,6 +299,7 @@ impl<'a> View<'a> {
         }
         self.overlay.scan_cache.write(key, value.get());
         self.overlay.read_stamps.note(key);
+        self.note_for_indexes(key);
         let key = Key::from(key);
         let previous = self.overlay.layer.set_shared(&key, value, tag);
         if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
@@ -433,9 +443,11 @@ impl KvMut for View<'_> {
             Some(id) => _ = self.overlay.collections.insert(id, self.progress.entry_seq),
             None => self.overlay.latest_wide = self.progress.entry_seq,
         }
-        match collection {
-            Some(_) => self.overlay.read_stamps.note(&from),
-            None => self.overlay.read_stamps.note_all(),
+        if collection.is_some() {
+            self.overlay.read_stamps.note(&from);
+        } else {
+            self.overlay.read_stamps.note_all();
+            self.note_range_for_indexes(&from, &to);
         }
         self.resize_range(&from, &to);
         let tag = self.tag();
@@ -542,6 +554,54 @@ impl ScanContext for View<'_> {
             return slots;
         }
         self.hidden_slots().map(|hidden| slots.difference(hidden)).unwrap_or(slots)
+    }
+
+    fn coverage(&self) -> Coverage {
+        let is_all = |slots: &SlotSet| slots.len() == usize::from(topology::SLOT_COUNT);
+        match self.scope {
+            Scope::Named(..) if !is_all(&self.scope.slots()) => Coverage::SomeSlots,
+            _ if is_all(self.overlay.loans.served()) => Coverage::OwnStore,
+            Scope::Cluster => Coverage::AllGroups,
+            _ => Coverage::SomeSlots,
+        }
+    }
+
+    fn admit_keys(&mut self, is_needed: &dyn Fn(&[u8]) -> bool) -> Result<Admitted, StoreError> {
+        let time_ms = self.overlay.loans.admit_search(is_needed)?;
+        self.update_indexes(Effort::All);
+        let slots = match self.scope {
+            _ if self.overlay.indexing.planted.has(planted::Bug::SearchInHiddenSlots) => SlotSet::all(),
+            Scope::Named(named, _) => SlotSet::from_bytes(named),
+            _ => self.overlay.loans.served().clone(),
+        };
+        Ok(Admitted { slots, time_ms })
+    }
+
+    fn ask_lenders(
+        &mut self,
+        inquiry: &[u8],
+        is_needed: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Option<Borrowed>, StoreError> {
+        self.admit_all()?;
+        if self.overlay.loans.home.has_changes() {
+            self.depend_on(self.progress.entry_seq);
+        }
+        self.overlay.loans.ask_lenders(inquiry, is_needed)
+    }
+
+    fn try_out(&mut self, work: &mut dyn FnMut(&mut dyn WriteView)) {
+        self.savepoint();
+        work(self);
+        self.roll_back();
+    }
+
+    fn ignore_loans(&mut self, ignores: bool) {
+        self.sees_only_own = ignores;
+    }
+
+    fn stopwatch(&self) -> Box<dyn Fn() -> Duration> {
+        let begun = tokio::time::Instant::now();
+        Box::new(move || begun.elapsed())
     }
 
     fn save_bookmark(&mut self, number: u64, key: &[u8]) {

@@ -5,8 +5,13 @@ use std::collections::VecDeque;
 use datatypes::DatabaseMap;
 
 use super::{
-    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, facts::GroupFacts,
-    read_stamps::ReadStamps, scan_cache::ScanCache, sizes::KnownLengths,
+    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written,
+    cursor_cache::CursorCache,
+    facts::GroupFacts,
+    indexing::{Indexing, is_of_search},
+    read_stamps::ReadStamps,
+    scan_cache::ScanCache,
+    sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
@@ -77,6 +82,7 @@ pub struct Overlay {
     pub cursors: CursorCache,
     pub usage: UsageTable,
     pub loans: Loans,
+    pub(super) indexing: Indexing,
     /// The lookups before the last command that could wait for records.
     pub lookups_before_wait: Lookups,
     pub read_stamps: ReadStamps,
@@ -113,6 +119,9 @@ impl Overlay {
 
     /// Returns the latest entry that may have written a key `from <= key < to`.
     pub fn latest_in(&self, from: &[u8], to: &[u8]) -> EntrySeq {
+        if is_of_search(from) {
+            return self.indexing.written_by;
+        }
         let Some(id) = datatypes::key::collection_of_range(from, to) else { return self.latest };
         self.collections.get(&id).map_or(self.latest_wide, |&latest| latest.max(self.latest_wide))
     }
@@ -142,7 +151,7 @@ pub struct PendingCounts {
     in_flight: VecDeque<EntryCounts>,
     /// The number of entries that the state will have applied once all entries in flight are applied.
     entries: u64,
-    settled: EntrySeq,
+    pub settled: EntrySeq,
 }
 
 /// The key count changes of one entry in flight.

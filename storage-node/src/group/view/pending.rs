@@ -74,6 +74,7 @@ impl Pending {
     /// Starts a leadership on a state that has applied the whole log.
     pub fn begin(&mut self, state: &GroupState) {
         self.overlay.counts.begin(state);
+        self.begin_indexing(state);
     }
 
     #[inline]
@@ -149,6 +150,11 @@ impl Pending {
     /// Returns the current sequence number of the pending entry.
     pub fn entry_seq(&self) -> EntrySeq {
         self.entry_seq
+    }
+
+    /// Returns the latest settled entry.
+    pub fn settled(&self) -> EntrySeq {
+        self.overlay.counts.settled
     }
 
     /// Returns the latest entry that has effects: the pending one, or the one before if that is empty.

@@ -27,6 +27,8 @@ use super::patch::Patch;
 
 /// The first byte of internal keys. They are indexed apart, because the expiry index among them is scanned ten times a second.
 const SYSTEM_KEYS: u8 = System::MARK;
+/// The records of search indexes, which are too many to be sorted for each such scan.
+const SEARCH_KEYS: datatypes::key::Range<2> = System::Index.range();
 /// The estimated memory, in bytes, that a point takes in addition to its key and value.
 const POINT_BYTES: usize = 64;
 /// The number of removed keys that may stay in the sorted index, beyond twice the number of live keys.
@@ -59,8 +61,9 @@ impl<T: Copy> Hidden<T> {
 #[derive(Default)]
 pub struct SortedIndex {
     sorted: BTreeSet<Key>,
-    /// The user keys and the internal keys that were added since their last scan, unsorted.
+    /// The user keys, the records of search indexes and the other internal keys that were added since their last scan, unsorted.
     recent: Vec<Key>,
+    recent_search: Vec<Key>,
     recent_internal: Vec<Key>,
     indexes_user_keys: bool,
 }
@@ -68,6 +71,7 @@ pub struct SortedIndex {
 impl SortedIndex {
     fn add(&mut self, key: &Key) {
         match key.first() {
+            Some(&SYSTEM_KEYS) if key.starts_with(&SEARCH_KEYS.from) => self.recent_search.push(key.clone()),
             Some(&SYSTEM_KEYS) => self.recent_internal.push(key.clone()),
             _ if self.indexes_user_keys => self.recent.push(key.clone()),
             _ => {}
@@ -79,9 +83,12 @@ impl SortedIndex {
         keys.for_each(|key| self.add(key));
     }
 
-    /// Prepares the index for a scan that starts at `from`. The first scan of user keys adds all of `points`.
-    fn complete<V>(&mut self, from: &[u8], points: &HashMap<Key, V, RandomState>) {
+    /// Prepares the index for a scan of `from <= key < to`. The first scan of user keys adds all of `points`.
+    fn complete<V>(&mut self, from: &[u8], to: &[u8], points: &HashMap<Key, V, RandomState>) {
         self.sorted.extend(self.recent_internal.drain(..).filter(|key| points.contains_key(&key[..])));
+        if from < &SEARCH_KEYS.to[..] && &SEARCH_KEYS.from[..] < to {
+            self.sorted.extend(self.recent_search.drain(..).filter(|key| points.contains_key(&key[..])));
+        }
         if from.first() == Some(&SYSTEM_KEYS) {
             return;
         }
@@ -96,11 +103,12 @@ impl SortedIndex {
     fn clear(&mut self) {
         self.sorted.clear();
         self.recent.clear();
+        self.recent_search.clear();
         self.recent_internal.clear();
     }
 
     fn len(&self) -> usize {
-        self.sorted.len() + self.recent.len() + self.recent_internal.len()
+        self.sorted.len() + self.recent.len() + self.recent_search.len() + self.recent_internal.len()
     }
 
     fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = &'a Key> + use<'a> {
@@ -241,7 +249,7 @@ impl<T: Copy> Layer<T> {
             order.add_all(self.points.keys());
             points
         } else {
-            order.complete(&from, &self.points);
+            order.complete(&from, &to, &self.points);
             let range = Key::from(&from[..])..Key::from(&to[..]);
             order
                 .sorted
@@ -309,10 +317,10 @@ impl<T: Copy> Layer<T> {
         self.cleared.iter()
     }
 
-    /// Locks the sorted index, which [`scan`](Self::scan) needs for a scan of keys from `from` on.
-    pub fn order(&self, from: &[u8]) -> MutexGuard<'_, SortedIndex> {
+    /// Locks the sorted index, which [`scan`](Self::scan) needs for a scan of `from <= key < to`.
+    pub fn order(&self, from: &[u8], to: &[u8]) -> MutexGuard<'_, SortedIndex> {
         let mut order = self.order.lock();
-        order.complete(from, &self.points);
+        order.complete(from, to, &self.points);
         order
     }
 
@@ -380,7 +388,7 @@ mod tests {
         assert_eq!(layer.get(b"c"), Found::Below);
         assert_eq!(layer.clearing(b"aa"), Some(2));
         assert_eq!(layer.clearing(b"z"), None);
-        let order = layer.order(b"a");
+        let order = layer.order(b"a", b"zz");
         let scanned: Vec<_> = layer.scan(&order, b"a", b"zz").collect();
         assert_eq!(scanned, [(&Key::from(&b"bb"[..]), Some(&b"2"[..]))]);
     }
@@ -389,7 +397,7 @@ mod tests {
     fn scans_see_exactly_the_points_however_writes_and_scans_alternate() {
         let key = |n: u32| Bytes::from(n.wrapping_mul(2_654_435_761).to_be_bytes().to_vec());
         let scan = |layer: &Layer<u64>, from: &[u8], to: &[u8]| {
-            layer.scan(&layer.order(from), from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
+            layer.scan(&layer.order(from, to), from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
         };
         let (mut layer, mut model) = (Layer::default(), BTreeSet::new());
         for n in 0..20_000u32 {
