@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
-use commands::wire;
+use commands::{Id, wire};
 use planted::Bug;
 use proto::v1::{Aside, Batch, Refusal};
 use tokio::time::Instant;
@@ -27,10 +27,10 @@ impl Evaluator {
         self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
     }
 
-    /// Returns true if batches may be evaluated: no batch is suspended, and no entry is queued behind the one
-    /// in flight.
+    /// Returns true if batches may be evaluated: no batch is suspended, no entry is queued behind the one in flight, and no
+    /// marked key has to be indexed first.
     pub(super) fn may_evaluate(&self) -> bool {
-        self.suspended.is_none() && !self.proposals.has_queued()
+        self.suspended.is_none() && !self.proposals.has_queued() && !self.has_marks()
     }
 
     /// Returns true if the next batch is partly executed. The node's other tasks run before it continues.
@@ -77,7 +77,7 @@ impl Evaluator {
         self.follow_facts();
         let shared = self.shared.clone();
         let state = shared.state.lock();
-        while self.pending.len() < ENTRY_BYTES_MAX && self.suspended.is_none() {
+        while self.pending.len() < ENTRY_BYTES_MAX && self.suspended.is_none() && !self.has_marks() {
             let Some(incoming) = self.next_batch(&state) else { break };
             self.admit(&state, incoming);
             if self.has_partial_read() {
@@ -90,6 +90,10 @@ impl Evaluator {
     /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
         incoming.stopwatch.lap(Lap::Queue);
+        if incoming.batch.seq == 0 && wire::first_id(&incoming.batch.commands) == Some(Id::SearchLong as u16)
+        {
+            return self.hand_to_reader(state, incoming);
+        }
         let (batch, loans) = (&incoming.batch, self.pending.loans());
         let (is_in_wait_queue, has_borrowed_writes) = (loans.turn.is_some(), loans.home.has_changes());
         if !is_in_wait_queue && batch.queue_wait_ms > 0 && !batch.commands.is_empty() {

@@ -98,7 +98,7 @@ fn is_short_read(batch: &Batch) -> bool {
 }
 
 impl Evaluator {
-    /// Returns true if this replica serves, and has no batch, no uncommitted write and no hold.
+    /// Returns true if this replica serves, and has no batch, no uncommitted write, no hold and nothing to index.
     pub(super) fn is_idle(&self) -> bool {
         self.is_serving()
             && self.backlog.is_empty()
@@ -107,6 +107,7 @@ impl Evaluator {
             && self.pending.is_empty()
             && self.proposals.is_empty()
             && self.hold.is_none()
+            && !self.is_indexing()
     }
 
     /// Executes a read batch. Returns `None` if it has to go to the inbox instead.

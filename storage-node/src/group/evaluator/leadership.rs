@@ -57,7 +57,7 @@ impl Evaluator {
         }
         self.observers.waiting.refuse_where(|_| Some(refusal), hint, 0);
         // Reset the evaluator, because none of its state is valid in another leadership.
-        *self = Self::new(self.shared.clone(), self.raft.clone());
+        *self = Self::new(self.shared.clone(), self.raft.clone(), self.machine.clone());
     }
 
     /// Updates the evaluator's role to match Raft's view of who leads.

@@ -153,6 +153,7 @@ impl Evaluator {
         }
         if slots != before {
             self.pending.read_stamps().note_all();
+            self.pending.indexing_mut().written_by = self.pending.entry_seq();
             self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
         }
         let is_same_stage = self.move_stage == (record.started, record.stage);

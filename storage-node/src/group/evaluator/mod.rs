@@ -22,12 +22,14 @@ mod direct;
 mod expiry;
 mod hold;
 mod idle_sessions;
+mod indexing;
 mod leadership;
 mod loads;
 mod loan_messages;
 mod notifications;
 mod parked;
 mod proposals;
+mod readers;
 mod room;
 mod script_notices;
 mod suspended;
@@ -92,6 +94,7 @@ enum Role {
 pub struct Evaluator {
     shared: Arc<Shared>,
     raft: Raft<StateMachine>,
+    machine: StateMachine,
     role: Role,
     serving_since: Instant,
     /// The newest format that the cluster was known to write when the last entry was proposed.
@@ -124,14 +127,18 @@ pub struct Evaluator {
     assignment: Assignment,
     expiry: ExpirySchedule,
     conversion: Conversion,
+    /// The end of the pause after a slice of indexing has failed.
+    indexing_paused_until: Option<Instant>,
+    needed_by_readers: readers::Needed,
     idle_sessions: IdleSessions,
 }
 
 impl Evaluator {
-    pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
+    pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>, machine: StateMachine) -> Self {
         let mut pending = Pending::default();
         *pending.loans() = Loans::new(shared.group, shared.node.entropy.next_u64(), shared.settings.planted);
         pending.loans().home.bytes_max = shared.settings.command_bytes as usize;
+        pending.indexing_mut().planted = shared.settings.planted;
         pending.loans().script_limit = shared.settings.script_limit;
         Self {
             role: Role::Follower,
@@ -158,9 +165,12 @@ impl Evaluator {
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
             conversion: Conversion::default(),
+            indexing_paused_until: None,
+            needed_by_readers: Default::default(),
             idle_sessions: IdleSessions::new(shared.settings.session_idle),
             shared,
             raft,
+            machine,
         }
     }
 
@@ -240,7 +250,9 @@ impl Evaluator {
     }
 
     fn is_between_slices(&self) -> bool {
-        self.suspended.is_some() && !self.pending.awaits_records() || self.can_continue_read()
+        self.suspended.is_some() && !self.pending.awaits_records()
+            || self.can_continue_read()
+            || self.can_index()
     }
 
     fn is_serving(&self) -> bool {
@@ -253,6 +265,9 @@ impl Evaluator {
         self.answer_loads();
         if self.suspended.is_some() {
             self.resume().await;
+        }
+        if self.can_index() {
+            self.index();
         }
         self.advance_wait_queue().await;
         self.evaluate_backlog().await;

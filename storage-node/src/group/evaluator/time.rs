@@ -70,6 +70,7 @@ impl Evaluator {
             );
             self.set_time_back(clock_ms, now);
         }
+        self.pending.follow_time(self.time.now_ms());
     }
 
     /// Sets group time back to `ms`, also for the effects already in the pending entry.

@@ -67,7 +67,8 @@ pub struct Evictor {
 impl Execution<'_> {
     /// Returns the bytes that the group contributes to `used_memory`.
     pub(super) fn used_bytes(&self) -> u64 {
-        EMPTY_GROUP_BYTES + self.pending.stored_bytes(self.state).saturating_sub(self.hidden_bytes)
+        let keys = self.pending.stored_bytes(self.state).saturating_sub(self.hidden_bytes);
+        EMPTY_GROUP_BYTES + keys + self.pending.index_bytes(self.state)
     }
 
     /// Returns what the batch's proxy needs for the allowances of the other groups.

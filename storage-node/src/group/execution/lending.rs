@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use commands::wire::put_bytes;
+use commands::{indexes::answer_home, wire::put_bytes};
 use datatypes::{
     DatabaseMap, Kv, KvMut, ReadView, Record, Savepoints as _, ScanContext as _, Slot, StoreError, database,
     key,
@@ -12,13 +12,14 @@ use datatypes::{
     slots, swap,
 };
 use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, MemoryUse};
+use search::Catalog;
 use topology::moves::MoveStage;
 
-use super::Execution;
+use super::{Execution, SLICE};
 use crate::group::{
     loans::{
         changes::{ReturnedChanges, bit_of},
-        group_named_by,
+        group_named_by, request_in,
     },
     move_record::MoveRecord,
     view::{Cause, View},
@@ -198,11 +199,17 @@ fn apply(view: &mut View<'_>, changes: ReturnedChanges) -> Result<(), StoreError
         slots::flush(view, &scope, &Vec::from_iter(flushed))?;
     }
     changes.ranges.into_iter().for_each(|(from, to)| view.delete_range(inward.key(from), inward.key(to)));
+    let mut catalog = None;
     for (name, value) in changes.records {
+        if name == Catalog::KEY {
+            catalog = value;
+            continue;
+        }
         let value = value.map(|value| inward.value(&name, value)).transpose()?;
         moving::write(view, inward.key(name), value, false)?;
     }
-    changes.swaps.into_iter().try_for_each(|(a, b)| swap_anyhow(view, a, b))
+    changes.swaps.into_iter().try_for_each(|(a, b)| swap_anyhow(view, a, b))?;
+    catalog.map_or(Ok(()), |record| Catalog::adopt(view, &record))
 }
 
 /// Swaps two databases of any size. If the group is in a move and cannot rewrite them, the move's copy begins again.
@@ -301,7 +308,22 @@ impl Execution<'_> {
                 read_first_ranges(view, &loan.key, head.as_ref())
             }
             _ => {
+                let (searches, ranges): (Vec<_>, _) =
+                    ranges.into_iter().partition(|it| request_in(&it.from).is_some());
                 let mut found = read_ranges(view, ranges, bytes_max.min(bytes as usize), bytes_max)?;
+                let elapsed = view.stopwatch();
+                for (at, range) in searches.into_iter().enumerate() {
+                    // The home asks again for the rest.
+                    if at > 0 && (elapsed() > SLICE || bytes_of(&found) >= bytes_max) {
+                        break;
+                    }
+                    let reply = answer_home(view, request_in(&range.from).unwrap_or_default(), time_ms);
+                    found.push(FetchedRange {
+                        pairs: pair(&range.from, &reply),
+                        range: Some(range),
+                        ..FetchedRange::default()
+                    });
+                }
                 for range in found.iter().filter(|it| !it.pairs.is_empty()).filter_map(|it| it.range.as_ref())
                 {
                     if let Some(head) = key::parse_head(&range.from).filter(|_| range.listed_db.is_none()) {
@@ -333,7 +355,9 @@ impl Execution<'_> {
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
             let changes =
                 ReturnedChanges::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
-            self.pending.write(self.state, Cause::Return, |view| apply(view, changes))?;
+            let is_skipped = self.shared.settings.planted.has(planted::Bug::UnindexedReturn);
+            let cause = if is_skipped { Cause::Conversion } else { Cause::Return };
+            self.pending.write(self.state, cause, |view| apply(view, changes))?;
         }
         let (loans, effects) = self.pending.loans_and_effects();
         returned.loans.iter().for_each(|loan| loans.lender.end(loan, effects));

@@ -317,6 +317,8 @@ impl Execution<'_> {
             Some(GroupCommand::Stats) => self.info_counters(command),
             Some(GroupCommand::Marker) => self.mark(command),
             Some(GroupCommand::Journal) => self.journal(command),
+            // The evaluator hands such a command over, because it is alone in its batch.
+            Some(GroupCommand::Reader) => (Err(CommandError::Syntax), 0),
         })
     }
 

@@ -31,7 +31,9 @@ impl Execution<'_> {
     }
 
     fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {
-        let Some(spec) = commands::by_id(command.id).filter(|_| command.db < DATABASES_MAX) else { return };
+        // A search that has to wait for the disk goes to a reader.
+        let spec = commands::by_id(command.id).filter(|spec| command.db < DATABASES_MAX && !spec.is_search());
+        let Some(spec) = spec else { return };
         let cx = self.context(command);
         let mut view = self.pending.dry_run(self.state, self.view_limits.command_bytes);
         let cx = cx.for_store(&view);

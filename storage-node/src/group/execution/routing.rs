@@ -27,7 +27,7 @@ pub fn reaches_keys(spec: &Spec) -> bool {
     match spec.group_command() {
         Some(Stats | Replication | StopWaiting | Marker | Journal) => false,
         Some(Script(what)) => matches!(what, Eval | EvalSha | Call | Store | Flush),
-        Some(Watch | Transaction | Spread) | None => true,
+        Some(Watch | Transaction | Spread | Reader) | None => true,
     }
 }
 

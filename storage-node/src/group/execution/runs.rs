@@ -97,7 +97,8 @@ impl Execution<'_> {
         }
         let commands = wire::commands(commands).skip(skipped).map_while(Result::ok);
         for command in commands.take_while(|_| Instant::now() < until) {
-            let spec = commands::by_id(command.id).filter(|spec| !spec.is_database_wide());
+            let spec = commands::by_id(command.id)
+                .filter(|spec| !spec.is_database_wide() || spec.is_search() && !spec.is_write());
             match (spec.map(Spec::group_command), &*command.args) {
                 (Some(None), _) => _ = self.run_one(0, &command),
                 (Some(Some(GroupCommand::Transaction)), [_, queued]) if skipped > 0 => {

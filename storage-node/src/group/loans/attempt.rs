@@ -70,7 +70,7 @@ impl Misses {
         !self.gaps.is_empty()
     }
 
-    fn add_gap(&mut self, gap: Gap) {
+    pub(super) fn add_gap(&mut self, gap: Gap) {
         let bytes = gap.range.from.len() + gap.range.to.len();
         if self.gap_bytes < GAPS_BYTES_MAX {
             self.gaps.push(gap);

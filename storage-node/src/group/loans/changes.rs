@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Databases have the numbers that clients selected when the keys were lent, and `flushed` has a bit for each. The lender
-//! flushes, deletes the ranges, writes the records, and then swaps. It derives its counts and indexes from the head records.
+//! flushes, deletes the ranges, writes the records, and then swaps. It derives its counts and indexes from the head records. One
+//! record may be the catalog of the search indexes, which it adopts last.
 
 use bytes::Bytes;
 use commands::wire::{Malformed, put_bytes, put_varint, take_bytes, take_varint};
@@ -68,6 +69,8 @@ pub struct Written {
     pub layer: Layer<u64>,
     pub flushed: u64,
     pub swaps: Vec<(u8, u8)>,
+    /// The new catalog of the search indexes.
+    pub catalog: Option<Bytes>,
     /// The encoded numbers that the databases had before `swaps`.
     databases: Vec<u8>,
     writes: u64,
@@ -77,11 +80,12 @@ pub struct Written {
 pub enum Undo {
     Point(Key, Option<(Value, u64)>),
     Range(Bytes, Bytes, Hidden<u64>),
-    /// A flush or a swap, with the flushed databases and the numbers from before.
+    /// A flush, a swap or a new catalog, with the state from before.
     Wide {
         flushed: u64,
         swaps: usize,
         databases: Vec<u8>,
+        catalog: Option<Bytes>,
     },
 }
 
@@ -97,9 +101,9 @@ impl Written {
         self.layer.is_empty() && !self.is_wide()
     }
 
-    /// Returns true if a database was flushed or swapped.
+    /// Returns true if a database was flushed or swapped, or the catalog has changed.
     pub fn is_wide(&self) -> bool {
-        self.flushed != 0 || !self.swaps.is_empty()
+        self.flushed != 0 || !self.swaps.is_empty() || self.catalog.is_some()
     }
 
     /// Returns the number of the next write.
@@ -126,13 +130,18 @@ impl Written {
         Undo::Range(from, to, hidden)
     }
 
-    /// Records a flush or a swap. After a flush, the caller must delete the records that were written to its databases.
+    /// Records a change of all groups. After a flush, the caller must delete the records that were written to its databases.
     pub fn change(&mut self, change: WideChange) -> Undo {
-        let undo =
-            Undo::Wide { flushed: self.flushed, swaps: self.swaps.len(), databases: self.databases.clone() };
+        let undo = Undo::Wide {
+            flushed: self.flushed,
+            swaps: self.swaps.len(),
+            databases: self.databases.clone(),
+            catalog: self.catalog.clone(),
+        };
         match change {
             WideChange::FlushAll => self.flushed = u64::MAX,
             WideChange::Flush(db) => self.flushed |= bit_of(self.databases().stored(db)),
+            WideChange::Catalog(record) => self.catalog = Some(record),
             WideChange::Swap(a, b) => {
                 self.databases = self.databases().swapped(a, b);
                 self.swaps.push((a, b));
@@ -145,8 +154,8 @@ impl Written {
         match undo {
             Undo::Point(key, previous) => self.layer.restore(&key, previous),
             Undo::Range(from, to, hidden) => self.layer.restore_range(&from, &to, hidden),
-            Undo::Wide { flushed, swaps, databases } => {
-                (self.flushed, self.databases) = (flushed, databases);
+            Undo::Wide { flushed, swaps, databases, catalog } => {
+                (self.flushed, self.databases, self.catalog) = (flushed, databases, catalog);
                 self.swaps.truncate(swaps);
             }
         }

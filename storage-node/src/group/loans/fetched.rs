@@ -95,7 +95,7 @@ pub fn scan(
 ) -> Option<Bytes> {
     let known = fetched.map_or(span, |fetched| fetched.complete_part(span));
     if !known.is_empty() {
-        let order = written.order(known.from);
+        let order = written.order(known.from, known.to);
         let above =
             written.scan(&order, known.from, known.to).filter_map(|(key, value)| Some((&key[..], value?)));
         let below = fetched

@@ -3,7 +3,8 @@
 //! The group that executes the command is its *home*. Its commands stay in the [`wait_queue`] while [`home`] borrows the keys
 //! that they lack from the [`lender`] of another group. This module decides, and the evaluator logs and sends. Invariants:
 //!
-//! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home.
+//! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home. Only a search
+//!   reads the lender's copy, if the key was lent after it arrived.
 //! - A loan ends only by a return with its id, and never by a timeout.
 //! - A closed request never reopens, and a home uses a key only while its request is open.
 //! - A command's effects, reply and stored returns are in one entry.
@@ -20,6 +21,7 @@ mod guesses;
 mod home;
 mod lender;
 mod reserved;
+mod searches;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -44,6 +46,7 @@ pub use self::{
     home::{Detail, Home},
     lender::Lender,
     reserved::Reserved,
+    searches::request_in,
     tally::Tally,
     timeouts::Timeouts,
     turns::{Failure, RunTurn, Step},

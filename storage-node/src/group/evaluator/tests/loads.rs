@@ -41,7 +41,7 @@ impl Leader {
 fn pairs(pairs: &[(&[u8], &[u8])]) -> Step {
     let mut encoded = Vec::new();
     pairs.iter().flat_map(|&(key, value)| [key, value]).for_each(|bytes| put_bytes(&mut encoded, bytes));
-    Step::Load(RestoreLoad { pairs: encoded.into(), scripts: Vec::new() })
+    Step::Load(RestoreLoad { pairs: encoded.into(), ..RestoreLoad::default() })
 }
 
 fn string(name: &str, expiry_ms: Option<u64>) -> Step {
@@ -114,7 +114,7 @@ async fn a_refused_load_stores_nothing() {
     for pair in bad {
         assert_eq!(leader.step(1, pairs(&[(&head, &value), pair])).await, Err(Code::InvalidArgument));
     }
-    let truncated = Step::Load(RestoreLoad { pairs: vec![9, 1].into(), scripts: Vec::new() });
+    let truncated = Step::Load(RestoreLoad { pairs: vec![9, 1].into(), ..RestoreLoad::default() });
     assert_eq!(leader.step(1, truncated).await, Err(Code::InvalidArgument));
 
     let slots = SlotSet::from_ranges([(0, 0)]);

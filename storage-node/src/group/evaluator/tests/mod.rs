@@ -13,6 +13,7 @@ mod loads;
 mod loans;
 mod moves;
 mod parked;
+mod search;
 mod sessions;
 mod time;
 mod transactions;

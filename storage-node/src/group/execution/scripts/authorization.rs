@@ -77,14 +77,14 @@ impl ScriptUser {
 
 impl Rights for ScriptUser {
     fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.user.check(db, spec, args).map_err(|denial| match denial {
+        self.user.check_atomic(db, spec, args).map_err(|denial| match denial {
             Denial::SortOption(_) => denial.text(&self.name, spec),
             _ => [b"ERR ACL failure in script: ", &denial.reason(&self.name, spec)[..]].concat(),
         })
     }
 
     fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
-        let Err(denial) = self.user.check(db, spec, args) else { return };
+        let Err(denial) = self.user.check_atomic(db, spec, args) else { return };
         let reason = match denial {
             Denial::Command => Reason::Command,
             Denial::Key(_) => Reason::Key,

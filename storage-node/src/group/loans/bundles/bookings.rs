@@ -254,6 +254,12 @@ impl Bookings {
         self.all.iter().filter_map(|booking| Some((booking.home, booking.incoming.as_ref()?)))
     }
 
+    /// Returns the shares that wait for their verdicts since this time or longer.
+    pub fn booked_by(&self, time: Instant) -> impl Iterator<Item = &Batch> {
+        let earlier = self.all.iter().filter(move |booking| booking.since <= time);
+        earlier.filter_map(|booking| Some(&booking.incoming.as_ref()?.batch))
+    }
+
     /// Makes the proxies look for another leader. The bookings stay.
     pub fn refuse_all(&mut self, leader_hint: u64) {
         for Incoming { batch, sink, .. } in self.all.iter_mut().filter_map(|it| it.incoming.as_mut()) {

@@ -418,6 +418,14 @@ impl Home {
         Lookup::Gap(Gap { loan: loan.clone(), range })
     }
 
+    /// Returns the record of this name that each held group gives.
+    pub fn replies_to(&self, name: &[u8]) -> impl Iterator<Item = Lookup> {
+        self.held_groups().map(move |(loan, held)| match held.records.get(name) {
+            Some(reply) => Lookup::Known(reply),
+            None => Lookup::Gap(gap(loan, (name, &[name, &[0]].concat()), Direction::Forward, None)),
+        })
+    }
+
     /// Visits parts of one value. Returns the gap at which the scan has had to stop.
     pub fn scan_parts(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Option<Gap> {
         let owner = self.owner_of(span.from);
@@ -467,7 +475,7 @@ impl Home {
         let flushed = match change {
             WideChange::FlushAll => u64::MAX,
             WideChange::Flush(db) => bit_of(self.written.databases().stored(db)),
-            WideChange::Swap(..) => 0,
+            WideChange::Swap(..) | WideChange::Catalog(_) => 0,
         };
         let is_flushed = |name: &[u8]| {
             let owner = key::parse_part(name).and_then(|_| self.owner_of(name));
@@ -486,7 +494,8 @@ impl Home {
         let token = self.loan_of(name).and_then(|loan| self.held(loan)?.tokens.get(name));
         token.is_some_and(|(token, has_existed)| token == given && (exists || !has_existed))
             && self.written.layer.peek(name).is_none()
-            && !self.written.is_wide()
+            && self.written.flushed == 0
+            && self.written.swaps.is_empty()
     }
 }
 

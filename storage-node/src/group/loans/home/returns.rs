@@ -142,6 +142,10 @@ impl Home {
                 by_lender.entry(self.requests[name].lender.expect("the key is held")).or_default();
             loans.insert(name.clone());
             (changes.flushed, changes.swaps) = (self.written.flushed, self.written.swaps.clone());
+            let catalog = self.written.catalog.clone();
+            changes
+                .records
+                .extend(catalog.map(|record| (Bytes::from_static(search::Catalog::KEY), Some(record))));
         }
         self.written = Default::default();
         for (lender, (names, changes)) in by_lender {

@@ -1,0 +1,136 @@
+//! Hands long queries to *readers*: other threads, which read a snapshot of RocksDB (ADR 93).
+//!
+//! The proxy first sends a query as an ordinary command. That has waited for the loans, and committed the query's time. So any
+//! later state of the group will do, and the snapshot only has to include the last change of an index or a covered key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use commands::{CommandError, indexes::wrapped_inquiry, wire};
+use datatypes::{Kv, StoreError};
+use planted::Bug;
+use proto::v1::BatchReply;
+use resp::{Protocol, Reply};
+use search::{Answer, Budget, Catalog, Context, Error};
+use tokio::{sync::Semaphore, time::Instant};
+use topology::SlotSet;
+
+use super::Evaluator;
+use crate::{
+    engine::GroupDb,
+    group::{
+        EntrySeq,
+        queues::Incoming,
+        shared::Shared,
+        store::{snapshot::Snapshot, state::GroupState},
+        view::QuotaGuard,
+    },
+};
+
+/// The most queries that the readers of a process run at once. Each may use half the memory of a command.
+const READERS_MAX: usize = 4;
+static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
+
+/// The log index that a snapshot must have reached, given the changes up to a settled entry.
+#[derive(Default)]
+pub(super) struct Needed(Option<(EntrySeq, u64)>);
+
+/// A long query, in the arguments of `searchlong`.
+struct Query {
+    now_ms: u64,
+    deadline: Instant,
+    slots: SlotSet,
+    inquiry: search::Inquiry,
+}
+
+impl Query {
+    fn parse(batch: &[u8]) -> Result<Self, CommandError> {
+        let command = wire::commands(batch).next().and_then(Result::ok).ok_or(CommandError::Syntax)?;
+        let [now_ms, allowed_ms, rest @ ..] = &*command.args else { return Err(CommandError::Syntax) };
+        let number =
+            |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).map_err(|_| CommandError::Syntax);
+        let deadline = Instant::now().checked_add(Duration::from_millis(number(allowed_ms)?));
+        Ok(Self {
+            now_ms: number(now_ms)?,
+            deadline: deadline.ok_or(CommandError::Syntax)?,
+            slots: SlotSet::from_bytes(command.slots),
+            inquiry: wrapped_inquiry(rest)?,
+        })
+    }
+
+    /// Answers from a snapshot of `db`. Blocks the thread.
+    fn answer(
+        &self,
+        db: &GroupDb,
+        shared: &Shared,
+        is_unwanted: &dyn Fn() -> bool,
+    ) -> Result<Bytes, CommandError> {
+        db.with_snapshot(|reader| {
+            let mut kv = Snapshot::of(reader)?;
+            if !self.slots.is_subset(&kv.applied.slots) {
+                return Ok(Answer::Stale(0).encode());
+            }
+            let (begun, bytes_max) = (Instant::now(), shared.settings.command_bytes / 2);
+            let guard = QuotaGuard::apart(bytes_max);
+            let (catalog, db) = (Catalog::read(&mut kv)?, kv.databases().stored(0));
+            let is_late =
+                |_| Instant::now() >= self.deadline || is_unwanted() || datatypes::memory::check(0).is_err();
+            let mut cx = Context {
+                kv: &mut kv,
+                db,
+                slots: &self.slots,
+                excluded: &[],
+                now_ms: self.now_ms,
+                budget: Budget::new(&is_late),
+            };
+            let answer = self.inquiry.answer(&mut cx, &catalog).map(|answer| answer.encode());
+            if let Some(index) = self.inquiry.index().and_then(|name| catalog.index(name).ok()) {
+                let mut all = shared.stats.long_queries.lock();
+                let (count, micros) = all.entry(index.id).or_default();
+                (*count, *micros) = (*count + 1, *micros + begun.elapsed().as_micros() as u64);
+            }
+            match guard.is_refused() {
+                true => Err(Error::Limit {
+                    what: "bytes of memory for a query, which is half of `command_memory_bytes`",
+                    most: bytes_max as usize,
+                }
+                .into()),
+                false => Ok(answer?),
+            }
+        })
+    }
+}
+
+impl Evaluator {
+    /// Starts the query that is the only command of a read batch.
+    pub(super) fn hand_to_reader(&mut self, state: &GroupState, Incoming { batch, sink, .. }: Incoming) {
+        let is_current = |(settled, _): &(EntrySeq, u64)| self.pending.indexing().written_by <= *settled;
+        let known = self.needed_by_readers.0.filter(is_current);
+        let (_, index) = *self
+            .needed_by_readers
+            .0
+            .insert(known.unwrap_or((self.pending.settled(), state.applied.index())));
+        let index = if self.shared.settings.planted.has(Bug::EarlySnapshot) { 0 } else { index };
+        let (machine, db, shared) = (self.machine.clone(), state.db().clone(), self.shared.clone());
+        let (query, stream) = (Query::parse(&batch.commands), sink.clone());
+        let answer = async move {
+            let query = query?;
+            let failed = |error: std::io::Error| StoreError::Engine(error.into());
+            machine.store_through(index).await.map_err(failed)?;
+            let _turn = tokio::time::timeout_at(query.deadline, READERS.acquire())
+                .await
+                .map_err(|_| Error::Timeout)?;
+            machine
+                .blocking()
+                .run(move || query.answer(&db, &shared, &|| stream.is_closed()))
+                .await
+                .map_err(failed)?
+        };
+        tokio::spawn(async move {
+            let (mut reply, mut replies) = (Vec::new(), Vec::new());
+            resp::encode(&answer.await.map_or_else(Reply::from, Reply::Bulk), Protocol::Resp2, &mut reply);
+            wire::put_bytes(&mut replies, &reply);
+            sink.push(BatchReply { id: batch.id, replies: replies.into(), ..BatchReply::default() });
+        });
+    }
+}
