@@ -16,6 +16,8 @@ pub(crate) enum Action {
 pub(crate) fn action(argv: &[&[u8]]) -> Action {
     let Ok(spec) = commands::resolve(argv) else { return Action::Unsupported };
     match (spec.handler(), spec.full_name.split('|').next()) {
+        // Only keys are taken from a file.
+        _ if spec.is_search() => Action::Unsupported,
         (Some(_), _) => Action::Execute(spec),
         (_, Some("function")) => Action::ChangeLibraries,
         (_, Some("script" | "publish" | "spublish" | "ping")) => Action::Ignore,

@@ -48,12 +48,13 @@ impl Loader<'_> {
         let mut later: u64 = plan.groups().map(|group| estimate(plan.bytes_of(group))).sum();
         progress(Progress::Bytes { done: 0, total: later });
         let (mut loaded, mut scripts, mut done) = (Loaded::default(), HashSet::new(), 0);
+        let mut catalog = (0, Bytes::new());
         for source in plan.groups() {
             let rebuilt = Arc::new(self.rebuild(source, done, done + later).await?);
             let (copy, tails) = plan.bytes_of(source);
             (done, later) = (done + copy + tails, later - estimate((copy, tails)));
 
-            // A change of rules or libraries reaches the groups one by one, and the first may have used it.
+            // A change of rules, libraries or indexes reaches the groups one by one, and the first may have used it.
             settings::add_namespaces(cluster, rebuilt.namespaces()).await?;
             let converting = rebuilt.namespaces().rules().filter(|(_, rule)| rule.is_converting);
             loaded.converting.extend(converting.map(|(key, _)| key.to_owned()));
@@ -61,6 +62,7 @@ impl Loader<'_> {
             if libraries.0 > loaded.libraries.0 {
                 loaded.libraries = libraries;
             }
+            catalog = catalog.max(rebuilt.catalog()?);
             let new = rebuilt.scripts()?.into_iter().filter(|script| scripts.insert(script.clone()));
             self.send_scripts(new.collect()).await?;
 
@@ -83,6 +85,10 @@ impl Loader<'_> {
             sent.into_iter().for_each(|(group, sent)| *loaded.keys.entry(group).or_default() += sent);
             rebuilt.check_count(keys.get())?;
             done += bytes.get();
+        }
+        let indexes = RestoreLoad { catalog: catalog.1, ..RestoreLoad::default() };
+        for &group in cluster.groups.keys().filter(|_| !indexes.catalog.is_empty()) {
+            cluster.step(group, self.attempt, Step::Load(indexes.clone())).await?;
         }
         Ok(loaded)
     }
@@ -118,7 +124,7 @@ impl Loader<'_> {
         });
         let send = async |(pairs, keys): (Vec<u8>, u64)| {
             let bytes = pairs.len() as u64;
-            let load = RestoreLoad { pairs: pairs.into(), scripts: Vec::new() };
+            let load = RestoreLoad { pairs: pairs.into(), ..RestoreLoad::default() };
             self.restore.cluster.step(group, self.attempt, Step::Load(load)).await?;
             count(keys, bytes);
             anyhow::Ok(keys)

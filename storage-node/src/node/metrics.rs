@@ -13,12 +13,13 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{disk, setup::NodeState};
+use super::{disk, index_metrics::Indexes, setup::NodeState};
 use crate::{backup::Backups, group::Replica, replicas::Replicas};
 
 pub fn registry(state: &NodeState, data_dir: PathBuf) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Groups(state.replicas.clone())));
+    registry.register_collector(Box::new(Indexes(state.replicas.clone())));
     registry.register_collector(Box::new(Machine { state: state.clone(), data_dir }));
     registry.register_collector(Box::new(Archiving(state.backups.clone())));
     registry
@@ -144,7 +145,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 21] = [
+const READINGS: [Reading; 22] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -208,6 +209,9 @@ const READINGS: [Reading; 21] = [
         "Bytes that compactions must still rewrite",
         |r| r.shared().stats.compaction_bytes.load(Ordering::Relaxed),
     ),
+    counter("miraft_storage_group_rebuilt_indexes", "Search indexes that differed from their keys", |r| {
+        r.shared().stats.rebuilt_indexes.load(Ordering::Relaxed)
+    }),
     counter("miraft_storage_group_key_hits", "Lookups that found their key", |r| {
         r.shared().stats.key_hits.load(Ordering::Relaxed)
     }),

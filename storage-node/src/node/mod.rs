@@ -18,6 +18,7 @@ mod data_dir;
 mod disk;
 mod hand_over;
 mod identity;
+mod index_metrics;
 mod leader_places;
 mod listeners;
 mod metrics;

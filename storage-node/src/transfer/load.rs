@@ -13,6 +13,7 @@ use datatypes::{Kv, KvMut, Slot, StoreError, database, key, moving, slots};
 use proto::v1::{
     RestoreBegin, RestoreMarker, RestorePhase, RestoreRequest, RestoreState, restore_request::Step,
 };
+use search::Catalog;
 use tonic::{Code, Status};
 use topology::{Feature, SlotSet};
 
@@ -77,6 +78,9 @@ fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreS
         Step::Inspect(_) => {}
         Step::Begin(_) if !format.allows(Feature::Backups) => return Err(Refused::EarlierFormat),
         Step::Begin(step) => begin(kv, attempt, step)?,
+        Step::Load(step) if !step.catalog.is_empty() && !format.allows(Feature::Search) => {
+            return Err(Refused::EarlierFormat);
+        }
         Step::Load(step) => {
             let bytes: usize = step.scripts.iter().chain([&step.pairs]).map(Bytes::len).sum();
             if bytes as u64 >= room_bytes {
@@ -84,8 +88,12 @@ fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreS
             }
             load(kv, attempt, slots, &step.pairs)?;
             store_scripts(kv, &step.scripts)?;
+            add_indexes(kv, &step.catalog)?;
         }
-        Step::Finish(_) => end(kv, attempt, RestorePhase::Restored)?,
+        Step::Finish(_) => {
+            end(kv, attempt, RestorePhase::Restored)?;
+            Catalog::read(kv)?.make_stale(kv, &SlotSet::all())?;
+        }
         Step::Abort(_) => end(kv, attempt, RestorePhase::NotRestored)?,
     }
     Ok(inspect(kv)?)
@@ -131,6 +139,19 @@ fn end(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase) -> Result<(), Refu
         slots::flush_all(kv, &SlotSet::all())?;
     }
     put_marker(kv, attempt, phase, &marker.source);
+    Ok(())
+}
+
+/// Adds the backup's search indexes whose names are free.
+fn add_indexes(kv: &mut dyn KvMut, record: &Bytes) -> Result<(), Refused> {
+    let (own, restored) = (Catalog::read(kv)?, Catalog::decode(record)?);
+    if restored.indexes().iter().any(|index| own.index(&index.definition.name).is_err()) {
+        let merged = own.changed(|catalog| catalog.add_missing(&restored));
+        Catalog::adopt(
+            kv,
+            &merged.map_err(|_| Refused::Malformed("more search indexes than it can add to its own"))?,
+        )?;
+    }
     Ok(())
 }
 

@@ -166,11 +166,11 @@ async fn check_indexes(origin: &Origin, link: &mut Link) -> anyhow::Result<Optio
     }
     match probe(link, &["FT._LIST"]).await?.map(items).as_deref() {
         Ok([index, ..]) => bail!(
-            "Miraft has no search indexes, such as {}: drop them, or leave them out with --skip search-indexes",
+            "the import does not copy search indexes, such as {}: leave them out with --skip search-indexes, and create them after the cut-over",
             text(index)
         ),
         Err(refused) if !is_unknown(refused) => {
-            Ok(Some(unchecked("search indexes, which Miraft lacks,", "the origin", "FT._LIST")))
+            Ok(Some(unchecked("search indexes, which are not copied,", "the origin", "FT._LIST")))
         }
         _ => Ok(None),
     }

@@ -394,6 +394,9 @@ impl Follower<'_> {
             _ if !plan.skipped.is_empty() && skips_name(plan, &String::from_utf8_lossy(name)) => {
                 progress.count_skipped(true)
             }
+            _ if spec.is_some_and(|spec| spec.is_search()) && skips_name(plan, "search-indexes") => {
+                progress.count_skipped(true)
+            }
             Some((_, "function")) => self.work.change_libraries(args).await?,
             Some((Id::Flushall | Id::Flushdb | Id::RestoreAsking, _)) if self.is_cluster => {
                 return Err(Halt::CopyAgain(SLOTS_MOVED));

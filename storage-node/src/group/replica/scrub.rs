@@ -4,9 +4,15 @@
 //! FF 0C  →  JSON of the last check
 //! ```
 //!
-//! The leader writes that record when meta begins a check. Each replica freezes its state when it applies that entry.
+//! The leader writes that record when meta begins a check. Each replica freezes its state when it applies that entry. The leader
+//! also audits the search indexes.
 
-use std::{hash::Hasher as _, io, sync::Arc, time::Duration};
+use std::{
+    hash::Hasher as _,
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use daemon::periodic::next_tick;
@@ -14,16 +20,24 @@ use datatypes::{System, key, size::pair_bytes};
 use parking_lot::Mutex;
 use proto::v1::CheckProgress;
 use raft_rocks::LogStore;
+use search::{
+    Catalog, Index,
+    audit::{Audit, Progress},
+};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep_until},
 };
-use topology::integrity::Check;
+use topology::{SlotSet, integrity::Check};
 use twox_hash::XxHash3_64;
 
 use crate::{
     engine::{self, Checkpoint},
-    group::{machine::StateMachine, shared::Shared, store::state::CHECK_KEY},
+    group::{
+        machine::StateMachine,
+        shared::Shared,
+        store::{snapshot::Snapshot, state::CHECK_KEY},
+    },
 };
 
 /// The interval at which the scrub looks for a new check.
@@ -170,10 +184,65 @@ impl Scrub {
             progress.digest = (is_compared && reading.files.is_none()).then(|| reading.hash.finish());
             publish(progress);
             if !self.pause(reading.step_bytes, is_urgent).await {
-                break;
+                return Ok(());
+            }
+        }
+        if check.is_some() && self.shared.is_serving() {
+            self.audit_indexes(is_urgent).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares each search index with the keys, and has one that differs built again.
+    async fn audit_indexes(&self, is_urgent: bool) -> io::Result<()> {
+        if self.shared.state.lock().get(Catalog::KEY).is_ok_and(|record| record.is_none()) {
+            return Ok(());
+        }
+        self.machine.store_changes().await?;
+        let files = Arc::new(self.machine.copy_files().await?);
+        let audits = read(&files, |kv| {
+            let (catalog, served) = (Catalog::read(kv)?, kv.applied.slots.clone());
+            catalog
+                .indexes()
+                .iter()
+                .map(|index| Ok(Audit::new(kv, index.clone(), &served)?))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        for mut audit in audits.await? {
+            loop {
+                let progress;
+                (progress, audit) = read(&files, move |kv| Ok((audit.step(kv)?, audit))).await?;
+                match progress {
+                    Progress::Read(bytes) if !self.pause(bytes as u64, is_urgent).await => return Ok(()),
+                    Progress::Read(_) => {}
+                    Progress::Agrees => break,
+                    Progress::Differs(cause) => break self.rebuild(audit.index, cause).await,
+                }
             }
         }
         Ok(())
+    }
+
+    async fn rebuild(&self, Index { id, definition, .. }: Index, cause: &'static str) {
+        let index = String::from_utf8_lossy(&definition.name).into_owned();
+        tracing::error!(
+            group = self.shared.group.0,
+            ?index,
+            cause,
+            "a search index differs from its keys, and is built again; please report this"
+        );
+        self.shared.stats.rebuilt_indexes.fetch_add(1, Relaxed);
+        let rebuilt = self.shared.load(move |group| {
+            let unreadable = |error: datatypes::StoreError| tonic::Status::unavailable(error.to_string());
+            for index in
+                Catalog::read(group.kv).map_err(unreadable)?.indexes().iter().filter(|index| index.id == id)
+            {
+                index.clear(group.kv);
+                index.make_stale(group.kv, &SlotSet::all()).map_err(unreadable)?;
+            }
+            Ok(())
+        });
+        rebuilt.await;
     }
 
     /// Waits as the rate demands after a read. Returns false if the pass must end: for a newer check, or because its files
@@ -191,6 +260,15 @@ impl Scrub {
             sleep_until(until.min(Instant::now() + POLL)).await;
         }
     }
+}
+
+/// Runs `work` on a copy of the files, on a thread that may block.
+async fn read<T: Send + 'static>(
+    files: &Arc<Checkpoint>,
+    work: impl FnOnce(&mut Snapshot<'_>) -> Result<T, search::Error> + Send + 'static,
+) -> io::Result<T> {
+    let files = files.clone();
+    spawn_blocking(move || work(&mut Snapshot::of(files.reader())?)).await?.map_err(io::Error::other)
 }
 
 fn decode(record: &[u8]) -> Check {

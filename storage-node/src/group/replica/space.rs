@@ -2,6 +2,7 @@
 //! a bounded group near the size of its data.
 
 use std::{
+    collections::BTreeMap,
     io,
     ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -9,6 +10,7 @@ use std::{
 };
 
 use daemon::periodic::next_tick;
+use datatypes::System;
 use tokio::time::{Instant, sleep};
 use topology::{Feature, SLOT_COUNT};
 
@@ -38,9 +40,15 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
     // The size of the files after the last compaction. Another is useless until they have changed.
     let mut compacted = 0;
     let mut garbage = 0;
+    let mut indexes = IndexSpace::default();
     for round in 1u64.. {
         publish_sizes(&shared);
         next_tick(INTERVAL).await;
+        if (indexes.has_stopped_shrinking(&shared) || round.is_multiple_of(RECLAIM_BUSY_EVERY))
+            && let Err(error) = indexes.reclaim(&shared, &machine).await
+        {
+            tracing::warn!(group = shared.group.0, %error, "cannot return the space of indexes; retrying");
+        }
         if let Err(error) = measure(&shared, &machine).await {
             tracing::warn!(group = shared.group.0, %error, "cannot measure the stored data; retrying");
         }
@@ -94,6 +102,7 @@ async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -
     for slots in pieces(files) {
         compact_slots(machine, slots).await?;
     }
+    compact_indexes(shared, machine).await?;
     *compacted = file_bytes();
     Ok(())
 }
@@ -139,7 +148,51 @@ fn pieces(file_bytes: u64) -> impl Iterator<Item = Range<usize>> {
 }
 
 async fn compact_slots(machine: &StateMachine, slots: Range<usize>) -> io::Result<()> {
-    // The last piece includes the keys after the slots.
-    let end = if slots.end < SLOT_COUNT.into() { slots.end as u16 } else { u16::MAX };
-    machine.compact((slots.start as u16).to_be_bytes(), end.to_be_bytes()).await
+    // The last piece includes the system keys before the indexes.
+    let end = if slots.end < SLOT_COUNT.into() { (slots.end as u16).to_be_bytes() } else { System::Index.prefix() };
+    machine.compact((slots.start as u16).to_be_bytes().into(), end.into()).await
+}
+
+/// Compacts the search indexes and the keys after them, in pieces that end where files begin.
+async fn compact_indexes(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
+    let db = shared.state.lock().db().clone();
+    let (mut from, mut bytes) = (System::Index.prefix().to_vec(), 0);
+    for (start, size) in db.file_starts() {
+        if start > from {
+            bytes += size;
+            if bytes > COMPACTION_BYTES {
+                machine.compact(std::mem::replace(&mut from, start.clone()), start).await?;
+                bytes = size;
+            }
+        }
+    }
+    machine.compact(from, u16::MAX.to_be_bytes().into()).await
+}
+
+/// The bytes of each search index, and those by which the indexes have shrunk since they were last compacted.
+#[derive(Default)]
+struct IndexSpace {
+    live: BTreeMap<u32, u64>,
+    garbage: u64,
+}
+
+impl IndexSpace {
+    /// Reads the sizes again, and returns true if none has shrunk since the last call.
+    fn has_stopped_shrinking(&mut self, shared: &Shared) -> bool {
+        let live = BTreeMap::from_iter(shared.indexes().iter().map(|index| (index.id, index.totals.bytes())));
+        let lost = |(id, bytes): (&u32, &u64)| bytes.saturating_sub(live.get(id).copied().unwrap_or(0));
+        let shrunk: u64 = self.live.iter().map(lost).sum();
+        (self.live, self.garbage) = (live, self.garbage + shrunk);
+        shrunk == 0
+    }
+
+    /// Compacts the indexes if a quarter or more was deleted.
+    async fn reclaim(&mut self, shared: &Shared, machine: &StateMachine) -> io::Result<()> {
+        if self.garbage > GARBAGE_BYTES_MIN.max(self.live.values().sum::<u64>() / LIVE_PER_GARBAGE) {
+            machine.checkpoint().await?;
+            compact_indexes(shared, machine).await?;
+            self.garbage = 0;
+        }
+        Ok(())
+    }
 }

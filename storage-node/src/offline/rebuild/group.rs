@@ -6,6 +6,7 @@ use archive::{GroupPart, Object, Place};
 use bytes::Bytes;
 use datatypes::key;
 use raft_rocks::{LogId, committed_leader_id};
+use search::Catalog;
 use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
 
 use super::{
@@ -190,6 +191,14 @@ impl Rebuilt {
     /// Returns the group's function libraries, with their version.
     pub fn libraries(&self) -> Result<(u64, Vec<LibraryRecord>), Error> {
         stored_libraries::records(&self.state).map_err(|error| self.inconsistent(error))
+    }
+
+    /// Returns the record with the definitions of the group's search indexes, with its version.
+    pub fn catalog(&self) -> Result<(u64, Bytes), Error> {
+        let record =
+            self.state.get(Catalog::KEY).map_err(|error| self.unreadable(error))?.unwrap_or_default();
+        let catalog = Catalog::decode(&record).map_err(|error| self.inconsistent(error))?;
+        Ok((catalog.version, if catalog.indexes().is_empty() { Bytes::new() } else { record }))
     }
 
     fn inconsistent(&self, what: impl ToString) -> Error {

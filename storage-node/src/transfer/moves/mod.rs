@@ -8,6 +8,7 @@
 //! - A target refuses the steps of earlier moves, and never begins to fill a slot that it serves.
 //! - The source deletes nothing before meta has recorded the take.
 
+mod indexes;
 mod link;
 pub mod mover;
 mod pieces;

@@ -89,6 +89,10 @@ fn stage_of(state: &MoveState) -> MoveStage {
     MoveStage::from_number(state.stage)
 }
 
+fn unreadable(error: anyhow::Error) -> Status {
+    Status::unavailable(format!("the source cannot be read ({error})"))
+}
+
 impl Mover {
     async fn run(mut self) {
         while let Ok(started) = self.listed() {
@@ -181,10 +185,12 @@ impl Mover {
             if give.is_none() {
                 self.limit_backlog(is_level);
             }
-            if to != from || piece.take.is_some() {
+            if to != from || piece.take.is_some() || is_copied && state.is_indexing {
                 state = self.send(started, piece).await?;
             }
-            if give.is_none() && is_copied && is_level && self.began.elapsed() >= SETTLE_TIME {
+            // Queries would otherwise have to wait for the target's indexes.
+            let is_ready = is_copied && !state.is_indexing && self.began.elapsed() >= SETTLE_TIME;
+            if give.is_none() && is_level && is_ready {
                 give = self.give(started).await?;
             } else if give.is_none() && is_level {
                 let wait =
@@ -202,8 +208,10 @@ impl Mover {
         started: &StartedMove,
         lost: Option<MovePosition>,
     ) -> Result<MoveState, Status> {
-        let start = Some(self.shared.with_state(pieces::start));
-        link::send(&mut self.link, started, Step::Begin(MoveBegin { start, lost })).await
+        let (start, catalog) =
+            self.shared.with_state(|state| (Some(pieces::start(state)), pieces::catalog(state)));
+        let catalog = catalog.map_err(unreadable)?;
+        link::send(&mut self.link, started, Step::Begin(MoveBegin { start, lost, catalog })).await
     }
 
     /// Reads the next piece. Returns `None` if the log does not reach `from`.
@@ -214,7 +222,7 @@ impl Mover {
             rate => ((rate / PIECES_PER_SECOND) as usize).clamp(1, PIECE_BYTES),
         };
         let piece = self.shared.with_state(|state| self.pieces.read(state, from, copy_bytes));
-        piece.map_err(|error| Status::unavailable(format!("the source cannot be read ({error})")))
+        piece.map_err(unreadable)
     }
 
     /// Sends a piece, and accounts for it in the rate and the progress.

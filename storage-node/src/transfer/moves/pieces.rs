@@ -15,6 +15,7 @@ use datatypes::{key, size::pair_bytes};
 use planted::{Bug, Planted};
 use proto::v1::{MovePiece, MovePosition};
 use raft_rocks::{Entry, EntryPayload, GroupLog};
+use search::Catalog;
 use tokio::time::Instant;
 use topology::SlotSet;
 
@@ -60,6 +61,11 @@ pub(super) fn start(state: &GroupState) -> MovePosition {
         databases: state.applied.databases.clone().into(),
         ..MovePosition::default()
     }
+}
+
+/// Returns the record with the definitions of the search indexes, which may be empty.
+pub(super) fn catalog(state: &GroupState) -> anyhow::Result<Bytes> {
+    Ok(state.get(Catalog::KEY)?.unwrap_or_default())
 }
 
 fn term(state: &GroupState) -> u64 {
@@ -147,6 +153,7 @@ impl Pieces {
     ) -> anyhow::Result<Option<(MovePiece, usize)>> {
         let (mut ranges, mut deleted, mut changed, mut written) = (Vec::new(), Vec::new(), Vec::new(), 0);
         let (mut seen, mut bytes, end) = (HashSet::<Vec<u8>>::new(), 0, state.applied.index() + 1);
+        let mut has_catalog = false;
         for _ in 0..OPS_MAX {
             if at.index >= end || bytes >= PIECE_BYTES {
                 break;
@@ -173,6 +180,7 @@ impl Pieces {
                     }
                 }
                 Op::Put(stored, _) | Op::Patch(stored, _) | Op::Delete(stored) => {
+                    has_catalog |= stored == Catalog::KEY;
                     let Some(slot) = key::slot_of_stored(stored) else { continue };
                     written += 1;
                     let is_moving = self.slots.contains(slot);
@@ -187,7 +195,8 @@ impl Pieces {
             }
         }
         let [deleted_ranges, deleted, changed] = [ranges, deleted, changed].map(Bytes::from);
-        Ok(Some((MovePiece { deleted_ranges, deleted, changed, ..MovePiece::default() }, written)))
+        let catalog = if has_catalog { catalog(state)? } else { Bytes::new() };
+        Ok(Some((MovePiece { deleted_ranges, deleted, changed, catalog, ..MovePiece::default() }, written)))
     }
 
     /// Encodes the pairs from the cursor on until they reach either limit, and advances the cursor past them.

@@ -11,7 +11,7 @@ use proto::v1::{MoveBegin, MovePiece, MoveRequest, MoveState, MoveTake, move_req
 use tonic::Status;
 use topology::moves::MoveStage;
 
-use super::{END, check_counted, key_counts, unusable};
+use super::{END, check_counted, indexes, key_counts, unusable};
 use crate::group::{
     LoadTarget, journal::MoveEvent, move_record::MoveRecord, store_scripts, stored_libraries,
 };
@@ -48,6 +48,7 @@ pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveStat
     }
     Ok(MoveState {
         stage: record.stage_in(started) as u32,
+        is_indexing: indexes::are_stale(group.kv, &record.slots).map_err(unusable)?,
         position: Some(record.position),
         reason: record.reason,
     })
@@ -75,6 +76,7 @@ fn begin(
     }
     check_counted(group.kv)?;
     moving::drop_slots(group.kv, slots).map_err(unusable)?;
+    search::Catalog::adopt(group.kv, &step.catalog).map_err(unusable)?;
     let (hidden, position) = (record.hidden.union(slots), step.start.clone().unwrap_or_default());
     Ok(MoveRecord { slots: slots.clone(), hidden, position, ..record.at(started, MoveStage::Receiving) })
 }
@@ -118,13 +120,18 @@ fn apply(group: &mut LoadTarget<'_>, record: &MoveRecord, piece: &MovePiece) -> 
     let deleted = strings(&piece.deleted)?.into_iter().map(|stored| (stored, None, false));
     let changed = pairs(&piece.changed)?.into_iter().map(|(stored, value)| (stored, Some(value), false));
     let copied = pairs(&piece.copied)?.into_iter().map(|(stored, value)| (stored, Some(value), true));
+    let mut changed_keys = Vec::new();
     for (stored, value, is_new) in deleted.chain(changed).chain(copied) {
         if !key::slot_of_stored(&stored).is_some_and(|slot| slots.contains(slot)) {
             return Err(malformed("a key outside the moving slots"));
         }
         let value = value.map(|value| renumbering.value(&stored, value)).transpose().map_err(unusable)?;
-        moving::write(group.kv, renumbering.key(stored), value, is_new).map_err(unusable)?;
+        let stored = renumbering.key(stored);
+        changed_keys.extend((!is_new).then(|| stored.clone()));
+        moving::write(group.kv, stored, value, is_new).map_err(unusable)?;
     }
+    let cursors = [&record.position.cursor[..], piece.to.as_ref().map_or(&[], |to| &to.cursor)];
+    indexes::follow_piece(group.kv, (slots, cursors), &changed_keys, &piece.catalog).map_err(unusable)?;
     store_scripts(group.kv, &piece.scripts).map_err(unusable)
 }
 
@@ -136,6 +143,7 @@ fn take(group: &mut LoadTarget<'_>, record: MoveRecord, source: &MoveTake) -> Re
     if key_counts(group.kv, &record.slots).map_err(unusable)? != source.key_counts {
         return abort(group, record, "the copy does not have as many keys as the source");
     }
+    indexes::follow_take(group.kv, &record.slots).map_err(unusable)?;
     group.time_ms = group.time_ms.max(source.time_ms);
     group.slots = group.slots.union(&record.slots);
     group.journal_event =

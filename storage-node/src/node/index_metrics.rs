@@ -1,0 +1,69 @@
+//! The metrics of search indexes. Only a group's leader has them, so that their sum over all nodes is that of the cluster.
+
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+
+use crate::{group::IndexFigures, replicas::Replicas};
+
+pub(super) struct Indexes(pub Replicas);
+
+impl std::fmt::Debug for Indexes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Indexes")
+    }
+}
+
+type Reading = (&'static str, &'static str, MetricType, fn(&IndexFigures) -> u64);
+
+const READINGS: [Reading; 6] = [
+    ("miraft_storage_index_documents", "Keys in the index", MetricType::Gauge, |it| it.totals.documents),
+    ("miraft_storage_index_bytes", "Size of the index's records", MetricType::Gauge, |it| it.totals.bytes()),
+    ("miraft_storage_index_failures", "Covered keys that cannot be indexed", MetricType::Gauge, |it| {
+        it.totals.failures
+    }),
+    ("miraft_storage_index_stale_slots", "Slots that have yet to be indexed", MetricType::Gauge, |it| {
+        it.stale_slots as u64
+    }),
+    ("miraft_storage_index_long_queries", "Queries that ran on a reader thread", MetricType::Counter, |it| {
+        it.long_queries.0
+    }),
+    (
+        "miraft_storage_index_long_query_microseconds",
+        "Time of the queries on reader threads",
+        MetricType::Counter,
+        |it| it.long_queries.1,
+    ),
+];
+
+/// Returns a name as the value of a label. The library writes values as they are, so any byte that needs an escape gets `%` and
+/// its number.
+fn label(name: &[u8]) -> String {
+    let shown = |&byte: &u8| match byte {
+        b' '..=b'~' if !b"\"\\%".contains(&byte) => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    name.iter().map(shown).collect()
+}
+
+impl Collector for Indexes {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let leaders = self.0.all().into_iter().filter(|replica| replica.is_serving());
+        let groups = Vec::from_iter(leaders.map(|replica| (replica.shared().group, replica.shared().indexes())));
+        for (name, help, kind, read) in READINGS {
+            let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
+            for (group, index) in groups.iter().flat_map(|(group, all)| all.iter().map(move |it| (group, it)))
+            {
+                let labels = [("group", group.to_string()), ("index", label(&index.name))];
+                let sample = metric.encode_family(&labels)?;
+                match kind {
+                    MetricType::Counter => ConstCounter::new(read(index)).encode(sample)?,
+                    _ => ConstGauge::new(read(index)).encode(sample)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
