@@ -22,6 +22,7 @@
 //! - `settings`: the parameters of CONFIG.
 //! - `pubsub`: subscriptions and published messages.
 //! - `tracking`: client-side caching.
+//! - `cursors`: the rows of aggregations that clients have yet to read.
 //! - `requests`: sends commands to one or many groups and merges their replies.
 //! - `cluster`: the proxies as nodes of a Redis Cluster, and changes through meta.
 //! - `worker`: the state of the process and of each worker thread.
@@ -40,6 +41,7 @@ mod clients;
 mod cluster;
 mod command;
 mod connection;
+mod cursors;
 mod export;
 mod forward;
 mod inspection;

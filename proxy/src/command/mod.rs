@@ -83,6 +83,7 @@ fn dispatch(ctx: &mut ClientContext, argv: &[&[u8]], call: Call) {
         Kind::Read(_) | Kind::Write(_) => forward::forward_keyed(ctx, args, call),
         Kind::Group { .. } => forward::forward_group_command(ctx, args, call),
         Kind::Broadcast { merge: Merge::Scan, .. } => forward::forward_scan(ctx, args, call),
+        Kind::Broadcast { merge: Merge::Search, .. } => forward::forward_search(ctx, args, call),
         Kind::Broadcast { merge, .. } => forward::broadcast(ctx, args, call, merge),
         Kind::Local => local::run(ctx, args, call),
         Kind::Container => ctx.reply(&CommandError::unknown_command(argv[0], args).into()),

@@ -56,8 +56,11 @@ impl ClientContext {
     /// Returns NOAUTH or NOPERM if the client's user may not run the command. Needed only for restricted
     /// clients.
     pub fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
-        let db = self.session.transaction.as_ref().map_or(self.session.db, |transaction| transaction.db);
-        let denial = match self.session.access.check(db, spec, args) {
+        let checked = match &self.session.transaction {
+            Some(transaction) => self.session.access.check_queued(transaction.db, spec, args),
+            None => self.session.access.check(self.session.db, spec, args),
+        };
+        let denial = match checked {
             Ok(()) => return Ok(()),
             Err(Refusal::NoAuth) => return Err(Reply::error(authorization::NOAUTH)),
             // Libraries try this at each connection. Redis lacks it, and so logs no denial.
@@ -74,7 +77,9 @@ impl ClientContext {
     /// Checks a queued command again at EXEC; returns its NOPERM error if the user has lost the permission
     /// since.
     pub fn recheck_permissions(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Option<Reply> {
-        let Err(Refusal::Denied(denial)) = self.session.access.check(db, spec, args) else { return None };
+        let Err(Refusal::Denied(denial)) = self.session.access.check_queued(db, spec, args) else {
+            return None;
+        };
         self.deny(denial, Context::Multi, spec, args);
         let reason = match denial {
             Denial::Command => "no permission to execute the command or subcommand",

@@ -12,7 +12,8 @@ use crate::{
     connection::ClientContext,
     requests::{
         gather::{Positions, empty_reply},
-        scan,
+        internal::submit_request,
+        scan, search,
     },
     worker::Call,
 };
@@ -39,11 +40,15 @@ pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Mer
     if parts.is_empty() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, merge));
     }
-    let sinks = fan_out(ctx, call, merge, parts.iter().map(|_| Positions::new()));
-    for (part, sink) in parts.iter().zip(sinks) {
+    let further = search::beside_flush(&*ctx.worker.backend, ctx.caller(), call.spec.id, &parts);
+    let mut sinks = fan_out(ctx, call, merge, vec![Positions::new(); parts.len() + further.iter().len()]);
+    for (part, sink) in parts.iter().zip(&mut sinks) {
         let (args, slots) = (part.args(args), Some(&part.slots));
         let command = Outgoing { slots, ..outgoing(ctx, Target::Group(part.group), &args, call.spec, 0) };
         ctx.worker.backend.submit(command, sink);
+    }
+    if let Some((request, sink)) = further.zip(sinks.next()) {
+        submit_request(&*ctx.worker.backend, &request, 0, sink);
     }
 }
 

@@ -10,6 +10,7 @@ mod flush;
 pub mod namespaces;
 pub mod redirect;
 mod script;
+mod search;
 mod split;
 
 use std::rc::Rc;
@@ -24,6 +25,7 @@ pub use self::{
     first_topology::{await_announcement, await_topology},
     flush::await_flush_moment,
     script::forward_group_command,
+    search::{SearchClient, forward_search},
 };
 use crate::{
     backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},

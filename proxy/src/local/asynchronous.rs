@@ -12,10 +12,12 @@ use super::{
 use crate::{
     clients::ListenerKind,
     connection::ClientContext,
+    forward::SearchClient,
     requests::{
-        internal::{Caller, broadcast_merged},
+        internal::{Caller, broadcast_merged, send_request},
         scan,
         scope::Scope,
+        search,
     },
     worker::Worker,
 };
@@ -36,6 +38,7 @@ pub struct AsyncContext {
     pub listener: ListenerKind,
     scope: Scope,
     pub functions: FunctionExecutor,
+    search: SearchClient,
     pub worker: Rc<Worker>,
 }
 
@@ -49,6 +52,7 @@ impl AsyncContext {
             listener: ctx.conn.info.listener,
             scope: ctx.scope(false),
             functions: FunctionExecutor::of(ctx),
+            search: SearchClient::of(ctx),
             worker: ctx.worker.clone(),
         }
     }
@@ -59,6 +63,7 @@ impl AsyncContext {
         let caller = Caller { db, ..self.caller };
         match handler(spec) {
             Some(Handler::Async(_, run)) => run(self, AsyncCall { spec, caller, args }).await,
+            _ if spec.is_search() => self.search.execute(caller, spec.id.spec(), args).await,
             _ => self.on_all_keys(spec, caller, args).await,
         }
     }
@@ -69,6 +74,12 @@ impl AsyncContext {
             && merge != Merge::Scan
         {
             let answer = broadcast_merged(&**backend, caller, &self.scope, spec, args, merge).await;
+            let parts = self.scope.parts(spec.id, &**backend);
+            if answer.as_ref().is_ok_and(|reply| reply.starts_with(b"+"))
+                && let Some(further) = search::beside_flush(&**backend, caller, spec.id, &parts)
+            {
+                return send_request(&**backend, &further, 0).await.map_or_else(Reply::from, Reply::Raw);
+            }
             return answer.map_or_else(Reply::from, Reply::Raw);
         }
         match cursor(args[0]) {

@@ -9,6 +9,7 @@ mod client_filter;
 mod cluster;
 pub mod config;
 mod connection;
+mod cursors;
 mod function;
 mod hot_keys;
 pub(crate) mod import;

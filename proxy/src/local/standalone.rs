@@ -7,10 +7,10 @@ use super::{Outcome, integer, is, syntax_error};
 use crate::clients::Keyspace;
 
 /// The names of the modules whose commands are built in, and the version whose replies these follow.
-pub const MODULES: [&str; 2] = ["ReJSON", "bf"];
+pub const MODULES: [&str; 3] = ["ReJSON", "bf", "search"];
 pub const MODULE_VERSION: i64 = 80_800;
 
-/// Executes MODULE LIST, in which tools look before they use JSON or Bloom filters.
+/// Executes MODULE LIST, in which tools look before they use JSON, Bloom filters or search.
 pub fn module_list() -> Reply {
     let module = |name: &str| {
         let fields = [

@@ -10,8 +10,9 @@ use resp::Reply;
 use super::{
     Outcome, acl,
     asynchronous::{AsyncCall, AsyncContext},
-    changes, client, cluster, config, connection, function, hot_keys, import, info, latency, logs, migrate,
-    pubsub, replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
+    changes, client, cluster, config, connection, cursors, function, hot_keys, import, info, latency, logs,
+    migrate, pubsub, replication, save, script, sentinel, slots, standalone, sync, tracking, transaction,
+    watch,
 };
 use crate::{connection::ClientContext, stats::slowlog::Log, worker::Call};
 
@@ -149,6 +150,9 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Role => MayWait(import::role, |ctx, _| Ok(connection::role_reply(ctx))),
         Select => Immediate(connection::select),
         Sentinel => MayWait(sentinel::run_after_election, |ctx, args| sentinel::run(ctx, args)),
+
+        FtCursorDel => Immediate(cursors::delete),
+        FtCursorRead => Immediate(cursors::read),
 
         FunctionKill => Unqueued(|ctx, _, call| script::kill(ctx, b"function", call)),
         FunctionDelete | FunctionDump | FunctionFlush | FunctionList | FunctionLoad | FunctionRestore

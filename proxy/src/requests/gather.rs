@@ -84,8 +84,8 @@ impl Gather {
             Merge::Concat => concat(parts.iter().map(|p| &p.reply)),
             Merge::RandomKey => self.any_key(&parts),
             Merge::ByKeyOrder => by_key_order(&parts),
-            // SCAN is never merged: it visits one group after another.
-            Merge::Scan => malformed_reply(),
+            // SCAN is never merged: it visits one group after another. Searches have a merge of their own.
+            Merge::Scan | Merge::Search => malformed_reply(),
         })
     }
 
@@ -138,6 +138,7 @@ pub fn empty_reply(merge: Merge, protocol: Protocol) -> Reply {
         Merge::AllOk => Reply::OK,
         Merge::Concat | Merge::ByKeyOrder => Reply::Array(Vec::new()),
         Merge::RandomKey => Reply::Raw(null(protocol)),
+        Merge::Search => RouteError::NO_CLUSTER.into(),
         Merge::Scan => Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]),
     }
 }

@@ -7,4 +7,5 @@ pub mod scan;
 pub mod scope;
 pub mod script_cache;
 pub mod script_flags;
+pub mod search;
 pub mod written_slots;

@@ -118,6 +118,16 @@ impl Access {
         }
         self.account.user.check(db, spec, args).map_err(Refusal::Denied)
     }
+
+    /// Checks a command of a transaction.
+    pub fn check_queued(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Refusal> {
+        self.check(db, spec, args)?;
+        if spec.is_search() {
+            self.account.user.check_atomic(db, spec, args).map_err(Refusal::Denied)
+        } else {
+            Ok(())
+        }
+    }
 }
 
 /// Returns the error reply for a command that the user's ACL rules deny.

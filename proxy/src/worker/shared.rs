@@ -18,6 +18,7 @@ use super::{Threads, Worker, busy_scripts::BusyScripts};
 use crate::{
     clients::Clients,
     cluster::{MigrationHistory, health::Health},
+    cursors::Cursors,
     options::Options,
     pubsub::Hub,
     routing::Allowances,
@@ -45,6 +46,7 @@ pub struct Shared {
     pub pubsub: Arc<Hub>,
     pub tracking: Arc<Tracking>,
     pub busy_scripts: BusyScripts,
+    pub cursors: Cursors,
     /// The set of groups that do not respond.
     pub health: Health,
     /// The contact with the leader of each group.
@@ -84,6 +86,7 @@ impl Shared {
             pubsub,
             tracking,
             busy_scripts: BusyScripts::default(),
+            cursors: Cursors::new(usize::try_from(clients_bytes / 2).unwrap_or(usize::MAX)),
             health: Health::default(),
             contacts: Contacts::default(),
             migrations: Mutex::default(),

@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// INFO's sections in output order, each with whether it is a default section.
-const SECTIONS: [(&str, bool); 13] = [
+const SECTIONS: [(&str, bool); 14] = [
     ("server", true),
     ("clients", true),
     ("memory", true),
@@ -56,6 +56,7 @@ const SECTIONS: [(&str, bool); 13] = [
     ("latencystats", false),
     ("cluster", true),
     ("keyspace", true),
+    ("search", false),
 ];
 
 /// The timeout for collecting statistics from the groups; after it, INFO leaves those fields out.
@@ -210,6 +211,7 @@ impl InfoContext {
                 )
             })),
             "keyspace" => self.keyspace(group_stats),
+            "search" => fields([("search_global_total_user", shared.cursors.count().to_string())]),
             _ => Vec::new(),
         };
         for (name, value) in fields {

@@ -122,7 +122,13 @@ fn detach_whole_db_command(ctx: &mut ClientContext, transaction: &mut Transactio
     let keyed = transaction.queued.iter().filter(|queued| matches!(queued, Queued::Keyed(_))).count();
     let is_alone = keyed == 1 && ctx.session.watched.len() == 0;
     let groups = ctx.scope(transaction.writes).groups(&*ctx.worker.backend);
-    if !is_alone || groups.len() == 1 {
+    // A flush drops the indexes of all groups, even if its keys are in one.
+    let concerned = if transaction.writes && !groups.is_empty() {
+        ctx.worker.backend.groups().len()
+    } else {
+        groups.len()
+    };
+    if !is_alone || concerned == 1 {
         return;
     }
     let encoded = std::mem::take(&mut transaction.commands);

@@ -1,0 +1,149 @@
+//! Executes a client's commands on search indexes: checks the user's access to the indexed keys, and merges the groups' answers.
+
+use std::{rc::Rc, sync::Arc};
+
+use bytes::Bytes;
+use commands::{
+    Id, Spec,
+    indexes::{deletes_keys, inquiry},
+};
+use resp::Reply;
+use search::{Budget, Definition, Error, Finished};
+
+use crate::{
+    authorization,
+    backend_api::Target,
+    clients::ClientInfo,
+    connection::ClientContext,
+    cursors::Use,
+    requests::{
+        args::{borrow_args, copy_args},
+        internal::Caller,
+        search::Searcher,
+    },
+    users::{Account, Context},
+    worker::{Call, Worker},
+};
+
+/// The bytes of answers from which on another thread merges them, so that the worker's other clients do not wait.
+const MERGED_HERE_MAX: usize = 1 << 20;
+
+/// The client that sends a command on indexes.
+pub struct SearchClient {
+    worker: Rc<Worker>,
+    info: Arc<ClientInfo>,
+    account: Arc<Account>,
+}
+
+/// Executes a command on indexes outside a transaction. The client's later commands wait for it.
+pub fn forward_search(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if call.spec.is_write() {
+        ctx.worker
+            .backend
+            .groups()
+            .into_iter()
+            .for_each(|group| ctx.session.written.record(Target::Group(group)));
+    }
+    let (client, caller, args) = (SearchClient::of(ctx), ctx.caller(), copy_args(args));
+    ctx.reply_async(call, async move { client.execute(caller, call.spec, &borrow_args(&args)).await });
+}
+
+impl SearchClient {
+    pub fn of(ctx: &ClientContext) -> Self {
+        Self {
+            worker: ctx.worker.clone(),
+            info: ctx.conn.info.clone(),
+            account: ctx.session.access.account().clone(),
+        }
+    }
+
+    pub async fn execute(&self, caller: Caller, spec: &'static Spec, args: &[&[u8]]) -> Reply {
+        let deadline_ms = self.worker.shared.settings.deadline_ms;
+        let outcome = match Searcher::new(self.worker.backend.clone(), caller, deadline_ms) {
+            Ok(searcher) if spec.is_write() => self.change(&searcher, spec, args).await,
+            Ok(searcher) => self.inquire(&searcher, caller, spec, args).await,
+            Err(error) => Err(error),
+        };
+        outcome.unwrap_or_else(|error| error)
+    }
+
+    fn check_access(&self, spec: &Spec, args: &[&[u8]], prefixes: &[Bytes]) -> Result<(), Reply> {
+        self.account.user.check_index(spec, args, prefixes).map_err(|denial| {
+            authorization::deny(
+                &self.worker.shared,
+                &self.info,
+                &self.account,
+                denial,
+                Context::Toplevel,
+                spec,
+                args,
+            )
+        })
+    }
+
+    async fn inquire(
+        &self,
+        searcher: &Searcher,
+        caller: Caller,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<Reply, Reply> {
+        let inquiry = inquiry(spec.id, args)?;
+        let (begun, limit, protocol) = (searcher.begun, searcher.limit(&inquiry), caller.protocol);
+        let (shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
+        shares.first().map_or(Ok(()), |share| self.check_access(spec, args, &share.prefixes))?;
+        let finish = move || {
+            let deadline = tokio::time::Instant::now() + limit;
+            let is_late = |_| tokio::time::Instant::now() >= deadline;
+            inquiry.finish(
+                shares,
+                (protocol, begun.elapsed().as_secs_f64() * 1e3),
+                &mut Budget::new(&is_late),
+            )
+        };
+        let finished = match bytes {
+            ..=MERGED_HERE_MAX => finish(),
+            _ => tokio::task::spawn_blocking(finish).await.unwrap_or(Err(Error::Timeout)),
+        };
+        let shared = &self.worker.shared;
+        Ok(match finished? {
+            Finished::Reply(reply) => reply,
+            Finished::Rows(rows, options) => {
+                let by = Use { user: &self.account.name, protocol, now_ms: shared.now_ms() };
+                shared.cursors.open(&by, rows, options, shared.env.entropy.next_u64())
+            }
+        })
+    }
+
+    async fn change(&self, searcher: &Searcher, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
+        if self.account.user.check_index(spec, args, &[b""]).is_err() {
+            self.check_change(searcher, spec, args).await?;
+        }
+        if spec.id == Id::FtDropindex && deletes_keys(args)? {
+            searcher.delete_keys(args[0]).await?;
+            return searcher.change(spec, &args[..1]).await;
+        }
+        searcher.change(spec, args).await
+    }
+
+    /// Checks the access to each index that a command creates, names, or takes an alias from.
+    async fn check_change(&self, searcher: &Searcher, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let names = match spec.id {
+            Id::FtCreate | Id::FtCreateifnx => {
+                return self.check_access(spec, args, &Definition::parse(args)?.prefixes);
+            }
+            Id::FtAliasadd | Id::FtAliasaddifnx | Id::FtAliasupdate => &args[..2],
+            _ => &args[..1],
+        };
+        for name in names {
+            match searcher.inquire(Id::FtInfo, &[name], searcher.default_limit).await {
+                Ok((shares, _)) => {
+                    shares.iter().try_for_each(|share| self.check_access(spec, args, &share.prefixes))?
+                }
+                Err(error) if error == Error::UnknownIndex.into() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,251 @@
+//! Sends the commands on search indexes to the groups (ADR 93). They cover all slots, on every listener.
+//!
+//! An inquiry goes to each group for its slots. A group that finds it long has it sent again in a batch of its own, so that no
+//! other client waits for it. An inquiry is repeated while an index is stale, or if the groups have answered for different ones.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use commands::{CommandError, Id, Spec, wire};
+use futures::future::try_join_all;
+use resp::{Protocol, Reply};
+use search::{Answer, Error, Inquiry, Share};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+use topology::{Feature, SlotSet, slot_of};
+
+use super::{
+    args::{borrow_args, copy_args},
+    internal::{Caller, Request, malformed_reply, send_request, submit_request},
+    scope::{BroadcastPart, Scope},
+};
+use crate::{
+    backend_api::{BlockingOutcome, ReplyTarget, RouteError, Sink, Submit, Target},
+    clients::Keyspace,
+};
+
+/// The longest time that TIMEOUT can allow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// The first and the longest pause before a command is repeated.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+/// The time beyond its limit that a reader gets to report that itself.
+const READER_GRACE: Duration = Duration::from_secs(1);
+
+/// The receiver of all replies to the parts of an inquiry, of which a move may make more. Each comes with true if it ends its part.
+struct Replies(mpsc::UnboundedSender<(Result<Bytes, RouteError>, bool)>);
+
+impl ReplyTarget for Replies {
+    fn reply(&self, _token: u64, result: Result<Bytes, RouteError>) -> bool {
+        _ = self.0.send((result, true));
+        false
+    }
+
+    fn reply_in_part(&self, reply: Bytes) {
+        _ = self.0.send((Ok(reply), false));
+    }
+
+    fn flush(self: Rc<Self>) {}
+}
+
+/// Decodes a group's reply. An error reply becomes the error.
+fn parse(reply: Result<Bytes, RouteError>) -> Result<Reply, Reply> {
+    match resp::parse(&reply?, Protocol::Resp2).ok().flatten() {
+        Some((error @ Reply::Error(_), _)) => Err(error),
+        Some((reply, _)) => Ok(reply),
+        None => Err(malformed_reply()),
+    }
+}
+
+/// Decodes a group's answer, and adds its size to `bytes`.
+fn answer_of(reply: Result<Bytes, RouteError>, bytes: &Cell<usize>) -> Result<Answer, Reply> {
+    let Reply::Bulk(encoded) = parse(reply)? else { return Err(malformed_reply()) };
+    bytes.set(bytes.get() + encoded.len());
+    Answer::decode(&encoded).map_err(|_| malformed_reply())
+}
+
+/// Returns the request for a command that changes the indexes of all groups. `home` is any slot.
+fn change(
+    backend: &dyn Submit,
+    caller: Caller,
+    home: topology::Slot,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) -> Request {
+    let request = Request::new(
+        Caller { keyspace: Keyspace::Whole, ..caller },
+        Target::Slot(home),
+        spec,
+        copy_args(args),
+    );
+    match (backend.across_groups(), backend.group_of(home)) {
+        (None, Some(group)) => {
+            Request { target: Target::Group(group), slots: Some(SlotSet::all()), ..request }
+        }
+        _ => request,
+    }
+}
+
+/// Returns the request that drops all indexes beside a flush in these parts, unless it has one part with all slots.
+pub fn beside_flush(
+    backend: &dyn Submit,
+    caller: Caller,
+    id: Id,
+    parts: &[BroadcastPart],
+) -> Option<Request> {
+    let is_flush = id == Id::Flushall || id == Id::Flushdb && caller.db == 0;
+    let slots = &parts.first().filter(|_| is_flush && backend.format().allows(Feature::Search))?.slots;
+    let home = slots.iter().next().filter(|_| *slots != SlotSet::all())?;
+    Some(change(backend, caller, home, Id::DropIndexes.spec(), &[]))
+}
+
+/// The sender of one client's command.
+pub struct Searcher {
+    backend: Rc<dyn Submit>,
+    caller: Caller,
+    pub begun: Instant,
+    /// The time that a command may take unless it has a TIMEOUT.
+    pub default_limit: Duration,
+}
+
+impl Searcher {
+    pub fn new(backend: Rc<dyn Submit>, caller: Caller, deadline_ms: u64) -> Result<Self, Reply> {
+        if backend.groups().is_empty() {
+            return Err(RouteError::NO_CLUSTER.into());
+        } else if !backend.format().allows(Feature::Search) {
+            return Err(CommandError::NeedsUpgrade(Feature::Search).into());
+        }
+        let caller = Caller { keyspace: Keyspace::Whole, protocol: Protocol::Resp2, ..caller };
+        Ok(Self { backend, caller, begun: Instant::now(), default_limit: Duration::from_millis(deadline_ms) })
+    }
+
+    /// Returns the time that an inquiry may take.
+    pub fn limit(&self, inquiry: &Inquiry) -> Duration {
+        match inquiry.timeout_ms() {
+            None => self.default_limit,
+            Some(0) => TIMEOUT_MAX,
+            Some(ms) => Duration::from_millis(ms).min(TIMEOUT_MAX),
+        }
+    }
+
+    /// Returns the shares of all slots for the command `id`, and their bytes.
+    pub async fn inquire(
+        &self,
+        id: Id,
+        args: &[&[u8]],
+        limit: Duration,
+    ) -> Result<(Vec<Share>, usize), Reply> {
+        let args = copy_args(&[&[&(id as u16).to_le_bytes()[..]], args].concat());
+        let mut pause = PAUSES.0;
+        loop {
+            let (bytes, mut shares, mut stale) = (Cell::new(0), Vec::new(), None);
+            for answer in self.ask_groups(&args, limit, &bytes).await? {
+                match answer {
+                    Answer::Done(share) => shares.push(share),
+                    Answer::Stale(slots) => *stale.get_or_insert(0) += slots,
+                    Answer::Long(_) => return Err(malformed_reply()),
+                }
+            }
+            if stale.is_none() && shares.iter().all(|share| share.index == shares[0].index) {
+                return Ok((shares, bytes.take()));
+            }
+            if self.begun.elapsed() >= limit.max(self.default_limit) {
+                return Err(Error::building(stale.unwrap_or(0)).into());
+            }
+            sleep(pause).await;
+            pause = (pause * 3 / 2).min(PAUSES.1);
+        }
+    }
+
+    async fn ask_groups(
+        &self,
+        args: &[Bytes],
+        limit: Duration,
+        bytes: &Cell<usize>,
+    ) -> Result<Vec<Answer>, Reply> {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let replies = Rc::new(Replies(sender));
+        let parts = Scope::everything().parts(Id::SearchPart, &*self.backend);
+        let mut open = parts.len();
+        if parts.iter().map(|part| part.slots.len()).sum::<usize>() < SlotSet::all().len() {
+            return Err(RouteError::ClusterDown("Hash slot not served").into());
+        }
+        for part in parts {
+            let request =
+                Request::new(self.caller, Target::Group(part.group), Id::SearchPart.spec(), args.to_vec());
+            let sink = Sink { to: replies.clone(), token: 0, origin: self.caller.origin };
+            submit_request(&*self.backend, &Request { slots: Some(part.slots), ..request }, 0, sink);
+        }
+        drop(replies);
+        let mut answers = Vec::new();
+        while open > 0 {
+            let (reply, is_last) =
+                receiver.recv().await.ok_or(RouteError::ClusterDown("The proxy is stopping"))?;
+            answers.push(answer_of(reply, bytes));
+            open -= usize::from(is_last);
+        }
+        let finish = async |answer| match answer {
+            Answer::Long(long) => answer_of(self.ask_reader(long, args, limit).await, bytes),
+            answer => Ok(answer),
+        };
+        try_join_all(answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().map(finish)).await
+    }
+
+    async fn ask_reader(
+        &self,
+        (now_ms, slots): (u64, Bytes),
+        args: &[Bytes],
+        limit: Duration,
+    ) -> Result<Bytes, RouteError> {
+        let first = SlotSet::from_bytes(&slots).iter().next().ok_or(RouteError::Scattered)?;
+        let numbers = [now_ms, limit.as_millis() as u64].map(u64::to_le_bytes);
+        let args = [&[&numbers[0][..], &numbers[1]], &borrow_args(args)[..], &[&slots]].concat();
+        let mut command = Vec::new();
+        wire::put_command(&mut command, Id::SearchLong as u16, wire::FLAG_SLOTS, 0, &args);
+        let sent = self.backend.send_blocking(first, command.into(), false, Box::pin(std::future::pending()));
+        match timeout(limit.max(self.default_limit) + READER_GRACE, sent).await {
+            Ok(Ok(BlockingOutcome::Served(reply))) => Ok(reply),
+            Ok(Err(error)) => Err(error),
+            Ok(Ok(BlockingOutcome::Cancelled)) | Err(_) => Err(RouteError::Timeout),
+        }
+    }
+
+    /// Executes a command that changes definitions.
+    pub async fn change(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
+        parse(
+            send_request(&*self.backend, &change(&*self.backend, self.caller, slot_of(b""), spec, args), 0)
+                .await,
+        )
+    }
+
+    /// Deletes the keys of an index in steps, in the order of their slots.
+    pub async fn delete_keys(&self, index: &[u8]) -> Result<(), Reply> {
+        let (mut slot, mut from, mut progressed_at) = (0, Bytes::new(), Instant::now());
+        while let Some(range) = Scope::everything().slot_ranges(&*self.backend, slot).next() {
+            let [first, end] = [range.first.number(), range.end].map(|slot| Bytes::from(slot.to_string()));
+            let args = vec![Bytes::copy_from_slice(index), first, end, from.clone()];
+            let request = Request::new(self.caller, Target::Slot(range.first), Id::SearchPurge.spec(), args);
+            let reply = send_request(
+                &*self.backend,
+                &Request { slots: Some(range.slots()), ..request },
+                self.caller.flags,
+            )
+            .await;
+            let may_repeat = progressed_at.elapsed() < self.default_limit;
+            (slot, from) = match (reply == Err(RouteError::Scattered), parse(reply)) {
+                (_, Ok(Reply::Bulk(next))) => (slot_of(&next).number(), next),
+                (_, Ok(_)) => (range.end, Bytes::new()),
+                (is_scattered, Err(Reply::Error(text)))
+                    if may_repeat && (is_scattered || text.starts_with(b"TRYAGAIN")) =>
+                {
+                    sleep(PAUSES.1).await;
+                    continue;
+                }
+                (_, Err(error)) => return Err(error),
+            };
+            progressed_at = Instant::now();
+        }
+        Ok(())
+    }
+}
