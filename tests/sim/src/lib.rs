@@ -40,6 +40,7 @@ mod operator;
 mod progress;
 mod resp;
 mod run;
+mod search;
 pub mod suite;
 mod trace;
 mod twins;

@@ -18,6 +18,7 @@ use super::{
     in_memory::InMemory,
     keyspace, mover,
     nemesis::{LATENCY_MAX, Menu, Nemesis},
+    search,
     trace::Trace,
     twins,
 };
@@ -165,6 +166,7 @@ async fn run_beside(
     if moves {
         clients.spawn_local(mover::run(shared.clone()));
         clients.spawn_local(keyspace::run(CLIENTS + 3, shared.clone()));
+        clients.spawn_local(search::run(CLIENTS + 4 + TWIN_CLIENTS, shared.clone()));
     }
     for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
         clients.spawn_local(twins::run(id, shared.clone()));

@@ -116,6 +116,19 @@ fn bugs_of_moves_are_caught() {
 }
 
 #[test]
+fn bugs_of_search_are_caught() {
+    for fault in [
+        "search-passes-loan",
+        "unindexed-return",
+        "unnamed-parts",
+        "search-in-hidden-slots",
+        "early-snapshot",
+    ] {
+        is_caught_with(fault, &["--moves", "yes"]);
+    }
+}
+
+#[test]
 fn bugs_of_loans_are_caught() {
     for fault in ["lent-key-is-used", "follower-not-deferred", "return-only-in-memory"] {
         is_caught(fault);

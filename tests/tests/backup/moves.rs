@@ -36,6 +36,7 @@ async fn change(cluster: &TestCluster, name: &str) -> (String, Vec<String>) {
     (moments::next(cluster).await, contents(cluster).await)
 }
 
+// covers: D10
 #[tokio::test]
 async fn every_phase_of_a_move_can_be_restored() {
     let dir = tempdir().unwrap();
@@ -53,6 +54,11 @@ async fn every_phase_of_a_move_can_be_restored() {
     for (cluster, swap) in [(&source, "SWAPDB 0 5"), (&target, "SWAPDB 5 2")] {
         send_all(&mut cluster.connect().await, [swap.to_owned()]).await;
     }
+    send_all(
+        &mut source.connect().await,
+        ["FT.CREATE hashes SCHEMA meanwhile TAG", "FT.ALIASADD alias hashes"].map(str::to_owned),
+    )
+    .await;
     let mut expected = vec![change(&source, "before").await];
 
     let group = *source.state().await.unwrap().groups.keys().next().unwrap();
@@ -72,9 +78,11 @@ async fn every_phase_of_a_move_can_be_restored() {
     cluster_command(&source, "moves --wait");
     expected.push(change(&source, "when-it-is-merged").await);
 
-    for (moment, expected) in &expected {
+    for (at, (moment, expected)) in expected.iter().enumerate() {
         moments::restore(&target, setup.archive(), moment).await;
         assert_same(&contents(&target).await, expected);
+        let found = run(&mut target.connect().await, "FT.SEARCH alias @meanwhile:{1} LIMIT 0 0").await;
+        assert_eq!(found, if at == 0 { "[0]" } else { "[50]" });
     }
     backup_alone(&format!("verify --read --archive {}", setup.archive())).await.ok();
 }

@@ -16,6 +16,7 @@ mod pubsub;
 mod redis_8;
 mod redis_cli;
 mod scripts;
+mod search;
 mod settings;
 mod single_slots;
 mod slots;

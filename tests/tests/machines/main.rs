@@ -14,5 +14,6 @@ mod nemesis;
 mod pipelines;
 mod progress;
 mod promises;
+mod search;
 mod storm;
 mod workload;

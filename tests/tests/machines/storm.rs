@@ -25,6 +25,7 @@ use crate::{
     model::{self, Outcome},
     nemesis, pipelines,
     progress::RECOVERY,
+    search,
     workload::{Workload, read_back},
 };
 
@@ -90,7 +91,7 @@ async fn flowing(workload: &Workload) {
     wait::until_true("transactions are acknowledged", TIMEOUT, async || workload.done() >= goal).await;
 }
 
-// covers: R1, R2
+// covers: R1, R2, D10
 #[tokio::test]
 async fn the_guarantees_hold_with_everything_on() {
     let setup = Setup {
@@ -123,13 +124,15 @@ async fn the_guarantees_hold_with_everything_on() {
         };
         let clients =
             ALL.map(|host| large_values::client(workload, host, Rng::new(seed, &format!("large {host}"))));
-        let (.., seen) = tokio::join!(
+        let (.., searches, seen) = tokio::join!(
             faults,
             workload.follow_chain(),
             changes::client(workload),
             pipelines::clients(workload, seed),
+            search::client(workload, Rng::new(seed, "search")),
             join_all(clients)
         );
+        assert!(searches > 20, "only {searches} searches were checked");
         assert!(seen.iter().all(|seen| seen.renamed > 0 && seen.expired > 0), "{seen:?}");
     })
     .await;

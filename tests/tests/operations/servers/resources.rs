@@ -72,6 +72,19 @@ async fn the_space_of_deleted_data_returns_on_an_idle_server() {
 }
 
 #[tokio::test]
+async fn the_space_of_a_dropped_index_returns() {
+    let (hosts, mut client) = small_server().await;
+    let create = "FT.CREATE idx SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 1000 DISTANCE_METRIC L2";
+    run(&mut client, create).await;
+    let write = |at| encode([b"HSET".to_vec(), format!("n:{at}").into_bytes(), b"v".to_vec(), value(at)]);
+    client.pipeline(&Vec::from_iter((0..15_000).map(write))).await.unwrap();
+    wait::until_true("the index is in files", TIMEOUT, async || table_bytes(&hosts) > 25 << 20).await;
+    run(&mut client, "FT.DROPINDEX idx").await;
+    wait::until_true("the files shrink", TIMEOUT, async || table_bytes(&hosts) < 20 << 20).await;
+    play(&mut client, "DBSIZE => 15000").await;
+}
+
+#[tokio::test]
 async fn data_on_the_disk_is_read_by_other_threads_and_stays_in_order() {
     let (hosts, mut client) = small_server().await;
     fill(&mut client, "SET", 0..10_000).await;

@@ -1,0 +1,76 @@
+//! Tests large indexes: their construction, long queries, and `maxmemory`.
+
+use miraft_tests::cluster::{info_field, metrics};
+use test_kit::by_tier;
+
+use super::*;
+
+#[tokio::test]
+async fn a_large_index_is_built_in_the_background_and_outlasts_a_crash() {
+    let count = by_tier(10_000, 200_000);
+    for mut cluster in both_layouts().await {
+        let mut client = cluster.connect().await;
+        fill(&mut client, count).await;
+        send_all(&mut client, [CREATE.to_owned()]).await;
+        cluster.crash_and_restart();
+        let connect = async || {
+            let mut client = Connection::open(&cluster.plain()).await?;
+            let reply = client.run("FT.SEARCH idx * LIMIT 0 0").await?;
+            reply.error().map_or(Ok(client), |error| Err(std::io::Error::other(error)))
+        };
+        let mut client = miraft_tests::wait::until("the index answers", test_kit::TIMEOUT, connect).await;
+        assert_eq!(info(&mut client, "idx", "percent_indexed").await, "1");
+        // These queries go to readers, which must see the write before them.
+        for left in (count - 5..count).rev() {
+            let commands =
+                [format!("DEL doc:{left}"), "FT.AGGREGATE idx * GROUPBY 0 REDUCE MAX 1 @n AS n".to_owned()];
+            let replies = client.pipeline(&commands.map(|line| encode(line.split(' ')))).await.unwrap();
+            assert_eq!(replies[1].to_string(), format!("[1 [n {}]]", left - 1));
+        }
+        let late = run(&mut client, "FT.AGGREGATE idx * LOAD * TIMEOUT 1").await;
+        assert!(late.starts_with("-Timeout limit was reached"), "{late}");
+        play(&mut client, "SET kept 1 => OK\n FT.DROPINDEX idx DD => OK\n DBSIZE => 1").await;
+    }
+}
+
+#[tokio::test]
+async fn an_index_counts_towards_maxmemory_and_loses_evicted_keys() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let mut client = cluster.connect().await;
+    let used = async |client: &mut Connection| {
+        info_field(client, "INFO memory", "used_memory").await.unwrap().parse::<u64>().unwrap()
+    };
+    fill(&mut client, 3000).await;
+    let without = used(&mut client).await;
+    play(&mut client, &format!("{CREATE} => OK\n FT.SEARCH idx * LIMIT 0 0 => [3000]")).await;
+    let with = used(&mut client).await;
+    assert!(with > without + 3000 * 100, "{with} and {without}");
+    send_all(&mut client, [format!("CONFIG SET maxmemory {with} maxmemory-policy allkeys-random")]).await;
+    fill(&mut client, 6000).await;
+    let reply = client
+        .call([
+            "EVAL",
+            "return {redis.call('DBSIZE'), redis.call('FT.SEARCH', 'idx', '*', 'LIMIT', 0, 0)[1]}",
+            "0",
+        ])
+        .await
+        .unwrap();
+    let [keys, found] = [0, 1].map(|at| reply.items()[at].int().unwrap());
+    assert!(keys == found && (2000..3500).contains(&keys), "{reply}");
+}
+
+#[tokio::test]
+async fn the_metrics_show_each_index_and_a_check_finds_it_right() {
+    let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
+    let mut client = cluster.connect().await;
+    send_all(&mut client, [CREATE, "FT.CREATE a\"b SCHEMA text NUMERIC"].map(str::to_owned)).await;
+    fill(&mut client, 3000).await;
+    play(&mut client, "FT.AGGREGATE idx * GROUPBY 0 REDUCE MAX 1 @n AS n => [1 [n 2999]]").await;
+    cluster.miraft("cluster verify").unwrap();
+    let address = cluster.addresses(local_cluster::Role::Storage, Listener::Http).remove(0);
+    let sum = async |name: &str| metrics::sum(&address, &format!("miraft_storage_{name}")).await.unwrap();
+    assert_eq!([sum("index_documents").await, sum("index_failures").await], [3000, 3000]);
+    assert_eq!([sum("index_stale_slots").await, sum("group_rebuilt_indexes_total").await], [0, 0]);
+    assert!(sum("index_bytes").await > 300_000 && sum("index_long_queries_total").await > 0);
+    assert!(metrics::http_get(&address, "/metrics").await.unwrap().contains("index=\"a%22b\""));
+}
