@@ -1,0 +1,139 @@
+//! Tests that partitions keep their invariants through any changes, and find the nearest vectors in few of their pages.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::{Random, mem::MemKv, vectors::Best};
+
+struct Fixture {
+    kv: MemKv,
+    partitions: Partitions,
+    vectors: BTreeMap<[u8; 2], Vec<f32>>,
+    bytes: i64,
+}
+
+impl Fixture {
+    fn new(metric: Metric, dimensions: usize) -> Self {
+        let partitions = Partitions { prefix: vec![0xFF, 0xFE], dimensions, metric, id_bytes: 2 };
+        Self { kv: MemKv::default(), partitions, vectors: BTreeMap::new(), bytes: 0 }
+    }
+
+    fn set(&mut self, id: u16, vector: Option<Vec<f32>>) {
+        let id = id.to_be_bytes();
+        let existed = self.vectors.remove(&id).is_some();
+        self.vectors.extend(vector.map(|vector| (id, vector)));
+        let fetch = |_: &mut dyn Kv, id: &[u8]| Ok(self.vectors[id].clone());
+        let mut editor = self.partitions.edit(&mut self.kv, &fetch).unwrap();
+        if existed {
+            editor.remove(&id).unwrap();
+        }
+        if self.vectors.contains_key(&id) {
+            editor.insert(&id).unwrap();
+        }
+        self.bytes += editor.finish().save(&mut self.kv);
+    }
+
+    /// Checks the invariants, and returns the number of levels.
+    fn check(&mut self) -> usize {
+        let stored = Vec::from_iter(self.kv.pairs().map(|(key, value)| (key.len() + value.len()) as i64));
+        assert_eq!(stored.iter().sum::<i64>(), self.bytes);
+        let mut records = Records::open(&self.partitions, &mut self.kv).unwrap();
+        let counts = records.header.pages.clone();
+        let mut ids = Vec::from_iter(counts.first().map(|_| records.header.root.to_be_bytes().to_vec()));
+        let mut expected = ids.len();
+        for (level, count) in counts.iter().enumerate().rev().map(|(level, count)| (level as u8, *count)) {
+            assert_eq!(ids.len() as u64, count);
+            for page in std::mem::take(&mut ids) {
+                let (shape, entries) =
+                    (self.partitions.shape(level), records.entries(level, number(&page).unwrap()).unwrap());
+                let least = if count == 1 { 1 } else { shape.capacity() / 8 };
+                assert!((least..=shape.capacity()).contains(&shape.ids(&entries).count()));
+                for id in shape.ids(&entries) {
+                    assert_eq!(records.get(&[LOCATION, level], id).unwrap(), page);
+                    ids.push(id.to_vec());
+                }
+            }
+            expected += 2 * count as usize + ids.len();
+        }
+        ids.sort();
+        assert!(ids.iter().eq(self.vectors.keys()));
+        assert_eq!(stored.len(), expected);
+        counts.len()
+    }
+
+    /// Returns the share of the ten nearest that a search finds, and the number of records that it reads.
+    fn search(&mut self, query: &[f32], passes: fn(&[u8]) -> bool) -> (f64, usize) {
+        let (mut reads, metric) = (0, self.partitions.metric);
+        let spend = &mut |_| {
+            reads += 1;
+            Ok::<_, StoreError>(())
+        };
+        let mut search = self.partitions.search(query, 10, 1.0);
+        let [mut found, mut exact] = [(); 2].map(|()| Best::new(10));
+        while let Some(id) = search.next(&mut self.kv, found.limit(), spend).unwrap() {
+            spend(0).unwrap();
+            search.judge(passes(&id));
+            if passes(&id) {
+                found.offer(metric.distance(query, &self.vectors[&id[..]]), id, ());
+            }
+        }
+        self.vectors
+            .iter()
+            .filter(|(id, _)| passes(*id))
+            .for_each(|(id, vector)| exact.offer(metric.distance(query, vector), id.to_vec(), ()));
+        let [found, exact] =
+            [found, exact].map(|best| BTreeSet::from_iter(best.into_sorted().map(|it| it.1)));
+        (found.intersection(&exact).count() as f64 / exact.len().max(1) as f64, reads)
+    }
+}
+
+fn point(random: &mut Random, dimensions: usize, offset: f32) -> Vec<f32> {
+    (0..dimensions).map(|_| offset + random.below(2000) as f32 / 1000.0 - 1.0).collect()
+}
+
+#[test]
+fn partitions_grow_and_shrink_under_random_changes() {
+    let (mut fixture, mut random) = (Fixture::new(Metric::L2, 3), Random::new(1));
+    let mut levels = Vec::new();
+    // The points drift, so that old pages empty while new ones fill.
+    for step in 0..2400 {
+        let id = if step < 900 { step } else { random.below(900) as u16 };
+        let vector = (step < 1500).then(|| point(&mut random, 3, f32::from(step) / 500.0));
+        fixture.set(id, vector);
+        levels.extend((step % 100 == 0).then(|| fixture.check()));
+    }
+    (0..900).for_each(|id| fixture.set(id, None));
+    assert_eq!((levels.iter().max(), fixture.check(), fixture.bytes), (Some(&3), 0, 0));
+}
+
+#[test]
+fn a_search_finds_the_nearest_in_a_part_of_the_records() {
+    for (metric, offset) in [(Metric::L2, 1000.0), (Metric::Cosine, 0.0), (Metric::InnerProduct, 0.0)] {
+        let (mut fixture, mut random) = (Fixture::new(metric, 6), Random::new(2));
+        (0..800).for_each(|id| fixture.set(id, Some(point(&mut random, 6, offset))));
+        let results =
+            Vec::from_iter((0..20).map(|_| fixture.search(&point(&mut random, 6, offset), |_| true)));
+        let recall = results.iter().map(|(recall, _)| recall).sum::<f64>() / 20.0;
+        assert!(recall >= 0.95 && results.iter().all(|(_, reads)| *reads < 150), "{metric:?}: {results:?}");
+        let (recall, _) = fixture.search(&point(&mut random, 6, offset), |id| id[1] % 64 == 0);
+        assert!(recall >= 0.9, "{metric:?} with a filter: {recall}");
+    }
+}
+
+#[test]
+fn equal_and_odd_vectors_fill_pages_evenly() {
+    for metric in [Metric::L2, Metric::Cosine, Metric::InnerProduct] {
+        let mut fixture = Fixture::new(metric, 2);
+        let odd = [[0.0, 0.0], [1.0, 1.0], [f32::NAN, 1.0], [f32::INFINITY, f32::MIN], [1e-44, 0.0]];
+        (0..200).for_each(|id| fixture.set(id, Some(odd[usize::from(id) % 5].into())));
+        assert_eq!(fixture.check(), 2);
+        for query in odd {
+            let (mut search, spend) =
+                (fixture.partitions.search(&query, 10, 1.0), &mut |_| Ok::<_, StoreError>(()));
+            assert_eq!(
+                std::iter::from_fn(|| search.next(&mut fixture.kv, f64::INFINITY, spend).unwrap()).count(),
+                200
+            );
+        }
+    }
+}
