@@ -38,7 +38,8 @@ pub fn check_invariants(kv: &MemKv) {
             *stored_parts.entry((part.slot.number(), part.db, part.id)).or_default() += 1;
         } else if let Some(Displaced { parts, head }) = Displaced::parse(stored, value) {
             listed.push((parts.from, head));
-        } else {
+        } else if stored[..] < key::System::Catalog.prefix()[..] {
+            // Search indexes have an audit of their own.
             assert!(key::parse_expiry(stored).is_some(), "a stray key {stored:?}");
             indexed.push(stored.clone());
         }

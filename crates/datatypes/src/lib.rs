@@ -5,13 +5,13 @@
 //!    [`hyperloglog`] interpret strings, and [`geo`] encodes coordinates as scores; also [`glob`], [`random`],
 //!    `murmur` and [`varint`].
 //! 2. [`kv`] is the storage interface, [`view`] adds the hooks for [events](event), statistics and scans, and
-//!    [`mem`] implements both in memory.
+//!    [`mem`] implements both in memory. [`vectors`] finds near vectors under any key prefix.
 //! 3. [`key`], [`database`] and [`record`] define stored keys and head records. [`layout`] defines small and
 //!    large collections and the expiry of hash fields, and [`displaced`] lists the values that were renamed.
 //! 4. `derived` keeps the key counts, the expiry index and that list. [`keyspace`] writes a key's head record and its parts.
 //!    [`expiry`], [`eviction`], [`lifetime`], [`size`], [`slots`] and [`swap`] also work on keys of any type.
-//! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`], [`json`], [`array`] and
-//!    [`bloom`] their types.
+//! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`], [`json`], [`array`],
+//!    [`bloom`] and [`vector_set`] their types.
 //! 6. `rdb_codec` has the RDB encodings of each type. [`list`] implements lists with its listpacks, and
 //!    [`limits`] gathers the encoding limits of all types.
 //! 7. [`types`] defines what each type does for the commands that take a key of any type.
@@ -63,6 +63,8 @@ pub mod string;
 pub mod swap;
 pub mod types;
 pub mod varint;
+pub mod vector_set;
+pub mod vectors;
 pub mod view;
 
 pub use collection::sorted::{Boundary, Run, Scored, SortedEdit, SortedSet};

@@ -29,10 +29,11 @@ pub enum Type {
     Json = 7,
     Array = 8,
     Bloom = 9,
+    VectorSet = 10,
 }
 
 impl Type {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::String,
         Self::List,
         Self::Set,
@@ -42,6 +43,7 @@ impl Type {
         Self::Json,
         Self::Array,
         Self::Bloom,
+        Self::VectorSet,
     ];
 
     /// Returns the name of the type as the TYPE command replies it.
@@ -56,6 +58,7 @@ impl Type {
             Self::Json => "ReJSON-RL",
             Self::Array => "array",
             Self::Bloom => "MBbloom--",
+            Self::VectorSet => "vectorset",
         }
     }
 }

@@ -51,6 +51,13 @@ pub fn stored_bytes(
             let elements = measure(kv, &range.from, &index, samples, large.len())?;
             elements.saturating_add(measure(kv, &index, &range.to, samples, large.len())?)
         }
+        // Each name has an element and a location, and the codes of the vectors take about an eighth.
+        Type::VectorSet => {
+            let [elements, end] = [1, 2].map(|kind| [&range.from[..], &[kind]].concat());
+            let names = measure(kv, &range.from, &elements, samples, large.len())?;
+            (measure(kv, &elements, &end, samples, large.len())? / 8 * 9)
+                .saturating_add(names.saturating_mul(2))
+        }
         _ => measure(kv, &range.from, &range.to, samples, large.len())?,
     };
     Ok(own.saturating_add(parts))

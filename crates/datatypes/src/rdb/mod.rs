@@ -11,7 +11,7 @@ mod tests;
 mod unsupported;
 mod value;
 
-pub use value::restore;
+pub use value::{is_vector_set, restore};
 
 pub use crate::rdb_codec::RdbError;
 pub use crate::rdb_codec::hash::dump_hash;

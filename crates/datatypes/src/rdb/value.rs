@@ -2,9 +2,9 @@
 
 use super::{RdbError, Value, unsupported};
 use crate::Type;
-use crate::rdb_codec::hash;
 use crate::rdb_codec::payload::{Dialect, open};
 use crate::rdb_codec::read::Input;
+use crate::rdb_codec::{hash, module};
 
 /// Verifies the footer of a DUMP payload and decodes the value in the payload.
 pub fn restore(payload: &[u8]) -> Result<Value<'_>, RdbError> {
@@ -13,6 +13,11 @@ pub fn restore(payload: &[u8]) -> Result<Value<'_>, RdbError> {
     let value = parse(input.byte()?, dialect, &mut input)?;
     input.end()?;
     Ok(value)
+}
+
+/// Returns true if a DUMP payload begins like that of a vector set.
+pub fn is_vector_set(payload: &[u8]) -> bool {
+    matches!(payload, [module::MODULE, rest @ ..] if module::is_next(Input::new(rest), Type::VectorSet))
 }
 
 /// Decodes the value that follows the type byte `kind`.

@@ -35,6 +35,7 @@ pub(crate) mod set;
 pub(crate) mod sorted;
 pub(crate) mod stream;
 pub(crate) mod template;
+pub(crate) mod vector_set;
 mod version;
 pub(crate) mod write;
 mod ziplist;

@@ -17,3 +17,6 @@ pub(crate) const EXPIRY_MS: u8 = 252;
 pub(crate) const EXPIRY_S: u8 = 253;
 pub(crate) const SELECT: u8 = 254;
 pub(crate) const END: u8 = 255;
+
+/// The name of the auxiliary field with the definitions of Miraft's search indexes. Other servers ignore it.
+pub(crate) const INDEXES_FIELD: &[u8] = b"miraft-indexes";

@@ -82,7 +82,7 @@ impl Key<'_> {
         len: u64,
     ) -> Counted<'b, 'c> {
         put_length(self.start(out, kind), len);
-        Counted { out, declared: len, written: 0 }
+        Counted::new(out, len)
     }
 }
 
@@ -93,7 +93,11 @@ pub(crate) struct Counted<'a, 'b> {
     written: u64,
 }
 
-impl Counted<'_, '_> {
+impl<'a, 'b> Counted<'a, 'b> {
+    pub fn new(out: &'a mut Chunks<'b>, declared: u64) -> Self {
+        Self { out, declared, written: 0 }
+    }
+
     /// Returns the buffer, for bytes that are no element.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.out.bytes
@@ -195,7 +199,7 @@ impl Hash {
         if self.has_expiry && form == HashForm::Plain {
             return Err(StoreError::Engine("this RDB version cannot store expiring hash fields".into()));
         }
-        let mut fields = Counted { out, declared: self.len, written: 0 };
+        let mut fields = Counted::new(out, self.len);
         self.fields.each_field(kv, &mut |name, value, expiry_ms| {
             fields.add(|out| form.put_field(out, name, value, expiry_ms))
         })?;

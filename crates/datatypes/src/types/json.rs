@@ -37,7 +37,9 @@ impl DataType for Documents {
 
     fn read<'a>(&self, form: u8, _: Dialect, input: &mut Input<'a>) -> Decoded<'a> {
         // This also refuses the types of all modules that Miraft lacks.
-        (form == MODULE && !module::is_next(*input, Type::Bloom)).then(|| json::read(input).map(Value::Json))
+        let is_other = |kind| module::is_next(*input, kind);
+        (form == MODULE && !is_other(Type::Bloom) && !is_other(Type::VectorSet))
+            .then(|| json::read(input).map(Value::Json))
     }
 }
 

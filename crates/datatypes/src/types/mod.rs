@@ -14,10 +14,12 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
+mod vector_set;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use topology::Feature;
 
 use self::export::Chunks;
 use crate::array::ArrayValue;
@@ -30,6 +32,7 @@ use crate::rdb_codec::read::{Input, distinct};
 use crate::rdb_codec::set::Members;
 use crate::rdb_codec::{RdbError, Version};
 use crate::stream::StreamValue;
+use crate::vector_set::VectorSetValue;
 use crate::{
     Element, Elements, EncodingLimits, Entry, Field, Keyspace, Kv, Record, Scored, StoreError, Type,
 };
@@ -46,6 +49,7 @@ impl Type {
             Self::Json => &json::Documents,
             Self::Array => &array::Arrays,
             Self::Bloom => &bloom::Filters,
+            Self::VectorSet => &vector_set::VectorSets,
         }
     }
 }
@@ -91,6 +95,7 @@ pub enum Value<'a> {
     Stream(StreamValue),
     Array(ArrayValue),
     Bloom(BloomValue),
+    VectorSet(VectorSetValue),
 }
 
 impl Value<'_> {
@@ -101,6 +106,7 @@ impl Value<'_> {
             Self::ExpiringHash(fields) => distinct(fields.iter().map(|field| &field.name)),
             Self::Set(set) => distinct(&set.members),
             Self::SortedSet(elements) => distinct(elements.iter().map(|element| &element.member)),
+            Self::VectorSet(set) => distinct(set.members.iter().map(|member| &member.name)),
             Self::String(_)
             | Self::Json(_)
             | Self::List(_)
@@ -121,13 +127,18 @@ impl Value<'_> {
             Self::Stream(_) => Type::Stream,
             Self::Array(_) => Type::Array,
             Self::Bloom(_) => Type::Bloom,
+            Self::VectorSet(_) => Type::VectorSet,
         }
     }
 
-    /// Returns true if storing the value needs [`topology::Feature::Redis8`].
-    pub fn is_recent(&self) -> bool {
-        matches!(self, Self::Array(_) | Self::Bloom(_))
-            || matches!(self, Self::Stream(stream) if stream.is_recent())
+    /// Returns the feature that storing the value needs, if not every format has it.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::VectorSet(_) => Some(Feature::Search),
+            Self::Array(_) | Self::Bloom(_) => Some(Feature::Redis8),
+            Self::Stream(stream) if stream.is_recent() => Some(Feature::Redis8),
+            _ => None,
+        }
     }
 
     /// Stores the value in place of the target's key.
@@ -143,6 +154,7 @@ impl Value<'_> {
             Self::Stream(value) => stream::store(&value, target),
             Self::Array(value) => array::store(value, target),
             Self::Bloom(value) => bloom::store(value, target),
+            Self::VectorSet(value) => vector_set::store(&value, target),
         }
     }
 }

@@ -1,0 +1,66 @@
+//! Finds the elements of a vector set that are most similar to a vector.
+
+use super::{Filter, Member, Vector, VectorSet};
+use crate::{
+    Kv, StoreError,
+    vectors::{Best, product},
+};
+
+/// The most elements of a set that is searched exactly, and the least factor between those and the wanted ones otherwise.
+const EXACT_MAX: u64 = 256;
+const EXACT_FACTOR: u64 = 20;
+
+/// The options of a search.
+pub struct Wanted<'a> {
+    pub count: usize,
+    /// The [effort](crate::vectors::Partitions::search), or `None` for an exact search.
+    pub effort: Option<f64>,
+    pub filter: Option<&'a Filter>,
+    /// The number of candidates that the filter may refuse before an approximate search ends.
+    pub refused_max: usize,
+}
+
+impl VectorSet {
+    /// Returns the elements from the most similar on, each with its score from 0 to 1. `check` is called for each record, and may
+    /// end the search.
+    pub fn similar<E: From<StoreError>>(
+        &self,
+        kv: &mut dyn Kv,
+        query: &Vector,
+        wanted: &Wanted<'_>,
+        check: &mut dyn FnMut() -> Result<(), E>,
+    ) -> Result<Vec<(f64, Member)>, E> {
+        let (query, mut best) = (self.shape.direction(query), Best::new(wanted.count));
+        // Returns the filter's verdict, unless the element is too far to need one.
+        let offer = |best: &mut Best<_, _>, member: Member| {
+            let distance = f64::from(1.0 - product(&query, &self.shape.direction(&member.vector)));
+            let distance = if distance.is_nan() { 2.0 } else { distance.clamp(0.0, 2.0) };
+            let passes = (distance <= best.limit())
+                .then(|| wanted.filter.is_none_or(|it| it.matches(&member.attributes)));
+            if passes == Some(true) {
+                best.offer(distance, member.name.clone(), member);
+            }
+            passes
+        };
+        match wanted
+            .effort
+            .filter(|_| self.count > EXACT_MAX.max(EXACT_FACTOR.saturating_mul(wanted.count as u64)))
+        {
+            None => self.each(kv, &mut |member| check().map(|()| _ = offer(&mut best, member)))?,
+            Some(effort) => {
+                let (partitions, mut refused) = (self.partitions(), 0);
+                let mut search = partitions.search(&query, wanted.count, effort);
+                while refused < wanted.refused_max
+                    && let Some(id) = search.next(kv, best.limit(), &mut |_| check())?
+                {
+                    check()?;
+                    if let Some(passes) = offer(&mut best, self.by_id(kv, &id)?) {
+                        search.judge(passes);
+                        refused += usize::from(!passes);
+                    }
+                }
+            }
+        }
+        Ok(best.into_sorted().map(|(distance, _, member)| (1.0 - distance / 2.0, member)).collect())
+    }
+}
