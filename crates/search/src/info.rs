@@ -8,7 +8,7 @@ use crate::{
     index::Totals,
     request::map_of,
     value::print_number,
-    vector::{Element, Metric},
+    vector::{Element, METRICS},
     words::{name_of, parse_count},
 };
 
@@ -42,7 +42,7 @@ fn attribute(field: &Field, protocol: Protocol) -> Reply {
             add("algorithm", Reply::Simple(kind.algorithm));
             add("data_type", Reply::Simple(name_of(&Element::NAMES, &kind.element)));
             add("dim", Reply::Int(kind.dimensions as i64));
-            add("distance_metric", Reply::Simple(name_of(&Metric::NAMES, &kind.metric)));
+            add("distance_metric", Reply::Simple(name_of(&METRICS, &kind.metric)));
             for (name, value) in &kind.tuning {
                 let shown = parse_count(value).map_or(Reply::bulk(value), |count| Reply::Int(count as i64));
                 add(&if name == "M" { name.clone() } else { name.to_ascii_lowercase() }, shown);

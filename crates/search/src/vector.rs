@@ -1,7 +1,7 @@
 //! The encodings of vectors, and the distances between them.
 
+pub use datatypes::vectors::Metric;
 use half::{bf16, f16};
-use pulp::{Arch, Simd, WithSimd};
 
 /// The type of the numbers in a vector, which are little-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,20 +14,8 @@ pub enum Element {
     Uint8,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metric {
-    /// The square of the Euclidean distance.
-    L2,
-    /// One minus the inner product.
-    InnerProduct,
-    /// One minus the cosine of the angle.
-    Cosine,
-}
-
-impl Metric {
-    pub const NAMES: [(&str, Self); 3] =
-        [("L2", Self::L2), ("IP", Self::InnerProduct), ("COSINE", Self::Cosine)];
-}
+pub const METRICS: [(&str, Metric); 3] =
+    [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
 impl Element {
     pub const NAMES: [(&str, Self); 6] = [
@@ -63,7 +51,7 @@ impl Element {
     }
 
     /// Replaces the contents of `out` by the numbers of a vector, in single precision.
-    fn decode(self, vector: &[u8], out: &mut Vec<f32>) {
+    pub fn decode(self, vector: &[u8], out: &mut Vec<f32>) {
         out.clear();
         match self {
             Self::Float64 => out.extend(vector.as_chunks().0.iter().map(|it| f64::from_le_bytes(*it) as f32)),
@@ -80,71 +68,28 @@ impl Element {
     }
 }
 
-/// The inner product of two vectors, or with `of_difference` that of their difference with itself.
-struct Product<'a> {
-    vectors: [&'a [f32]; 2],
-    of_difference: bool,
-}
-
-impl WithSimd for Product<'_> {
-    type Output = f32;
-
-    #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) -> f32 {
-        let [(a, a_rest), (b, b_rest)] = self.vectors.map(S::as_simd_f32s);
-        let mut sums = simd.splat_f32s(0.0);
-        for (&a, &b) in a.iter().zip(b) {
-            let factors = if self.of_difference { [simd.sub_f32s(a, b); 2] } else { [a, b] };
-            sums = simd.mul_add_e_f32s(factors[0], factors[1], sums);
-        }
-        let rest = a_rest
-            .iter()
-            .zip(b_rest)
-            .map(|(a, b)| if self.of_difference { (a - b) * (a - b) } else { a * b });
-        simd.reduce_sum_f32s(sums) + rest.sum::<f32>()
-    }
-}
-
 /// Measures the distances from one vector to others.
 pub struct Ruler {
     element: Element,
     metric: Metric,
-    arch: Arch,
-    origin: Vec<f32>,
-    /// The square of the origin's length.
-    origin_square: f32,
+    pub origin: Vec<f32>,
     other: Vec<f32>,
 }
 
 impl Ruler {
     pub fn new(element: Element, metric: Metric, vector: &[u8]) -> Self {
-        let arch = Arch::new();
         let mut origin = Vec::new();
         element.decode(vector, &mut origin);
-        let origin_square = arch.dispatch(Product { vectors: [&origin; 2], of_difference: false });
-        Self { element, metric, arch, origin, origin_square, other: Vec::new() }
+        Self { element, metric, origin, other: Vec::new() }
     }
 
-    /// Returns the distance to the nearest of the vectors that follow each other in `vectors`. One that has no distance, because
-    /// it contains NaN, is infinitely far.
+    /// Returns the distance to the nearest of the vectors that follow each other in `vectors`.
     pub fn distance(&mut self, vectors: &[u8]) -> f64 {
-        let each = vectors.chunks_exact(self.origin.len() * self.element.bytes());
-        each.map(|vector| self.distance_to(vector)).fold(f64::INFINITY, f64::min)
-    }
-
-    fn distance_to(&mut self, vector: &[u8]) -> f64 {
-        self.element.decode(vector, &mut self.other);
-        let product = |first: &[f32], of_difference| {
-            f64::from(self.arch.dispatch(Product { vectors: [first, &self.other], of_difference }))
-        };
-        match self.metric {
-            Metric::L2 => product(&self.origin, true),
-            Metric::InnerProduct => 1.0 - product(&self.origin, false),
-            Metric::Cosine => match (f64::from(self.origin_square) * product(&self.other, false)).sqrt() {
-                0.0 => 1.0,
-                lengths => (1.0 - product(&self.origin, false) / lengths).clamp(0.0, 2.0),
-            },
-        }
+        let each = vectors.chunks_exact(self.origin.len() * self.element.bytes()).map(|vector| {
+            self.element.decode(vector, &mut self.other);
+            self.metric.distance(&self.origin, &self.other)
+        });
+        each.fold(f64::INFINITY, f64::min)
     }
 }
 
@@ -168,7 +113,7 @@ mod tests {
                 assert!(numbers.iter().all(|number| element.encode(*number, &mut encoded)));
                 encoded
             });
-            for ((_, metric), expected) in Metric::NAMES.into_iter().zip(expected) {
+            for ((_, metric), expected) in METRICS.into_iter().zip(expected) {
                 assert!(
                     (Ruler::new(element, metric, &a).distance(&b) - expected).abs() < 1e-6,
                     "{element:?} {metric:?}"

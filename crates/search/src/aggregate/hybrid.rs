@@ -16,7 +16,7 @@ use crate::{
     error::{Error, check_limit},
     find::{Context, Formula, Hit, Wanted, find},
     index::{Index, keys::DocumentId},
-    query::{Origin, Query, Syntax, TUNING},
+    query::{Origin, Query, Syntax, TUNING, effort_of},
     request::{ROWS_MAX, map_of, property},
     value::{Row, Value},
     vector::Metric,
@@ -60,6 +60,7 @@ pub struct Hybrid {
     filter: Bytes,
     neighbours: usize,
     radius: f64,
+    effort: Option<f64>,
     /// The number of documents that count of each ranking.
     window: usize,
     fusion: Fusion,
@@ -89,6 +90,7 @@ impl Hybrid {
             filter: "*".into(),
             neighbours: ROWS_DEFAULT,
             radius: f64::INFINITY,
+            effort: None,
             window: 20,
             fusion: Fusion::ReciprocalRanks(60.0),
             aliases: [None, None],
@@ -143,7 +145,9 @@ impl Hybrid {
                     "K" if !is_range => self.neighbours = options.count()?,
                     "RADIUS" if is_range => self.radius = options.number()?,
                     "YIELD_SCORE_AS" => self.aliases[1] = Some(options.bytes()?),
-                    option if TUNING.contains(&option) => _ = options.word()?,
+                    option if TUNING.contains(&option) => {
+                        self.effort = effort_of(option, options.word()?)?.or(self.effort)
+                    }
                     _ => return Err(options.unknown()),
                 }
             }
@@ -159,7 +163,7 @@ impl Hybrid {
             self.filter = words.bytes()?;
         }
         while words.has("POLICY") || words.has("BATCH_SIZE") {
-            words.word()?;
+            self.effort = effort_of("POLICY", words.word()?)?.or(self.effort);
         }
         if words.has("YIELD_SCORE_AS") {
             self.aliases[1] = Some(words.bytes()?);
@@ -211,7 +215,8 @@ impl Hybrid {
         };
         let vector =
             syntax.parameters.get(&self.vector).ok_or(Error::UnknownParameter((&self.vector).into()))?;
-        near.nearest = Some((Origin::new(*number, kind, vector.clone())?, self.depths()[1]));
+        let origin = Origin { effort: self.effort, ..Origin::new(*number, kind, vector.clone())? };
+        near.nearest = Some((origin, self.depths()[1]));
         Ok(([text, near], kind.metric))
     }
 

@@ -5,11 +5,14 @@ use bytes::Bytes;
 use super::{KeyType, TextFields, is_path};
 use crate::{
     error::{Error, check_limit},
-    vector::{Element, Metric},
-    words::Words,
+    vector::{Element, METRICS, Metric},
+    words::{Words, parse_number},
 };
 
 const DIMENSIONS_MAX: usize = 32_768;
+/// The options that set the effort of an approximate search, and their value for the usual one.
+pub const EFFORT_OPTIONS: [&str; 2] = ["EF_RUNTIME", "SEARCH_WINDOW_SIZE"];
+const USUAL_EFFORT: f64 = 10.0;
 
 #[derive(Debug, Clone)]
 pub struct Field {
@@ -31,7 +34,7 @@ pub struct Field {
     pub indexes_missing: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
     Text { weight: f64, has_stems: bool },
     Tag { separator: Option<u8>, is_case_sensitive: bool },
@@ -40,7 +43,7 @@ pub enum Kind {
     Vector(VectorKind),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct VectorKind {
     pub algorithm: &'static str,
     pub element: Element,
@@ -56,6 +59,18 @@ impl VectorKind {
         self.dimensions * self.element.bytes()
     }
 
+    /// Returns true if KNN may be approximate.
+    pub fn is_partitioned(&self) -> bool {
+        self.algorithm != "FLAT"
+    }
+
+    /// Returns the effort of a search that has `asked` for this EF_RUNTIME, or `None` if it must be exact.
+    pub fn effort(&self, asked: Option<f64>) -> Option<f64> {
+        let own = self.tuning.iter().find(|(name, _)| EFFORT_OPTIONS.contains(&&**name));
+        let setting = asked.or_else(|| parse_number(&own?.1)).unwrap_or(USUAL_EFFORT);
+        (self.is_partitioned() && setting.is_finite()).then_some(setting / USUAL_EFFORT)
+    }
+
     fn parse(words: &mut Words<'_>) -> Result<Self, Error> {
         let algorithms = ["FLAT", "HNSW", "SVS-VAMANA"].map(|name| (name, name));
         let algorithm = words.choice(&algorithms, "FLAT, HNSW or SVS-VAMANA")?;
@@ -66,7 +81,7 @@ impl VectorKind {
             match &*option {
                 "TYPE" => element = Some(options.choice(&Element::NAMES, "a type such as FLOAT32")?),
                 "DIM" => dimensions = Some(options.count()?).filter(|count| *count > 0),
-                "DISTANCE_METRIC" => metric = Some(options.choice(&Metric::NAMES, "L2, IP or COSINE")?),
+                "DISTANCE_METRIC" => metric = Some(options.choice(&METRICS, "L2, IP or COSINE")?),
                 "INITIAL_CAP"
                 | "BLOCK_SIZE"
                 | "M"

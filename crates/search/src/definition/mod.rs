@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use datatypes::json::{Document, Json, Path};
 
-pub use self::field::{Field, Kind, VectorKind};
+pub use self::field::{EFFORT_OPTIONS, Field, Kind, VectorKind};
 use crate::{
     error::{Error, check_limit},
     expression::Expression,
@@ -172,7 +172,7 @@ impl Definition {
     }
 
     /// Returns the bytes with which all covered keys begin.
-    pub(crate) fn common_prefix(&self) -> &[u8] {
+    pub fn common_prefix(&self) -> &[u8] {
         self.prefixes.iter().fold(&self.prefixes[0], |common, prefix| {
             &common[..common.iter().zip(prefix).take_while(|(a, b)| a == b).count()]
         })

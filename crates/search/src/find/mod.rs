@@ -4,17 +4,14 @@
 //! from their keys, so the result does not depend on how far active expiry has come.
 
 mod check;
+mod nearest;
 mod postings;
 mod score;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
-    ops::ControlFlow,
-};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use bytes::Bytes;
-use datatypes::{ReadView, memory};
+use datatypes::ReadView;
 use topology::SlotSet;
 
 pub use self::score::{Formula, Scoring};
@@ -26,17 +23,10 @@ use self::{
 use crate::{
     budget::Budget,
     codec::CORRUPT,
-    definition::Kind,
     error::Error,
-    index::{
-        Index, Source, derive,
-        document::{Content, Document},
-        keys::{self, DocumentId},
-        parse_id,
-    },
-    query::{Node, Origin, Query},
+    index::{Index, Source, derive, document::Document, keys::DocumentId, parse_id},
+    query::Query,
     value::{Row, Value},
-    vector::Ruler,
 };
 
 /// The work of reading one record by its key, and the bytes that count as one more unit of work.
@@ -191,25 +181,15 @@ pub fn find(
         finder.balls.push(inside);
     }
     let Some((origin, count)) = &query.nearest else {
-        for id in finder.candidates(wanted.keys)? {
+        for id in finder.candidates(wanted.keys, usize::MAX)?.unwrap_or_default() {
             if let Some(hit) = finder.examine(id, 0.0)? {
                 visit(finder.cx, hit)?;
             }
         }
         return Ok(());
     };
-    let is_filtered = wanted.keys.is_some() || !matches!(query.root, Node::All);
-    let candidates = is_filtered.then(|| finder.candidates(wanted.keys)).transpose()?;
-    let measured = finder.measure(origin, candidates.as_deref())?.into_iter();
-    // Distances may be negative, so they need the same encoding as numbers do in postings.
-    let mut nearest =
-        BinaryHeap::from_iter(measured.map(|(id, it)| Reverse((keys::sortable(it), id, it.to_bits()))));
-    let mut left = *count;
-    while let Some(Reverse((_, id, distance))) = nearest.pop().filter(|_| left > 0) {
-        if let Some(hit) = finder.examine(id, f64::from_bits(distance))? {
-            left -= 1;
-            visit(finder.cx, hit)?;
-        }
+    for hit in finder.nearest(origin, *count, wanted.keys)? {
+        visit(finder.cx, hit)?;
     }
     Ok(())
 }
@@ -227,8 +207,8 @@ impl Finder<'_, '_> {
         Ok(())
     }
 
-    /// Returns, in order, the ids among which the matches are.
-    fn candidates(&mut self, keys: Option<&[Bytes]>) -> Result<Vec<DocumentId>, Error> {
+    /// Returns, in order, the ids among which the matches are, unless the query may have more than `most`.
+    fn candidates(&mut self, keys: Option<&[Bytes]>, most: usize) -> Result<Option<Vec<DocumentId>>, Error> {
         let mut found = Candidates { ids: Vec::new(), need_check: true };
         if let Some(keys) = keys {
             for key in keys {
@@ -238,62 +218,15 @@ impl Finder<'_, '_> {
                     .extend(self.index.id_of(self.cx.kv, key)?.filter(|id| self.cx.slots.contains(id.slot)));
             }
         } else {
-            found = Postings { cx: self.cx, index: self.index, balls: &self.balls }
-                .candidates(&self.query.root)?;
+            let mut postings = Postings { cx: self.cx, index: self.index, balls: &self.balls };
+            let Some(few) = postings.candidates(&self.query.root, most)? else { return Ok(None) };
+            found = few;
             found.ids.extend(self.due.keys());
         }
         found.ids.sort();
         found.ids.dedup();
         self.need_check = found.need_check;
-        Ok(found.ids)
-    }
-
-    /// Returns the distance of each document that has a vector, or of each of some ascending `candidates`.
-    fn measure(
-        &mut self,
-        origin: &Origin,
-        candidates: Option<&[DocumentId]>,
-    ) -> Result<Vec<(DocumentId, f64)>, Error> {
-        let field = &self.index.definition.fields[usize::from(origin.field)];
-        let Kind::Vector(kind) = &field.kind else { unreachable!("the parser has checked the field") };
-        let mut ruler = Ruler::new(kind.element, kind.metric, &origin.vector);
-        let (keys, slots) = (self.index.keys(), self.cx.slots);
-        let mut distances = Vec::new();
-        let documents = self.index.totals(self.cx.kv)?.documents as usize;
-        if let Some(few) = candidates.filter(|ids| ids.len() * READ_WORK < documents) {
-            for &id in few {
-                self.cx.budget.spend(READ_WORK + kind.bytes() / BYTES_PER_WORK)?;
-                distances.extend(
-                    self.cx.kv.get(&keys.vectors(field.number, id))?.map(|it| (id, ruler.distance(&it))),
-                );
-            }
-        } else {
-            let start = keys.all_vectors(field.number);
-            self.cx.scan(&start, &keys::after(&start), &mut |stored, vectors| {
-                let (_, id) = DocumentId::split_off(stored).ok_or(CORRUPT)?;
-                if slots.contains(id.slot) && candidates.is_none_or(|ids| ids.binary_search(&id).is_ok()) {
-                    distances.push((id, ruler.distance(vectors)));
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
-        }
-        distances.retain(|(id, _)| !self.due.contains_key(id));
-        for (id, document) in
-            self.due.iter().filter(|(id, _)| candidates.is_none_or(|ids| ids.binary_search(id).is_ok()))
-        {
-            // Only the fields of a hash expire, and those have their vectors as they are stored.
-            if let Some(document) =
-                document.as_ref().filter(|it| it.content(field.number) != Some(&Content::Missing))
-            {
-                let vectors = self
-                    .cx
-                    .source(self.index, document.key.clone())?
-                    .hash_field(self.cx.kv, &field.identifier)?;
-                distances.extend(vectors.map(|vectors| (*id, ruler.distance(&vectors))));
-            }
-        }
-        memory::check(2 * size_of_val(&distances[..]))?;
-        Ok(distances)
+        Ok(Some(found.ids))
     }
 
     /// Returns the hit of a candidate, unless it does not match.

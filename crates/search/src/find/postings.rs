@@ -65,14 +65,15 @@ pub struct Postings<'a, 'c> {
 }
 
 impl Postings<'_, '_> {
-    pub fn candidates(&mut self, node: &Node) -> Result<Candidates, Error> {
+    /// Returns the candidates, unless there may be more than `most`.
+    pub fn candidates(&mut self, node: &Node, most: usize) -> Result<Option<Candidates>, Error> {
         let mut found = Candidates::default();
-        if narrows(node) {
-            self.add(node, usize::MAX, &mut found)?;
-        } else {
+        if !narrows(node) && most == usize::MAX {
             found = Candidates { ids: self.all()?, need_check: !matches!(node, Node::All) };
+        } else if !narrows(node) || !self.add(node, most, &mut found)? {
+            return Ok(None);
         }
-        Ok(found.finish())
+        Ok(Some(found.finish()))
     }
 
     /// Returns the documents of which the key or a field has expired and is still stored.

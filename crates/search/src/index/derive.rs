@@ -23,6 +23,8 @@ use crate::{
 /// The most bytes of all values that are indexed of one key, and the most distinct terms, tags and numbers in them.
 pub const BYTES_MAX: usize = 4 << 20;
 pub const VALUES_MAX: usize = 100_000;
+/// The most vectors of one key in a field that is searched approximately.
+const PARTITIONED_MAX: usize = 1024;
 /// The distance between the texts of one array, so that no phrase spans two.
 const POSITIONS_BETWEEN_TEXTS: u32 = 100;
 
@@ -124,6 +126,11 @@ impl Deriver<'_> {
         let content = match (values, &field.kind) {
             (Values::Missing, _) => Content::Missing,
             (Values::Numbers(numbers), _) => Content::Numbers(numbers),
+            (Values::Vectors(vectors), Kind::Vector(kind))
+                if kind.is_partitioned() && vectors.len() > PARTITIONED_MAX * kind.bytes() =>
+            {
+                return Err("has more than 1024 vectors, which only FLAT allows");
+            }
             (Values::Vectors(vectors), _) => {
                 let content =
                     Content::Vectors { digest: XxHash3_128::oneshot(&vectors), bytes: vectors.len() };

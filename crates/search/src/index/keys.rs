@@ -6,6 +6,7 @@
 //! FF 16 index:u32be 02 doc                          → the document
 //! FF 16 index:u32be 03 list:u16be value 00 doc      → a posting; that of a term has the bits of its fields, little-endian
 //! FF 16 index:u32be 04 field:u16be doc              → the vectors
+//! FF 16 index:u32be 05 field:u16be …                → the partitions of the vectors, whose ids are doc ordinal:u16be
 //! doc := number:u64be slot:u16be
 //! ```
 
@@ -119,6 +120,11 @@ impl Keys {
 
     pub fn vectors(self, field: u16, id: DocumentId) -> Vec<u8> {
         self.key(4, &[&field.to_be_bytes(), &id.encode()])
+    }
+
+    /// Returns the start of the partitions of a field.
+    pub fn partitions(self, field: u16) -> Vec<u8> {
+        self.key(5, &[&field.to_be_bytes()])
     }
 }
 

@@ -8,6 +8,7 @@ pub mod document;
 pub mod keys;
 mod source;
 mod totals;
+pub mod vectors;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -198,7 +199,7 @@ impl Index {
             DocumentId { number: totals.last_number, slot: slot_of(key) }
         });
         self.write_postings(kv, id, [old, new], &mut totals);
-        self.write_vectors(kv, id, old, derived.as_ref(), &mut totals);
+        self.write_vectors(kv, id, old, derived.as_ref(), &mut totals)?;
 
         let (id_key, document_key) = (self.keys().id_of(id.slot.number(), key), self.keys().document(id));
         let overhead = id_key.len() + DocumentId::BYTES + 1 + document_key.len();
@@ -259,40 +260,11 @@ impl Index {
             }
         }
     }
-
-    fn write_vectors(
-        &self,
-        kv: &mut dyn KvMut,
-        id: DocumentId,
-        old: Option<&Document>,
-        new: Option<&Derived>,
-        totals: &mut Totals,
-    ) {
-        for field in self.definition.fields.iter().map(|field| field.number) {
-            let content = old.and_then(|old| old.content(field));
-            let old_bytes =
-                if let Some(Content::Vectors { bytes, .. }) = content { Some(*bytes) } else { None };
-            let vectors = new.and_then(|new| new.vectors.get(&field));
-            if old_bytes.is_none() && vectors.is_none()
-                || content == new.and_then(|new| new.document.content(field))
-            {
-                continue;
-            }
-            let key = Bytes::from(self.keys().vectors(field, id));
-            let bytes = |length: Option<usize>| length.map_or(0, |length| key.len() + length);
-            replace(&mut totals.vector_bytes, bytes(old_bytes), bytes(vectors.map(Bytes::len)));
-            kv.note_length(&key, old_bytes);
-            match vectors {
-                Some(vectors) => kv.put(key, vectors.clone()),
-                None => kv.delete(key),
-            }
-        }
-    }
 }
 
 /// The stored document of a key, and the length of its record.
 pub(crate) struct Stored {
-    id: DocumentId,
+    pub id: DocumentId,
     pub document: Document,
     pub bytes: usize,
 }

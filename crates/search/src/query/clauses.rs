@@ -6,8 +6,9 @@ use bytes::Bytes;
 use datatypes::geo::Point;
 
 use super::{
-    Node, Origin, Pattern,
+    Node, Origin, Pattern, effort_of,
     parse::{Parsed, Parser},
+    scanner::Scanner,
 };
 use crate::{
     definition::{Field, Kind, TextFields},
@@ -18,7 +19,7 @@ use crate::{
 
 const BALLS_MAX: usize = 16;
 const UNITS_M: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
-/// The settings of Redis's approximate searches. An exact search has no use for them.
+/// The settings of Redis's approximate searches. Only those of [`effort_of`] have an effect.
 pub const TUNING: [&str; 8] = [
     "EF_RUNTIME",
     "EPSILON",
@@ -261,13 +262,21 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses the value of an attribute of a vector search. Returns it if it names the distance.
-    pub(super) fn vector_attribute(&mut self, name: &str) -> Result<Option<Bytes>, Error> {
-        let is_alias = name == "YIELD_DISTANCE_AS";
-        if !is_alias && !TUNING.contains(&name) {
+    /// Parses the value of an attribute of a vector search.
+    pub(super) fn vector_attribute(
+        scanner: &mut Scanner<'_>,
+        name: &str,
+        origin: &mut Origin,
+    ) -> Result<(), Error> {
+        if name == "YIELD_DISTANCE_AS" {
+            origin.alias = Some(scanner.value("a value")?);
+        } else if TUNING.contains(&name) {
+            let asked = effort_of(name, &scanner.value("a value")?)?;
+            origin.effort = asked.into_iter().chain(origin.effort).reduce(f64::max);
+        } else {
             return Err(Error::UnknownArgument(name.into()));
         }
-        Ok(Some(self.scanner.value("a value")?).filter(|_| is_alias))
+        Ok(())
     }
 
     /// Parses `[KNN count @field $vector …]` and its attributes.
@@ -278,11 +287,10 @@ impl<'a> Parser<'a> {
         }
         let count = self.scanner.parsed("the number of neighbours", parse_count)?;
         let named = self.named()?;
-        let origin = self.origin(&named)?;
-        let mut alias = Bytes::from([b"__", &named.name[..], b"_score"].concat());
-        let mut set = |this: &mut Self, name: &str| {
-            this.vector_attribute(name).map(|it| alias = it.unwrap_or(alias.clone()))
-        };
+        let alias = Some(Bytes::from([b"__", &named.name[..], b"_score"].concat()));
+        let mut origin = Origin { alias, ..self.origin(&named)? };
+        let mut set =
+            |this: &mut Self, name: &str| Self::vector_attribute(&mut this.scanner, name, &mut origin);
         while !self.scanner.take("]") {
             match &*String::from_utf8_lossy(&self.scanner.value("]")?).to_ascii_uppercase() {
                 "AS" => set(self, "YIELD_DISTANCE_AS")?,
@@ -290,6 +298,6 @@ impl<'a> Parser<'a> {
             }
         }
         self.attributes(set)?;
-        Ok((Origin { alias: Some(alias), ..origin }, count))
+        Ok((origin, count))
     }
 }

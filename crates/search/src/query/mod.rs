@@ -15,10 +15,10 @@ pub use self::{
     pattern::{Pattern, Verdict},
 };
 use crate::{
-    definition::{TextFields, VectorKind},
+    definition::{EFFORT_OPTIONS, TextFields, VectorKind},
     error::Error,
     text::Language,
-    words::Words,
+    words::{Words, parse_count},
 };
 
 /// A condition on documents.
@@ -74,6 +74,19 @@ pub struct Origin {
     pub vector: Bytes,
     /// The name under which a result has its distance.
     pub alias: Option<Bytes>,
+    /// The query's EF_RUNTIME. An infinite one asks for an exact search.
+    pub effort: Option<f64>,
+}
+
+/// Returns the EF_RUNTIME that a setting of a vector search stands for, if it stands for one.
+pub fn effort_of(option: &str, value: &[u8]) -> Result<Option<f64>, Error> {
+    if EFFORT_OPTIONS.contains(&option) {
+        let bad = Error::BadArgument { option: option.into(), expected: "a whole number" };
+        // Libraries send 0 for the default.
+        return Ok(Some(parse_count(value).ok_or(bad)? as f64).filter(|effort| *effort > 0.0));
+    }
+    let is_exact = option.ends_with("POLICY") && value.to_ascii_uppercase().starts_with(b"ADHOC");
+    Ok(is_exact.then_some(f64::INFINITY))
 }
 
 impl Origin {
@@ -81,7 +94,7 @@ impl Origin {
         if vector.len() != kind.bytes() {
             return Err(Error::VectorSize { given: vector.len(), expected: kind.bytes() });
         }
-        Ok(Self { field, vector, alias: None })
+        Ok(Self { field, vector, alias: None, effort: None })
     }
 }
 

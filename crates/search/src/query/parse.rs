@@ -264,8 +264,7 @@ impl Parser<'_> {
                 "PHONETIC" => {}
                 _ => match node {
                     Some(Node::Ball(at)) => {
-                        this.balls[at].0.alias =
-                            this.vector_attribute(name)?.or(this.balls[at].0.alias.take())
+                        Self::vector_attribute(&mut this.scanner, name, &mut this.balls[at].0)?
                     }
                     _ => return Err(Error::UnknownArgument(name.into())),
                 },
