@@ -35,7 +35,8 @@ thread_local! {
 
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
-    /// The number of changes so far.
+    /// A number that grows with each change. It follows the time, so that a group which has lost changes to a recovery still
+    /// makes a later version than the others have.
     pub version: u64,
     /// The id of the next index. Ids are never reused.
     next_id: u32,
@@ -68,9 +69,13 @@ impl Catalog {
     }
 
     /// Returns the record of the next version, which `change` makes of this one.
-    pub fn changed(&self, change: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<Bytes, Error> {
+    pub fn changed(
+        &self,
+        now_ms: u64,
+        change: impl FnOnce(&mut Self) -> Result<(), Error>,
+    ) -> Result<Bytes, Error> {
         let (mut next, mut encoder) =
-            (Self { version: self.version + 1, ..self.clone() }, Encoder::default());
+            (Self { version: now_ms.max(self.version + 1), ..self.clone() }, Encoder::default());
         change(&mut next)?;
         encoder.number(FORMAT);
         next.put(&mut encoder);
@@ -88,7 +93,14 @@ impl Catalog {
         kv.amend(Bytes::from_static(Self::KEY), record.clone());
         let mut gone = BTreeMap::from_iter(old.indexes.iter().map(|index| (index.id, index)));
         for index in &new.indexes {
-            if gone.remove(&index.id).map_or(0, |before| before.scans) != index.scans {
+            let mut before = gone.remove(&index.id);
+            // After a recovery, an id may have been given out twice.
+            if let Some(other) =
+                before.take_if(|it| !index.definition.commands.starts_with(&it.definition.commands))
+            {
+                other.clear(kv);
+            }
+            if before.map_or(0, |before| before.scans) != index.scans {
                 index.make_stale(kv, &SlotSet::all())?;
             }
         }

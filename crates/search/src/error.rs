@@ -13,6 +13,10 @@ pub enum Error {
     UnknownIndex,
     #[error("Index already exists")]
     IndexExists,
+    #[error(
+        "The index would cover the namespaces `{0}`, which cannot be indexed: give it a PREFIX that leaves them out"
+    )]
+    OverlapsNamespace(Shown),
     #[error("Alias already exists")]
     AliasExists,
     #[error("Alias does not exist")]

@@ -7,7 +7,8 @@
 //! 4. `index` derives the records of a key from its value, and keeps them in the store. `backlog` has the keys that
 //!    have yet to be indexed, `catalog` lists the indexes, and `audit` checks one.
 //! 5. `query` parses the query language, and `find` selects and scores the documents that match.
-//! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO.
+//! 6. `request`, `aggregate` and `info` are FT.SEARCH, FT.AGGREGATE with FT.HYBRID, and FT.INFO. `restate` reads a
+//!    definition from the FT.INFO of any server.
 //! 7. `inquiry` runs any of those in one group, and merges the answers of all.
 //!
 //! The crate deliberately knows no clock, thread, loan or move. The caller refreshes each key that has changed, and names the
@@ -28,6 +29,7 @@ mod info;
 mod inquiry;
 mod query;
 mod request;
+mod restate;
 #[cfg(test)]
 mod tests;
 mod text;

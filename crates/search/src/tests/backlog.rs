@@ -57,7 +57,7 @@ fn marks_and_stale_slots_find_changed_and_deleted_keys() {
 #[test]
 fn a_catalog_is_adopted_once_and_never_replaces_a_later_one() {
     let mut store = Store::with("SCHEMA t TAG").hashes("k t a");
-    let dropped = store.catalog.changed(|catalog| catalog.drop_index(b"idx")).unwrap();
+    let dropped = store.catalog.changed(0, |catalog| catalog.drop_index(b"idx")).unwrap();
     store.play("ALIASADD alias idx ==> OK\n CREATE skips SKIPINITIALSCAN SCHEMA t TAG ==> OK");
     Catalog::adopt(&mut store.kv, &dropped).unwrap();
     store.catalog = Catalog::read(&mut store.kv).unwrap();
@@ -95,7 +95,7 @@ fn the_audit_finds_each_difference_between_an_index_and_its_keys() {
         datatypes::KvMut::put(&mut store.kv, crate::index::keys::Keys(0).postings(0, b"b").into(), "".into());
         store
     };
-    assert_eq!(verdict(litter), Progress::Differs("its postings are not those of its documents"));
+    assert_eq!(verdict(litter), Progress::Differs("its postings or vectors are not those of its documents"));
     let marked = |store: Store| {
         let mut store = store.hashes("p:7 t b");
         backlog::mark(&mut store.kv, [&b"p:7"[..]].into_iter()).unwrap();

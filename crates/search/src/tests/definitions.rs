@@ -25,7 +25,7 @@ fn indexes_and_aliases_are_created_changed_and_dropped() {
     );
     assert_eq!(store.kv.len(), 3, "only the keys and the catalog are left");
     store.play("CREATE idx SCHEMA t TEXT ==> OK");
-    assert_eq!((store.index().id, store.catalog.version), (2, 8));
+    assert_eq!(store.index().id, 2);
 }
 
 #[test]
@@ -96,4 +96,17 @@ fn the_information_has_the_words_from_which_libraries_rebuild_a_schema() {
                  [identifier g attribute g type TAG SEPARATOR , CASESENSITIVE INDEXMISSING] [identifier v attribute v type VECTOR \
                  algorithm HNSW data_type FLOAT16 dim 3 distance_metric COSINE M 16]] num_docs=0 ";
     assert!(info.starts_with(start) && info.ends_with(" stopwords_list=[]}"), "{info}");
+}
+
+#[test]
+fn a_group_that_has_lost_a_definition_brings_the_others_in_line_with_its_next_one() {
+    let [mut recovered, mut other] = [(); 2].map(|()| Store::with("SCHEMA t TAG").hashes("a t x n 1"));
+    other.play("CREATE lost SCHEMA t TAG ==> OK\nALIASADD alias lost ==> OK");
+    recovered.now_ms += 10;
+    recovered.play("CREATE new SCHEMA n NUMERIC ==> OK");
+    let record = datatypes::Kv::get(&mut recovered.kv, crate::Catalog::KEY).unwrap().unwrap();
+    crate::Catalog::adopt(&mut other.kv, &record).unwrap();
+    other.catalog = crate::Catalog::read(&mut other.kv).unwrap();
+    other.work_off(usize::MAX);
+    other.play("SEARCH new `@n:[1 1]` NOCONTENT ==> [1 a]\nSEARCH lost * ==> Unknown index name");
 }

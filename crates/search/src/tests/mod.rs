@@ -5,6 +5,7 @@ mod backlog;
 mod definitions;
 mod fuzz;
 mod model;
+mod nearest;
 mod queries;
 mod work;
 
@@ -173,7 +174,7 @@ impl Store {
     }
 
     fn define(&mut self, words: &[&[u8]]) -> Result<(), Error> {
-        let record = self.catalog.changed(|catalog| match (words[0], &words[1..]) {
+        let record = self.catalog.changed(self.now_ms, |catalog| match (words[0], &words[1..]) {
             (b"CREATE", arguments) => catalog.create(Definition::parse(arguments)?),
             (b"ALTER", arguments) => catalog.alter(arguments),
             (b"DROPINDEX", [name]) => catalog.drop_index(name),
