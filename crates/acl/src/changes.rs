@@ -16,7 +16,7 @@ const READERS: [(u32, &[Id]); 10] = [
     (category::JSON, &[Id::JsonGet]),
     (category::ARRAY, &[Id::Arscan]),
     (category::BLOOM, &[Id::BfScandump]),
-    (category::KEYSPACE, &[Id::Dump]),
+    (category::KEYSPACE | category::VECTORSET, &[Id::Dump]),
 ];
 
 impl User {

@@ -148,7 +148,10 @@ pub fn names_across_groups(stored: &str) -> bool {
 /// Returns true if a user's stored form has a rule that builds before data format 7 cannot read.
 pub fn has_recent_rules(stored: &str) -> bool {
     let is_recent = |name: &str| {
-        ["array", "bloom", "search"].iter().chain(&commands::absent::CATEGORIES).any(|known| *known == name)
+        ["array", "bloom", "search", "vectorset"]
+            .iter()
+            .chain(&commands::absent::CATEGORIES)
+            .any(|known| *known == name)
     };
     stored.split([' ', '\n']).any(|rule| {
         let category = rule.strip_prefix("+@").or_else(|| rule.strip_prefix("-@"));

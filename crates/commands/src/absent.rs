@@ -1,26 +1,11 @@
 //! The commands and ACL categories of Redis and Valkey that Miraft leaves out. ACL rules may name them.
 
 /// The ACL categories of the types that are left out.
-pub const CATEGORIES: [&str; 6] = ["timeseries", "vectorset", "cuckoo", "cms", "topk", "tdigest"];
+pub const CATEGORIES: [&str; 5] = ["timeseries", "cuckoo", "cms", "topk", "tdigest"];
 
 /// The beginnings of the names of those types' commands.
 const PREFIXES: [&str; 9] =
     ["ft.", "_ft.", "search.", "ts.", "timeseries.", "cf.", "cms.", "topk.", "tdigest."];
-const VECTOR_SETS: [&str; 13] = [
-    "vadd",
-    "vcard",
-    "vdim",
-    "vemb",
-    "vgetattr",
-    "vinfo",
-    "vismember",
-    "vlinks",
-    "vrandmember",
-    "vrange",
-    "vrem",
-    "vsetattr",
-    "vsim",
-];
 /// The commands that only the servers' own nodes and developers send.
 const INTERNAL: [&str; 6] =
     ["trimslots", "sflush", "cluster|syncslots", "client|import-source", "bf.debug", "bf.load"];
@@ -28,7 +13,6 @@ const INTERNAL: [&str; 6] =
 /// Returns true if the lower-case `name` is a command of search, or of a type that is left out.
 pub fn is_of_type(name: &[u8]) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
-        || VECTOR_SETS.iter().any(|known| known.as_bytes() == name)
 }
 
 /// Returns true if the lower-case `name` is a command, or with a leading `@` a category, that is left out.

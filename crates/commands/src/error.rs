@@ -7,6 +7,7 @@ mod namespace;
 mod sort;
 mod sorted_set;
 mod stream;
+mod vector_set;
 
 use std::borrow::Cow;
 
@@ -24,6 +25,7 @@ pub use sort::SortError;
 pub use self::geo::GeoError;
 pub use self::sorted_set::SortedSetError;
 pub use self::stream::StreamError;
+pub use self::vector_set::VectorSetError;
 use crate::blocking::TimeoutError;
 
 /// The reason why a command failed. A failed command has changed no data.
@@ -75,6 +77,7 @@ pub enum CommandError {
     ExpireNxWithOthers,
     ExpireGtWithLt,
     UnsupportedOption(Vec<u8>),
+    VectorSet(VectorSetError),
     /// An error that belongs to one command and that no caller distinguishes; holds the complete reply text.
     /// Each such error is a named constant next to its handler.
     Specific(&'static str),
@@ -309,6 +312,7 @@ impl CommandError {
                 let text = b"' needs the keys of several groups at once: use `groups = 1`, or keys with a common hash tag";
                 return one_line([b"ERR '", name.as_bytes(), text]);
             }
+            Self::VectorSet(error) => return error.text(),
             Self::UnsupportedOption(option) => return one_line([b"ERR Unsupported option ", option, b""]),
             Self::Payload(RdbError::Unsupported(kind)) => {
                 return one_line([b"ERR Values of type ", kind.as_bytes(), b" are not supported yet"]);

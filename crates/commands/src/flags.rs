@@ -50,6 +50,7 @@ pub mod category {
     pub const ARRAY: u32 = 1 << 22;
     pub const BLOOM: u32 = 1 << 23;
     pub const SEARCH: u32 = 1 << 24;
+    pub const VECTORSET: u32 = 1 << 25;
 }
 
 /// The names of the command flags, in the order in which COMMAND INFO lists them.
@@ -76,7 +77,7 @@ const FLAG_NAMES: [(u32, &str); 19] = [
 ];
 
 /// The names of the ACL categories, in the order in which ACL CAT lists them.
-const CATEGORY_NAMES: [(u32, &str); 25] = [
+const CATEGORY_NAMES: [(u32, &str); 26] = [
     (category::KEYSPACE, "keyspace"),
     (category::READ, "read"),
     (category::WRITE, "write"),
@@ -102,6 +103,7 @@ const CATEGORY_NAMES: [(u32, &str); 25] = [
     (category::JSON, "json"),
     (category::BLOOM, "bloom"),
     (category::SEARCH, "search"),
+    (category::VECTORSET, "vectorset"),
 ];
 
 /// A set of command flags.

@@ -18,6 +18,7 @@ pub mod sort;
 pub mod sorted_set;
 pub mod stream;
 pub mod string;
+pub mod vector_set;
 
 use bytes::Bytes;
 use datatypes::{
@@ -44,7 +45,11 @@ fn keyspace<'a>(kv: &'a mut dyn WriteView, cx: &Cx) -> Keyspace<'a> {
 
 /// Fails unless a cluster of this `format` may store what came with Redis 8.
 fn expect_recent(format: Format) -> Result<(), CommandError> {
-    if format.allows(Feature::Redis8) { Ok(()) } else { Err(CommandError::NeedsUpgrade(Feature::Redis8)) }
+    expect_feature(format, Feature::Redis8)
+}
+
+fn expect_feature(format: Format, feature: Feature) -> Result<(), CommandError> {
+    if format.allows(feature) { Ok(()) } else { Err(CommandError::NeedsUpgrade(feature)) }
 }
 
 /// Looks up `key` for writing; fails with WRONGTYPE if its type is not `kind`.

@@ -524,9 +524,23 @@ pub enum Id {
     SearchLong = 516,
     SearchPurge = 517,
     DropIndexes = 518,
+    RewriteIndexes = 519,
+    Vadd = 520,
+    Vcard = 521,
+    Vdim = 522,
+    Vemb = 523,
+    Vgetattr = 524,
+    Vinfo = 525,
+    Vismember = 526,
+    Vlinks = 527,
+    Vrandmember = 528,
+    Vrange = 529,
+    Vrem = 530,
+    Vsetattr = 531,
+    Vsim = 532,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::DropIndexes as usize + 1;
+    pub const COUNT: usize = Self::Vsim as usize + 1;
 }

@@ -12,7 +12,7 @@ use search::{
     Aggregation, Answer, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry, Search,
     backlog,
 };
-use topology::{Feature, SlotSet};
+use topology::{Feature, Namespaces, SlotSet};
 
 use crate::{Args, CommandError, Cx, Id, Spec, args::is, handler::keyspace, journal, wire};
 
@@ -47,6 +47,13 @@ pub fn inquiry(id: Id, args: &[&[u8]]) -> Result<Inquiry, Error> {
 pub fn wrapped_inquiry(args: &[&[u8]]) -> Result<Inquiry, CommandError> {
     let spec = args.first().and_then(|id| crate::by_id(u16::from_le_bytes((*id).try_into().ok()?)));
     Ok(inquiry(spec.ok_or(CommandError::Syntax)?.id, &args[1..])?)
+}
+
+/// Returns the namespace rule under whose names a command would create an index. Their fields lie in all groups, so no index could
+/// find them.
+pub fn overlapped_rule<'a>(rules: &'a Namespaces, id: Id, args: &[&[u8]]) -> Option<&'a str> {
+    let definition = matches!(id, Id::FtCreate | Id::FtCreateifnx).then(|| Definition::parse(args))?.ok()?;
+    definition.prefixes.iter().find_map(|prefix| rules.under(prefix).next()).map(|(text, _)| text)
 }
 
 /// Returns the indexes of the client's database. Only database 0 has any.
@@ -199,7 +206,7 @@ fn define(
         return Err(CommandError::NeedsUpgrade(Feature::Search));
     }
     kv.admit_keys(&|_| false)?;
-    let record = catalog(kv, cx)?.changed(change)?;
+    let record = catalog(kv, cx)?.changed(cx.now_ms, change)?;
     keyspace::share_catalog(kv, &record)
 }
 

@@ -26,6 +26,7 @@ mod standalone;
 mod stream;
 mod string;
 mod transactions;
+mod vector_set;
 
 use crate::Spec;
 
@@ -41,6 +42,7 @@ static FAMILIES: &[&[Spec]] = &[
     json::ROWS,
     bloom::ROWS,
     search::ROWS,
+    vector_set::ROWS,
     sorted_set::ROWS,
     sorted_set_range::ROWS,
     geo::ROWS,

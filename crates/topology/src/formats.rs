@@ -94,7 +94,7 @@ pub enum Feature {
     DividedRuns,
     /// Groups book the shares of bundles, and execute them by the verdicts of a home.
     Bundles,
-    /// Groups store search indexes.
+    /// Groups store search indexes and vector sets.
     Search,
 }
 

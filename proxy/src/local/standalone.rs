@@ -7,10 +7,10 @@ use super::{Outcome, integer, is, syntax_error};
 use crate::clients::Keyspace;
 
 /// The names of the modules whose commands are built in, and the version whose replies these follow.
-pub const MODULES: [&str; 3] = ["ReJSON", "bf", "search"];
+pub const MODULES: [&str; 4] = ["ReJSON", "bf", "search", "vectorset"];
 pub const MODULE_VERSION: i64 = 80_800;
 
-/// Executes MODULE LIST, in which tools look before they use JSON, Bloom filters or search.
+/// Executes MODULE LIST, in which tools look before they use JSON, Bloom filters, search or vector sets.
 pub fn module_list() -> Reply {
     let module = |name: &str| {
         let fields = [

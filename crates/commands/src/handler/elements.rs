@@ -15,7 +15,7 @@ use crate::{Args, CommandError, Cx};
 
 /// The maximum number of random elements returned for a negative count, which allows repeats. Redis has no
 /// limit and can run out of memory.
-const REPEATED_MAX: usize = 1 << 20;
+pub const REPEATED_MAX: usize = 1 << 20;
 
 /// A hash, set or sorted set that is open for writing and whose elements can be removed by name.
 pub trait RemoveByName {

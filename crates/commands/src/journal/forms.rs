@@ -2,6 +2,7 @@
 
 use datatypes::{Elements, Reader, Record};
 use resp::Reply;
+use search::Catalog;
 
 use super::{Key, Recorder, items, plain, streams::Before, text};
 use crate::{
@@ -32,6 +33,8 @@ pub(super) enum Form {
     Deliveries,
     /// The command with only its first argument. The handler has recorded the keys that it has deleted.
     OnlyName,
+    /// The commands that make all indexes and aliases.
+    Indexes,
     /// No record of its own, because the handler or the client's command is recorded.
     Nothing,
 }
@@ -71,6 +74,7 @@ impl Form {
             Bzpopmax => Self::OnRepliedKey(Zpopmax),
             FtDropindex | FtDropindexifx => Self::OnlyName,
             SearchPurge | DropIndexes => Self::Nothing,
+            RewriteIndexes => Self::Indexes,
             FtCreate | FtAlter | FtAliasadd | FtAliasupdate | FtAliasdel | FtCreateifnx | FtAlterifnx
             | FtAliasaddifnx | FtAliasdelifx => Self::Unchanged,
             Spop => Self::RemovedMembers,
@@ -87,9 +91,8 @@ impl Form {
             | XgroupDestroy | XgroupSetid | Xidmprecord | Xnack | Xsetid | Ardel | Ardelrange | Arinsert
             | Armset | Arring | Arseek | Arset | BfAdd | BfInsert | BfLoadchunk | BfMadd | BfReserve
             | JsonArrappend | JsonArrinsert | JsonArrpop | JsonArrtrim | JsonClear | JsonDel | JsonForget
-            | JsonMerge | JsonMset | JsonNumincrby | JsonNummultby | JsonSet | JsonStrappend | JsonToggle => {
-                Self::Unchanged
-            }
+            | JsonMerge | JsonMset | JsonNumincrby | JsonNummultby | JsonSet | JsonStrappend | JsonToggle
+            | Vadd | Vrem | Vsetattr => Self::Unchanged,
             _ => return None,
         })
     }
@@ -108,6 +111,7 @@ impl Recorder<'_> {
         match form {
             Form::Unchanged => self.put(spec.id, args),
             Form::OnlyName => self.put(spec.id, &args[..1]),
+            Form::Indexes => self.indexes(),
             Form::Nothing => Ok(()),
             Form::Values => {
                 keys.iter().filter(|key| key.is_written).try_for_each(|key| self.value(key.db, key.name))
@@ -141,6 +145,21 @@ impl Recorder<'_> {
             Form::Entries => self.entries(spec, args, &plain(reply), before),
             Form::Deliveries => self.deliveries(spec, args, keys, &plain(reply), before),
         }
+    }
+
+    /// Records each index and alias in the first form that the other server has. One without search gets nothing.
+    fn indexes(&mut self) -> Result<(), CommandError> {
+        let (catalog, db) = (Catalog::read(self.kv)?, self.kv.databases().stored(0));
+        let known = |forms: [Id; 2]| forms.into_iter().find(|id| !self.kv.journal_refuses(*id as u16));
+        let Some(create) = known([Id::FtCreateifnx, Id::FtCreate]) else { return Ok(()) };
+        let add_alias = known([Id::FtAliasaddifnx, Id::FtAliasupdate]);
+        for definition in catalog.indexes().iter().map(|index| &index.definition) {
+            self.put_in(db, create, &Vec::from_iter(definition.arguments().iter().map(|word| &word[..])))?;
+            for alias in catalog.aliases_of(&definition.name)? {
+                add_alias.map_or(Ok(()), |id| self.put_in(db, id, &[&alias, &definition.name]))?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn record(&mut self, db: u8, key: &[u8]) -> Result<Option<Record>, CommandError> {

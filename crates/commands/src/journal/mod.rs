@@ -40,6 +40,11 @@ fn only_adds(id: Id, args: &Args<'_>) -> bool {
     }
 }
 
+/// Returns true for the commands that change nothing, and only append to the journal.
+fn only_records(id: Id) -> bool {
+    matches!(id, Id::Rewrite | Id::RewriteIndexes)
+}
+
 /// Executes the write handler of a client's command under the rules of the store.
 #[inline]
 pub fn write(
@@ -58,7 +63,7 @@ pub fn write(
         }
         WriteRules { is_read_only: false, has_journal: false, .. } => run(kv, args, cx),
         WriteRules { is_read_only: true, .. } if spec.flags.has(flag::READONLY) => run(kv, args, cx),
-        WriteRules { is_read_only: true, .. } if spec.id != Id::Rewrite => Err(CommandError::ReadOnly),
+        WriteRules { is_read_only: true, .. } if !only_records(spec.id) => Err(CommandError::ReadOnly),
         _ => record(spec, run, kv, args, cx),
     }
 }
@@ -103,7 +108,7 @@ pub fn record(
         Err(CommandError::WouldBlock(_)) => &Reply::Null,
         Err(_) => return result,
     };
-    if kv.write_count() != count || spec.is_database_wide() || spec.id == Id::Rewrite {
+    if kv.write_count() != count || spec.is_database_wide() || only_records(spec.id) {
         let mut recorder = Recorder { kv, cx, rules };
         near.record_before(&mut recorder)?;
         recorder.command(form, spec, (words, &keys), reply, &before)?;

@@ -5,6 +5,7 @@ use datatypes::{
     rdb::{self, Value},
     stream::StreamEntry,
     types,
+    vector_set::{Member, VectorSetValue},
 };
 
 use super::Recorder;
@@ -38,6 +39,18 @@ pub fn add_elements<E>(key: &[u8], value: &Value<'_>, emit: &mut Emit<'_, E>) ->
             in_groups(Id::Hset, key, fields.iter().map(|it| [it.name.clone(), it.value.clone()]), emit)?;
             for (name, when_ms) in fields.iter().filter_map(|field| Some((&field.name, field.expiry_ms?))) {
                 emit(Id::Hpexpireat, &[key, when_ms.to_string().as_bytes(), b"FIELDS", b"1", name])?;
+            }
+        }
+        Value::VectorSet(VectorSetValue { shape, members }) => {
+            let (dimensions, links) = (shape.dimensions.to_string(), shape.links.to_string());
+            let start: &[&[u8]] =
+                if shape.projected_from > 0 { &[key, b"REDUCE", dimensions.as_bytes()] } else { &[key] };
+            for Member { name, vector, attributes } in members {
+                let numbers = Vec::from_iter(shape.input(vector).into_iter().flat_map(f32::to_le_bytes));
+                let option = shape.quantization.option().as_bytes();
+                let mut words = [start, &[b"FP32", &numbers, name, option, b"M", links.as_bytes()]].concat();
+                words.extend([b"SETATTR", &attributes[..]].into_iter().filter(|_| !attributes.is_empty()));
+                emit(Id::Vadd, &words)?;
             }
         }
         Value::Stream(_) | Value::Json(_) | Value::Array(_) | Value::Bloom(_) => return Ok(false),

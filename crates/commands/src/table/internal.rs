@@ -90,6 +90,13 @@ pub static ROWS: &[Spec] = &[
     write(Id::Rewrite, "rewrite", exactly(2), &[key(1, RW | UPDATE)], |_, _, _| Ok(resp::Reply::OK))
         .doc("", "O(N) where N is the size of the value", "Appends the value of a key to the journal.")
         .internal(),
+    write(Id::RewriteIndexes, "rewriteindexes", exactly(1), &[], |_, _, _| Ok(resp::Reply::OK))
+        .doc(
+            "",
+            "O(N) where N is the number of indexes",
+            "Appends the definitions of all indexes to the journal.",
+        )
+        .internal(),
     write(Id::Xadopt, "xadopt", exactly(3), &[key(1, RW | UPDATE)], crate::handler::stream::xadopt)
         .doc(
             "",

@@ -72,7 +72,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
         (&["--port", "7", "--tls-port", "7"], "`tls-port` has the same"),
         (&["--rename-command", "FLUSHAL", ""], "there is no command FLUSHAL"),
         (&["--rename-command", "KEYS", "get"], "that of another command"),
-        (&["--loadmodule", "/m/redisearch.so"], "only JSON and Bloom"),
+        (&["--loadmodule", "/m/redistimeseries.so"], "only JSON, Bloom"),
     ] {
         let error = load(flags).unwrap_err();
         assert!(error.contains(expected), "{error}");

@@ -17,7 +17,7 @@ const REFUSED: [(&str, &str); 11] = [
     ("slaveof", REPLICATION),
     (
         "loadmodule",
-        "only JSON and Bloom filters are built in: remove the line if no application needs this module",
+        "only JSON, Bloom filters, search and vector sets are built in: remove the line if no application needs this module",
     ),
     ("sentinel", "proxies answer as Sentinels by themselves: set `sentinel_listen` in the table [proxy]"),
     ("tls-ca-cert-dir", "put the authorities into one file, and name it with `tls-ca-cert-file`"),
@@ -45,8 +45,7 @@ const IGNORED: &str = "\
     watchdog-period";
 
 /// The commands of Redis that Miraft lacks, and that need no hiding.
-const MISSING_COMMANDS: &str = "trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
-    vsetattr vsim";
+const MISSING_COMMANDS: &str = "trimslots";
 
 /// Returns true if Redis has this command and Miraft does not.
 pub(super) fn is_missing_command(name: &str) -> bool {
@@ -57,7 +56,7 @@ pub(super) fn is_missing_command(name: &str) -> bool {
 /// Returns true if the commands of the module in this file are built in.
 pub(super) fn is_built_in(path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or_default().to_lowercase();
-    file.contains("json") || file.contains("bloom")
+    ["json", "bloom", "search"].iter().any(|name| file.contains(name))
 }
 
 /// Returns the reason why a directive is refused, if it is.

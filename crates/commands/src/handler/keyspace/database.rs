@@ -57,7 +57,7 @@ pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Drops all indexes, if there are any and the command covers all groups. A flush of database 0 begins with this.
-pub fn drop_indexes(kv: &mut dyn WriteView, _: &Args<'_>, _: &Cx) -> Outcome {
+pub fn drop_indexes(kv: &mut dyn WriteView, _: &Args<'_>, cx: &Cx) -> Outcome {
     if kv.coverage() == Coverage::SomeSlots || !kv.format().allows(Feature::Search) {
         return Ok(Reply::OK);
     }
@@ -66,7 +66,7 @@ pub fn drop_indexes(kv: &mut dyn WriteView, _: &Args<'_>, _: &Cx) -> Outcome {
     if catalog.indexes().is_empty() {
         return Ok(Reply::OK);
     }
-    let record = catalog.changed(|catalog| {
+    let record = catalog.changed(cx.now_ms, |catalog| {
         catalog.drop_all();
         Ok(())
     })?;
