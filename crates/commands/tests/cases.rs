@@ -43,7 +43,7 @@ fn every_row_is_executed_by_a_script() {
     // is tested against the table in this file.
     let mut executed = BTreeSet::from([Id::CountKeysInSlot, Id::GetKeysInSlot, Id::CommandCount]);
     // No client can send these. The end-to-end tests of live imports execute them.
-    executed.extend([Id::Rewrite, Id::Xadopt]);
+    executed.extend([Id::Rewrite, Id::RewriteIndexes, Id::Xadopt]);
     // Those of search execute these.
     executed.extend([Id::SearchPart, Id::SearchPurge, Id::DropIndexes]);
     for step in script::all().iter().flat_map(|scenario| &scenario.steps) {

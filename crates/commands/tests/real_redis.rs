@@ -446,12 +446,14 @@ fn rows_agree_with_command_info() {
             Some(theirs) if theirs == ours || OTHER_INFO.contains(&name.as_str()) => {}
             Some(theirs) => failures.push(format!("{name}\n  ours {ours:?}\n  real {theirs:?}")),
             None if of_valkey.get(name).is_some_and(|theirs| theirs[0] == ours[0]) => {}
+            // Redis gives the commands of its modules the same key flags, and no categories.
+            None if real.get(&name.to_uppercase()).is_some_and(|theirs| theirs[0] == ours[0]) => {}
             None if OURS.iter().any(|start| name.starts_with(start)) => {}
             None => failures.push(format!("{name} is unknown to both servers, or has another arity")),
         }
     }
     let is_missing = |name: &&String| {
-        !all.contains_key(*name) && !commands::absent::contains(name.to_lowercase().as_bytes())
+        !all.contains_key(&name.to_lowercase()) && !commands::absent::contains(name.to_lowercase().as_bytes())
     };
     failures.extend(
         real.keys().chain(of_valkey.keys()).filter(is_missing).map(|name| format!("{name} is missing")),

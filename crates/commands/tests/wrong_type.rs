@@ -44,6 +44,7 @@ fn other_types_are_refused_and_left_alone() {
         "ARSET l 0 x",
         "ARINSERT l x",
         "BF.ADD l x",
+        "VADD l VALUES 1 1 x",
         "DIGEST l",
         "INCREX l",
         "XDELEX l IDS 1 1",

@@ -12,7 +12,7 @@ mod forms;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use commands::doc::{Arg, ArgType};
+use commands::doc::{Arg, ArgType, Group};
 use commands::{Kind, Spec, table};
 use datatypes::Random;
 use resp::{Protocol, Reply};
@@ -259,6 +259,7 @@ fn takes_part(spec: &Spec) -> bool {
     matches!(spec.kind, Kind::Read(_) | Kind::Write(_))
         && spec.timeout.is_none()
         && !spec.internal
+        && spec.doc.group != Group::VectorSet
         && !ONLY_IN_FORMS.contains(&spec.container())
 }
 
@@ -274,6 +275,9 @@ fn reason_to_omit(spec: &Spec) -> Option<&'static str> {
         (Kind::Local, _) => "the proxy executes it, and the in-memory store has no proxy",
         (_, "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro") => {
             "the in-memory store runs no scripts"
+        }
+        _ if spec.doc.group == Group::VectorSet => {
+            "its numbers are compared with a tolerance, in a test of their own"
         }
         (_, "delifeq") => "only Valkey has it",
         (_, name) if ["json.", "bf.", "ft."].iter().any(|it| name.starts_with(it)) => {

@@ -13,4 +13,5 @@ mod recording;
 mod sets;
 mod sorted_sets;
 mod streams;
+mod vector_sets;
 mod watched;
