@@ -11,7 +11,7 @@ use std::{
 use admin::names;
 use anyhow::{Context as _, ensure};
 use archive::{Archive, Catalog, MomentId};
-use datatypes::rdb::export::Version;
+use datatypes::rdb::export::{Version, Wanted};
 use serde::Serialize;
 use storage_node::rebuild::{Plan, write_rdb};
 
@@ -83,7 +83,8 @@ fn write(
     partial: &Path,
 ) -> anyhow::Result<Report> {
     let plan = Plan::new(archive, catalog, moment, &args.reading.identities()?)?;
-    let contents = Contents { time_ms: moment.time_ms, version: args.rdb_version, is_wanted: &|_, _| true };
+    let wanted = Wanted { version: args.rdb_version, is_for_redis: args.rdb_version.is_some() };
+    let contents = Contents { time_ms: moment.time_ms, wanted, is_wanted: &|_, _| true };
     let cannot = || format!("cannot write {}", args.file.display());
     let (file, version) = convert(&plan, &args.reading, &contents, partial, cannot)?;
     let rdb_version = version as u8;
@@ -95,7 +96,7 @@ fn write(
 pub(super) struct Contents<'a> {
     /// The time of the moment, in Unix milliseconds.
     pub time_ms: u64,
-    pub version: Option<Version>,
+    pub wanted: Wanted,
     pub is_wanted: &'a dyn Fn(u8, &[u8]) -> bool,
 }
 
@@ -115,7 +116,7 @@ pub(super) fn convert(
     let transfer = Transfer::new("converting", sizes.map(|(copy, tails)| 2 * copy + tails).sum());
     let groups = plan.groups().map(|group| reading.rebuild(plan, group, &transfer, &stop));
     let (groups, mut written) = (groups.collect::<Result<Vec<_>, _>>()?, Ok(()));
-    let version = write_rdb(&groups, contents.time_ms, contents.version, contents.is_wanted, |bytes| {
+    let version = write_rdb(&groups, contents.time_ms, contents.wanted, contents.is_wanted, |bytes| {
         transfer.add(bytes.len() as u64);
         written = file.write_all(bytes);
         if written.is_err() || stop.is_cancelled() {

@@ -47,6 +47,8 @@ pub struct SyncOptions {
     pub skips_functions: bool,
     /// True if the client is a Valkey that reads RDB version 80, and so no recent version of Redis.
     pub is_recent_valkey: bool,
+    /// True if the client is the import of another Miraft, which reads vector sets.
+    pub is_miraft: bool,
     /// The port at which a replica listens; 0 if it has named none.
     pub listening_port: u16,
     /// True once the client has asked to follow the cluster.

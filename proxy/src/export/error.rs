@@ -5,7 +5,7 @@
 pub enum ExportError {
     #[error(transparent)]
     Moment(#[from] moment::Error),
-    #[error("{0}; run CONFIG SET rdb-version {versions}", versions = .0.versions())]
+    #[error("{0}; {advice}", advice = .0.advice("run CONFIG SET rdb-version"))]
     Unfit(commands::rdb_export::Unfit),
     #[error("the client has disconnected")]
     Disconnected,

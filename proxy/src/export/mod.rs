@@ -9,10 +9,9 @@ mod error;
 
 use std::{cell::Cell, time::Duration};
 
-use bytes::Bytes;
 use commands::{
     StreamId,
-    rdb_export::{Frame, Needs, Survey, Version},
+    rdb_export::{Common, Frame, Needs, Survey, Wanted},
 };
 use daemon::env::Env;
 use futures::future::try_join_all;
@@ -34,8 +33,7 @@ pub struct Request {
     /// The slots whose keys and namespaces the file has; `None` for all.
     pub slots: Option<SlotSet>,
     pub functions: bool,
-    /// The RDB version; `None` selects the oldest one that can store the data.
-    pub version: Option<Version>,
+    pub wanted: Wanted,
     /// The longest time to wait for the next piece from a group.
     pub stall_timeout: Duration,
 }
@@ -72,8 +70,7 @@ impl<D: Destination> Destination for Counted<'_, D> {
 pub struct Export {
     request: Request,
     moment: Moment,
-    version: Version,
-    libraries: Vec<Bytes>,
+    common: Common,
     /// The end of the journal at the moment, if the cluster has one group and that has a journal.
     pub replication: Option<ReplicationPosition>,
     /// The id after which the change stream has exactly what the file lacks.
@@ -96,7 +93,7 @@ impl Export {
         cursor: Option<StreamId>,
         request: Request,
     ) -> Result<Self, ExportError> {
-        let searches = request.keys && Survey::searches(request.version);
+        let searches = request.keys && Survey::searches(request.wanted);
         let (position, is_one_group) = (Cell::new(None), moment.groups.len() == 1);
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
@@ -107,26 +104,38 @@ impl Export {
                         has_field_expiry: field_expiry,
                         has_arrays: arrays,
                         has_recent_streams: recent_streams,
+                        has_vector_sets: vector_sets,
+                        indexes_version,
+                        indexes,
                         replication,
                     } = survey;
                     position.set(replication.filter(|_| is_one_group));
                     Ok(Survey {
                         libraries_version,
                         libraries,
-                        needs: Needs { field_expiry, arrays, recent_streams },
+                        indexes_version,
+                        indexes,
+                        needs: Needs { field_expiry, arrays, recent_streams, vector_sets },
                     })
                 }
                 _ => Err(group.unexpected()),
             });
-        let joined = Survey::join(try_join_all(surveys).await?, request.version);
-        let (version, libraries) = joined.map_err(ExportError::Unfit)?;
-        let libraries = if request.functions { libraries } else { Vec::new() };
-        Ok(Self { request, moment, version, libraries, replication: position.take(), cursor })
+        let mut common =
+            Survey::join(try_join_all(surveys).await?, request.wanted).map_err(ExportError::Unfit)?;
+        common.libraries.retain(|_| request.functions);
+        if !request.keys {
+            common.indexes.clear();
+        }
+        Ok(Self { request, moment, common, replication: position.take(), cursor })
+    }
+
+    pub fn has_indexes(&self) -> bool {
+        !self.common.indexes.is_empty()
     }
 
     /// Returns the number of the file's RDB version.
     pub fn version(&self) -> u32 {
-        self.version as u32
+        self.common.version as u32
     }
 
     /// Returns the time from asking the groups to hold their commits until all had confirmed their release.
@@ -150,7 +159,7 @@ impl Export {
 
     /// Writes the file.
     pub async fn write(&mut self, to: &impl Destination) -> Result<(), ExportError> {
-        let (frame, start) = Frame::begin(self.version, self.moment.time_ms, self.cursor, &self.libraries);
+        let (frame, start) = Frame::begin(&self.common, self.moment.time_ms, self.cursor);
         to.write(&start).await?;
         let mut file = File { frame, to, stall_timeout: self.request.stall_timeout, is_skipping: false };
         if self.request.keys {

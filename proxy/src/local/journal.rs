@@ -53,6 +53,16 @@ impl Groups {
             .ok_or_else(|| RouteError::NO_CLUSTER.into())
     }
 
+    /// Appends the definitions of all search indexes to the journal.
+    pub async fn rewrite_indexes(&self) -> Result<(), Reply> {
+        let request =
+            Request::new(self.caller, Target::Group(self.ids()?[0]), Id::RewriteIndexes.spec(), Vec::new());
+        match send_request(&*self.worker.backend, &request, 0).await? {
+            reply if reply.starts_with(b"-") => Err(Reply::Raw(reply)),
+            _ => Ok(()),
+        }
+    }
+
     async fn ask<T: prost::Message + Default>(
         &self,
         group: GroupId,

@@ -106,7 +106,7 @@ impl Replica {
     /// Brings the replica to a position of the journal. The outer error is a refusal, before anything was sent.
     async fn begin(
         &self,
-        request: Request,
+        mut request: Request,
         wanted: Option<ReplicationPosition>,
         origin: Option<&Origin>,
     ) -> Result<Result<ReplicationPosition, ExportError>, Reply> {
@@ -138,10 +138,14 @@ impl Replica {
             return Ok(continued.map(|()| ReplicationPosition { id: end.id, ..after }));
         }
         self.journal(Step::KeepForReplicas(true)).await?;
-        let request = Request { version: request.version.or_else(|| origin?.rdb_version), ..request };
+        request.wanted.version = request.wanted.version.or_else(|| origin?.rdb_version);
         let export =
             self.client.begin(request).await.map_err(|error| Reply::error(format!("ERR {error}")))?;
         let position = export.replication.clone().ok_or_else(|| Reply::error(ONE_GROUP))?;
+        if export.has_indexes() {
+            // Redis reads no definitions from the file, so they follow it as commands.
+            self.groups.rewrite_indexes().await?;
+        }
         announce(&position).await?;
         let sent = async {
             self.client.send(export, wanted.map(|_| position.clone())).await?;

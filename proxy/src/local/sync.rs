@@ -12,7 +12,11 @@
 use std::{pin::pin, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{Id, StreamId, journal::cursor, rdb_export::Version};
+use commands::{
+    Id, StreamId,
+    journal::cursor,
+    rdb_export::{Version, Wanted},
+};
 use moment::Moment;
 use proto::v1::ReplicationPosition;
 use resp::Reply;
@@ -55,6 +59,7 @@ pub fn replconf(ctx: &mut ClientContext, args: &[&[u8]]) {
 fn set_option(options: &mut SyncOptions, name: &[u8], value: &[u8]) -> Result<(), Reply> {
     let shown = |text: &[u8]| text[..text.len().min(128)].escape_ascii().to_string();
     match name.to_ascii_lowercase().as_slice() {
+        b"capa" if is(value, "miraft") => options.is_miraft = true,
         b"capa" => options.reads_end_mark |= is(value, "eof"),
         b"rdb-only" => options.rdb_only = integer(value)? != 0,
         b"rdb-filter-only" if value.is_empty() || is(value, "functions") => {
@@ -87,14 +92,17 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
     let (keys, functions) = (!options.skips_keys, !options.skips_functions);
     let slots = (ctx.session.keyspace == Keyspace::Announced).then(|| ctx.scope(false).slots().clone());
-    let request = Request { keys, slots, functions, version: version.and_then(Version::of), stall_timeout };
+    let is_replica = !options.rdb_only && !is_cluster_backup(ctx, call);
+    let is_for_redis = !options.is_miraft && (is_replica || version.is_some());
+    let wanted = Wanted { version: version.and_then(Version::of), is_for_redis };
+    let request = Request { keys, slots, functions, wanted, stall_timeout };
     let client = Client {
         conn: ctx.conn.clone(),
         groups: Groups::of(ctx).ok(),
         stall_timeout,
         reads_end_mark: options.reads_end_mark || is_cluster_backup(ctx, call),
     };
-    if !options.rdb_only && !is_cluster_backup(ctx, call) {
+    if is_replica {
         let groups = match Groups::of(ctx) {
             Ok(groups) => groups,
             Err(refusal) => return ctx.reject(&refusal),

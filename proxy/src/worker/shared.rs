@@ -86,7 +86,7 @@ impl Shared {
             pubsub,
             tracking,
             busy_scripts: BusyScripts::default(),
-            cursors: Cursors::new(usize::try_from(clients_bytes / 2).unwrap_or(usize::MAX)),
+            cursors: Cursors::new(clients_bytes / 2),
             health: Health::default(),
             contacts: Contacts::default(),
             migrations: Mutex::default(),

@@ -8,6 +8,7 @@ use datatypes::{
     rdb::export::{Exporter, Needs, Survey},
 };
 use scripting::Library;
+use search::Catalog;
 
 use crate::{
     engine::{EngineError, Reader, StoredPairs},
@@ -46,7 +47,10 @@ impl<'a> Closed<'a> {
             let library = wire::take_bytes(&mut rest).and_then(Library::decode);
             libraries.push(library.map_err(|_| StoreError::Corrupt("function library"))?.code);
         }
-        Ok(Survey { libraries_version: stored_libraries::version(&mut self)?, libraries, needs })
+        let record = self.get(Catalog::KEY)?.unwrap_or_default();
+        let (libraries_version, catalog) = (stored_libraries::version(&mut self)?, Catalog::decode(&record)?);
+        let indexes = if catalog.indexes().is_empty() { Bytes::new() } else { record };
+        Ok(Survey { libraries_version, libraries, indexes_version: catalog.version, indexes, needs })
     }
 
     fn owner(self, key: &[u8]) -> Result<Reader<'a>, StoreError> {

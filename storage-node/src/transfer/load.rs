@@ -146,7 +146,7 @@ fn end(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase) -> Result<(), Refu
 fn add_indexes(kv: &mut dyn KvMut, record: &Bytes) -> Result<(), Refused> {
     let (own, restored) = (Catalog::read(kv)?, Catalog::decode(record)?);
     if restored.indexes().iter().any(|index| own.index(&index.definition.name).is_err()) {
-        let merged = own.changed(|catalog| catalog.add_missing(&restored));
+        let merged = own.changed(0, |catalog| catalog.add_missing(&restored));
         Catalog::adopt(
             kv,
             &merged.map_err(|_| Refused::Malformed("more search indexes than it can add to its own"))?,

@@ -17,7 +17,8 @@ use crate::number::parse_i64;
 use crate::rdb_codec::library::{LIBRARY, LIBRARY_PRE_GA};
 use crate::rdb_codec::opcode::{
     AUXILIARY, DATABASE_SIZES, END, ENTERPRISE_IDLE_TIME, ENTERPRISE_SLOT, EXPIRY_MS, EXPIRY_S, FREQUENCY,
-    HASH_TEMPLATE, IDLE_TIME, MODULE_DATA, NO_EVICTION, SELECT, SLOT_IMPORT_OR_KEY_METADATA, SLOT_SIZES,
+    HASH_TEMPLATE, IDLE_TIME, INDEXES_FIELD, MODULE_DATA, NO_EVICTION, SELECT, SLOT_IMPORT_OR_KEY_METADATA,
+    SLOT_SIZES,
 };
 use crate::rdb_codec::payload::{Dialect, crc64, seal};
 use crate::rdb_codec::read::Input;
@@ -44,6 +45,8 @@ pub enum Item {
     Key(Key),
     /// The source code of a function library.
     Library(Bytes),
+    /// The record with the definitions of the search indexes of a file that Miraft has written.
+    Indexes(Bytes),
     /// Data that Miraft cannot store and that the reader has skipped: the name of its type, and its key.
     Unsupported {
         kind: String,
@@ -176,6 +179,7 @@ impl Reader {
             (b"repl-stream-db", _) => {
                 self.origin.stream_db = parse_i64(value).and_then(|db| db.try_into().ok()).unwrap_or(0);
             }
+            (INDEXES_FIELD, _) => return Item::Indexes(Bytes::copy_from_slice(value)),
             (b"aof-preamble", b"1") => self.origin.purpose = Purpose::Preamble,
             (b"aof-base", b"1") => self.origin.purpose = Purpose::Base,
             // KeyDB writes the expiry times of single members after their key.

@@ -44,6 +44,9 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         }
         [word, request, commands] if is(word, "LOAD") => steps::load(ctx, &groups, request, commands, call)?,
         [word, key] if is(word, "REWRITE") => steps::rewrite(ctx, &groups, key, call),
+        [word] if is(word, "INDEXES") => {
+            reply_with(ctx, call, async move { groups.rewrite_indexes().await.map(|()| Reply::OK) })
+        }
         [word, request] if is(word, "MARK") => {
             let request = MarkerRequest::decode(*request).map_err(|_| syntax_error())?;
             let marked =

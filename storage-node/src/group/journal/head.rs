@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use commands::Id;
 use commands::wire::{put_bytes, take_bytes};
 use datatypes::{StoreError, System, WriteRules, varint};
 
@@ -119,7 +120,12 @@ impl Head {
 
     /// Returns true if the server at the end of the way back lacks the command.
     pub fn refuses(&self, id: u16) -> bool {
-        self.way_back.as_ref().is_some_and(|it| it.lacking.binary_search(&id).is_ok())
+        // No server has DROPINDEXES. A list without it comes from a build that has not asked for the newer commands.
+        let lacks = |way_back: &WayBack, id: u16| way_back.lacking.binary_search(&id).is_ok();
+        let is_newer = id > Id::ClientAcrossGroups as u16;
+        self.way_back
+            .as_ref()
+            .is_some_and(|it| lacks(it, id) || is_newer && !lacks(it, Id::DropIndexes as u16))
     }
 
     /// Changes the replication id, so that replicas begin with a new copy.

@@ -36,7 +36,7 @@ pub enum Error {
     Scratch { dir: PathBuf, cause: io::Error },
     #[error("no copy leads to the moment {0}")]
     NoRoute(MomentId),
-    #[error("{0}; use --rdb-version {versions}", versions = .0.versions())]
+    #[error("{0}; {advice}", advice = .0.advice("use --rdb-version"))]
     Unfit(datatypes::rdb::export::Unfit),
     #[error("a key of the backup cannot be read ({0}); check it with `miraft backup verify --read`")]
     Encoding(datatypes::StoreError),

@@ -3,18 +3,18 @@
 use std::{cell::Cell, ops::ControlFlow};
 
 use bytes::Bytes;
-use datatypes::rdb::export::{Exporter, Frame, Piece, Survey, Version};
+use datatypes::rdb::export::{Exporter, Frame, Piece, Survey, Version, Wanted};
 use topology::SlotSet;
 
 use super::{Error, Rebuilt};
 use crate::transfer::closed::Closed;
 
-/// Passes the bytes of the file to `write`, and fails with [`Error::Stopped`] once that breaks. Without a `version`,
-/// takes the oldest one that can store the data. Leaves out the keys that are not wanted. Returns the version.
+/// Passes the bytes of the file to `write`, and fails with [`Error::Stopped`] once that breaks.
+/// Leaves out the keys that are not wanted. Returns the version.
 pub fn write_rdb(
     groups: &[Rebuilt],
     time_ms: u64,
-    version: Option<Version>,
+    wanted: Wanted,
     is_wanted: &dyn Fn(u8, &[u8]) -> bool,
     mut write: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<Version, Error> {
@@ -23,11 +23,12 @@ pub fn write_rdb(
     let groups: Vec<_> = groups.iter().map(Rebuilt::closed).collect();
     let all = Closed { groups: &groups, is_stopped: &|| stopped.get() };
     let mut each = groups.chunks(1).map(|groups| Closed { groups, ..all });
-    let surveys = each.clone().map(|group| group.survey(time_ms, Survey::searches(version)));
+    let surveys = each.clone().map(|group| group.survey(time_ms, Survey::searches(wanted)));
     let surveys = surveys.collect::<Result<Vec<_>, _>>().map_err(failure)?;
-    let (version, libraries) = Survey::join(surveys, version).map_err(Error::Unfit)?;
+    let common = Survey::join(surveys, wanted).map_err(Error::Unfit)?;
+    let version = common.version;
 
-    let (mut frame, start) = Frame::begin(version, time_ms, None, &libraries);
+    let (mut frame, start) = Frame::begin(&common, time_ms, None);
     let mut put = |bytes: Bytes| stopped.set(stopped.get() || write(&bytes).is_break());
     put(start);
     let mut emit = |piece| match piece {

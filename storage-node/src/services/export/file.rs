@@ -28,13 +28,16 @@ pub fn answer(
     let copied = |()| Answer::Copied(ExportSignal {});
     let head = { store }.get(HEAD_KEY).and_then(|stored| Head::of(stored.as_deref()));
     let replication = head.ok().and_then(|head| head.end());
-    let surveyed = |Survey { libraries_version, libraries, needs }| {
+    let surveyed = |Survey { libraries_version, libraries, indexes_version, indexes, needs }| {
         Answer::Survey(ExportSurvey {
             libraries_version,
             libraries,
             has_field_expiry: needs.field_expiry,
             has_arrays: needs.arrays,
             has_recent_streams: needs.recent_streams,
+            has_vector_sets: needs.vector_sets,
+            indexes_version,
+            indexes,
             replication,
         })
     };

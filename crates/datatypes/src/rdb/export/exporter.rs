@@ -38,6 +38,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         for db in database::all() {
             self.each_key(db, |key| {
                 needs.arrays |= key.record.kind == Type::Array;
+                needs.vector_sets |= key.record.kind == Type::VectorSet;
                 if !needs.field_expiry && next_field_expiry(&key.record).is_some() {
                     needs.field_expiry = Hash::open(&mut kv, key)?.has_expiry;
                 }
@@ -45,8 +46,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
                     let stream = Stream::of(&key.record, key.db, key.name)?.ok_or_else(corrupt)?;
                     needs.recent_streams = stream.is_recent(&mut kv)?;
                 }
-                // Only the newest version stores arrays, and it stores everything.
-                Ok(if needs.arrays { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                Ok(ControlFlow::Continue(()))
             })?;
         }
         Ok(needs)

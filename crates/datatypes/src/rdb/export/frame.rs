@@ -1,11 +1,11 @@
-//! Encodes the parts of an RDB file that belong to no single group: its header, the function libraries, the
+//! Encodes the parts of an RDB file that belong to no single group: its header, the function libraries and indexes, the
 //! start of each namespace, and the checksum.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::Version;
+use super::{Common, Version};
 use crate::rdb_codec::library::LIBRARY;
-use crate::rdb_codec::opcode::{AUXILIARY, END, SELECT};
+use crate::rdb_codec::opcode::{AUXILIARY, END, INDEXES_FIELD, SELECT};
 use crate::rdb_codec::payload::crc64;
 use crate::rdb_codec::write::{put_length, put_string};
 use crate::stream::StreamId;
@@ -19,14 +19,10 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Starts a file of the moment `time_ms`, and returns its first bytes, which contain the source code of the
-    /// function `libraries`, and the `cursor` after which the change stream goes on.
-    pub fn begin(
-        version: Version,
-        time_ms: u64,
-        cursor: Option<StreamId>,
-        libraries: &[Bytes],
-    ) -> (Self, Bytes) {
+    /// Starts a file of the moment `time_ms`, and returns its first bytes, which contain the `common` parts, and the
+    /// `cursor` after which the change stream goes on.
+    pub fn begin(common: &Common, time_ms: u64, cursor: Option<StreamId>) -> (Self, Bytes) {
+        let &Common { version, ref libraries, ref indexes } = common;
         let header = match version {
             Version::Valkey9 => format!("VALKEY{:03}", version as u8),
             _ => format!("REDIS{:04}", version as u8),
@@ -39,6 +35,11 @@ impl Frame {
             out.put_u8(AUXILIARY);
             put_string(&mut out, b"miraft-changes-cursor");
             put_string(&mut out, cursor.to_string().as_bytes());
+        }
+        if !indexes.is_empty() {
+            out.put_u8(AUXILIARY);
+            put_string(&mut out, INDEXES_FIELD);
+            put_string(&mut out, indexes);
         }
         for code in libraries {
             out.put_u8(LIBRARY);

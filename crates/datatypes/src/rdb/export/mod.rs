@@ -22,6 +22,9 @@ pub struct Survey {
     pub libraries_version: u64,
     /// The source code of the function libraries.
     pub libraries: Vec<Bytes>,
+    /// The version of the definitions of search indexes, and their record unless there is no index.
+    pub indexes_version: u64,
+    pub indexes: Bytes,
     pub needs: Needs,
 }
 
@@ -32,6 +35,24 @@ pub struct Needs {
     pub arrays: bool,
     /// True if a stream has idempotent producers or released entries. Versions before 14 store it without them.
     pub recent_streams: bool,
+    pub vector_sets: bool,
+}
+
+/// The file that is asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct Wanted {
+    /// The RDB version; `None` selects the oldest one that can store the data.
+    pub version: Option<Version>,
+    /// True if the file is known to be for Redis or Valkey, which cannot read Miraft's vector sets.
+    pub is_for_redis: bool,
+}
+
+/// The parts of a file that belong to no single group.
+#[derive(Debug)]
+pub struct Common {
+    pub version: Version,
+    pub libraries: Vec<Bytes>,
+    pub indexes: Bytes,
 }
 
 /// The reason why a file of the wanted RDB version, whose number it holds, cannot store the data.
@@ -41,30 +62,41 @@ pub enum Unfit {
     FieldExpiry(u8),
     #[error("some keys are arrays, which RDB version {0} cannot store")]
     Arrays(u8),
+    #[error("some keys are vector sets, which only Miraft can read from a file")]
+    VectorSets,
 }
 
 impl Unfit {
-    /// Returns the versions that can store the data, as words for a message.
-    pub fn versions(self) -> &'static str {
+    /// Returns the versions that can store the data, if any can, as words for a message.
+    fn versions(self) -> Option<&'static str> {
         match self {
-            Self::FieldExpiry(_) => "12 for Redis 7.4 and later, or 80 for Valkey 9",
-            Self::Arrays(_) => "14 for Redis 8.8 and later",
+            Self::FieldExpiry(_) => Some("12 for Redis 7.4 and later, or 80 for Valkey 9"),
+            Self::Arrays(_) => Some("14 for Redis 8.8 and later"),
+            Self::VectorSets => None,
+        }
+    }
+
+    /// Returns the next step, for a caller whose version is chosen by these words.
+    pub fn advice(self, choose: &str) -> String {
+        match self.versions() {
+            Some(versions) => format!("{choose} {versions}"),
+            None => "delete them first, or export without naming a version for `miraft import`".to_owned(),
         }
     }
 }
 
 impl Survey {
-    /// Returns true if a file of the `wanted` version depends on the [`Needs`] of the data.
-    pub fn searches(wanted: Option<Version>) -> bool {
-        wanted != Some(Version::Redis88)
+    /// Returns true if the `wanted` file depends on the [`Needs`] of the data.
+    pub fn searches(wanted: Wanted) -> bool {
+        wanted.is_for_redis || wanted.version != Some(Version::Redis88)
     }
 
-    /// Returns the version and the libraries of the file of all groups. Without a `wanted` version, chooses the
-    /// oldest that can store the data.
-    pub fn join(groups: Vec<Self>, wanted: Option<Version>) -> Result<(Version, Vec<Bytes>), Unfit> {
+    /// Returns the common parts of the file of all groups.
+    pub fn join(groups: Vec<Self>, wanted: Wanted) -> Result<Common, Unfit> {
         let any = |has: fn(&Needs) -> bool| groups.iter().any(|group| has(&group.needs));
         let (field_expiry, arrays) = (any(|needs| needs.field_expiry), any(|needs| needs.arrays));
-        let version = match wanted {
+        let version = match wanted.version {
+            _ if wanted.is_for_redis && any(|needs| needs.vector_sets) => return Err(Unfit::VectorSets),
             Some(version) if arrays && version != Version::Redis88 => {
                 return Err(Unfit::Arrays(version as u8));
             }
@@ -76,8 +108,14 @@ impl Survey {
             None if field_expiry => Version::Redis74,
             None => Version::Redis70,
         };
+        let indexes =
+            groups.iter().max_by_key(|group| group.indexes_version).map(|group| group.indexes.clone());
         // A change of the libraries reaches the groups one by one, and the first may have used it already.
         let newest = groups.into_iter().max_by_key(|group| group.libraries_version);
-        Ok((version, newest.unwrap_or_default().libraries))
+        Ok(Common {
+            version,
+            libraries: newest.unwrap_or_default().libraries,
+            indexes: indexes.unwrap_or_default(),
+        })
     }
 }

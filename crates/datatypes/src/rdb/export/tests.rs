@@ -5,7 +5,7 @@ use topology::SlotSet;
 
 use super::super::file::{HEADER_BYTES, Item, Reader};
 use super::super::{Value, restore};
-use super::{CHUNK_BYTES, Exporter, Frame, Piece, Version};
+use super::{CHUNK_BYTES, Common, Exporter, Frame, Piece, Version};
 use crate::collection::ListpackLimits;
 use crate::mem::MemKv;
 use crate::{Field, Keyspace, Type};
@@ -29,7 +29,8 @@ fn store() -> MemKv {
 
 /// Exports the store at `now_ms`, and returns the name and DUMP payload of each key in the file.
 fn exported(version: Version, now_ms: u64) -> Vec<(Bytes, Bytes)> {
-    let (mut frame, start) = Frame::begin(version, now_ms, None, &[]);
+    let (mut frame, start) =
+        Frame::begin(&Common { version, libraries: Vec::new(), indexes: Bytes::new() }, now_ms, None);
     let mut file = start.to_vec();
     let exporter = Exporter { kv: store(), slots: &SlotSet::all(), now_ms, is_wanted: &|_, _| true };
     let mut add = |piece| match piece {
