@@ -10,7 +10,10 @@ use anyhow::ensure;
 use archive::{Archive, Catalog, Listing, MomentId};
 use chrono::Local;
 use daemon::env::Env;
-use datatypes::{glob, rdb::export::Version};
+use datatypes::{
+    glob,
+    rdb::export::{Version, Wanted},
+};
 use import::{
     Destination,
     merge::{self, Merged, Prefixed, Preview},
@@ -84,6 +87,8 @@ struct Report {
     kept: u64,
     /// The names of the first keys that are kept.
     kept_keys: Vec<String>,
+    /// The number of search indexes that had been dropped, and have come back with their keys.
+    indexes: usize,
 }
 
 impl Choice {
@@ -153,7 +158,7 @@ pub(super) fn run(
     let path = scratch.dir().join("keys.rdb");
     let contents = Contents {
         time_ms: moment.time_ms,
-        version: Some(Version::Redis88),
+        wanted: Wanted { version: Some(Version::Redis88), is_for_redis: false },
         is_wanted: &|db, name| choice.includes(db, name),
     };
     let convert = || {
@@ -180,14 +185,16 @@ pub(super) fn run(
         expired,
         examples: examples.iter().map(name).collect(),
         restored: 0,
+        indexes: 0,
         kept: present.count,
         kept_keys: present.first.iter().filter(|_| !choice.replace).map(name).collect(),
     };
     eprint!("{}", report.preview(choice.replace));
     if !choice.dry_run && !report.examples.is_empty() {
         ensure!(confirmed(choice.yes)?, "nothing was written");
-        let Merged { restored, kept } = merge::merge(&file, &mut choice.connect(target, &state)?, now_ms())?;
-        (report.restored, report.kept) = (restored, kept.count);
+        let Merged { restored, kept, indexes } =
+            merge::merge(&file, &mut choice.connect(target, &state)?, now_ms())?;
+        (report.restored, report.kept, report.indexes) = (restored, kept.count, indexes);
         report.kept_keys = kept.first.iter().map(name).collect();
     }
     cluster::print(target, &report, || report.result())?;
@@ -220,6 +227,9 @@ impl Report {
                 self.kept
             ),
         };
+        if self.indexes > 0 {
+            text += &format!("search indexes that were created again: {}\n", self.indexes);
+        }
         if !self.kept_keys.is_empty() {
             text +=
                 "these keys keep their present values; --prefix brings the earlier ones back beside them:\n";

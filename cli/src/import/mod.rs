@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use daemon::env::Env;
-use import::{Destination, Import, Imported, Records as _, ShowPass, Source, Survey};
+use import::{Destination, Import, Imported, Records as _, ShowPass, Source, Survey, Without};
 use local_cluster::{Listener, Manifest};
 
 use crate::{
@@ -82,8 +82,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
         println!("the files can be imported");
         return Ok(Outcome::Fine);
     }
-    let Imported { keys, libraries, expired } = import.write(args.connect()?)?;
+    let Imported { keys, libraries, indexes, expired } = import.write(args.connect()?)?;
     println!("imported {keys} keys and {libraries} function libraries; {expired} keys had expired");
+    if indexes > 0 {
+        println!("search indexes that were created, and are now being built: {indexes}");
+    }
     Ok(Outcome::Fine)
 }
 
@@ -100,7 +103,7 @@ fn check(args: &Args) -> anyhow::Result<Import> {
         if let Some(choice) = &set.choice {
             println!("{choice}");
         }
-        let source = Source::open(set, &scratch, show_pass)?;
+        let source = Without { source: Source::open(set, &scratch, show_pass)?, skipped: args.skip.clone() };
         let survey = Survey::of(&source)?;
         println!("{}: {survey}", source.name());
         survey.check(&args.skip)?;

@@ -133,6 +133,7 @@ pub(super) fn comparison(
         unchecked,
         libraries,
         hides_libraries,
+        indexes,
     }: &Comparison,
     as_json: bool,
 ) -> Outcome {
@@ -149,6 +150,7 @@ pub(super) fn comparison(
                 "keys": keys, "complete": is_complete, "different": list(different), "unchecked": list(unchecked),
                 "only_in_cluster": list(only_in_cluster), "only_at_origin": list(only_at_origin),
                 "different_libraries": libraries, "libraries_unchecked": hides_libraries,
+                "different_indexes": indexes.definitions, "different_index_counts": indexes.counts,
             })
         );
     } else {
@@ -182,8 +184,14 @@ pub(super) fn comparison(
         for name in libraries {
             println!("the function library {} differs", name.escape_debug());
         }
+        indexes.definitions.iter().for_each(|difference| println!("{difference}"));
+        indexes.counts.iter().for_each(|difference| println!("note: {difference}"));
     }
-    if different.is_empty() && libraries.is_empty() { Outcome::Fine } else { Outcome::Findings }
+    if different.is_empty() && libraries.is_empty() && indexes.definitions.is_empty() {
+        Outcome::Fine
+    } else {
+        Outcome::Findings
+    }
 }
 
 /// Prints the step that makes two different sides equal.

@@ -5,13 +5,14 @@ use std::{io, net::ToSocketAddrs as _, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use client::{Connection, Limits, Reply};
-use commands::{CommandError, Id, error::NamespaceError};
+use commands::{CommandError, Id, error::NamespaceError, journal};
 use daemon::{env::Env, tls::Connector};
 use datatypes::{
     Field,
     rdb::{self, Value, file::Key},
     slot_of,
 };
+use search::{Catalog, Definition};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::printable;
@@ -22,6 +23,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A batch is sent when it has this many keys, or [`BATCH_BYTES_MAX`] bytes.
 pub(crate) const BATCH_KEYS_MAX: usize = 2000;
 pub(crate) const BATCH_BYTES_MAX: usize = 2 << 20;
+/// The largest payload of a vector set that one RESTORE stores. Each element costs about as much as a command.
+const RESTORED_VECTORS_BYTES_MAX: usize = 256 << 10;
 const LIMITS: Limits = Limits { line_bytes: 64 << 10, bulk_bytes: 64 << 10, timeout: CONNECT_TIMEOUT };
 
 /// The proxy that an import writes to.
@@ -126,6 +129,11 @@ impl Destination {
     /// Adds a key to the batch, and sends the batch if it is full.
     pub(crate) fn restore(&mut self, key: Key) -> anyhow::Result<()> {
         self.select(key.db)?;
+        if key.payload.len() > RESTORED_VECTORS_BYTES_MAX && rdb::is_vector_set(&key.payload) {
+            return self
+                .fill_vector_set(&key)
+                .with_context(|| format!("cannot restore \"{}\"", printable(&key.name)));
+        }
         self.batch_bytes += key.name.len() + key.payload.len();
         self.batch_keys.push(key);
         if self.batch_keys.len() >= BATCH_KEYS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
@@ -176,6 +184,70 @@ impl Destination {
         names.iter().map(|_| Ok(self.reply()? != "0")).collect()
     }
 
+    /// Deletes a key that is to be replaced. Returns false if it exists and is kept, or fails with `refusal` if that is an error.
+    fn make_room(&mut self, key: &Key, refusal: &'static str) -> anyhow::Result<bool> {
+        let existed = self.call(&[if self.replace { b"DEL" } else { b"EXISTS" }, &key.name])? != "0";
+        ensure!(!existed || self.replace || self.keep(key), refusal);
+        Ok(!existed || self.replace)
+    }
+
+    /// Writes a vector set element by element, so that no command holds its group for long.
+    fn fill_vector_set(&mut self, key: &Key) -> anyhow::Result<()> {
+        let value = rdb::restore(&key.payload)?;
+        if !self.make_room(key, "a key of this name exists")? {
+            return Ok(());
+        }
+        let (mut queued, mut bytes) = (0, 0);
+        journal::add_elements(&key.name, &value, &mut |id, args| {
+            self.connection.queue(&[&[id.spec().full_name.as_bytes()], args].concat());
+            (queued, bytes) = (queued + 1, bytes + args.iter().map(|word| word.len()).sum::<usize>());
+            if bytes < RESTORED_VECTORS_BYTES_MAX {
+                return Ok(());
+            }
+            bytes = 0;
+            self.confirm(std::mem::take(&mut queued))
+        })?;
+        self.confirm(queued)?;
+        if let Some(when_ms) = key.expiry_ms {
+            self.call(&[b"PEXPIREAT", &key.name, when_ms.to_string().as_bytes()])?;
+        }
+        self.restored += 1;
+        Ok(())
+    }
+
+    /// Sends the queued commands, and waits for so many replies.
+    fn confirm(&mut self, replies: usize) -> anyhow::Result<()> {
+        self.send()?;
+        (0..replies).try_for_each(|_| self.reply().map(drop))
+    }
+
+    /// Creates the wanted indexes whose names are free, with their aliases. Returns their number.
+    pub(crate) fn add_indexes(
+        &mut self,
+        catalog: &Catalog,
+        is_wanted: &dyn Fn(&Definition) -> bool,
+    ) -> anyhow::Result<usize> {
+        let mut added = 0;
+        for definition in catalog.indexes().iter().map(|index| &index.definition).filter(|it| is_wanted(it)) {
+            self.select(0)?;
+            let arguments = definition.arguments();
+            match self.call(&Vec::from_iter(
+                [&b"FT.CREATE"[..]].into_iter().chain(arguments.iter().map(|word| &word[..])),
+            )) {
+                Ok(_) => added += 1,
+                Err(error) if error.to_string() == search::Error::IndexExists.to_string() => continue,
+                Err(error) => bail!(
+                    "the keys were written, but the index {} was not created: {error}",
+                    printable(&definition.name)
+                ),
+            }
+            for alias in catalog.aliases_of(&definition.name)? {
+                self.call(&[b"FT._ALIASADDIFNX", &alias, &definition.name])?;
+            }
+        }
+        Ok(added)
+    }
+
     /// Writes a hash field by field, because a namespace rule covers its name.
     fn fill_namespace(&mut self, key: &Key) -> anyhow::Result<()> {
         let fields = match (rdb::restore(&key.payload)?, key.expiry_ms) {
@@ -186,9 +258,7 @@ impl Destination {
                 .collect(),
             _ => bail!("a namespace rule covers it, but it is not a hash without expiry time"),
         };
-        let existed = self.call(&[if self.replace { b"DEL" } else { b"EXISTS" }, &key.name])? != "0";
-        if existed && !self.replace {
-            ensure!(self.keep(key), "a namespace of this name exists");
+        if !self.make_room(key, "a namespace of this name exists")? {
             return Ok(());
         }
         for fields in fields.chunks(BATCH_KEYS_MAX) {
@@ -207,8 +277,7 @@ impl Destination {
                     ]),
                 }
             }
-            self.send()?;
-            fields.iter().try_for_each(|_| self.reply().map(drop))?;
+            self.confirm(fields.len())?;
         }
         self.restored += 1;
         Ok(())

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! All records are read to their end and checked before the first write ([`Survey`]). The commands among them are
-//! executed in this process, so the cluster receives only RESTORE and FUNCTION LOAD, and an interrupted import can be
+//! executed in this process, so the cluster receives only whole values and definitions, and an interrupted import can be
 //! repeated with `replace`. Every call blocks, and must not be made inside a runtime.
 //!
 //! [`live`] copies from a running server instead.
@@ -25,6 +25,7 @@ pub mod merge;
 mod overlap;
 mod records;
 mod replay;
+mod skipping;
 mod source;
 mod survey;
 
@@ -39,6 +40,7 @@ pub use self::{
     file_set::FileSet,
     files::sets,
     records::{Record, Records, Visit},
+    skipping::Without,
     source::{ShowPass, Source},
     survey::Survey,
 };
@@ -50,11 +52,12 @@ pub struct Import {
     now_ms: u64,
 }
 
-/// The numbers of keys and function libraries that an import has written, and of the keys that had expired.
+/// The numbers of keys, function libraries and search indexes that an import has written, and of the keys that had expired.
 #[derive(Debug)]
 pub struct Imported {
     pub keys: u64,
     pub libraries: usize,
+    pub indexes: usize,
     pub expired: u64,
 }
 
@@ -93,13 +96,18 @@ impl Import {
                 .with_context(|| format!("cannot load the function library {name}"))?;
         }
         let library_count = libraries.len();
+        let catalogs = Vec::from_iter(self.sources.iter().filter_map(|(_, replay)| replay.indexes()));
         let expired = self.write_keys(&mut destination).with_context(|| {
             format!(
                 "stopped after {} keys; remove the cause and repeat with --replace",
                 destination.restored()
             )
         })?;
-        Ok(Imported { keys: destination.restored(), libraries: library_count, expired })
+        let mut indexes = 0;
+        for catalog in catalogs {
+            indexes += destination.add_indexes(&catalog, &|_| true)?;
+        }
+        Ok(Imported { keys: destination.restored(), libraries: library_count, indexes, expired })
     }
 
     /// Restores every key that has not expired, and returns the number of those that have.

@@ -2,9 +2,12 @@
 //!
 //! The preview only informs: RESTORE itself decides for each key, so a key that a client writes meanwhile is kept too.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use anyhow::Context as _;
 use bytes::Bytes;
 use datatypes::rdb::file::Key;
+use search::Catalog;
 
 use crate::{
     Destination, Record, Records,
@@ -33,6 +36,8 @@ pub struct Preview {
 pub struct Merged {
     pub restored: u64,
     pub kept: Names,
+    /// The number of search indexes that were created.
+    pub indexes: usize,
 }
 
 /// The records of a source, with a prefix before the name of each key.
@@ -72,7 +77,7 @@ pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64)
         anyhow::Ok(())
     };
     let (mut db, mut names, mut bytes) = (0, Vec::new(), 0);
-    let expired = each_live_key(source, "comparing", now_ms, |key| {
+    let (expired, _) = each_live_key(source, "comparing", now_ms, |key| {
         if key.db != db || names.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
             ask(db, std::mem::take(&mut names))?;
             (db, bytes) = (key.db, 0);
@@ -85,32 +90,48 @@ pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64)
     Ok(Preview { expired, ..preview })
 }
 
-/// Writes the keys of `source` that have not expired.
+/// Writes the keys of `source` that have not expired, and then the missing indexes that cover one of them.
 pub fn merge(source: &dyn Records, destination: &mut Destination, now_ms: u64) -> anyhow::Result<Merged> {
     destination.kept = Some(Names::default());
     let written = each_live_key(source, "restoring", now_ms, |key| destination.restore(key))
-        .and_then(|_| destination.flush());
+        .and_then(|(_, covering)| destination.flush().map(|()| covering));
     let restored = destination.restored();
-    written.with_context(|| {
+    let Covering { catalog, names } = written.with_context(|| {
         format!("stopped after {restored} keys; remove the cause and run the command again")
     })?;
-    Ok(Merged { restored, kept: destination.kept.take().unwrap_or_default() })
+    let indexes = destination.add_indexes(&catalog, &|definition| names.contains(&definition.name))?;
+    Ok(Merged { restored, kept: destination.kept.take().unwrap_or_default(), indexes })
 }
 
-/// Visits the keys that have not expired, and returns the number of the others.
+/// The indexes of a source, and the names of those that cover one of its live keys.
+#[derive(Default)]
+struct Covering {
+    catalog: Arc<Catalog>,
+    names: BTreeSet<Bytes>,
+}
+
+/// Visits the keys that have not expired. Returns the number of the others, and the indexes.
 fn each_live_key(
     source: &dyn Records,
     activity: &'static str,
     now_ms: u64,
     mut visit: impl FnMut(Key) -> anyhow::Result<()>,
-) -> anyhow::Result<u64> {
-    let mut expired = 0;
-    source.read(activity, &mut |record| match record {
-        Record::Key(key) if !has_expired(&key, now_ms) => visit(key),
-        record => {
-            expired += u64::from(matches!(record, Record::Key(_)));
-            Ok(())
+) -> anyhow::Result<(u64, Covering)> {
+    let (mut expired, mut covering) = (0, Covering::default());
+    source.read(activity, &mut |record| {
+        match record {
+            Record::Key(key) if has_expired(&key, now_ms) => expired += 1,
+            Record::Key(key) => {
+                let definitions = covering.catalog.indexes().iter().map(|index| &index.definition);
+                covering.names.extend(
+                    definitions.filter(|it| key.db == 0 && it.covers(&key.name)).map(|it| it.name.clone()),
+                );
+                visit(key)?;
+            }
+            Record::Indexes(catalog) => covering.catalog = catalog,
+            _ => {}
         }
+        Ok(())
     })?;
-    Ok(expired)
+    Ok((expired, covering))
 }

@@ -1,13 +1,18 @@
 //! The stream of records that an import reads, wherever they come from.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use datatypes::rdb::file::Key;
+use search::Catalog;
 
 /// One unit of data from a server.
 pub enum Record {
     Key(Key),
     /// The source code of a function library.
     Library(Bytes),
+    /// The definitions of the search indexes of a file that Miraft has written.
+    Indexes(Arc<Catalog>),
     /// A key whose type Miraft cannot store.
     Unsupported {
         kind: String,

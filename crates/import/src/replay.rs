@@ -61,6 +61,10 @@ impl Replay {
         &self.survey.slots
     }
 
+    pub fn indexes(&self) -> Option<std::sync::Arc<search::Catalog>> {
+        self.survey.indexes.clone()
+    }
+
     pub fn libraries(&self) -> &BTreeMap<String, Bytes> {
         &self.libraries
     }

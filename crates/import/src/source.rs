@@ -218,6 +218,9 @@ fn read_rdb(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<Pu
             Item::Key(key) => visit(Record::Key(key))?,
             Item::Library(code) => visit(Record::Library(code))?,
             Item::Unsupported { kind, key } => visit(Record::Unsupported { kind, key })?,
+            Item::Indexes(record) => visit(Record::Indexes(
+                search::Catalog::decode(&record).context("its search indexes cannot be read")?,
+            ))?,
             Item::Metadata => {}
             Item::End => return Ok(reader.origin().purpose),
         }

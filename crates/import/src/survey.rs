@@ -3,12 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     fmt,
+    sync::Arc,
 };
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use commands::{DATABASES_MAX, Id};
 use datatypes::slot_of;
+use search::Catalog;
 
 use crate::{
     Record, Records,
@@ -27,6 +29,7 @@ pub struct Survey {
     pub(crate) slots: HashSet<u16>,
     /// The source code of the function libraries in the RDB part.
     pub(crate) libraries: Vec<Bytes>,
+    pub(crate) indexes: Option<Arc<Catalog>>,
     /// The names of the keys that commands use, in any database.
     used_keys: HashSet<Bytes>,
     /// True if a command uses keys that it does not name, as FLUSHALL does.
@@ -76,6 +79,7 @@ impl Survey {
                 self.databases.insert(database(key.db)?);
             }
             Record::Library(code) => self.libraries.push(code),
+            Record::Indexes(catalog) => self.indexes = Some(catalog),
             Record::Unsupported { kind, key } => self.add_unsupported(kind, key),
             Record::Command { db, words } => {
                 database(db)?;
@@ -126,6 +130,9 @@ pub(crate) fn database(number: u64) -> anyhow::Result<u8> {
 impl fmt::Display for Survey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys, {} function libraries", self.keys, self.libraries.len())?;
+        if let Some(catalog) = &self.indexes {
+            write!(f, ", {} search indexes", catalog.indexes().len())?;
+        }
         if self.commands > 0 {
             write!(f, ", then {} commands", self.commands)?;
         }

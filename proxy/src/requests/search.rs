@@ -175,7 +175,8 @@ impl Searcher {
             let request =
                 Request::new(self.caller, Target::Group(part.group), Id::SearchPart.spec(), args.to_vec());
             let sink = Sink { to: replies.clone(), token: 0, origin: self.caller.origin };
-            submit_request(&*self.backend, &Request { slots: Some(part.slots), ..request }, 0, sink);
+            let flags = self.caller.flags & wire::FLAG_IMPORT;
+            submit_request(&*self.backend, &Request { slots: Some(part.slots), ..request }, flags, sink);
         }
         drop(replies);
         let mut answers = Vec::new();

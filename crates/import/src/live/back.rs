@@ -18,9 +18,10 @@ use tokio::time::Instant;
 
 use super::{
     Cluster, Halt,
-    batch::{OWN_KEYS, TYPES, skips_key},
+    batch::{OWN_KEYS, TYPES, skips_key, skips_name},
     cluster::IMPORT,
     dialect::Dialect,
+    indexes,
     link::{FIRST, Link, Refused, accepted, bytes, items, text},
     machine::{
         Dirty, Note,
@@ -144,6 +145,9 @@ impl Back<'_> {
                 }
             }
         }
+        if indexes::has_any(&self.cluster).await? {
+            self.cluster.call(&[IMPORT, b"INDEXES"]).await?;
+        }
         self.copying_until = self.cluster.cursor().await?;
         Ok(self.record().await?)
     }
@@ -158,7 +162,9 @@ impl Back<'_> {
                 .run(&Vec::from_iter(names.iter().map(|name| Routed::new(db, "TYPE", name, &[]))))
                 .await?;
             let mut kinds = kinds.into_iter().map(accepted).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
-            names.retain(|_| kinds.next().is_some_and(|kind| TYPES.contains(&&*text(&kind))));
+            let is_copied =
+                |kind: &str| TYPES.contains(&kind) && !(kind == "vectorset" && skips_name(plan, kind));
+            names.retain(|_| kinds.next().map(|kind| text(&kind)).is_some_and(|kind| is_copied(&kind)));
         }
         Ok(names.into_iter().map(|name| (db, name)).collect())
     }

@@ -10,13 +10,24 @@ use crate::printable;
 const BYTES_MAX: usize = 128 << 10;
 const COMMANDS_MAX: usize = 1000;
 /// The replies of TYPE for the values that Miraft stores, and for a key that has just gone.
-pub(super) const TYPES: [&str; 10] =
-    ["string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "MBbloom--", "none"];
+pub(super) const TYPES: [&str; 11] = [
+    "string",
+    "list",
+    "set",
+    "zset",
+    "hash",
+    "stream",
+    "array",
+    "ReJSON-RL",
+    "MBbloom--",
+    "vectorset",
+    "none",
+];
 /// The beginning of the names of the keys that a scan writes to the origin.
 pub(super) const OWN_KEYS: &str = "__miraft__:import:";
 
 pub(super) fn skips_name(plan: &ImportPlan, name: &str) -> bool {
-    plan.skipped.iter().any(|skipped| skipped.eq_ignore_ascii_case(name))
+    crate::skipping::names(&plan.skipped, name)
 }
 
 pub(super) fn skips_key(plan: &ImportPlan, key: &[u8]) -> bool {

@@ -12,11 +12,12 @@ use super::{
     Cluster, Origin,
     batch::{TYPES, skips_key, skips_name, unsupported},
     dialect::probe,
+    indexes,
     link::{FIRST, Info, Link, items, text},
     machine::rules,
     origin::{Layout, master_of},
     servers::Servers,
-    warnings::{self, is_unknown, unchecked},
+    warnings::{self, unchecked},
 };
 
 /// The most keys of each database whose types are looked at. The copy itself finds the others.
@@ -105,7 +106,9 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
         bail!("the origin uses database {db}, which the cluster lacks: raise `databases` with CONFIG SET");
     }
     for (link, info) in servers.links().zip(&infos) {
-        warnings.extend(check_indexes(origin, link).await?);
+        warnings.extend(
+            indexes::check(&origin.plan, link, (!status.is_unfinished()).then_some(&*cluster)).await?,
+        );
         warnings.extend(check_types(origin, link, info).await?);
         warnings.extend(unknown_commands(origin, link, info).await?);
     }
@@ -156,23 +159,6 @@ async fn takes_replicas(link: &mut Link) -> anyhow::Result<bool> {
     match probe(link, &["PSYNC", "?", "-1", "FAILOVER"]).await? {
         Err(refused) => Ok(PSYNC_IS_PERMITTED.iter().any(|start| refused.0.starts_with(start))),
         Ok(_) => bail!("{} answers PSYNC in an unknown way: import it with `miraft import scan`", link.name),
-    }
-}
-
-/// Fails if the server has a search index. Returns a sentence if it does not tell.
-async fn check_indexes(origin: &Origin, link: &mut Link) -> anyhow::Result<Option<String>> {
-    if skips_name(&origin.plan, "search-indexes") {
-        return Ok(None);
-    }
-    match probe(link, &["FT._LIST"]).await?.map(items).as_deref() {
-        Ok([index, ..]) => bail!(
-            "the import does not copy search indexes, such as {}: leave them out with --skip search-indexes, and create them after the cut-over",
-            text(index)
-        ),
-        Err(refused) if !is_unknown(refused) => {
-            Ok(Some(unchecked("search indexes, which are not copied,", "the origin", "FT._LIST")))
-        }
-        _ => Ok(None),
     }
 }
 

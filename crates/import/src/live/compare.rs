@@ -12,7 +12,7 @@ use bytes::Bytes;
 use topology::SlotSet;
 
 use super::{
-    Cluster, Origin,
+    Cluster, IndexDifferences, Origin,
     batch::OWN_KEYS,
     cluster::IMPORT,
     digest::{self, Content, Held},
@@ -49,6 +49,7 @@ pub struct Comparison {
     pub libraries: Vec<String>,
     /// True if the origin may have libraries that it does not show.
     pub hides_libraries: bool,
+    pub indexes: IndexDifferences,
 }
 
 impl Sides<'_> {
@@ -199,7 +200,7 @@ impl Sides<'_> {
     }
 }
 
-/// Compares all keys of both sides, or a sample, and their libraries. `show` gets the number of keys so far.
+/// Compares all keys of both sides, or a sample, and their libraries and indexes. `show` gets the number of keys so far.
 pub async fn compare(
     origin: &Origin,
     cluster: &mut Cluster,
@@ -209,5 +210,10 @@ pub async fn compare(
     let mut sides = Sides::open(origin, cluster).await?;
     let found = sides.compare(sample, show).await?;
     let libraries = sides.compare_libraries().await?;
-    Ok(Comparison { libraries, hides_libraries: sides.hides_libraries().await?, ..found })
+    let mut indexes = sides.different_indexes().await?;
+    if !indexes.definitions.is_empty() && rules::divergence(&sides.status, &sides.seen).is_none() {
+        sides.catch_up(CATCH_UP_TIMEOUT).await?;
+        indexes = sides.different_indexes().await?;
+    }
+    Ok(Comparison { indexes, libraries, hides_libraries: sides.hides_libraries().await?, ..found })
 }

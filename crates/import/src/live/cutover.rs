@@ -114,6 +114,9 @@ impl Sides<'_> {
             bound == 0 || used <= bound,
             "the data takes {used} bytes, which is more than `maxmemory`: raise that first"
         );
+        if !has_begun {
+            self.await_indexes().await?;
+        }
         match has_begun {
             true => self.catch_up(PAUSE).await.ok().context(
                 "the origin is a replica with writes that the cluster lacks: send it REPLICAOF NO ONE, and repeat the import",
@@ -240,6 +243,7 @@ impl Sides<'_> {
         self.catch_up(PAUSE).await?;
         ensure!(self.seen[0].role == Role::Master, "the origin has become a replica: repeat the cut-over");
         self.check_counts().await?;
+        self.check_indexes().await?;
         self.check_libraries().await
     }
 
@@ -388,6 +392,7 @@ impl Sides<'_> {
             "the origin has moved slots or failed over: repeat the cut-over"
         );
         self.check_counts().await.context(UNCHANGED)?;
+        self.check_indexes().await.context(UNCHANGED)?;
         self.check_libraries().await.context(UNCHANGED)?;
         self.status = self.cluster.keep_copy(&self.status).await?;
         let deletions = if self.status.is_scan() { self.delete_own_keys().await? } else { 0 };

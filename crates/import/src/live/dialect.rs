@@ -63,7 +63,9 @@ pub(super) async fn way_back(link: &mut Link) -> anyhow::Result<WayBack> {
             // Only whole commands are refused, and the subcommands of XGROUP are translated.
             let is_newer =
                 |spec: &&Spec| spec.container() == spec.full_name && version_of(spec.doc.since) > version;
-            writing.into_iter().filter(is_newer).collect()
+            let has_search = probe(link, &["FT._LIST"]).await?.is_ok();
+            let lacks_search = |spec: &&Spec| spec.is_search() && (spec.internal || !has_search);
+            writing.into_iter().filter(|spec| is_newer(spec) || lacks_search(spec)).collect()
         }
     };
     let lacking = Vec::from_iter(lacking.iter().map(|spec| spec.id as u32));

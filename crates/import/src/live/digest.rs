@@ -1,6 +1,6 @@
 //! Reads keys in a form that is equal on two servers if their clients cannot tell the values apart.
 //!
-//! That form leaves out the order of sets and hashes, the layout of streams, and what Redis does not give its own replicas
+//! That form leaves out the order of sets and hashes, the layout of streams, the rounding of vectors, and what Redis does not give its own replicas
 //! exactly: the times and counts of deliveries, consumers without pending entries, and the count that a HyperLogLog caches.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -62,7 +62,10 @@ impl Held {
             (Content::Payload(one), Content::Payload(other)) if one != other => {
                 let has_counters = [one, other].iter().all(|it| it.first() != Some(&STREAM_WITHOUT_COUNTERS));
                 let read = |payload| rdb::restore(payload).map(|value| plain(value, now_ms, has_counters));
-                matches!((read(&one[..]), read(&other[..])), (Ok(one), Ok(other)) if one == other)
+                match (read(&one[..]), read(&other[..])) {
+                    (Ok(Value::VectorSet(one)), Ok(Value::VectorSet(other))) => one.is_like(&other),
+                    (one, other) => one.is_ok() && one == other,
+                }
             }
             (one, other) => one == other && *one != Content::TooLarge,
         };

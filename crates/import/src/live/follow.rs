@@ -25,6 +25,7 @@ use super::{
     Halt,
     batch::{Batch, Skipping, skipping, skips_key, skips_name},
     cluster::phase_change,
+    indexes,
     loader::Loader,
     machine::{EarlierCopy, Loss, Note, Source, rules},
     messages, migration,
@@ -37,7 +38,10 @@ use super::{
     values::{INLINE_BYTES_MAX, decoding},
     work::Work,
 };
-use crate::printable;
+use crate::{
+    printable,
+    skipping::{INDEXES, skips_command},
+};
 
 /// The cause after which the position is tried once more, before the copy is deleted.
 pub(super) const CANNOT_CONTINUE: &str = "the origin no longer has the commands after the cluster's position";
@@ -60,6 +64,10 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
         try_join_all(layout.masters.iter().map(connect)).await?.into_iter().unzip();
     let files = replicas.iter().filter(|replica| replica.file.is_some()).count();
     let seen = Vec::from_iter(replicas.iter().map(|replica| replica.server.borrow().clone()));
+    // The definitions are read after the files were begun, so the commands that follow lead to the origin's.
+    let listed =
+        indexes::at_origin(&work.origin.plan, &mut work.origin.connect(&layout.masters[0].address).await?)
+            .await?;
     let mut unused_permit = None;
     if files > 0 {
         // Slots may have moved between the moments of two files.
@@ -117,10 +125,11 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
         }
         let libraries = RefCell::new(BTreeSet::<String>::new());
         let sources = try_join_all(replicas.iter().map(async |replica| match &replica.file {
-            Some(file) => load(work, replica, file, &libraries).await,
+            Some(file) => load(work, replica, file, &libraries, listed.is_some()).await,
             None => Ok(source_of(&replica.master).cloned().unwrap_or_default()),
         }));
         let sources = sources.await?;
+        work.mirror_indexes(listed.as_ref()).await?;
         if files > 0 {
             work.retain_libraries(|name| libraries.borrow().contains(name)).await?;
             let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
@@ -239,6 +248,7 @@ async fn load(
     replica: &Replica,
     spool: &Spool,
     libraries: &RefCell<BTreeSet<String>>,
+    knows_indexes: bool,
 ) -> Result<Source, Halt> {
     let (name, mut input) = (replica.master.name(), Input { spool, buffer: Vec::new(), read: 0 });
     let header: Decode<(), Reader> =
@@ -258,7 +268,8 @@ async fn load(
         reader = advanced;
         match next {
             Next::Item(Item::End) => break,
-            Next::Item(Item::Metadata) => continue,
+            Next::Item(Item::Metadata | Item::Indexes(_)) => continue,
+            Next::Item(Item::Unsupported { kind, .. }) if kind == INDEXES && knows_indexes => continue,
             Next::Item(Item::Library(_)) if skips_name(&work.origin.plan, "function") => continue,
             Next::Item(Item::Library(code)) => {
                 let library = work.load_library(code).await?;
@@ -394,8 +405,9 @@ impl Follower<'_> {
             _ if !plan.skipped.is_empty() && skips_name(plan, &String::from_utf8_lossy(name)) => {
                 progress.count_skipped(true)
             }
-            _ if spec.is_some_and(|spec| spec.is_search()) && skips_name(plan, "search-indexes") => {
-                progress.count_skipped(true)
+            _ if spec.is_some_and(|spec| skips_command(&plan.skipped, spec)) => progress.count_skipped(true),
+            _ if let Some(spec) = spec.filter(|spec| spec.is_search()) => {
+                indexes::push(batch, spec.id, args)?
             }
             Some((_, "function")) => self.work.change_libraries(args).await?,
             Some((Id::Flushall | Id::Flushdb | Id::RestoreAsking, _)) if self.is_cluster => {

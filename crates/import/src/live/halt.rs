@@ -14,6 +14,11 @@ pub(super) enum Halt {
     Replaced,
 }
 
+/// A cause that lasts until the operator removes it, for functions that also run outside a job.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Lasting(pub String);
+
 impl<E: Into<anyhow::Error>> From<E> for Halt {
     fn from(error: E) -> Self {
         let error = error.into();
@@ -23,7 +28,7 @@ impl<E: Into<anyhow::Error>> From<E> for Halt {
                 "a permission is missing ({error}): see `ACL LOG` at the origin, grant it, and repeat the command"
             )),
             Some("WRONGPASS" | "NOAUTH" | "NOPERM") => Self::Stop(error),
-            _ if error.is::<Refusal>() => Self::Stop(error),
+            _ if error.is::<Refusal>() || error.is::<Lasting>() => Self::Stop(error),
             _ => Self::Retry(error),
         }
     }

@@ -13,7 +13,7 @@ use super::{
     values::{self, decoding, open_batch},
     work::Work,
 };
-use crate::printable;
+use crate::{printable, skipping::skips_value};
 
 /// The longest payload that is restored without a look at it. A compressed one may be a hundred times as large.
 const RESTORED_BYTES_MAX: usize = 16 << 10;
@@ -72,6 +72,10 @@ impl<'a> Loader<'a> {
     pub async fn restore(&mut self, key: &Key) -> Result<(), Halt> {
         let Key { db, name, expiry_ms, payload } = key;
         let db = self.work.database(*db)?;
+        if skips_value(&self.work.origin.plan.skipped, payload) {
+            self.work.progress.count_skipped(true);
+            return Ok(());
+        }
         if payload.len() > RESTORED_BYTES_MAX {
             let is_staged = self.work.origin.plan.method() == Method::Scan;
             let key = key.clone();

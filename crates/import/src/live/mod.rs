@@ -22,6 +22,7 @@ mod dialect;
 mod digest;
 mod follow;
 mod halt;
+mod indexes;
 mod job;
 mod libraries;
 mod link;
@@ -55,6 +56,7 @@ pub use self::{
     cluster::{Cluster, phase_change},
     compare::{Comparison, Name, compare},
     cutover::{Cutover, Switched, cut_over},
+    indexes::IndexDifferences,
     job::{Host, Job},
     link::LIMITS,
     machine::{Phase, Status, Way},

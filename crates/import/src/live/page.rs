@@ -7,6 +7,11 @@ use commands::{Id, Spec, StreamId, journal};
 
 type Name = (u64, Bytes);
 
+/// Returns true for a flush or a swap. A change of an index goes to all masters too, but makes no key wrong.
+fn changes_all_keys(spec: &Spec) -> bool {
+    spec.is_database_wide() && !spec.is_search()
+}
+
 /// One command, or the commands that together give a key its value.
 pub(super) struct Change {
     /// The id and the row of the first command.
@@ -23,7 +28,7 @@ impl Change {
         let argv = Vec::from_iter(words.iter().map(|word| &word[..]));
         let spec = commands::resolve(&argv).ok()?;
         let args = &argv[1..];
-        if spec.is_database_wide() && args.iter().any(|word| *word == b"SLOTS") {
+        if changes_all_keys(spec) && args.iter().any(|word| *word == b"SLOTS") {
             return None;
         }
         let mut keys = Vec::from_iter(spec.key_positions(args).map(|at| (db, words[at + 1].clone())));
@@ -36,7 +41,8 @@ impl Change {
     /// Appends the change to a page, as a part of the last one if it continues that one's value.
     pub fn append_to(self, page: &mut Vec<Self>) {
         use Id::*;
-        let adds = matches!(self.spec.id, Rpush | Sadd | Zadd | Hset | Hpexpireat | Restore | Pexpireat);
+        let adds =
+            matches!(self.spec.id, Rpush | Sadd | Zadd | Hset | Vadd | Hpexpireat | Restore | Pexpireat);
         match page.last_mut() {
             Some(last)
                 if adds && last.spec.id == Del && last.keys == self.keys && last.expiry_ms().is_none() =>
@@ -68,7 +74,7 @@ pub(super) fn wrong_keys<'a>(
     let mut wrong = BTreeSet::new();
     let mut expiries = HashMap::<&Name, u64>::new();
     for (change, has_failed) in applied {
-        if change.spec.is_database_wide() && has_failed || change.spec.id == Id::Swapdb && !wrong.is_empty() {
+        if changes_all_keys(change.spec) && has_failed || change.spec.id == Id::Swapdb && !wrong.is_empty() {
             return None;
         }
         if change.replaces() {

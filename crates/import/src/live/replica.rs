@@ -70,7 +70,7 @@ async fn psync(work: &Work, server: &str, position: Option<&Position>) -> anyhow
     let mut link = work.origin.connect(server).await?;
     let seen = observe(&mut link).await?;
     // No port is announced, so that no Sentinel can promote the cluster. Valkey needs the version to send fields that expire.
-    link.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    link.ask(&["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "miraft"]).await?;
     link.ask(&["REPLCONF", "version", "9.0.0"]).await?;
     let (id, offset) = position.map_or(("?", "-1".to_owned()), |it| (&*it.id, (it.offset + 1).to_string()));
     let answer = text(

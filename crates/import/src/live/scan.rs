@@ -1,7 +1,8 @@
 //! Copies an origin that takes no replica: scans its keys, and copies each again after it has changed.
 //!
-//! A name leaves the changed ones before its key is read. No notification shows a flush, a swap or the work of a consumer
-//! group. So the scan keeps a key of its own in each database, and copies all streams once more when it is asked to catch up.
+//! A name leaves the changed ones before its key is read. No notification shows a flush, a swap, the work of a consumer
+//! group or a change of a vector set. So the scan keeps a key of its own in each database, and copies those values once more when it
+//! is asked to catch up.
 
 use std::{
     cell::Cell,
@@ -22,6 +23,7 @@ use super::{
     Halt,
     batch::skips_key,
     cluster::IMPORT,
+    indexes,
     link::{FIRST, Link, Refused, accepted, bytes, text},
     loader::Loader,
     machine::rules,
@@ -110,7 +112,8 @@ struct Scanner<'a> {
     /// The large keys, each with the time that its last copy took and the end of that copy, and those that have changed since.
     large: HashMap<Name, (Duration, Instant)>,
     waiting: BTreeSet<Name>,
-    streams: BTreeSet<Name>,
+    /// The keys that can change without a notification.
+    silent: BTreeSet<Name>,
     /// The number of small keys that were copied, and the time that this took.
     effort: (u32, Duration),
 }
@@ -124,7 +127,7 @@ impl<'a> Scanner<'a> {
     ) -> anyhow::Result<Self> {
         let has_absolute_expiry =
             matches!(link.ask(&["PEXPIRETIME", &own_key(master)]).await?, Reply::Int(_));
-        let (loader, (databases, large, waiting, streams, effort)) =
+        let (loader, (databases, large, waiting, silent, effort)) =
             (Loader::new(work, &master.name()), Default::default());
         Ok(Self {
             work,
@@ -136,7 +139,7 @@ impl<'a> Scanner<'a> {
             databases,
             large,
             waiting,
-            streams,
+            silent,
             effort,
         })
     }
@@ -151,7 +154,7 @@ impl<'a> Scanner<'a> {
         if overwrites {
             self.delete_leftovers().await?;
         }
-        self.copy_libraries().await?;
+        self.copy_definitions().await?;
         let (mut checked_at, mut renewed_at, scan_time) = (Instant::now(), Instant::now(), began.elapsed());
         loop {
             let asked = progress.sync.get();
@@ -162,6 +165,7 @@ impl<'a> Scanner<'a> {
                     changed.await_earlier(&mut self.link, self.master).await?;
                     let renews = renewed_at.elapsed() >= OWN_KEYS_RENEWED;
                     self.check_databases(renews).await?;
+                    self.copy_indexes().await?;
                     (checked_at, renewed_at) =
                         (Instant::now(), if renews { Instant::now() } else { renewed_at });
                 }
@@ -183,7 +187,7 @@ impl<'a> Scanner<'a> {
         let per_key = self.effort.1 / self.effort.0.max(1);
         let changed = self.changed.map_or(0, |changed| changed.names.borrow().len() as u32);
         let cost = |name| self.large.get(name).map_or(per_key, |(cost, _)| *cost);
-        per_key * changed + self.waiting.union(&self.streams).map(cost).sum::<Duration>()
+        per_key * changed + self.waiting.union(&self.silent).map(cost).sum::<Duration>()
     }
 
     /// Copies everything that was written before this call.
@@ -191,10 +195,10 @@ impl<'a> Scanner<'a> {
         changed.await_earlier(&mut self.link, self.master).await?;
         self.check_databases(false).await?;
         if !self.work.planted.has(Bug::UnscannedStreams) {
-            self.waiting.extend(self.streams.iter().cloned());
+            self.waiting.extend(self.silent.iter().cloned());
         }
         self.copy_changed(true).await?;
-        self.copy_libraries().await
+        self.copy_definitions().await
     }
 
     /// Makes sure that no database was flushed or swapped, and scans those that have got their first keys.
@@ -258,9 +262,21 @@ impl<'a> Scanner<'a> {
         self.loader.flush().await
     }
 
-    /// Copies the libraries of all masters, if this is the first one.
-    async fn copy_libraries(&self) -> Result<(), Halt> {
-        if self.master.slots.contains(slot_of(b"")) { self.work.copy_libraries().await } else { Ok(()) }
+    /// Copies the libraries and the indexes of all masters, if this is the first one.
+    async fn copy_definitions(&mut self) -> Result<(), Halt> {
+        if !self.master.slots.contains(slot_of(b"")) {
+            return Ok(());
+        }
+        self.work.copy_libraries().await?;
+        self.copy_indexes().await
+    }
+
+    async fn copy_indexes(&mut self) -> Result<(), Halt> {
+        if !self.master.slots.contains(slot_of(b"")) {
+            return Ok(());
+        }
+        let listed = indexes::at_origin(&self.work.origin.plan, &mut self.link).await?;
+        self.work.mirror_indexes(listed.as_ref()).await
     }
 
     /// Copies the changed keys that are due, or `all`. Returns true if there were any.
@@ -312,7 +328,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads the replies about one key, and writes it. Returns false if Miraft lacks its type.
     async fn copy_next(&mut self, name: Name) -> Result<bool, Halt> {
-        let (began, _, _) = (Instant::now(), self.large.remove(&name), self.streams.remove(&name));
+        let (began, _, _) = (Instant::now(), self.large.remove(&name), self.silent.remove(&name));
         let payload = bytes(&accepted(self.link.reply().await?).map_err(|error| unread(error, &name.1))?);
         let expiry_ms = match accepted(self.link.reply().await?).map_err(moved)? {
             Reply::Int(-1) if !payload.is_empty() => None,
@@ -323,13 +339,15 @@ impl<'a> Scanner<'a> {
             _ => return self.loader.delete(name.0, &name.1).await.map(|()| true),
         };
         let shared = payload.clone();
-        let has_groups = move || {
-            rdb::restore(&shared)
-                .map(|value| matches!(value, Value::Stream(stream) if !stream.groups.is_empty()))
+        let is_silent = move || {
+            rdb::restore(&shared).map(|value| match value {
+                Value::Stream(stream) => !stream.groups.is_empty(),
+                value => matches!(value, Value::VectorSet(_)),
+            })
         };
-        match decoding(payload.len(), has_groups).await? {
+        match decoding(payload.len(), is_silent).await? {
             Err(RdbError::Unsupported(_)) => return Ok(false),
-            Ok(true) => _ = self.streams.insert(name.clone()),
+            Ok(true) => _ = self.silent.insert(name.clone()),
             _ => {}
         }
         let is_large = payload.len() >= LARGE_BYTES;

@@ -76,6 +76,12 @@ impl<'a> Steps<'a> {
         self.drain().await
     }
 
+    /// Goes on from the position that the cluster has.
+    pub async fn catch_up(&mut self) -> Result<(), Halt> {
+        self.committed = self.work.cluster.clone().position(&self.name).await?;
+        Ok(())
+    }
+
     /// Returns the position that the last step reaches.
     pub fn position(&self) -> u64 {
         self.unanswered.back().map_or(self.committed, |step| step.to)

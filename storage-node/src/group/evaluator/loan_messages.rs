@@ -257,16 +257,24 @@ impl Evaluator {
             return;
         }
         let (group, has_room) = (self.shared.group, self.has_room_to_lend());
-        let all_serve = self.executor.slot_states.all_serve()
-            && self.pending.import_phase() != ImportPhase::ImportLoading;
+        // The group of slot 0 loads for as long as any other does. So its request is the import's, which changes indexes.
+        let is_loading = self.pending.import_phase() == ImportPhase::ImportLoading;
+        let importer = || self.role.facts().directory.owner(topology::slot_of(b""));
+        let lends_all = !is_loading || self.pending.loans().lender.is_wanted_only_by(group, importer());
+        let all_serve = self.executor.slot_states.all_serve();
         let in_force = self.assignment.in_force(&state.applied);
         // The home may not know a new namespace rule yet, whose search for conflicting keys this group has finished.
         let can_lend = |name: &[u8]| match key::parse_head(name) {
             Some(head) => {
-                in_force.slots.contains(head.slot)
+                !is_loading
+                    && in_force.slots.contains(head.slot)
                     && (database::is_shards(head.db) || in_force.namespaces.of(head.key).is_none())
             }
-            None => group_named_by(name) == Some(group) && in_force.namespaces.changing().next().is_none(),
+            None => {
+                lends_all
+                    && group_named_by(name) == Some(group)
+                    && in_force.namespaces.changing().next().is_none()
+            }
         };
         let (loans, effects) = self.pending.loans_and_effects();
         let now = Instant::now();

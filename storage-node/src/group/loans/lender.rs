@@ -207,6 +207,11 @@ impl Lender {
         self.changed.take(self.requests.keys().chain(self.loans.keys()))
     }
 
+    /// Returns true if no other group than `home` asks for all keys of this `group`.
+    pub fn is_wanted_only_by(&self, group: GroupId, home: Option<GroupId>) -> bool {
+        self.requests.get(&all_keys_of(group)).into_iter().flatten().all(|request| Some(request.home) == home)
+    }
+
     /// Declines the requests for these keys.
     pub fn decline<'a>(&mut self, names: impl Iterator<Item = &'a Bytes>, outbox: &mut Outbox) {
         for (key, waiting) in names.filter_map(|name| self.requests.remove_entry(name)) {

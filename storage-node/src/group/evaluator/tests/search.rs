@@ -51,6 +51,8 @@ async fn marked_keys_are_indexed_before_the_next_batch_and_after_a_restart() {
         leader.write(session, Id::Eval, &[script, "0", tag]).await;
         if tag == "c" {
             leader = leader.restart().await;
+            leader.replica.set_desired(all_slots(topology::FORMAT));
+            until(|| leader.replica.is_serving()).await;
         }
         assert_eq!(leader.matches(&format!("@t:{{{tag}}}")).await, "500");
     }
