@@ -132,7 +132,7 @@ async fn add(named: &RuleArgs) -> anyhow::Result<()> {
     let phase = settled(named, &Change::AddNamespace { rule: named.rule.clone() }).await?;
     ensure!(
         phase == Some(Phase::Active),
-        "refused: there are keys that match '{}'; delete or rename them first, or keep one hash with --convert",
+        "refused: there are keys that match '{}', or a search index covers them; delete or rename them first, or keep one hash with --convert",
         named.rule
     );
     Ok(())

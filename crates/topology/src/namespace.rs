@@ -88,6 +88,13 @@ impl Namespaces {
         self.of(key).map(|(_, rule)| rule.phase)
     }
 
+    /// Returns the rules that match some name with this prefix.
+    pub fn under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = (&'a str, Rule)> {
+        self.rules().filter(move |(text, _)| {
+            covers(text, prefix) || text.trim_end_matches('*').as_bytes().starts_with(prefix)
+        })
+    }
+
     /// Returns true if any hash is becoming a namespace.
     pub fn is_converting(&self) -> bool {
         self.rules.values().any(|rule| rule.is_converting)

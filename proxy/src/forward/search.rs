@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use commands::{
     Id, Spec,
-    indexes::{deletes_keys, inquiry},
+    indexes::{deletes_keys, inquiry, overlapped_rule},
 };
 use resp::Reply;
 use search::{Budget, Definition, Error, Finished};
@@ -118,6 +118,11 @@ impl SearchClient {
     async fn change(&self, searcher: &Searcher, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
         if self.account.user.check_index(spec, args, &[b""]).is_err() {
             self.check_change(searcher, spec, args).await?;
+        }
+        if let Some(rules) = self.worker.backend.namespaces()
+            && let Some(rule) = overlapped_rule(&rules, spec.id, args)
+        {
+            return Err(Error::OverlapsNamespace(rule.into()).into());
         }
         if spec.id == Id::FtDropindex && deletes_keys(args)? {
             searcher.delete_keys(args[0]).await?;

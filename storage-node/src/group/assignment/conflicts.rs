@@ -1,7 +1,8 @@
 //! The search for keys that conflict with a namespace rule that is being added or removed.
 //!
 //! A key conflicts if adding or removing the rule would hide it. No such key can be created during the
-//! search, because commands on the names of a changing rule are refused.
+//! search, because commands on the names of a changing rule are refused. A new rule also conflicts with a search index
+//! that covers one of its names.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -10,6 +11,7 @@ use datatypes::{
     kv::{Kv, StoreError},
     slots,
 };
+use search::Catalog;
 use topology::{
     Namespaces, SLOT_COUNT, SlotSet, Version,
     namespace::{ConflictCheck, Phase, name_of},
@@ -64,6 +66,10 @@ impl Search {
                 ControlFlow::Continue(())
             })?;
             return Ok(false);
+        }
+        for prefix in Catalog::read(kv)?.indexes().iter().flat_map(|index| &index.definition.prefixes) {
+            let added = rules.under(prefix).filter(|(_, rule)| rule.phase == Phase::Adding);
+            self.in_use.extend(added.map(|(text, _)| text.to_owned()));
         }
         Ok(true)
     }

@@ -193,7 +193,9 @@ impl<'a> Routing<'a> {
             true => name_of(command.args[at]).is_none_or(|name| !self.is_namespace(name)),
             false => self.group.namespaces.of(command.args[at]).is_some(),
         };
-        disturbs_change(self.group.namespaces, spec.id) || spec.key_positions(&command.args).any(violates)
+        disturbs_change(self.group.namespaces, spec.id)
+            || commands::indexes::overlapped_rule(self.group.namespaces, spec.id, &command.args).is_some()
+            || spec.key_positions(&command.args).any(violates)
     }
 
     /// Returns true if the command conflicts with the group's namespace rules and the proxy has newer rules,
