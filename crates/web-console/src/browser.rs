@@ -150,6 +150,7 @@ impl Value {
             "array" => (format!("ARSCAN 0 {} LIMIT {ROWS_MAX}", i64::MAX), 0, 2),
             "ReJSON-RL" => ("JSON.GET".to_owned(), 0, 1),
             "MBbloom--" => ("BF.INFO".to_owned(), 0, 2),
+            "vectorset" => (format!("VRANGE - + {ROWS_MAX}"), 0, 1),
             _ => anyhow::bail!("There is no such key."),
         };
         let elements: Vec<_> = run(&line).await?.into_iter().skip(skipped).collect();

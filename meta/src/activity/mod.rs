@@ -16,8 +16,9 @@ use std::{
 
 use admin::names;
 use proto::v1::{
-    ActivityReport, ClientSet, ClusterActivity, Figures, GetHealthResponse, HotKey, KeySurvey, LeaderHint,
-    NodeSample, ProxyHealth, Sample, StoreHealth, activity_report, cluster_event::Kind, node_sample,
+    ActivityReport, ClientSet, ClusterActivity, Figures, GetHealthResponse, HotKey, IndexActivity, KeySurvey,
+    LeaderHint, NodeSample, ProxyHealth, Sample, StoreHealth, activity_report, cluster_event::Kind,
+    node_sample,
 };
 use tokio::time::Instant;
 use topology::{ClusterState, GroupId, ProxyId, StoreId};
@@ -63,6 +64,7 @@ struct Reports {
     is_up: bool,
     store: Option<StoreHealth>,
     clients: Vec<ClientSet>,
+    indexes: Vec<IndexActivity>,
     /// The figures and the most used keys, the newest first.
     recent: VecDeque<(Figures, Vec<HotKey>)>,
 }
@@ -133,7 +135,14 @@ impl Activity {
         recent.truncate(RECENT_REPORTS);
         self.nodes.insert(
             node,
-            Reports { heard: Instant::now(), is_up: true, store, recent, clients: report.clients },
+            Reports {
+                heard: Instant::now(),
+                is_up: true,
+                store,
+                recent,
+                clients: report.clients,
+                indexes: report.indexes,
+            },
         );
         Some(())
     }
@@ -236,6 +245,7 @@ impl Activity {
             borrowed_keys: hottest(true),
             slow: self.slow.all(),
             clients: self.up().flat_map(|(_, reports)| reports.clients.clone()).collect(),
+            indexes: self.up().flat_map(|(_, reports)| reports.indexes.clone()).collect(),
             survey: Some(keys::joined(of_groups)),
             ..ClusterActivity::default()
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use daemon::meta_client::{self, MetaClient};
-use proto::v1::{ActivityReport, Figures, HotKey, StoreHealth, activity_report::Node};
+use proto::v1::{ActivityReport, Figures, HotKey, IndexActivity, StoreHealth, activity_report::Node};
 
 use super::{report::Reporter, setup::NodeState, surveys::Surveys};
 use crate::group::GroupStats;
@@ -12,6 +12,8 @@ use crate::group::GroupStats;
 const REPEAT_SURVEYS_EVERY: u64 = 15;
 /// The most lent keys in a report.
 const LENT_KEYS_MAX: usize = 100;
+/// The most search indexes of each group in a report, which are the oldest.
+const INDEXES_MAX: usize = 100;
 
 /// Surveys the keys and sends reports until it is dropped.
 pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
@@ -22,6 +24,7 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
             let report = ActivityReport {
                 node: Some(Node::Store(health(&node))),
                 hot_keys: most_lent(&state),
+                indexes: indexes(&state),
                 surveys: surveys.take(number.is_multiple_of(REPEAT_SURVEYS_EVERY)),
                 ..ActivityReport::default()
             };
@@ -38,6 +41,24 @@ fn most_lent(state: &NodeState) -> Vec<HotKey> {
     keys.sort_by(|one, other| other.rate.total_cmp(&one.rate));
     keys.truncate(LENT_KEYS_MAX);
     keys
+}
+
+fn indexes(state: &NodeState) -> Vec<IndexActivity> {
+    let mut all = Vec::new();
+    for replica in state.replicas.all().iter().filter(|replica| replica.is_serving()) {
+        all.extend(replica.shared().indexes().into_iter().take(INDEXES_MAX).map(|index| IndexActivity {
+            group: replica.shared().group.0,
+            name: index.name,
+            prefix: index.prefix,
+            documents: index.totals.documents,
+            bytes: index.totals.bytes(),
+            failures: index.totals.failures,
+            stale_slots: index.stale_slots as u32,
+            long_queries: index.long_queries.0,
+            long_queries_us: index.long_queries.1,
+        }));
+    }
+    all
 }
 
 fn health(node: &Reporter) -> StoreHealth {

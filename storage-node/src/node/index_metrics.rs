@@ -51,7 +51,8 @@ fn label(name: &[u8]) -> String {
 impl Collector for Indexes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let leaders = self.0.all().into_iter().filter(|replica| replica.is_serving());
-        let groups = Vec::from_iter(leaders.map(|replica| (replica.shared().group, replica.shared().indexes())));
+        let groups =
+            Vec::from_iter(leaders.map(|replica| (replica.shared().group, replica.shared().indexes())));
         for (name, help, kind, read) in READINGS {
             let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
             for (group, index) in groups.iter().flat_map(|(group, all)| all.iter().map(move |it| (group, it)))

@@ -1,6 +1,8 @@
 //! The most used keys, the largest keys and the space by prefix, as far as a viewer may read them.
 
-use proto::v1::{ClusterActivity, KeyName};
+use std::collections::BTreeMap;
+
+use proto::v1::{ClusterActivity, IndexActivity, KeyName};
 use serde::Serialize;
 
 use super::MayRead;
@@ -17,6 +19,7 @@ pub struct Keys {
     pub borrowed: Vec<BorrowedKey>,
     pub large: Vec<LargeKey>,
     pub prefixes: Vec<Prefix>,
+    pub indexes: Vec<Index>,
     /// The share of the data that was read for `large` and `prefixes`, in the group that is least known.
     pub surveyed_percent: u32,
     /// The time at which the oldest of these readings began, in Unix milliseconds; 0 if there is none.
@@ -53,6 +56,38 @@ pub struct Prefix {
     pub prefix: String,
     pub keys: u64,
     pub bytes: u64,
+}
+
+/// The sums of a search index over all groups.
+#[derive(Debug, Default, Serialize)]
+pub struct Index {
+    pub name: String,
+    pub documents: u64,
+    pub bytes: u64,
+    /// The number of covered keys that cannot be indexed.
+    pub failures: u64,
+    /// The share of the existing keys that was indexed, in the group that has come least far.
+    pub built_percent: u32,
+    /// The number of queries that the present leaders have run on a reader thread, and the sum of their times.
+    pub long_queries: u64,
+    pub long_queries_us: u64,
+}
+
+/// Adds up the figures of each index. Two nodes may have reported the same group around a change of its leader.
+fn indexes<'a>(reported: impl Iterator<Item = &'a IndexActivity>) -> Vec<Index> {
+    let mut sums = BTreeMap::<_, Index>::new();
+    for ((name, _), part) in BTreeMap::from_iter(reported.map(|part| ((&part.name, part.group), part))) {
+        let new = || Index { name: names::printable(name), built_percent: 100, ..Index::default() };
+        let sum = sums.entry(name).or_insert_with(new);
+        sum.documents += part.documents;
+        sum.bytes += part.bytes;
+        sum.failures += part.failures;
+        sum.long_queries += part.long_queries;
+        sum.long_queries_us += part.long_queries_us;
+        let slots = u32::from(topology::SLOT_COUNT);
+        sum.built_percent = sum.built_percent.min(slots.saturating_sub(part.stale_slots) * 100 / slots);
+    }
+    sums.into_values().collect()
 }
 
 impl Keys {
@@ -92,6 +127,7 @@ impl Keys {
             borrowed: borrowed.take(ROWS_MAX).collect(),
             large: large.take(ROWS_MAX).collect(),
             prefixes: prefixes.take(ROWS_MAX).collect(),
+            indexes: indexes(activity.indexes.iter().filter(|index| may_read_all_with(0, &index.prefix))),
             surveyed_percent: survey.percent,
             surveyed_ms: survey.time_ms,
         }

@@ -73,6 +73,20 @@ pub(super) fn verified(seen: &Collected) -> CheckResult {
             fault.next("one that differs from a majority is rebuilt; without a majority, restore a backup"),
         );
     }
+    for (id, group) in &state.groups {
+        let mut reports =
+            group.replicas.iter().filter_map(|replica| seen.health().ok()?.checks.get(&replica.id));
+        if reports.any(|report| report.rebuilt_indexes > 0) {
+            let fault = Fault::warning(format!(
+                "a search index of group {id} differed from its keys, and was built again"
+            ));
+            faults.push(
+                fault
+                    .because("queries may have missed keys")
+                    .next("report this with the log of the group's leader, and run `miraft cluster verify`"),
+            );
+        }
+    }
     if check.number - passed.number > UNVERIFIED_MAX {
         let fault = Fault::warning(format!(
             "the last {} checks have not found all replicas equal",

@@ -232,6 +232,7 @@ impl Scrub {
             "a search index differs from its keys, and is built again; please report this"
         );
         self.shared.stats.rebuilt_indexes.fetch_add(1, Relaxed);
+        self.shared.check.lock().iter_mut().for_each(|progress| progress.rebuilt_indexes += 1);
         let rebuilt = self.shared.load(move |group| {
             let unreadable = |error: datatypes::StoreError| tonic::Status::unavailable(error.to_string());
             for index in

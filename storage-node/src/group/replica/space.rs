@@ -149,7 +149,8 @@ fn pieces(file_bytes: u64) -> impl Iterator<Item = Range<usize>> {
 
 async fn compact_slots(machine: &StateMachine, slots: Range<usize>) -> io::Result<()> {
     // The last piece includes the system keys before the indexes.
-    let end = if slots.end < SLOT_COUNT.into() { (slots.end as u16).to_be_bytes() } else { System::Index.prefix() };
+    let end =
+        if slots.end < SLOT_COUNT.into() { (slots.end as u16).to_be_bytes() } else { System::Index.prefix() };
     machine.compact((slots.start as u16).to_be_bytes().into(), end.into()).await
 }
 

@@ -9,6 +9,8 @@ use super::Shared;
 pub struct IndexFigures {
     pub id: u32,
     pub name: Bytes,
+    /// The bytes with which all covered keys begin.
+    pub prefix: Bytes,
     pub totals: Totals,
     /// The number of slots that have yet to be indexed.
     pub stale_slots: usize,
@@ -24,6 +26,7 @@ impl Shared {
         let figures = catalog.indexes().iter().map(|index| IndexFigures {
             id: index.id,
             name: index.definition.name.clone(),
+            prefix: Bytes::copy_from_slice(index.definition.common_prefix()),
             totals: get(&index.totals_key())
                 .and_then(|record| Totals::decode(&record).ok())
                 .unwrap_or_default(),
@@ -31,10 +34,7 @@ impl Shared {
             long_queries: self.stats.long_queries.lock().get(&index.id).copied().unwrap_or_default(),
         });
         let figures = figures.collect();
-        self.stats
-            .long_queries
-            .lock()
-            .retain(|id, _| catalog.indexes().iter().any(|index| index.id == *id));
+        self.stats.long_queries.lock().retain(|id, _| catalog.indexes().iter().any(|index| index.id == *id));
         figures
     }
 }

@@ -18,9 +18,9 @@ use topology::{GroupId, ReplicaId};
 
 use self::status::Status;
 pub use self::{
-    indexes::IndexFigures,
     commit_delay::CommitDelay,
     disk_space::{DiskSpace, DiskUsage},
+    indexes::IndexFigures,
     place::{Load, Place, Workers},
     settings::Settings,
     status::{Phase, Summary},
