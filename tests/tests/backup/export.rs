@@ -445,3 +445,24 @@ async fn only_a_reader_of_all_keys_on_the_plain_listener_gets_a_file() {
     play(client, "REPLCONF capa eof capa psync2 => OK").await;
     assert!(run(client, "PSYNC ? -1").await.starts_with("FULLRESYNC "));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_and_vector_sets_go_through_a_file_to_another_miraft() {
+    let cluster =
+        TestCluster::start_with(|config| three_groups(miraft_tests::cluster::one_server(config))).await;
+    let client = &mut cluster.connect().await;
+    play(client, "FT.CREATE idx SCHEMA t TAG => OK\nFT.ALIASADD alias idx => OK\nHSET doc t x => 1").await;
+    let (_redis, mut other) = load(&export(&cluster)).await;
+    play(&mut other, "HGET doc t => x").await;
+
+    let filler = "x".repeat(500);
+    send_all(client, (0..1000).map(|at| format!("VADD set VALUES 2 {at} 9 e{at} SETATTR {filler}"))).await;
+    play(client, "PEXPIREAT set 4102444800000 => 1\nVADD small VALUES 1 1 a => 1").await;
+    let file = export(&cluster);
+    play(client, "CONFIG SET rdb-version 14 => OK").await;
+    assert!(export_with(&cluster.plain(), &["--rdb"]).unwrap_err().contains("vector sets"));
+    play(client, "FLUSHALL => OK").await;
+    import(&cluster, &file);
+    play(client, "FT.SEARCH alias @t:{x} NOCONTENT => [1 doc]\nVCARD set => 1000\nVSIM set VALUES 2 0 1 COUNT 1 => [e0]").await;
+    play(client, &format!("PEXPIRETIME set => {FUTURE_MS}\nVCARD small => 1")).await;
+}

@@ -255,7 +255,7 @@ pub async fn contents(cluster: &TestCluster) -> Vec<String> {
             "hash" => "HGETALL ?",
             "zset" => "ZRANGE ? 0 -1 WITHSCORES",
             "stream" => "XINFO STREAM ? FULL COUNT 0",
-            "array" | "MBbloom--" => "DUMP ?",
+            "array" | "MBbloom--" | "vectorset" => "DUMP ?",
             other => panic!("{} has the type {other}", keys[at].escape_ascii()),
         })
         .await;

@@ -184,3 +184,19 @@ async fn a_cluster_with_backups_takes_those_of_another_only_on_request() {
     backup(&own, &format!("restore --from {id}")).await.ok();
     play(&mut client, "GET owner => own").await;
 }
+
+#[tokio::test]
+async fn the_keys_of_a_flush_bring_their_indexes_back() {
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = Setup::directory(&archive).groups(2).start().await;
+    begin_slowly(&cluster).await;
+    let mut client = cluster.connect().await;
+    send_all(&mut client, (0..300).map(|at| format!("HSET doc:{at} n {at}"))).await;
+    let others = "FT.CREATE docs PREFIX 1 doc: SCHEMA n NUMERIC, FT.CREATE users PREFIX 1 user: SCHEMA n NUMERIC, \
+                  HSET user:1 n 1, VADD doc:set VALUES 1 1 a, FLUSHALL";
+    send_all(&mut client, lines(others)).await;
+    let loss = backup_json(&cluster, "list").await["losses"][0].clone();
+    let restore = format!("restore --at {} --keys doc:* --yes", loss["moment"].as_str().unwrap());
+    assert_eq!(backup_json(&cluster, &restore).await["indexes"], 1);
+    play(&mut client, "FT._LIST => [docs]\nFT.SEARCH docs * LIMIT 0 0 => [300]\nVCARD doc:set => 1").await;
+}

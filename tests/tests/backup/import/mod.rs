@@ -80,8 +80,8 @@ async fn rdb_files_of_old_and_new_servers_are_imported() {
     play(client, &[COMMON, NEWER].concat()).await;
 
     play(client, "FLUSHALL => OK\nFUNCTION FLUSH => OK").await;
-    let unsupported = ["vectorset, 1 times, first at \"vectors\"", "--skip=vectorset"];
-    assert_refused(import(&cluster, &sample("redis-8.8.rdb"), &["--skip", "array"]), &unsupported);
+    import(&cluster, &sample("redis-8.8.rdb"), &[]).unwrap();
+    play(client, "VEMB vectors element => [1 0]\nFLUSHALL => OK\nFUNCTION FLUSH => OK").await;
     import(&cluster, &sample("redis-8.8.rdb"), &["--skip=vectorset", "--check"]).unwrap();
     play(client, "DBSIZE => 0").await;
     import(&cluster, &sample("redis-8.8.rdb"), &["--skip=vectorset"]).unwrap();

@@ -5,6 +5,7 @@ mod changes;
 mod checks;
 mod events;
 mod guards;
+mod indexes;
 mod libraries;
 mod origins;
 mod planted;
@@ -142,6 +143,7 @@ async fn contents(address: &str, databases: u8) -> BTreeMap<(u8, String), String
                     "hash" => &["HGETALL", key],
                     "stream" => &["XRANGE", key, "-", "+"],
                     "array" => &["ARCOUNT", key],
+                    "vectorset" => &["VRANGE", key, "-", "+"],
                     _ => &["GET", key],
                 };
                 [encode(words), encode(["PEXPIRETIME", key])]

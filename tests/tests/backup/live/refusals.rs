@@ -60,21 +60,32 @@ async fn a_proxy_connects_only_where_its_configuration_allows_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_miraft_lacks_stops_the_import_until_it_is_skipped() {
-    let Some(redis) = origin("MIRAFT_RECENT_REDIS", &[]).await else { return };
+    let Some(redis) = origin("MIRAFT_RECENT_REDIS", &["--rename-command", "INCRBY", "OTHER"]).await else {
+        return;
+    };
     let cluster = TestCluster::start_with(|config| importing(one_server(config))).await;
     let (proxy, url) = (cluster.plain(), format!("redis://{}", redis.address));
     let (old, new) = (&mut connect(&redis.address).await, &mut connect(&proxy).await);
-    play(old, "SET a 1 => OK\nVADD vectors VALUES 2 1 2 one => 1").await;
+    play(old, "SET a 1 => OK\nVADD vectors REDUCE 1 VALUES 1 1 one => 1").await;
+    // The matrix of this set becomes one that Miraft cannot project by, as those of Redis 8.0 are.
+    let mut payload = old.run("DUMP vectors").await.unwrap().bytes().unwrap().to_vec();
+    let (matrix, checksum) =
+        (payload.windows(4).position(|it| it == 1f32.to_le_bytes()).unwrap(), payload.len() - 8);
+    payload[matrix + 2] = 0;
+    payload[checksum..].fill(0);
+    assert_eq!(
+        old.call([&b"RESTORE"[..], b"vectors", b"0", &payload, b"REPLACE"]).await.unwrap().text(),
+        "OK"
+    );
     assert_refused(import(&proxy, &url).await, "--skip vectorset");
     import(&proxy, &format!("{url} --skip vectorset")).await.unwrap();
-    play(old, "INCR a => 2\nVADD vectors VALUES 2 1 3 two => 1\nINCR a => 3").await;
+    play(old, "INCR a => 2\nVADD new VALUES 2 1 3 two => 1\nOTHER b 1 => 1\nINCR a => 3").await;
     await_problem(&proxy, "--skip").await;
     play(new, "GET a => 2").await;
-    let report = import(&proxy, &format!("{url} --skip vectorset,vadd")).await.unwrap();
-    wait::until_true(&report, TIMEOUT, async || {
-        run(new, "GET a").await == "3" && status(&proxy).await["skipped"] == 2
-    })
-    .await;
+    let report = import(&proxy, &format!("{url} --skip vectorset,other")).await.unwrap();
+    wait::until_true(&report, TIMEOUT, async || run(new, "GET a").await == "3").await;
+    play(new, "KEYS * => [a]").await;
+    assert!(status(&proxy).await["skipped"].as_u64().unwrap() >= 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,9 +1,9 @@
 //! An import that the last release has begun goes on after a rolling upgrade.
 
 use miraft_tests::{
-    cluster::TestCluster,
+    cluster::{TestCluster, three_groups},
     formats::Installation,
-    resp::{play, run},
+    resp::{play, run, send_all},
     wait,
 };
 
@@ -44,9 +44,34 @@ async fn servers_with_an_open_import_are_upgraded_one_at_a_time() {
             import(&proxy, "cutover").await.unwrap();
         }
         assert!(run(&mut connect(&proxy).await, "MOVE n 2").await.contains("this database"));
+        for command in ["FT.CREATE idx SCHEMA n NUMERIC", "VADD set VALUES 1 1 a"] {
+            assert!(run(&mut connect(&proxy).await, command).await.contains("way back"), "{command}");
+        }
         play(&mut connect(&proxy).await, "INCR n => 5").await;
         await_reply(&mut connect(&redis.address).await, "GET n", "5").await;
         import(&proxy, "revert").await.unwrap();
         play(&mut connect(&redis.address).await, "INCR n => 6").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the last release"]
+async fn keys_of_servers_that_are_upgraded_one_at_a_time_can_then_be_searched() {
+    let Some(programs) = Installation::of_last_release() else { return };
+    let mut cluster = TestCluster::start_with(|config| programs.configure(three_groups(config))).await;
+    send_all(&mut cluster.connect().await, (0..1000).map(|at| format!("HSET doc:{at} n {at}"))).await;
+    programs.upgrade();
+    let (processes, commands) =
+        (cluster.processes(), ["FT.CREATE idx SCHEMA n NUMERIC", "VADD set VALUES 1 1 a"]);
+    for id in processes {
+        for command in commands {
+            assert!(run(&mut cluster.connect().await, command).await.starts_with('-'), "{command}");
+        }
+        cluster.terminate(id).await.unwrap();
+        cluster.restart(id).unwrap();
+        cluster.wait_ready(|_| ()).await.unwrap();
+    }
+    let client = &mut cluster.connect().await;
+    await_reply(client, commands[0], "OK").await;
+    play(client, &format!("{} => 1\nFT.SEARCH idx * LIMIT 0 0 => [1000]", commands[1])).await;
 }

@@ -3,6 +3,7 @@
 mod access;
 mod changes;
 mod limits;
+mod vectors;
 
 use local_cluster::Listener;
 use miraft_tests::{
@@ -114,6 +115,7 @@ async fn a_cursor_returns_each_row_once_and_can_be_closed() {
     }
     assert_eq!(numbers, Vec::from_iter((0..25).map(|number| number.to_string())));
     let id = client.run(open).await.unwrap().items()[1].int().unwrap();
+    assert!(run(&mut client, "INFO search").await.contains("search_global_total_user:1"));
     play(
         &mut client,
         &format!("FT.CURSOR DEL idx {id} => OK\n FT.CURSOR READ idx {id} => -Cursor not found"),
@@ -198,7 +200,7 @@ async fn the_example_of_the_manual_runs() {
     let page = include_str!("../../../../docs/search.md");
     let (host, port) =
         cluster.plain().rsplit_once(':').map(|(host, port)| (host.to_owned(), port.to_owned())).unwrap();
-    for step in page.split("```").nth(1).unwrap().split("\n> ").skip(1) {
+    for step in page.split("```").skip(1).step_by(2).flat_map(|block| block.split("\n> ").skip(1)) {
         let (command, expected) = step.split_once('\n').unwrap();
         let quoted = command.split('"').enumerate();
         let words =

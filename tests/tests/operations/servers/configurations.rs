@@ -93,7 +93,7 @@ async fn quoted_lists_passwords_with_blanks_and_large_limits_are_honoured() {
         maxmemory 18446744073709551615
         unixsocketperm ""
         proc-title-template "{title}\t{port}"
-        rename-command VADD ""
+        rename-command TRIMSLOTS ""
     "#;
     let conf = format!("bind \"'{}'\"\ndir .\n{lines}", hosts.address(1));
     start(&mut hosts, conf.as_bytes()).await;

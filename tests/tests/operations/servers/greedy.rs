@@ -86,6 +86,7 @@ fn fixture(spec: &Spec) -> Vec<String> {
         Group::Set => &["SADD k @ 1"],
         Group::SortedSet | Group::Geo => &["GEOADD k 1 1 @ 1 1 1"],
         Group::Stream => &["XADD k 1 1 @", "XGROUP CREATE k 1 0", "XREADGROUP GROUP 1 @ STREAMS k >"],
+        Group::VectorSet => &["VADD k VALUES 1 1 1 SETATTR @", "VADD k VALUES 1 1 @"],
         _ if spec.full_name.starts_with("json.") => &[r#"JSON.SET k $ [["@"],<[],{},"",>1000true]"#],
         _ if spec.full_name.starts_with("bf.") => &["BF.RESERVE k 0.01 100000000"],
         _ if spec.full_name.starts_with("ar") => &["ARSET k 0 @ @"],

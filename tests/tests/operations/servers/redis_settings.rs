@@ -122,7 +122,9 @@ fn settings_of_other_servers_get_our_name_or_a_reason() {
         assert!(dump.contains(line), "{dump}");
     }
     assert!(check("miraft.toml", "[proxy]\nmaxmemory = '4xb'", &[]).contains("a size such as 256mb"));
-    assert!(check("redis.conf", "\nloadmodule redisearch.so", &[]).contains("redis.conf:2: `loadmodule`: "));
+    assert!(
+        check("redis.conf", "\nloadmodule redistimeseries.so", &[]).contains("redis.conf:2: `loadmodule`: ")
+    );
     assert!(
         check("redis.conf", "include redis.conf", &[])
             .contains("redis.conf:1: `include`: redis.conf includes itself")

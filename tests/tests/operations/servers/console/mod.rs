@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod figures;
+mod indexes;
 mod loans;
 mod views;
 

@@ -1,0 +1,92 @@
+//! Search indexes and vector sets move with their keys. No other server here has search, so the origin of indexes is a Miraft.
+
+use miraft_tests::{
+    cluster::{TestCluster, one_server, three_groups},
+    resp::{play, run, send_all},
+};
+
+use super::{assert_equal, assert_refused, await_reply, connect, import, importing, origin};
+
+const CREATE: &str =
+    "FT.CREATE idx PREFIX 1 doc: SCHEMA n NUMERIC v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+
+async fn indexes_move_and_come_back(method: &str, has_groups: bool) {
+    let layout =
+        |config| importing(if has_groups { three_groups(one_server(config)) } else { one_server(config) });
+    let (from, to) = tokio::join!(TestCluster::start_with(one_server), TestCluster::start_with(layout));
+    let (proxy, old, new) = (to.plain(), &mut from.connect().await, &mut to.connect().await);
+    send_all(old, (0..500).map(|at| format!("HSET doc:{at} n {at} v x"))).await;
+    play(old, &format!("{CREATE} => OK\nFT.ALIASADD current idx => OK\nFT.CREATE gone SCHEMA t TAG => OK"))
+        .await;
+    play(old, "VADD set VALUES 2 1 2 a => 1").await;
+    let start = format!("{method}redis://{}", from.plain());
+    play(new, "FT.CREATE own SCHEMA t TAG => OK").await;
+    assert_refused(import(&proxy, &start).await, "the cluster's index own");
+    play(new, "FT.DROPINDEX own => OK").await;
+    import(&proxy, &start).await.unwrap();
+
+    play(old, "FT.DROPINDEX gone => OK\nFT.ALTER idx SCHEMA ADD t TAG => OK\nHSET doc:7 t x => 1").await;
+    play(
+        old,
+        "FT.CREATE later SCHEMA n TAG => OK\nFT.ALIASUPDATE latest later => OK\nVADD set VALUES 2 2 1 b => 1",
+    )
+    .await;
+    let report = import(&proxy, "compare").await.unwrap();
+    assert!(report.contains("keys are equal") && !report.contains("lacks"), "{report}");
+    import(&proxy, "cutover --writers-stopped").await.unwrap();
+    play(
+        new,
+        "FT._LIST => [idx later]
+         FT.SEARCH current @t:{x} NOCONTENT => [1 doc:7]
+         FT.SEARCH latest * LIMIT 0 0 => [500]
+         VSIM set ELE b => [b a]
+         FT.CREATE newest PREFIX 1 new: SCHEMA t TAG => OK
+         HSET new:1 t y => 1",
+    )
+    .await;
+    await_reply(old, "FT.SEARCH newest @t:{y}", "new:1").await;
+
+    // A full copy back has the definitions too.
+    play(old, "FT.DROPINDEX idx => OK").await;
+    assert_refused(import(&proxy, "compare").await, "the origin lacks the index idx");
+    import(&proxy, "back --replace").await.unwrap();
+    await_reply(old, "FT.SEARCH current @t:{x}", "doc:7").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_are_followed_into_three_groups_and_come_back() {
+    indexes_move_and_come_back("", true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_are_scanned_into_three_groups_and_come_back() {
+    indexes_move_and_come_back("scan ", true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_vector_set_of_redis_moves_and_an_origin_without_search_gets_no_index() {
+    let Some(redis) = origin("MIRAFT_RECENT_REDIS", &[]).await else { return };
+    let cluster = TestCluster::start_with(|config| importing(one_server(config))).await;
+    let (proxy, old, new) =
+        (cluster.plain(), &mut connect(&redis.address).await, &mut cluster.connect().await);
+    send_all(
+        old,
+        (0..2000).map(|at| {
+            format!("VADD set REDUCE 3 VALUES 4 {at} {} 5 -{} e{at} SETATTR {at}", at % 97, at % 13)
+        }),
+    )
+    .await;
+    import(&proxy, &format!("redis://{}", redis.address)).await.unwrap();
+    play(old, "VREM set e0 => 1").await;
+    assert_equal(&proxy, &[&redis.address], 1).await;
+    import(&proxy, "cutover").await.unwrap();
+    assert!(run(new, CREATE).await.contains("ft.create"));
+    let payload = new.run("DUMP set").await.unwrap();
+    assert_eq!(
+        new.call([&b"RESTORE"[..], b"copy", b"0", payload.bytes().unwrap()]).await.unwrap().text(),
+        "OK"
+    );
+    await_reply(old, "VCARD copy", "1999").await;
+    assert_equal(&proxy, &[&redis.address], 1).await;
+    assert!(run(new, "PSYNC ? -1").await.contains("vector sets"));
+}
