@@ -258,3 +258,12 @@ export_test_tools() {
     done
     if [ -e "$cache/venv/requirements.txt" ]; then export MIRAFT_PYTHON="${MIRAFT_PYTHON-$cache/venv/bin/python}"; fi
 }
+
+# Makes the real embeddings of `bench search`, once.
+need_embeddings() {
+    [ ! -e "$cache/embeddings.f32" ] || return 0
+    [ -d /usr/share/wordnet ] || need_packages wordnet-base
+    make_venv embeddings tests/bench/requirements-embeddings.txt || die "pip cannot install onnxruntime; see its message above"
+    say "embedding 100,500 sentences, which takes about ten minutes once"
+    "$cache/embeddings/bin/python" -B tests/bench/embeddings.py "$cache/embeddings.f32"
+}

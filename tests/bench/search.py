@@ -9,10 +9,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
 
 from across import print_pairs, rate, transfers
 from clusters import SECONDS, Cluster, cluster, p99
 from growth import skip_reply
+from neighbours import measure_vectors
 from servers import Client, ReplyError, Word, argument_parser, encode, print_header, print_row
 
 Command = Sequence[Word]
@@ -234,11 +236,13 @@ def measure_memory(args: argparse.Namespace) -> None:
 
 def main() -> None:
     parts = {"writes": measure_writes, "queries": measure_queries, "long": measure_long, "loans": measure_loans}
-    parts |= {"failover": measure_failover, "memory": measure_memory}
+    parts |= {"failover": measure_failover, "memory": measure_memory, "vectors": measure_vectors}
     parser = argument_parser(__doc__)
     parser.add_argument("--only", default=",".join(parts), help="the measurements to make")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=1_000_000, help="keys of the larger index")
+    parser.add_argument("--embeddings", type=Path, help="the file that embeddings.py has made")
+    parser.add_argument("--chart", type=Path, help="an SVG file for the part `vectors`")
     args = parser.parse_args()
     if not set(args.only.split(",")) <= set(parts):
         parser.error(f"--only takes some of {','.join(parts)}")
