@@ -23,7 +23,7 @@ const OPTIONS: [(&str, &str); 7] = [
     ("score_field", "SCORE_FIELD"),
     ("payload_field", "PAYLOAD_FIELD"),
 ];
-const VECTOR_OPTIONS: [(&str, &str); 10] = [
+const VECTOR_OPTIONS: [(&str, &str); 16] = [
     ("data_type", "TYPE"),
     ("dim", "DIM"),
     ("dimensions", "DIM"),
@@ -31,6 +31,12 @@ const VECTOR_OPTIONS: [(&str, &str); 10] = [
     ("m", "M"),
     ("ef_construction", "EF_CONSTRUCTION"),
     ("ef_runtime", "EF_RUNTIME"),
+    ("epsilon", "EPSILON"),
+    ("initial_cap", "INITIAL_CAP"),
+    ("block_size", "BLOCK_SIZE"),
+    ("compression", "COMPRESSION"),
+    ("reduce", "REDUCE"),
+    ("training_threshold", "TRAINING_THRESHOLD"),
     ("graph_max_degree", "GRAPH_MAX_DEGREE"),
     ("construction_window_size", "CONSTRUCTION_WINDOW_SIZE"),
     ("search_window_size", "SEARCH_WINDOW_SIZE"),

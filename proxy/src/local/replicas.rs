@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use commands::rdb_export::Unfit;
 use futures::future::OptionFuture;
 use proto::v1::{ImportPhase, JournalState, ReplicationPosition, journal_request::Step};
 use resp::Reply;
@@ -139,8 +140,12 @@ impl Replica {
         }
         self.journal(Step::KeepForReplicas(true)).await?;
         request.wanted.version = request.wanted.version.or_else(|| origin?.rdb_version);
-        let export =
-            self.client.begin(request).await.map_err(|error| Reply::error(format!("ERR {error}")))?;
+        let export = self.client.begin(request).await;
+        if let (Some(origin), Err(ExportError::Unfit(unfit @ Unfit::VectorSets))) = (origin, &export) {
+            let next = "delete them and run `miraft import back --replace`, or end the way back with `miraft import close`";
+            origin.refuse_copy(&format!("{unfit}: {next}")).await?;
+        }
+        let export = export.map_err(|error| Reply::error(format!("ERR {error}")))?;
         let position = export.replication.clone().ok_or_else(|| Reply::error(ONE_GROUP))?;
         if export.has_indexes() {
             // Redis reads no definitions from the file, so they follow it as commands.

@@ -9,7 +9,7 @@ mod near_expiry;
 mod streams;
 mod values;
 
-use datatypes::{WriteRules, WriteView, database, expiry::expire_key, key, slot_of};
+use datatypes::{Reader, Type, WriteRules, WriteView, database, expiry::expire_key, key, slot_of};
 use resp::{Protocol, Reply};
 use smallvec::SmallVec;
 
@@ -92,6 +92,11 @@ pub fn record(
     if let (Id::Zremrangebylex, [key, ..]) = (spec.id, words) {
         // The handler decides which of several errors a client gets.
         is_by_value |= has_several_scores(kv, key, cx).unwrap_or(true);
+    }
+    // Redis cannot copy the values of these modules.
+    if let (Id::Copy, [key, ..]) = (spec.id, words) {
+        let source = Reader::new(kv, cx.db, cx.now_ms).peek(key)?;
+        is_by_value |= source.is_some_and(|record| matches!(record.kind, Type::VectorSet | Type::Bloom));
     }
     let form = Form::of(spec.id, words).filter(|_| !is_by_value).unwrap_or(Form::Values);
     let (form, near) = if rules.is_for_client && expires_soon && form != Form::Values {

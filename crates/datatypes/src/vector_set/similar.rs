@@ -1,10 +1,7 @@
 //! Finds the elements of a vector set that are most similar to a vector.
 
 use super::{Filter, Member, Vector, VectorSet};
-use crate::{
-    Kv, StoreError,
-    vectors::{Best, product},
-};
+use crate::{Kv, StoreError, vectors::Best};
 
 /// The most elements of a set that is searched exactly, and the least factor between those and the wanted ones otherwise.
 const EXACT_MAX: u64 = 256;
@@ -30,11 +27,10 @@ impl VectorSet {
         wanted: &Wanted<'_>,
         check: &mut dyn FnMut() -> Result<(), E>,
     ) -> Result<Vec<(f64, Member)>, E> {
-        let (query, mut best) = (self.shape.direction(query), Best::new(wanted.count));
+        let (direction, mut best) = (self.shape.direction(query), Best::new(wanted.count));
         // Returns the filter's verdict, unless the element is too far to need one.
         let offer = |best: &mut Best<_, _>, member: Member| {
-            let distance = f64::from(1.0 - product(&query, &self.shape.direction(&member.vector)));
-            let distance = if distance.is_nan() { 2.0 } else { distance.clamp(0.0, 2.0) };
+            let distance = self.shape.distance((query, &direction), &member.vector);
             let passes = (distance <= best.limit())
                 .then(|| wanted.filter.is_none_or(|it| it.matches(&member.attributes)));
             if passes == Some(true) {
@@ -49,7 +45,7 @@ impl VectorSet {
             None => self.each(kv, &mut |member| check().map(|()| _ = offer(&mut best, member)))?,
             Some(effort) => {
                 let (partitions, mut refused) = (self.partitions(), 0);
-                let mut search = partitions.search(&query, wanted.count, effort);
+                let mut search = partitions.search(&direction, wanted.count, effort);
                 while refused < wanted.refused_max
                     && let Some(id) = search.next(kv, best.limit(), &mut |_| check())?
                 {

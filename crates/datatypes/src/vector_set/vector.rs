@@ -134,6 +134,18 @@ impl Shape {
         }
     }
 
+    /// Returns the distance from 0 to 2 between a query, which has this `direction`, and a vector.
+    pub(super) fn distance(self, (query, direction): (&Vector, &[f32]), vector: &Vector) -> f64 {
+        let distance = if self.quantization == Quantization::Binary {
+            let differing: u32 =
+                query.numbers.iter().zip(&vector.numbers).map(|(a, b)| (a ^ b).count_ones()).sum();
+            2.0 * differing as f32 / self.dimensions as f32
+        } else {
+            1.0 - product(direction, &self.direction(vector))
+        };
+        if distance.is_nan() { 2.0 } else { distance.clamp(0.0, 2.0).into() }
+    }
+
     /// Returns the numbers that VEMB gives.
     pub fn embedding(self, vector: &Vector) -> Vec<f32> {
         let is_binary = self.quantization == Quantization::Binary;

@@ -330,9 +330,14 @@ impl Back<'_> {
             self.cluster.note(self.work.attempt, [Note::Writes(writes)]).await?;
         }
         let refusals = Vec::from_iter(ranges.into_iter().map(|range| first_error(&replies[range])));
-        let is_of_change =
-            |it: &Refused| ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP", "BUSYKEY"].contains(&it.code());
-        if let Some(refused) = refusals.iter().flatten().find(|it| !is_of_change(it)) {
+        // The errors of search have no code.
+        let is_of_change = |change: &Change, it: &Refused| match change.spec.is_search() {
+            true => !REJECTIONS.contains(&it.code()) && !it.is_passing(),
+            false => ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP", "BUSYKEY"].contains(&it.code()),
+        };
+        let mut refused =
+            changes.iter().zip(&refusals).filter_map(|(change, it)| Some((change, it.as_ref()?)));
+        if let Some((_, refused)) = refused.find(|(change, it)| !is_of_change(change, it)) {
             return Err(anyhow!("the origin does not take the cluster's writes ({refused})").into());
         }
         Ok(refusals)

@@ -17,6 +17,7 @@ use super::{
     machine::rules,
     origin::{Layout, master_of},
     servers::Servers,
+    vector_sets::{UNSENT_UPDATES, omits_updates},
     warnings::{self, unchecked},
 };
 
@@ -116,6 +117,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     // Before Redis 7, the commands for replicas have relative expiry times.
     let follows = origin.plan.method() == Method::Follow
         && info.number("redis_version") >= 7
+        && info.number("miraft_groups") <= 1
         && takes_replicas(first).await?;
     if follows
         && infos.iter().any(|info| {
@@ -128,6 +130,12 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     }
     warnings.extend(warnings::users(first, info, &origin.plan.user, cluster.link().await?).await?);
     warnings.extend(warnings::settings(first, &infos, cluster.link().await?).await?);
+    let has_added =
+        |info: &Info| info.rows("cmdstat_", "calls").any(|(name, _)| name.eq_ignore_ascii_case("vadd"));
+    if follows && omits_updates(info) && infos.iter().any(has_added) && !skips_name(&origin.plan, "vectorset")
+    {
+        warnings.push(UNSENT_UPDATES.to_owned());
+    }
     if !follows {
         warnings.push("the messages of PUBLISH at the origin are not passed on to the cluster: move subscribers together with the publishers".to_owned());
     }

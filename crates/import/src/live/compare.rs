@@ -54,7 +54,7 @@ pub struct Comparison {
 
 impl Sides<'_> {
     /// Returns a connection that reads the cluster even while it loads.
-    async fn inspector(&self) -> anyhow::Result<Link> {
+    pub async fn inspector(&self) -> anyhow::Result<Link> {
         let mut link = self.cluster.open().await?;
         link.call(&[IMPORT, b"INSPECT"]).await.map(|_| link)
     }
@@ -118,7 +118,12 @@ impl Sides<'_> {
         Ok(replies.iter().map(|reply| text(reply) == "1").collect())
     }
 
-    async fn are_equal(&mut self, own: &mut Servers, db: u64, names: &[Bytes]) -> anyhow::Result<Vec<bool>> {
+    pub async fn are_equal(
+        &mut self,
+        own: &mut Servers,
+        db: u64,
+        names: &[Bytes],
+    ) -> anyhow::Result<Vec<bool>> {
         let mut all = Vec::new();
         for names in names.chunks(KEYS_AT_ONCE) {
             let pairs = self.read(own, db, names).await?;

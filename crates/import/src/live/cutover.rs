@@ -116,6 +116,7 @@ impl Sides<'_> {
         );
         if !has_begun {
             self.await_indexes().await?;
+            self.look_for_vector_sets().await?;
         }
         match has_begun {
             true => self.catch_up(PAUSE).await.ok().context(
@@ -188,6 +189,7 @@ impl Sides<'_> {
     ) -> anyhow::Result<Option<String>> {
         if self.seen[0].role != Role::Master {
             self.demote(login, false).await?;
+            self.check_vector_sets().await.context("send the origin REPLICAOF NO ONE first")?;
         } else if let Err(error) = self.check_paused().await {
             return Err(error.context(self.give_up(false).await.unwrap_or(UNDECIDED)));
         } else if let Err(error) = self.demote_master(settings, login).await {
@@ -255,6 +257,7 @@ impl Sides<'_> {
         // The pause may have run out, so only the offset of the replica counts.
         self.catch_up(PAUSE).await?;
         ensure!(self.seen[0].role != Role::Master, "the origin was promoted again: repeat the cut-over");
+        self.check_vector_sets().await?;
         let id = &self.seen[0].position.id;
         let called =
             until(self.cluster, PAUSE, async |now| Ok(settings.is_forced || now.notes.caller == *id)).await;
@@ -393,6 +396,7 @@ impl Sides<'_> {
         );
         self.check_counts().await.context(UNCHANGED)?;
         self.check_indexes().await.context(UNCHANGED)?;
+        self.check_vector_sets().await.context(UNCHANGED)?;
         self.check_libraries().await.context(UNCHANGED)?;
         self.status = self.cluster.keep_copy(&self.status).await?;
         let deletions = if self.status.is_scan() { self.delete_own_keys().await? } else { 0 };

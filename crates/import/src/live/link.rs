@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use client::{Connection, Limits};
 use resp::Reply;
@@ -148,6 +148,12 @@ impl Link {
             .await
             .with_context(|| format!("{} does not answer INFO", self.name))?;
         let lines = text(&reply);
+        // It would seem to have no keys.
+        ensure!(
+            !lines.contains("\nmiraft_keyspace:unknown"),
+            "{} cannot count its keys now: try again",
+            self.name
+        );
         Ok(Info(
             lines
                 .lines()
@@ -159,9 +165,18 @@ impl Link {
 
     /// Returns the next names of a SCAN of `db`, and moves its cursor on. That is `None` after the last.
     pub async fn scan(&mut self, db: u64, cursor: &mut Option<Bytes>) -> anyhow::Result<Vec<Bytes>> {
+        self.scan_with(db, cursor, &[b"COUNT", b"500"]).await
+    }
+
+    pub async fn scan_with(
+        &mut self,
+        db: u64,
+        cursor: &mut Option<Bytes>,
+        options: &[&[u8]],
+    ) -> anyhow::Result<Vec<Bytes>> {
         self.select(db).await?;
         let from = cursor.take().unwrap_or_default();
-        let mut page = items(self.call(&[&b"SCAN"[..], &from, b"COUNT", b"500"]).await?);
+        let mut page = items(self.call(&[&[&b"SCAN"[..], &from], options].concat()).await?);
         let names = items(page.pop().context("SCAN gave an unexpected reply")?);
         *cursor = page.first().map(bytes).filter(|next| next != "0");
         Ok(names.iter().map(bytes).collect())

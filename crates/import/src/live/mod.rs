@@ -43,6 +43,7 @@ mod sides;
 mod spool;
 mod steps;
 mod values;
+mod vector_sets;
 mod warnings;
 mod work;
 

@@ -146,7 +146,9 @@ impl Changed {
                 });
                 continue;
             }
-            let names = notified(message).ok_or(Halt::CopyAgain("the origin was flushed"))?;
+            let names = notified(message).ok_or(Halt::CopyAgain(
+                "the origin has reported all keys as changed, as after a flush or a failover",
+            ))?;
             let changed = &mut *self.names.borrow_mut();
             changed.extend(
                 names

@@ -30,6 +30,8 @@ pub(super) struct Sides<'a> {
     pub seen: Vec<Server>,
     /// True if the origin has refused FUNCTION DUMP when the libraries were last compared.
     pub refuses_dump: bool,
+    /// The number of the origin's VADDs before the cluster was seen to have no vector set.
+    pub additions_without_sets: Option<u64>,
 }
 
 impl<'a> Sides<'a> {
@@ -38,8 +40,16 @@ impl<'a> Sides<'a> {
         origin.recall(&status);
         let layout = origin.discover().await?;
         let servers = Servers::of(origin, &layout).await?;
-        let mut sides =
-            Self { origin, layout, servers, cluster, status, seen: Vec::new(), refuses_dump: false };
+        let mut sides = Self {
+            origin,
+            layout,
+            servers,
+            cluster,
+            status,
+            seen: Vec::new(),
+            refuses_dump: false,
+            additions_without_sets: None,
+        };
         sides.observe().await.map(|()| sides)
     }
 

@@ -82,8 +82,17 @@ impl Origin {
     pub async fn admit(&self, position: &Position, is_kept: bool) -> Result<(), Reply> {
         let status = status(&self.groups).await?;
         let Err(refusal) = rules::admit_replica(&status, position, is_kept) else { return Ok(()) };
+        self.refuse(&status, refusal.to_string()).await
+    }
+
+    /// Fails, and notes that the origin cannot get the full copy that it needs.
+    pub async fn refuse_copy(&self, cause: &str) -> Result<(), Reply> {
+        self.refuse(&status(&self.groups).await?, format!("the origin needs a full copy, and {cause}")).await
+    }
+
+    async fn refuse(&self, status: &Status, refusal: String) -> Result<(), Reply> {
         if status.way_back() == Some(Way::Replica) {
-            self.note([Note::Problem(refusal.to_string()), Note::Stopped(true)], false).await?;
+            self.note([Note::Problem(refusal.clone()), Note::Stopped(true)], false).await?;
         }
         // A replica takes any other error for a master without PSYNC.
         Err(Reply::error(format!("NOMASTERLINK {refusal}").replace(char::is_control, " ")))

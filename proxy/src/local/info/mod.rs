@@ -210,6 +210,7 @@ impl InfoContext {
                     format!("name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
                 )
             })),
+            "keyspace" if group_stats.is_none() => fields([("miraft_keyspace", "unknown".to_owned())]),
             "keyspace" => self.keyspace(group_stats),
             "search" => fields([("search_global_total_user", shared.cursors.count().to_string())]),
             _ => Vec::new(),
