@@ -46,6 +46,12 @@ async fn indexes_move_and_come_back(method: &str, has_groups: bool) {
     .await;
     await_reply(old, "FT.SEARCH newest @t:{y}", "new:1").await;
 
+    // A change that the origin already has, as after a restart of the job, does not hold up later ones.
+    play(old, "FT.ALTER newest SCHEMA ADD w TAG => OK").await;
+    import(&proxy, "back --replace").await.unwrap();
+    play(new, "FT.ALTER newest SCHEMA ADD w TAG => OK\nHSET new:2 w y => 1").await;
+    await_reply(old, "FT.SEARCH newest @w:{y}", "new:2").await;
+
     // A full copy back has the definitions too.
     play(old, "FT.DROPINDEX idx => OK").await;
     assert_refused(import(&proxy, "compare").await, "the origin lacks the index idx");
@@ -86,7 +92,41 @@ async fn a_large_vector_set_of_redis_moves_and_an_origin_without_search_gets_no_
         new.call([&b"RESTORE"[..], b"copy", b"0", payload.bytes().unwrap()]).await.unwrap().text(),
         "OK"
     );
-    await_reply(old, "VCARD copy", "1999").await;
+    play(new, "COPY copy another => 1").await;
+    await_reply(old, "VCARD another", "1999").await;
     assert_equal(&proxy, &[&redis.address], 1).await;
-    assert!(run(new, "PSYNC ? -1").await.contains("vector sets"));
+    play(old, "REPLICAOF NO ONE => OK").await;
+    assert_refused(import(&proxy, "back --replace").await, "some keys are vector sets");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_update_that_redis_does_not_replicate_stops_the_cut_over_and_is_scanned() {
+    let Some(redis) = origin("MIRAFT_RECENT_REDIS", &[]).await else { return };
+    let cluster = TestCluster::start_with(|config| importing(one_server(config))).await;
+    let (proxy, url, old) =
+        (cluster.plain(), format!("redis://{}", redis.address), &mut connect(&redis.address).await);
+    play(old, "VADD set VALUES 2 1 0 a => 1").await;
+    assert!(import(&proxy, &url).await.unwrap().contains("miraft import scan"));
+    play(old, "VADD set VALUES 2 0 1 a => 0").await;
+    assert_refused(import(&proxy, "cutover").await, "the vector set \"set\" has changes");
+    import(&proxy, &format!("scan {url} --replace")).await.unwrap();
+    play(old, "VADD set VALUES 2 0 2 a => 0").await;
+    import(&proxy, "cutover --writers-stopped").await.unwrap();
+    play(&mut cluster.connect().await, "VEMB set a => [0 2]").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_miraft_of_several_groups_is_scanned_and_gets_its_indexes_back() {
+    let (from, to) = tokio::join!(
+        TestCluster::start_with(|config| three_groups(one_server(config))),
+        TestCluster::start_with(|config| importing(one_server(config)))
+    );
+    let (proxy, old, new) = (to.plain(), &mut from.connect().await, &mut to.connect().await);
+    play(old, &format!("{CREATE} => OK\nFT.ALIASADD current idx => OK\nHSET doc:1 n 1 => 1")).await;
+    assert!(import(&proxy, &format!("redis://{}", from.plain())).await.unwrap().contains("by scanning"));
+    import(&proxy, "cutover --writers-stopped").await.unwrap();
+    import(&proxy, "back --replace").await.unwrap();
+    play(new, "HSET doc:2 n 2 => 1").await;
+    await_reply(old, "FT.SEARCH current @n:[2]", "doc:2").await;
+    import(&proxy, "revert").await.unwrap();
 }
