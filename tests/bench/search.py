@@ -15,7 +15,7 @@ from across import print_pairs, rate, transfers
 from clusters import SECONDS, Cluster, cluster, p99
 from growth import skip_reply
 from neighbours import measure_vectors
-from servers import Client, ReplyError, Word, argument_parser, encode, print_header, print_row
+from servers import Client, ReplyError, Word, argument_parser, encode, print_header
 
 Command = Sequence[Word]
 
@@ -200,7 +200,8 @@ def failover(args: argparse.Namespace, keys: int) -> tuple[float, float]:
         create_tags(reader, "k:", 1)
         send(reader, tagged("k:", range(keys), 1))
         leader.process.kill()
-        killed, written = time.perf_counter(), []
+        killed = time.perf_counter()
+        written: list[float] = []
 
         def write() -> None:
             while not written:
