@@ -127,6 +127,8 @@ struct Coordinator {
     /// The state of the archive; `None` until it is read, and after a failure.
     chain: Option<Chain>,
     job: Option<Job>,
+    /// The request for a copy that the policy asks for. It is repeated until a copy begins.
+    wanted: Option<BackupRequest>,
     last_moment: Option<Instant>,
     last_tidy: Option<Instant>,
     applying: Option<AbortOnDropHandle<()>>,
@@ -143,8 +145,8 @@ fn is_due(last: Option<Instant>, every: Duration) -> bool {
 
 impl Coordinator {
     fn new(env: Env, meta: MetaClient, backups: Arc<Backups>) -> Self {
-        let (chain, job, last_moment, last_tidy, applying, tidying) = Default::default();
-        Self { env, meta, backups, chain, job, last_moment, last_tidy, applying, tidying }
+        let (chain, job, wanted, last_moment, last_tidy, applying, tidying) = Default::default();
+        Self { env, meta, backups, chain, job, wanted, last_moment, last_tidy, applying, tidying }
     }
 
     async fn run(mut self) {
@@ -158,9 +160,13 @@ impl Coordinator {
             match state.backups.policy {
                 Some(policy) => self.follow_policy(&state, policy).await,
                 None => {
+                    self.wanted = None;
                     let mut status = self.backups.status.lock();
                     (status.restorable_ms, status.error) = Default::default();
                 }
+            }
+            if let Some(request) = self.wanted.clone() {
+                self.apply(Command::RequestBackup(request));
             }
             sleep(TICK).await;
         }
@@ -177,6 +183,7 @@ impl Coordinator {
     async fn follow_request(&mut self, state: &ClusterState) {
         let job = self.job.take();
         let Some(request) = &state.backups.requested else { return };
+        self.wanted = None;
         let mut job = job.filter(|job| job.request.id == request.id).unwrap_or_else(|| Job {
             request: request.clone(),
             began_ms: self.env.clock.now_ms(),
@@ -267,9 +274,8 @@ impl Coordinator {
             return;
         }
         if self.job.is_none() && self.is_copy_due(state, policy, now_ms) {
-            let request =
-                BackupRequest { id: self.env.entropy.next_u64(), name: String::new(), time_ms: now_ms };
-            self.apply(Command::RequestBackup(request));
+            self.wanted =
+                Some(BackupRequest { id: self.env.entropy.next_u64(), name: String::new(), time_ms: now_ms });
         }
     }
 
