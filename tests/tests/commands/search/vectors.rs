@@ -82,6 +82,7 @@ async fn no_index_covers_a_namespace() {
         assert!(refusal.contains("namespaces `users:*`"), "{refusal}");
     }
     let script = ["EVAL", "return redis.call('FT.CREATE', 'other', 'SCHEMA', 'n', 'NUMERIC')", "0"];
-    assert!(client.call(script).await.unwrap().error().is_some());
+    let refusal = client.call(script).await.unwrap().to_string();
+    assert!(refusal.contains("namespaces `users:*`"), "{refusal}");
     play(client, "FT._LIST => [idx]").await;
 }

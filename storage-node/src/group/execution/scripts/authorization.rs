@@ -8,6 +8,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, Spec,
     error::NamespaceError,
+    indexes::overlapped_rule,
     namespace::disturbs_change,
     wire::{FLAG_USER, WireCommand},
 };
@@ -112,7 +113,11 @@ pub struct Restrictions<'a> {
 
 impl Rights for Restrictions<'_> {
     fn check(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.user.map_or(Ok(()), |user| user.check(db, spec, args))
+        self.user.map_or(Ok(()), |user| user.check(db, spec, args))?;
+        match overlapped_rule(self.namespaces, spec.id, args) {
+            Some(rule) => Err(search::Error::OverlapsNamespace(rule.into()).to_string().into()),
+            None => Ok(()),
+        }
     }
 
     fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
