@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{Kind, Spec};
+use commands::{Kind, Spec, doc::Group};
 use datatypes::Random;
 
 use crate::{
@@ -30,8 +30,7 @@ const RARE: &str = "XADD F * a 1;XADD F MAXLEN ~ 2 * b 2;XADD F MINID 2 * c 3;XR
     INCRBYFLOAT A 0.1;HPEXPIRE E 5 FIELDS 1 a;HEXPIRE E 1000 FIELDS 1 b;PEXPIRE B 4;PEXPIRE A 2;RENAMENX A H;COPY E H REPLACE;\
     JSON.ARRAPPEND J $.a 3;JSON.ARRINSERT J $.a 0 4;JSON.ARRPOP J $.a;JSON.ARRTRIM J $.a 0 0;JSON.CLEAR J $.n;JSON.DEL J $.a[0];\
     JSON.FORGET J $.m;JSON.MERGE J $ {\"m\":1};JSON.MSET J $.u 1 J $.v 2;JSON.NUMINCRBY J $.n 0.1;JSON.NUMMULTBY J $.n 3;\
-    JSON.STRAPPEND J $.s \"y\";JSON.TOGGLE J $.t;BF.RESERVE K 0.01 2;BF.ADD K a;BF.MADD K b c;BF.INSERT K ITEMS d;\
-    VADD L VALUES 2 1 2 a;VADD L VALUES 2 3 -1 b SETATTR x;VADD L VALUES 2 0 1 a;VSETATTR L a y;VREM L a;COPY L H";
+    JSON.STRAPPEND J $.s \"y\";JSON.TOGGLE J $.t;BF.RESERVE K 0.01 2;BF.ADD K a;BF.MADD K b c;BF.INSERT K ITEMS d";
 const SCRIPT: &str = "redis.call('incr', KEYS[1]) redis.pcall('spop', KEYS[2]) redis.pcall('lpush', KEYS[3], math.random(9)) return redis.call('nothing')";
 
 /// A source of rounds of writes.
@@ -65,6 +64,8 @@ fn is_write(spec: &Spec) -> bool {
     matches!(spec.kind, Kind::Write(_))
         && !spec.internal
         && !spec.is_database_wide()
+        // Redis does not send its replicas every VADD.
+        && spec.doc.group != Group::VectorSet
         // No random words make a valid payload.
         && !["restore", "bf.loadchunk"].iter().any(|name| spec.full_name.starts_with(name))
 }
@@ -111,9 +112,9 @@ impl Writes {
                 format!("{}{letter}", self.round)
             }
         };
-        let keys = Vec::from_iter(('A'..='L').map(name));
+        let keys = Vec::from_iter(('A'..='K').map(name));
         let word = |word: &str| match word.as_bytes() {
-            &[letter @ b'A'..=b'L'] => keys[usize::from(letter - b'A')].clone().into_bytes(),
+            &[letter @ b'A'..=b'K'] => keys[usize::from(letter - b'A')].clone().into_bytes(),
             word => word.to_vec(),
         };
         let command = |line: &str| Command::from_iter(line.split(' ').map(word));

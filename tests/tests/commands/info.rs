@@ -59,7 +59,9 @@ fn is_one_of_many(name: &str) -> bool {
 async fn every_field_of_redis_is_there() {
     let redis = RealRedis::start(&[]).await;
     let cluster = TestCluster::start_with(all_masters).await;
-    let (titles, expected) = told(&redis.address).await;
+    let (mut titles, expected) = told(&redis.address).await;
+    // The real server runs without its modules.
+    titles.push("# Search".to_owned());
     assert!(expected.len() > 150, "a real server tells more than {}", expected.len());
     for address in [cluster.plain(), cluster.cluster_addresses().remove(0)] {
         let (own_titles, own) = told(&address).await;

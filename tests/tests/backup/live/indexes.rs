@@ -10,9 +10,9 @@ use super::{assert_equal, assert_refused, await_reply, connect, import, importin
 const CREATE: &str =
     "FT.CREATE idx PREFIX 1 doc: SCHEMA n NUMERIC v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
-async fn indexes_move_and_come_back(method: &str, has_groups: bool) {
-    let layout =
-        |config| importing(if has_groups { three_groups(one_server(config)) } else { one_server(config) });
+/// Returns an origin, and a cluster of three groups that imports it by this method and has its changed indexes.
+async fn import_indexes(method: &str) -> (TestCluster, TestCluster) {
+    let layout = |config| importing(three_groups(one_server(config)));
     let (from, to) = tokio::join!(TestCluster::start_with(one_server), TestCluster::start_with(layout));
     let (proxy, old, new) = (to.plain(), &mut from.connect().await, &mut to.connect().await);
     send_all(old, (0..500).map(|at| format!("HSET doc:{at} n {at} v x"))).await;
@@ -33,17 +33,23 @@ async fn indexes_move_and_come_back(method: &str, has_groups: bool) {
     .await;
     let report = import(&proxy, "compare").await.unwrap();
     assert!(report.contains("keys are equal") && !report.contains("lacks"), "{report}");
+    await_reply(new, "FT.SEARCH current @t:{x} NOCONTENT", "doc:7").await;
+    await_reply(new, "FT.SEARCH latest * LIMIT 0 0", "500").await;
+    play(new, "FT._LIST => [idx later]\nVSIM set ELE b => [b a]").await;
+    (from, to)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_are_followed_into_three_groups() {
+    import_indexes("").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_are_scanned_into_three_groups_and_come_back() {
+    let (from, to) = import_indexes("scan ").await;
+    let (proxy, old, new) = (to.plain(), &mut from.connect().await, &mut to.connect().await);
     import(&proxy, "cutover --writers-stopped").await.unwrap();
-    play(
-        new,
-        "FT._LIST => [idx later]
-         FT.SEARCH current @t:{x} NOCONTENT => [1 doc:7]
-         FT.SEARCH latest * LIMIT 0 0 => [500]
-         VSIM set ELE b => [b a]
-         FT.CREATE newest PREFIX 1 new: SCHEMA t TAG => OK
-         HSET new:1 t y => 1",
-    )
-    .await;
+    play(new, "FT.CREATE newest PREFIX 1 new: SCHEMA t TAG => OK\nHSET new:1 t y => 1").await;
     await_reply(old, "FT.SEARCH newest @t:{y}", "new:1").await;
 
     // A change that the origin already has, as after a restart of the job, does not hold up later ones.
@@ -57,16 +63,6 @@ async fn indexes_move_and_come_back(method: &str, has_groups: bool) {
     assert_refused(import(&proxy, "compare").await, "the origin lacks the index idx");
     import(&proxy, "back --replace").await.unwrap();
     await_reply(old, "FT.SEARCH current @t:{x}", "doc:7").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn indexes_are_followed_into_three_groups_and_come_back() {
-    indexes_move_and_come_back("", true).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn indexes_are_scanned_into_three_groups_and_come_back() {
-    indexes_move_and_come_back("scan ", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -219,9 +219,16 @@ async fn the_change_stream_has_the_definitions_and_the_deleted_keys() {
     let mut client = cluster.connect().await;
     fill(&mut client, 1).await;
     send_all(&mut client, ["MIRAFT.CHANGES ON".to_owned()]).await;
-    let cursor = run(&mut client, "MIRAFT.CHANGES CURSOR").await;
+    let mut cursor = run(&mut client, "MIRAFT.CHANGES CURSOR").await;
     send_all(&mut client, ["FT.CREATE idx SCHEMA n NUMERIC", "FT.DROPINDEX idx DD"].map(str::to_owned)).await;
-    let changes = run(&mut client, &format!("XREAD STREAMS __miraft__:changes {cursor}")).await;
+    let mut changes = String::new();
+    // A reply may end after the changes of any group.
+    while let [stream] =
+        client.run(&format!("XREAD STREAMS __miraft__:changes {cursor}")).await.unwrap().items()
+    {
+        changes += &stream.to_string();
+        cursor = stream.items()[1].items().last().unwrap().items()[0].text();
+    }
     let words = Vec::from_iter(
         changes.split([' ', '[', ']']).filter(|word| word.starts_with("FT.") || word.starts_with('D')),
     );
