@@ -10,7 +10,7 @@ use super::{assert_equal, assert_refused, await_reply, connect, import, importin
 const CREATE: &str =
     "FT.CREATE idx PREFIX 1 doc: SCHEMA n NUMERIC v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
-/// Returns an origin, and a cluster of three groups that imports it by this method and has its changed indexes.
+/// Returns an origin, and a cluster of three groups that imports its changing indexes by this method.
 async fn import_indexes(method: &str) -> (TestCluster, TestCluster) {
     let layout = |config| importing(three_groups(one_server(config)));
     let (from, to) = tokio::join!(TestCluster::start_with(one_server), TestCluster::start_with(layout));
@@ -33,15 +33,20 @@ async fn import_indexes(method: &str) -> (TestCluster, TestCluster) {
     .await;
     let report = import(&proxy, "compare").await.unwrap();
     assert!(report.contains("keys are equal") && !report.contains("lacks"), "{report}");
+    (from, to)
+}
+
+async fn assert_has_indexes(cluster: &TestCluster) {
+    let new = &mut cluster.connect().await;
     await_reply(new, "FT.SEARCH current @t:{x} NOCONTENT", "doc:7").await;
     await_reply(new, "FT.SEARCH latest * LIMIT 0 0", "500").await;
     play(new, "FT._LIST => [idx later]\nVSIM set ELE b => [b a]").await;
-    (from, to)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn indexes_are_followed_into_three_groups() {
-    import_indexes("").await;
+    let (_from, to) = import_indexes("").await;
+    assert_has_indexes(&to).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -49,6 +54,7 @@ async fn indexes_are_scanned_into_three_groups_and_come_back() {
     let (from, to) = import_indexes("scan ").await;
     let (proxy, old, new) = (to.plain(), &mut from.connect().await, &mut to.connect().await);
     import(&proxy, "cutover --writers-stopped").await.unwrap();
+    assert_has_indexes(&to).await;
     play(new, "FT.CREATE newest PREFIX 1 new: SCHEMA t TAG => OK\nHSET new:1 t y => 1").await;
     await_reply(old, "FT.SEARCH newest @t:{y}", "new:1").await;
 
