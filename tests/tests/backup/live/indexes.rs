@@ -66,7 +66,9 @@ async fn indexes_are_scanned_into_three_groups_and_come_back() {
 
     // A full copy back has the definitions too.
     play(old, "FT.DROPINDEX idx => OK").await;
-    assert_refused(import(&proxy, "compare").await, "the origin lacks the index idx");
+    // The job may notice the write before the comparison does.
+    let refusal = import(&proxy, "compare").await.unwrap_err();
+    assert!(refusal.contains("lacks the index idx") || refusal.contains("has taken 1 writes"), "{refusal}");
     import(&proxy, "back --replace").await.unwrap();
     await_reply(old, "FT.SEARCH current @t:{x}", "doc:7").await;
 }
