@@ -11,7 +11,7 @@
 mod indexes;
 mod link;
 pub mod mover;
-mod pieces;
+pub mod pieces;
 pub mod source;
 pub mod target;
 

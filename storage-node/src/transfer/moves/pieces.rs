@@ -38,7 +38,7 @@ const NEAR_ROUND: Duration = Duration::from_millis(2);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The reader of one move's pieces.
-pub(super) struct Pieces {
+pub struct Pieces {
     log: GroupLog,
     planted: Planted,
     slots: SlotSet,
@@ -52,7 +52,7 @@ pub(super) struct Pieces {
 }
 
 /// Returns the position at which a copy of `state` begins.
-pub(super) fn start(state: &GroupState) -> MovePosition {
+pub fn start(state: &GroupState) -> MovePosition {
     let (read_index, read_term) = (state.applied.index(), term(state));
     MovePosition {
         index: read_index + 1,
@@ -64,7 +64,7 @@ pub(super) fn start(state: &GroupState) -> MovePosition {
 }
 
 /// Returns the record with the definitions of the search indexes, which may be empty.
-pub(super) fn catalog(state: &GroupState) -> anyhow::Result<Bytes> {
+pub fn catalog(state: &GroupState) -> anyhow::Result<Bytes> {
     Ok(state.get(Catalog::KEY)?.unwrap_or_default())
 }
 

@@ -150,7 +150,6 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "return-only-in-memory" => (Bug::ReturnOnlyInMemory, Menu::Mixed),
             "search-passes-loan" => (Bug::SearchPassesLoan, Menu::Mixed),
             "unindexed-return" => (Bug::UnindexedReturn, Menu::Mixed),
-            "unnamed-parts" => (Bug::UnnamedParts, Menu::Mixed),
             "search-in-hidden-slots" => (Bug::SearchInHiddenSlots, Menu::Mixed),
             "early-snapshot" => (Bug::EarlySnapshot, Menu::Mixed),
             other => bail!("no fault is called {other}"),

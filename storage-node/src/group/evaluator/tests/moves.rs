@@ -6,7 +6,9 @@ use std::sync::Arc;
 use commands::Id;
 use datatypes::key;
 use planted::{Bug, Planted};
-use proto::v1::{Batch, Refusal};
+use proto::v1::{
+    Batch, MoveBegin, MovePosition, MoveRequest, MoveState, MoveTake, Refusal, move_request::Step,
+};
 use topology::{
     FORMAT, GroupId, SlotSet, Version,
     moves::{Move, MovePhase},
@@ -16,7 +18,11 @@ use super::{Leader, encoded, reply, until};
 use crate::{
     group::{Desired, Incoming, ReplyQueue},
     options::Options,
-    transfer::moves::{mover, source},
+    transfer::moves::{
+        mover,
+        pieces::{self, Pieces},
+        source, target,
+    },
 };
 
 /// A key in the one slot that moves.
@@ -127,6 +133,61 @@ async fn a_group_expires_no_key_in_slots_that_it_does_not_serve() {
         };
         until(|| !is_stored("staying")).await;
         is_stored(MOVING)
+    })
+    .await;
+}
+
+impl Leader {
+    /// Runs a step of the move as its target.
+    async fn receive(&self, step: Step) -> MoveState {
+        let request = MoveRequest { group: 1, started: STARTED, step: Some(step) };
+        self.replica.shared().load(move |group| target::run(group, &request)).await.unwrap().unwrap()
+    }
+
+    /// Sends all that follows `from` to the target, and returns once that has indexed it. With a take, the move ends.
+    async fn send_rest(&self, target: &Self, mut from: MovePosition, take: Option<MoveTake>) -> MovePosition {
+        let mut pieces = Pieces::new(self.replica.log(), listed().slots, Planted::default());
+        loop {
+            let piece = self.replica.shared().with_state(|state| pieces.read(state, &from, usize::MAX));
+            let mut piece = piece.unwrap().unwrap();
+            let is_last = piece.to.as_ref() == Some(&from);
+            piece.take = take.clone().filter(|_| is_last);
+            let state = target.receive(Step::Piece(piece)).await;
+            from = state.position.unwrap();
+            if is_last && !state.is_indexing {
+                return from;
+            }
+        }
+    }
+}
+
+/// A part does not name its key, and the new value leaves the head record of the hash as it was.
+#[tokio::test]
+async fn the_target_indexes_a_field_of_a_large_hash_that_changes_after_it_was_copied() {
+    assert_only_broken_by(Bug::UnnamedParts, async |source| {
+        source.write(1, Id::FtCreate, &["idx", "SCHEMA", "t", "TAG"]).await;
+        let fill = "for n = 1, 600 do redis.call('hset', KEYS[1], n, n, 't', 'old') end";
+        source.write(2, Id::Eval, &[fill, "1", MOVING]).await;
+        source.hear_of(STARTED, SlotSet::all(), listed()).await;
+        assert!(source.parts_beside(MOVING) > 1);
+
+        let (slots, options) = (SlotSet::all().difference(&listed().slots), Options::default());
+        let target =
+            Leader::start_group(GroupId(1), Desired::sample(1, slots.clone()), options, Planted::default())
+                .await;
+        target.hear_of(STARTED, slots, Move { source: GroupId(2), target: GroupId(1), ..listed() }).await;
+        let (start, catalog) = source
+            .replica
+            .shared()
+            .with_state(|state| (pieces::start(state), pieces::catalog(state).unwrap()));
+        target.receive(Step::Begin(MoveBegin { start: Some(start.clone()), lost: None, catalog })).await;
+        let copied = source.send_rest(&target, start, None).await;
+
+        source.write(3, Id::Hset, &[MOVING, "t", "new"]).await;
+        let take = source.replica.shared().load(|group| source::give(group, &listed())).await;
+        source.send_rest(&target, copied, take.unwrap().unwrap()).await;
+        assert_eq!(target.read(Id::Hget, &[MOVING, "t"]).await, "$3\r\nnew\r\n");
+        target.matches("@t:{new}").await == "1"
     })
     .await;
 }

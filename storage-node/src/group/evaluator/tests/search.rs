@@ -12,7 +12,7 @@ impl Leader {
         leader
     }
 
-    async fn matches(&self, query: &str) -> String {
+    pub(super) async fn matches(&self, query: &str) -> String {
         self.read(Id::FtSearch, &["idx", query, "LIMIT", "0", "0"])
             .await
             .replace("*1\r\n:", "")
