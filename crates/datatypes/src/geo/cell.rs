@@ -62,7 +62,12 @@ impl Point {
 
     /// Decodes a sorted set score into coordinates: the centre of the grid cell that the score identifies.
     pub fn of_score(score: f64) -> Self {
-        let number = score as u64;
+        // ZADD can store any score. C leaves the conversion of those undefined, and this is what Redis gets on x86-64.
+        let number = match score {
+            ..0.0 => (score as i64).cast_unsigned(),
+            ..18_446_744_073_709_551_616.0 => score as u64,
+            _ => 0,
+        };
         Self {
             longitude: LONGITUDES.middle_of_part(gathered(number >> 1)),
             latitude: LATITUDES.middle_of_part(gathered(number)),
