@@ -9,12 +9,12 @@ use bytes::Bytes;
 use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
 use resp::{Protocol, Reply};
 use search::{
-    Aggregation, Answer, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry, Search,
-    backlog,
+    Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
+    Search, Statistics, backlog,
 };
 use topology::{Feature, Namespaces, SlotSet};
 
-use crate::{Args, CommandError, Cx, Id, Spec, args::is, handler::keyspace, journal, wire};
+use crate::{Args, CommandError, Cx, Id, args::is, handler::keyspace, journal, wire};
 
 type Outcome = Result<Reply, CommandError>;
 
@@ -43,10 +43,19 @@ pub fn inquiry(id: Id, args: &[&[u8]]) -> Result<Inquiry, Error> {
     })
 }
 
-/// Parses the arguments of an internal command that begin with the id of the client's command.
+/// Returns the arguments of an internal command that carries a client's inquiry. The first has its id and the basis of its scores.
+pub fn wrap_inquiry(id: Id, basis: &Basis, args: &[&[u8]]) -> Vec<Bytes> {
+    let first = [&(id as u16).to_le_bytes()[..], &basis.encode()].concat().into();
+    [first].into_iter().chain(args.iter().map(|arg| Bytes::copy_from_slice(arg))).collect()
+}
+
+/// Parses the arguments that [`wrap_inquiry`] returns.
 pub fn wrapped_inquiry(args: &[&[u8]]) -> Result<Inquiry, CommandError> {
-    let spec = args.first().and_then(|id| crate::by_id(u16::from_le_bytes((*id).try_into().ok()?)));
-    Ok(inquiry(spec.ok_or(CommandError::Syntax)?.id, &args[1..])?)
+    let (id, basis) = args.first().and_then(|first| first.split_first_chunk()).ok_or(CommandError::Syntax)?;
+    let spec = crate::by_id(u16::from_le_bytes(*id)).ok_or(CommandError::Syntax)?;
+    let mut inquiry = inquiry(spec.id, &args[1..])?;
+    inquiry.set_basis(Basis::decode(basis).map_err(|_| CommandError::Syntax)?);
+    Ok(inquiry)
 }
 
 /// Returns the namespace rule under whose names a command would create an index. Their fields lie in all groups, so no index could
@@ -86,7 +95,7 @@ fn answer(
     Ok((answer, admitted))
 }
 
-/// Executes `searchpart id args…`, and returns the encoded answer.
+/// Executes `searchpart` with a wrapped inquiry, and returns the encoded answer.
 pub fn part(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let elapsed = kv.stopwatch();
     let is_late = |work| work > SHORT_WORK_MAX || elapsed() > SHORT_TIME_MAX;
@@ -104,27 +113,38 @@ pub fn part(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes the inquiry with this id in a script or transaction. A cursor gets all rows at once.
 pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let spec = crate::by_id(ID).expect("the row has its own id");
-    let inquiry = inquiry(spec.id, args.all())?;
+    let mut inquiry = inquiry(spec.id, args.all())?;
     let coverage = if inquiry.reads_keys() { kv.coverage() } else { Coverage::OwnStore };
     if coverage == Coverage::SomeSlots {
         return Err(CommandError::SeveralGroups(spec.full_name));
     }
     let elapsed = kv.stopwatch();
     let is_late = |_| elapsed() > ATOMIC_TIME_MAX;
-    let mut answers = Vec::new();
-    if coverage == Coverage::AllGroups {
-        answers = borrowed_answers(kv, (spec, args.all()), &inquiry, cx, &is_late)?;
-    }
-    answers.push(answer(kv, &inquiry, cx, &is_late)?.0);
-    let shares = answers.into_iter().map(|answer| match answer {
-        Ok(Answer::Done(share)) => Ok(share),
-        Ok(Answer::Stale(slots)) => Err(Error::building(slots)),
-        Ok(Answer::Long(_)) | Err(Error::Timeout) => {
-            Err(Error::TooLongForAtomic(ATOMIC_TIME_MAX.as_millis()))
+    let mut basis = if coverage == Coverage::AllGroups { Basis::Unknown } else { Basis::Own };
+    let shares = loop {
+        let (mut answers, mut shares, mut statistics) = (Vec::new(), Vec::new(), None::<Statistics>);
+        inquiry.set_basis(basis.clone());
+        if coverage == Coverage::AllGroups {
+            answers =
+                borrowed_answers(kv, &wrap_inquiry(spec.id, &basis, args.all()), &inquiry, cx, &is_late)?;
         }
-        Err(error) => Err(error),
-    });
-    let shares = shares.collect::<Result<_, _>>()?;
+        answers.push(answer(kv, &inquiry, cx, &is_late)?.0);
+        for answer in answers {
+            match answer {
+                Ok(Answer::Done(share)) => shares.push(share),
+                Ok(Answer::Statistics(part)) => statistics.get_or_insert_default().add(part),
+                Ok(Answer::Stale(slots)) => return Err(Error::building(slots).into()),
+                Ok(Answer::Long(_)) | Err(Error::Timeout) => {
+                    return Err(Error::TooLongForAtomic(ATOMIC_TIME_MAX.as_millis()).into());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        match statistics {
+            Some(all) => basis = Basis::All(all.into()),
+            None => break shares,
+        }
+    };
     Ok(
         match inquiry.finish(
             shares,
@@ -142,7 +162,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
 /// Returns the answers for the keys of other groups: those of the lenders, and one for the keys that the home has changed.
 fn borrowed_answers(
     kv: &mut dyn ReadView,
-    (spec, args): (&Spec, &[&[u8]]),
+    wrapped: &[Bytes],
     inquiry: &Inquiry,
     cx: &Cx,
     is_late: &dyn Fn(usize) -> bool,
@@ -151,7 +171,13 @@ fn borrowed_answers(
     let catalog = catalog(kv, cx)?;
     let index = catalog.index(inquiry.index().map_or(&[], |name| name))?;
     let mut encoded = Vec::new();
-    wire::put_command(&mut encoded, spec.id as u16, 0, 0, args);
+    wire::put_command(
+        &mut encoded,
+        Id::SearchPart as u16,
+        0,
+        0,
+        &Vec::from_iter(wrapped.iter().map(|arg| &arg[..])),
+    );
     let Borrowed { replies, changed } = kv
         .ask_lenders(&encoded, &|key| index.definition.covers(key))?
         .ok_or(Error::ChangedInSameTransaction)?;
@@ -171,9 +197,7 @@ fn borrowed_answers(
 /// that it has changed. The reply is a zero and the encoded answer, or the text of an error.
 pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Vec<u8> {
     let mut answer = || {
-        let command =
-            wire::take_command(&mut request).ok().and_then(|it| crate::by_id(it.id).zip(Some(it.args)));
-        let (spec, args) = command.ok_or(CommandError::Syntax)?;
+        let args = wire::take_command(&mut request).map_err(|_| CommandError::Syntax)?.args;
         let changed = Vec::from_iter(
             std::iter::from_fn(|| wire::take_bytes(&mut request).ok()).map(Bytes::copy_from_slice),
         );
@@ -188,7 +212,7 @@ pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Ve
             now_ms,
             budget: Budget::new(&is_late),
         };
-        Ok::<_, CommandError>(match inquiry(spec.id, &args)?.answer(&mut cx, &catalog) {
+        Ok::<_, CommandError>(match wrapped_inquiry(&args)?.answer(&mut cx, &catalog) {
             Err(Error::Timeout) => Answer::Long(Default::default()),
             answer => answer?,
         })

@@ -15,11 +15,8 @@ use crate::{
     codec::{CORRUPT, Decoder, Encoder, Wire, wire, wire_variants},
     definition::{Definition, Kind},
     error::{Error, progress},
-    find::{Context, Wanted, find},
-    index::{
-        Index, Totals,
-        document::{Content, Document},
-    },
+    find::{Basis, Context, Scoring, Statistics, Wanted, find},
+    index::{Index, Totals, document::Content},
     info::info,
     query::{Query, Syntax},
     request::{Found, Search},
@@ -51,6 +48,8 @@ pub enum Answer {
     /// The inquiry takes long, and has to be sent again to a reader. It then runs as of this time in Unix milliseconds, in
     /// these encoded slots.
     Long((u64, Bytes)),
+    /// The inquiry scores text, and has to be sent again with the sum of all groups' statistics.
+    Statistics(Statistics),
 }
 
 /// The result of an inquiry in some slots.
@@ -79,7 +78,7 @@ struct Described {
     stale: usize,
 }
 
-wire_variants!(Answer { 0 => Done, 1 => Stale, 2 => Long });
+wire_variants!(Answer { 0 => Done, 1 => Stale, 2 => Long, 3 => Statistics });
 wire!(Share { index, prefixes, result });
 wire_variants!(Outcome { 0 => Found, 1 => Partial, 2 => Contenders, 3 => Info, 4 => Names });
 wire!(Described { commands, totals, stale });
@@ -131,6 +130,34 @@ impl Inquiry {
         }
     }
 
+    /// Sets the statistics by which the inquiry scores text.
+    pub fn set_basis(&mut self, basis: Basis) {
+        match self {
+            Self::Search(search) => search.scoring.basis = basis,
+            Self::Aggregate(aggregation) => aggregation.scoring.basis = basis,
+            Self::Hybrid(hybrid) => hybrid.aggregation.scoring.basis = basis,
+            _ => {}
+        }
+    }
+
+    /// Returns the statistics of the slots of `cx`, if the inquiry needs those of all groups and does not have them yet.
+    fn statistics(&self, cx: &mut Context<'_>, index: &Index) -> Result<Option<Statistics>, Error> {
+        let waits = |scoring: &&Scoring| matches!(scoring.basis, Basis::Unknown);
+        let (scoring, query) = match self {
+            Self::Search(search) if let Some(scoring) = search.scored().filter(waits) => {
+                (scoring, search.compile(&index.definition)?)
+            }
+            Self::Aggregate(aggregation) if let Some(scoring) = aggregation.scored().filter(waits) => {
+                (scoring, aggregation.compile(&index.definition)?)
+            }
+            Self::Hybrid(hybrid) if waits(&&hybrid.aggregation.scoring) => {
+                (&hybrid.aggregation.scoring, hybrid.aggregation.compile(&index.definition)?)
+            }
+            _ => return Ok(None),
+        };
+        scoring.needs_statistics(&query.root).then(|| Statistics::of(cx, index, &query.root)).transpose()
+    }
+
     /// Answers for the slots of `cx`.
     pub fn answer(&self, cx: &mut Context<'_>, catalog: &Catalog) -> Result<Answer, Error> {
         let Some(name) = self.index() else {
@@ -163,12 +190,15 @@ impl Inquiry {
         let result = match self {
             Self::Info(_) => {
                 let commands = index.definition.commands.clone();
-                Outcome::Info(Described { commands, totals: totals_in(cx, index)?, stale })
+                Outcome::Info(Described { commands, totals: cx.totals(index)?, stale })
             }
             Self::Aliases(_) | Self::Indexes => Outcome::Names(
                 catalog.aliases_of(self.index().unwrap_or(&index.definition.name))?.into_iter().collect(),
             ),
             _ if stale > 0 => return Ok(Answer::Stale(stale)),
+            _ if let Some(statistics) = self.statistics(cx, index)? => {
+                return Ok(Answer::Statistics(statistics));
+            }
             Self::Search(search) => Outcome::Found(search.run(cx, index)?),
             Self::Aggregate(aggregation) => Outcome::Partial(aggregation.run(cx, index)?),
             Self::Hybrid(hybrid) => Outcome::Contenders(hybrid.run(cx, index)?),
@@ -216,19 +246,6 @@ impl Inquiry {
             }
         }))
     }
-}
-
-/// Returns the totals of the slots of `cx`. If the group stores documents of others, the sizes are estimates.
-fn totals_in(cx: &mut Context<'_>, index: &Index) -> Result<Totals, Error> {
-    let mut others = [0; 2];
-    cx.each_id(index, &SlotSet::all().difference(cx.slots), &mut |_, is_indexed| {
-        others[usize::from(is_indexed)] += 1
-    })?;
-    for id in cx.excluded_ids(index)? {
-        others[usize::from(Document::decode(&cx.record(index, id)?)?.is_indexed())] += 1;
-    }
-    let [unindexed, indexed] = others;
-    Ok(index.totals(cx.kv)?.without(indexed, unindexed))
 }
 
 /// Returns the distinct values of a TAG field.

@@ -42,7 +42,7 @@ pub use budget::Budget;
 pub use catalog::Catalog;
 pub use definition::Definition;
 pub use error::{Error, progress};
-pub use find::Context;
+pub use find::{Basis, Context, Statistics};
 pub use index::{Index, Totals, keys::is_posting};
 pub use inquiry::{Answer, Finished, Inquiry, Share};
 pub use request::Search;

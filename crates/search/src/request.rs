@@ -37,7 +37,7 @@ pub struct Search {
     pub timeout_ms: Option<u64>,
     query: Bytes,
     syntax: Syntax,
-    scoring: Scoring,
+    pub(crate) scoring: Scoring,
     filters: Vec<(Bytes, Filter)>,
     keys: Option<Vec<Bytes>>,
     /// The identifier and the name of each returned value, unless all are returned.
@@ -179,7 +179,12 @@ impl Search {
         Ok(())
     }
 
-    fn compile(&self, definition: &Definition) -> Result<Query, Error> {
+    /// Returns the scoring, unless the reply does not depend on it.
+    pub(crate) fn scored(&self) -> Option<&Scoring> {
+        Some(&self.scoring).filter(|_| self.count > 0 && (self.with_scores || self.sort_by.is_none()))
+    }
+
+    pub(crate) fn compile(&self, definition: &Definition) -> Result<Query, Error> {
         let mut query = Query::parse(&self.query, definition, &self.syntax)?;
         for (name, filter) in &self.filters {
             let node = match (definition.field(name), filter) {
@@ -249,9 +254,7 @@ impl Search {
             Found { nearest: query.nearest.as_ref().map(|(_, count)| *count), ..Found::default() };
         let needed = found.nearest.unwrap_or(if self.count == 0 { 0 } else { self.offset + self.count });
         let field = self.sorted_field(&index.definition, &query).filter(|_| needed > 0);
-        let scoring =
-            Some(self.scoring).filter(|_| needed > 0 && (self.with_scores || self.sort_by.is_none()));
-        let wanted = Wanted { scoring, document: field.is_some(), keys: self.keys.as_deref() };
+        let wanted = Wanted { scoring: self.scored(), document: field.is_some(), keys: self.keys.as_deref() };
         let mut best = Vec::<(Rank, Hit)>::new();
         let keep_best = |best: &mut Vec<(Rank, Hit)>| {
             if best.len() > needed {

@@ -2,14 +2,15 @@
 //!
 //! An inquiry goes to each group for its slots. A group that finds it long has it sent again in a batch of its own, so that no
 //! other client waits for it. An inquiry is repeated while an index is stale, or if the groups have answered for different ones.
+//! One that scores text takes two rounds on several groups, of which the first collects the statistics.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{CommandError, Id, Spec, wire};
+use commands::{CommandError, Id, Spec, indexes::wrap_inquiry, wire};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
-use search::{Answer, Error, Inquiry, Share};
+use search::{Answer, Basis, Error, Inquiry, Share, Statistics};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -136,16 +137,24 @@ impl Searcher {
         args: &[&[u8]],
         limit: Duration,
     ) -> Result<(Vec<Share>, usize), Reply> {
-        let args = copy_args(&[&[&(id as u16).to_le_bytes()[..]], args].concat());
+        let mut basis = if self.backend.groups().len() > 1 { Basis::Unknown } else { Basis::Own };
         let mut pause = PAUSES.0;
         loop {
             let (bytes, mut shares, mut stale) = (Cell::new(0), Vec::new(), None);
-            for answer in self.ask_groups(&args, limit, &bytes).await? {
+            let mut statistics = None::<Statistics>;
+            for answer in self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await? {
                 match answer {
                     Answer::Done(share) => shares.push(share),
                     Answer::Stale(slots) => *stale.get_or_insert(0) += slots,
-                    Answer::Long(_) => return Err(malformed_reply()),
+                    Answer::Statistics(part) if matches!(basis, Basis::Unknown) => {
+                        statistics.get_or_insert_default().add(part);
+                    }
+                    Answer::Long(_) | Answer::Statistics(_) => return Err(malformed_reply()),
                 }
+            }
+            if let Some(all) = statistics.filter(|_| stale.is_none()) {
+                basis = Basis::All(all.into());
+                continue;
             }
             if stale.is_none() && shares.iter().all(|share| share.index == shares[0].index) {
                 return Ok((shares, bytes.take()));

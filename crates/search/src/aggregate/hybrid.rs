@@ -205,7 +205,7 @@ impl Hybrid {
     /// Returns the two queries, and the metric of the second.
     fn queries(&self, index: &Index) -> Result<([Query; 2], Metric), Error> {
         let syntax = &self.aggregation.syntax;
-        let text = Query::parse(&self.aggregation.query, &index.definition, syntax)?;
+        let text = self.aggregation.compile(&index.definition)?;
         let mut near = Query::parse(&self.filter, &index.definition, syntax)?;
         if text.nearest.is_some() || near.nearest.is_some() {
             return Err(Error::Unsupported("KNN within a query of FT.HYBRID".into()));
@@ -229,7 +229,7 @@ impl Hybrid {
             hits.sort_by(|a, b| b.score.total_cmp(&a.score).then(a.id.cmp(&b.id)));
             hits.truncate(self.window);
         };
-        let wanted = Wanted { scoring: Some(self.aggregation.scoring), document: false, keys: None };
+        let wanted = Wanted { scoring: Some(&self.aggregation.scoring), document: false, keys: None };
         find(cx, index, &text, wanted, &mut |_, hit| {
             hits.push(Hit { document: None, ..hit });
             if hits.len() / 2 > self.window {

@@ -59,7 +59,7 @@ pub struct Aggregation {
     pub cursor: Option<Cursor>,
     query: Bytes,
     syntax: Syntax,
-    scoring: Scoring,
+    pub(crate) scoring: Scoring,
     adds_scores: bool,
     loads_all: bool,
     loads: Vec<Load>,
@@ -282,17 +282,25 @@ impl Aggregation {
         }
     }
 
+    /// Returns the scoring, if the rows have scores.
+    pub(crate) fn scored(&self) -> Option<&Scoring> {
+        self.adds_scores.then_some(&self.scoring)
+    }
+
+    pub(crate) fn compile(&self, definition: &Definition) -> Result<Query, Error> {
+        Query::parse(&self.query, definition, &self.syntax)
+    }
+
     /// Aggregates the slots of `cx`.
     pub fn run(&self, cx: &mut Context<'_>, index: &Index) -> Result<Partial, Error> {
-        let query = Query::parse(&self.query, &index.definition, &self.syntax)?;
+        let query = self.compile(&index.definition)?;
         let nearest = query.nearest.as_ref().map(|(_, count)| *count);
         let is_computed =
             |name: &Bytes| self.adds_scores && *name == SCORE || query.aliases().any(|it| it == Some(name));
         let loads = self.loads(&index.definition, is_computed)?;
         let (stage, _) = self.stages(nearest);
         let mut collected = Collected::default();
-        let wanted =
-            Wanted { scoring: self.adds_scores.then_some(self.scoring), document: false, keys: None };
+        let wanted = Wanted { scoring: self.scored(), document: false, keys: None };
         find(cx, index, &query, wanted, &mut |cx, hit| {
             let place = (Value::Number(hit.distance), hit.id.number);
             let row = self.row(cx, index, &loads, hit)?;

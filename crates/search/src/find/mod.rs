@@ -7,6 +7,7 @@ mod check;
 mod nearest;
 mod postings;
 mod score;
+mod statistics;
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -14,17 +15,20 @@ use bytes::Bytes;
 use datatypes::ReadView;
 use topology::SlotSet;
 
-pub use self::score::{Formula, Scoring};
 use self::{
     check::Examined,
     postings::{Candidates, Postings},
     score::Scorer,
 };
+pub use self::{
+    score::{Formula, Scoring},
+    statistics::{Basis, Statistics},
+};
 use crate::{
     budget::Budget,
     codec::CORRUPT,
     error::Error,
-    index::{Index, Source, derive, document::Document, keys::DocumentId, parse_id},
+    index::{Index, Source, Totals, derive, document::Document, keys::DocumentId, parse_id},
     query::Query,
     value::{Row, Value},
 };
@@ -89,6 +93,19 @@ impl Context<'_> {
         Ok(ids.collect::<Result<_, _>>()?)
     }
 
+    /// Returns the totals of the keys that count. If the group stores documents of others, the sizes are estimates.
+    pub(crate) fn totals(&mut self, index: &Index) -> Result<Totals, Error> {
+        let mut others = [0; 2];
+        self.each_id(index, &SlotSet::all().difference(self.slots), &mut |_, is_indexed| {
+            others[usize::from(is_indexed)] += 1
+        })?;
+        for id in self.excluded_ids(index)? {
+            others[usize::from(Document::decode(&self.record(index, id)?)?.is_indexed())] += 1;
+        }
+        let [unindexed, indexed] = others;
+        Ok(index.totals(self.kv)?.without(indexed, unindexed))
+    }
+
     pub(crate) fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {
         let record = index.record(self.kv, id)?;
         self.budget.spend(READ_WORK + record.len() / BYTES_PER_WORK)?;
@@ -128,7 +145,7 @@ pub struct Hit {
 /// The parts of a hit that a command needs.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a> {
-    pub scoring: Option<Scoring>,
+    pub scoring: Option<&'a Scoring>,
     pub document: bool,
     /// The only keys that count, if not all do.
     pub keys: Option<&'a [Bytes]>,
@@ -143,7 +160,7 @@ struct Finder<'a, 'c> {
     due: BTreeMap<DocumentId, Option<Document>>,
     balls: Vec<Distances>,
     /// The scorer, unless all matches have the constant score.
-    scorer: Option<Scorer>,
+    scorer: Option<Scorer<'a>>,
     constant_score: f64,
     need_check: bool,
     needs_document: bool,
@@ -157,8 +174,7 @@ pub fn find(
     wanted: Wanted<'_>,
     visit: &mut dyn FnMut(&mut Context<'_>, Hit) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let constant_score =
-        wanted.scoring.map_or(Some(0.0), |it| Scorer::constant(it, &index.definition, &query.root));
+    let constant_score = wanted.scoring.map_or(Some(0.0), |it| it.constant(&index.definition, &query.root));
     let scoring = wanted.scoring.filter(|_| constant_score.is_none());
     let scorer =
         scoring.map(|scoring| index.totals(cx.kv).map(|totals| Scorer::new(scoring, &totals))).transpose()?;

@@ -2,8 +2,9 @@
 //!
 //! Each seek is dear, so the rarest clause of an intersection gives its candidates, and the others are checked in the documents.
 
-use std::ops::ControlFlow;
+use std::{collections::BTreeSet, ops::ControlFlow};
 
+use bytes::Bytes;
 use datatypes::{
     geo::{Shape, cells_around},
     memory,
@@ -83,15 +84,27 @@ impl Postings<'_, '_> {
         Ok(found.finish().ids)
     }
 
-    /// Returns the number of documents that have a term, by its stored name.
-    pub fn frequency(&mut self, name: &[u8]) -> Result<u64, Error> {
+    /// Returns the number of documents that have a term, by its stored name, and for which `counts` holds.
+    pub fn frequency(&mut self, name: &[u8], counts: &dyn Fn(DocumentId) -> bool) -> Result<u64, Error> {
         let start = self.index.keys().postings(TERMS, &[&posted(name)[..], &[0]].concat());
         let mut count = 0;
-        self.cx.scan(&start, &keys::after(&start), &mut |_, _| {
-            count += 1;
+        self.cx.budget.spend(SEEK_WORK)?;
+        self.cx.scan(&start, &keys::after(&start), &mut |stored, _| {
+            count += u64::from(counts(DocumentId::split_off(stored).ok_or(CORRUPT)?.1));
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(count)
+    }
+
+    /// Returns the posted forms of the terms that may match a pattern, unless they have more than `most` postings.
+    pub fn expand(&mut self, pattern: &Pattern, most: usize) -> Result<Option<BTreeSet<Bytes>>, Error> {
+        let (mut names, mut found) = (BTreeSet::new(), Candidates::default());
+        self.add_matching(TERMS, pattern, None, (most, &mut found), &mut |name| {
+            if !names.contains(name) {
+                names.insert(Bytes::copy_from_slice(name));
+            }
+        })?;
+        Ok((found.ids.len() <= most).then_some(names))
     }
 
     /// Returns all indexed documents.
@@ -112,13 +125,13 @@ impl Postings<'_, '_> {
                 }
             }
             Node::Terms(Terms::Matching(pattern, fields)) => {
-                self.add_matching(TERMS, pattern, Some(*fields), most, found)?
+                self.add_matching(TERMS, pattern, Some(*fields), (most, found), &mut |_| {})?
             }
             Node::Tags { field, exact, patterns } => {
                 exact.iter().try_for_each(|tag| self.add_value(*field, tag, None, most, found))?;
-                patterns
-                    .iter()
-                    .try_for_each(|pattern| self.add_matching(*field, pattern, None, most, found))?;
+                patterns.iter().try_for_each(|pattern| {
+                    self.add_matching(*field, pattern, None, (most, found), &mut |_| {})
+                })?;
             }
             Node::Range { field, min, max } => {
                 self.add_between(*field, &sortable(*min), &sortable(*max), most, found)?
@@ -243,13 +256,14 @@ impl Postings<'_, '_> {
             .map(drop)
     }
 
+    /// Adds the postings whose values may match a pattern, and shows each of those values to `note`.
     fn add_matching(
         &mut self,
         list: u16,
         pattern: &Pattern,
         fields: Option<TextFields>,
-        most: usize,
-        found: &mut Candidates,
+        (most, found): (usize, &mut Candidates),
+        note: &mut impl FnMut(&[u8]),
     ) -> Result<(), Error> {
         let kind: &[u8] = if list == TERMS { &[WORD] } else { &[] };
         let start = [kind, &pattern.start()].concat();
@@ -259,10 +273,15 @@ impl Postings<'_, '_> {
         let mut judge = |value: &[u8]| match pattern.judge(&value[kind.len()..]) {
             _ if !is_unambiguous(value) => {
                 need_check = true;
+                note(value);
+                Verdict::Matches
+            }
+            Verdict::Matches => {
+                note(value);
                 Verdict::Matches
             }
             Verdict::StartDiffers(bytes) => Verdict::StartDiffers(kind.len() + bytes),
-            verdict => verdict,
+            Verdict::Differs => Verdict::Differs,
         };
         let mut next = Some(start);
         while let Some(from) = next.filter(|from| *from < end) {

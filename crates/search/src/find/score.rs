@@ -1,5 +1,4 @@
-//! Scores the documents that match, by the formulas of Redis's manual. Only the terms of TEXT fields count, and the statistics are
-//! those of one group.
+//! Scores the documents that match, by the formulas of Redis's manual. Only the terms of TEXT fields count.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +7,7 @@ use bytes::Bytes;
 use super::{
     check::{Examined, least_distance},
     postings::Postings,
+    statistics::Basis,
 };
 use crate::{
     definition::Definition,
@@ -52,15 +52,16 @@ const FORMULAS: [(&str, Formula); 9] = [
 ];
 
 /// The options of a command that choose how documents are scored.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Scoring {
     pub formula: Formula,
+    pub basis: Basis,
     tanh_factor: f64,
 }
 
 impl Default for Scoring {
     fn default() -> Self {
-        Self { formula: Formula::Bm25, tanh_factor: 4.0 }
+        Self { formula: Formula::Bm25, basis: Basis::Own, tanh_factor: 4.0 }
     }
 }
 
@@ -77,37 +78,62 @@ impl Scoring {
         }
         Ok(true)
     }
-}
-
-/// The scorer of one query.
-pub struct Scorer {
-    scoring: Scoring,
-    documents: f64,
-    mean_length: f64,
-    /// The number of documents with each term that was needed so far.
-    frequencies: BTreeMap<Bytes, f64>,
-}
-
-impl Scorer {
-    pub fn new(scoring: Scoring, totals: &Totals) -> Self {
-        let documents = totals.documents.max(1) as f64;
-        Self {
-            scoring,
-            documents,
-            mean_length: totals.words.max(1) as f64 / documents,
-            frequencies: BTreeMap::new(),
-        }
-    }
 
     /// Returns the score of all matches of a query, if that is the same for all.
-    pub fn constant(scoring: Scoring, definition: &Definition, root: &Node) -> Option<f64> {
-        if scoring.formula == Formula::Hamming {
+    pub fn constant(&self, definition: &Definition, root: &Node) -> Option<f64> {
+        if self.formula == Formula::Hamming {
             Some(0.0)
-        } else if scoring.formula == Formula::DocumentScore || matches!(root, Node::All) {
+        } else if self.formula == Formula::DocumentScore || matches!(root, Node::All) {
             definition.score_field.is_none().then_some(definition.score)
         } else {
             (!root.has_terms()).then_some(0.0)
         }
+    }
+
+    /// Returns true if the score of a match depends on other documents.
+    pub fn needs_statistics(&self, root: &Node) -> bool {
+        root.has_terms()
+            && !matches!(self.formula, Formula::Hamming | Formula::DocumentScore | Formula::DisMax)
+    }
+}
+
+/// The scorer of one query.
+pub struct Scorer<'a> {
+    scoring: &'a Scoring,
+    documents: f64,
+    mean_length: f64,
+    /// The factor by which the documents of all groups exceed those of this one.
+    scale: f64,
+    /// The number of documents with each term that was needed so far.
+    frequencies: BTreeMap<Bytes, f64>,
+}
+
+impl<'a> Scorer<'a> {
+    pub fn new(scoring: &'a Scoring, own: &Totals) -> Self {
+        let (documents, words) = match &scoring.basis {
+            Basis::All(all) => (all.documents, all.words),
+            Basis::Own | Basis::Unknown => (own.documents, own.words as f64),
+        };
+        let documents = documents.max(1) as f64;
+        Self {
+            scoring,
+            documents,
+            mean_length: words.round().max(1.0) / documents,
+            scale: documents / own.documents.max(1) as f64,
+            frequencies: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the number of documents that have a term.
+    fn frequency(&mut self, postings: &mut Postings<'_, '_>, name: &Bytes) -> Result<f64, Error> {
+        if !self.frequencies.contains_key(name) {
+            let count = match &self.scoring.basis {
+                Basis::All(all) if let Some(count) = all.frequency(name) => count as f64,
+                _ => postings.frequency(name, &|_| true)? as f64 * self.scale,
+            };
+            self.frequencies.insert(Bytes::copy_from_slice(name), count.clamp(1.0, self.documents));
+        }
+        Ok(self.frequencies[name])
     }
 
     /// Returns the score of a document that meets `root`.
@@ -182,11 +208,7 @@ impl Scorer {
             if self.scoring.formula == Formula::DisMax {
                 return Ok(sum.max(frequency));
             }
-            if !self.frequencies.contains_key(name) {
-                let count = (postings.frequency(name)? as f64).clamp(1.0, self.documents);
-                self.frequencies.insert(Bytes::copy_from_slice(name), count);
-            }
-            let having = self.frequencies[name];
+            let having = self.frequency(postings, name)?;
             let rarity = (1.0 + self.documents / having).log2().floor();
             Ok(sum
                 + (match self.scoring.formula {

@@ -18,8 +18,8 @@ use resp::{Protocol, Reply};
 use topology::SlotSet;
 
 use crate::{
-    Aggregation, Answer, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Index, Inquiry,
-    Search, backlog::Slice,
+    Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
+    Inquiry, Search, Statistics, backlog::Slice,
 };
 
 /// Splits a command at its spaces, except between backticks.
@@ -135,7 +135,12 @@ impl Store {
 
     /// Runs an inquiry on each of so many parts of the slots, and merges the decoded answers.
     fn inquire(&mut self, inquiry: &Inquiry, parts: usize) -> Result<Reply, Error> {
-        let mut shares = Vec::new();
+        self.inquire_by(inquiry.clone(), parts, &if parts > 1 { Basis::Unknown } else { Basis::Own })
+    }
+
+    fn inquire_by(&mut self, mut inquiry: Inquiry, parts: usize, basis: &Basis) -> Result<Reply, Error> {
+        inquiry.set_basis(Basis::decode(&basis.encode())?);
+        let (mut shares, mut statistics) = (Vec::new(), None::<Statistics>);
         for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
             let budget = Budget::new(&|_| false);
             let mut cx = Context {
@@ -150,8 +155,12 @@ impl Store {
             self.work = cx.budget.spent();
             match Answer::decode(&answer?.encode())? {
                 Answer::Done(share) => shares.push(share),
+                Answer::Statistics(part) => statistics.get_or_insert_default().add(part),
                 _ => return Ok(Reply::Simple("stale")),
             }
+        }
+        if let Some(all) = statistics {
+            return self.inquire_by(inquiry, parts, &Basis::All(all.into()));
         }
         Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut Budget::new(&|_| false))? {
             Finished::Reply(reply) => reply,

@@ -99,6 +99,33 @@ async fn each_command_answers_alike_on_one_group_and_on_three() {
 }
 
 #[tokio::test]
+async fn text_has_the_same_scores_on_one_group_and_on_three() {
+    let mut replies = Vec::new();
+    for cluster in both_layouts().await {
+        let mut client = cluster.connect().await;
+        play(&mut client, &format!("{CREATE} => OK")).await;
+        // Each text has another length, so no two scores are equal.
+        let text = |at: usize| format!("common,word{}{}", at % 7, ",filler".repeat(at));
+        send_all(&mut client, (0..40).map(|at| format!("HSET doc:{at} n {at} text {} v {at:08}", text(at))))
+            .await;
+        let mut shown = Vec::new();
+        for query in [
+            "FT.SEARCH idx common,word3 WITHSCORES NOCONTENT",
+            "FT.SEARCH idx word*@n:[5] WITHSCORES NOCONTENT SCORER TFIDF",
+            "FT.SEARCH idx %word1%|filler WITHSCORES NOCONTENT",
+            "FT.AGGREGATE idx word2 ADDSCORES SORTBY 2 @__score DESC",
+        ] {
+            let alone = run(&mut client, query).await;
+            play(&mut client, &format!("MULTI => OK\n {query} => QUEUED\n EXEC => [{alone}]")).await;
+            assert!(!alone.starts_with(['-']) && !alone.starts_with("[0"), "{query}: {alone}");
+            shown.push(alone);
+        }
+        replies.push(shown);
+    }
+    assert_eq!(replies[0], replies[1]);
+}
+
+#[tokio::test]
 async fn a_cursor_returns_each_row_once_and_can_be_closed() {
     let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
     let (mut client, mut other) = (cluster.connect().await, cluster.connect().await);
