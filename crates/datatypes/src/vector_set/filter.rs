@@ -8,6 +8,8 @@ use crate::{json::Json, number::parse_f64_like_c};
 
 const DEPTH_MAX: usize = 64;
 const BYTES_MAX: usize = 64 << 10;
+/// The bytes of attributes beyond which each use of a field may take long.
+const LONG_BYTES: usize = 1 << 10;
 
 type Operator = fn(&Value<'_>, &Value<'_>) -> f64;
 
@@ -112,14 +114,27 @@ impl Filter {
         }
     }
 
-    /// Returns true if the attributes meet the expression. They do not if they lack one of its fields.
-    pub fn matches(&self, attributes: &[u8]) -> bool {
-        !attributes.is_empty() && self.evaluate(&Json::parse(attributes).unwrap_or(Json::Null)) == Some(true)
+    /// Returns true if the attributes meet the expression. They do not if they lack one of its fields. For long ones `check` is
+    /// called before each step, and may end the evaluation.
+    pub fn matches<E>(&self, attributes: &[u8], check: &mut dyn FnMut() -> Result<(), E>) -> Result<bool, E> {
+        if attributes.is_empty() {
+            return Ok(false);
+        }
+        let mut checked = Ok(());
+        let goes_on = &mut || {
+            if attributes.len() > LONG_BYTES {
+                checked = check();
+            }
+            checked.is_ok()
+        };
+        let result = self.evaluate(&Json::parse(attributes).unwrap_or(Json::Null), goes_on);
+        checked.map(|()| result == Some(true))
     }
 
-    fn evaluate(&self, attributes: &Json) -> Option<bool> {
+    fn evaluate(&self, attributes: &Json, goes_on: &mut impl FnMut() -> bool) -> Option<bool> {
         let mut stack = Vec::<Cow<'_, Value<'_>>>::new();
         for step in &self.0 {
+            goes_on().then_some(())?;
             let value = match (step, attributes) {
                 (Step::Literal(value), _) => Cow::Borrowed(value),
                 (Step::Field(name), Json::Object(fields)) => {
@@ -228,7 +243,9 @@ mod tests {
 
     #[test]
     fn long_and_deep_expressions_need_no_deep_stack() {
-        assert!(Filter::parse(format!("1{}", "+1".repeat(30_000)).as_bytes()).unwrap().matches(b"x"));
+        let long = Filter::parse(format!("1{}", "+1".repeat(30_000)).as_bytes()).unwrap();
+        assert_eq!(long.matches(b"x", &mut || Err("late")), Ok(true));
+        assert_eq!(long.matches(&[b' '; 2 * LONG_BYTES], &mut || Err("late")), Err("late"));
         for nested in ["(", "!", "1**"] {
             assert!(Filter::parse(format!("{}1", nested.repeat(20_000)).as_bytes()).is_err());
         }
@@ -247,7 +264,9 @@ mod tests {
         }
         .run(|parts| {
             let filters = Vec::from_iter(parts.iter().filter_map(|(_, text)| Filter::parse(text).ok()));
-            filters.iter().for_each(|filter| _ = filter.matches(br#"{"a":1,"b":["x",null],"c":"7"}"#));
+            filters
+                .iter()
+                .for_each(|filter| _ = filter.matches(br#"{"a":1,"b":["x",null],"c":"7"}"#, &mut || Err(())));
             !filters.is_empty()
         });
     }

@@ -29,28 +29,29 @@ impl VectorSet {
     ) -> Result<Vec<(f64, Member)>, E> {
         let (direction, mut best) = (self.shape.direction(query), Best::new(wanted.count));
         // Returns the filter's verdict, unless the element is too far to need one.
-        let offer = |best: &mut Best<_, _>, member: Member| {
+        let offer = |best: &mut Best<_, _>, member: Member, check: &mut dyn FnMut() -> Result<(), E>| {
+            check()?;
             let distance = self.shape.distance((query, &direction), &member.vector);
             let passes = (distance <= best.limit())
-                .then(|| wanted.filter.is_none_or(|it| it.matches(&member.attributes)));
+                .then(|| wanted.filter.map_or(Ok(true), |it| it.matches(&member.attributes, check)))
+                .transpose()?;
             if passes == Some(true) {
                 best.offer(distance, member.name.clone(), member);
             }
-            passes
+            Ok::<_, E>(passes)
         };
         match wanted
             .effort
             .filter(|_| self.count > EXACT_MAX.max(EXACT_FACTOR.saturating_mul(wanted.count as u64)))
         {
-            None => self.each(kv, &mut |member| check().map(|()| _ = offer(&mut best, member)))?,
+            None => self.each(kv, &mut |member| offer(&mut best, member, check).map(drop))?,
             Some(effort) => {
                 let (partitions, mut refused) = (self.partitions(), 0);
                 let mut search = partitions.search(&direction, wanted.count, effort);
                 while refused < wanted.refused_max
                     && let Some(id) = search.next(kv, best.limit(), &mut |_| check())?
                 {
-                    check()?;
-                    if let Some(passes) = offer(&mut best, self.by_id(kv, &id)?) {
+                    if let Some(passes) = offer(&mut best, self.by_id(kv, &id)?, check)? {
                         search.judge(passes);
                         refused += usize::from(!passes);
                     }
