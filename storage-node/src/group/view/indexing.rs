@@ -76,6 +76,10 @@ pub(super) struct Notes {
 }
 
 impl Notes {
+    fn unhandled_keys(&self) -> &[Bytes] {
+        &self.keys[self.handled.0..]
+    }
+
     pub fn roll_back_to(&mut self, undo: usize) {
         if undo < self.handled_at {
             (self.handled, self.handled_at) = Default::default();
@@ -113,7 +117,7 @@ impl View<'_> {
             && self.progress.rules.is_indexed
             && self.overlay.indexing.catalog.as_ref().is_none_or(|catalog| catalog.covers(head.key))
             && head.db == self.indexed_database()
-            && self.notes().keys.last().is_none_or(|last| last != head.key)
+            && self.notes().unhandled_keys().last().is_none_or(|last| last != head.key)
         {
             self.notes().keys.push(Bytes::copy_from_slice(head.key));
         }
@@ -198,7 +202,7 @@ impl View<'_> {
     fn handle(&mut self, notes: &Notes, effort: Effort) -> Result<(), Error> {
         let (catalog, db, now_ms) = (self.catalog()?, self.indexed_database(), self.overlay.facts.time_ms);
         let mut seen = hashbrown::HashSet::new();
-        let new_keys = notes.keys[notes.handled.0..].iter().map(|key| &key[..]);
+        let new_keys = notes.unhandled_keys().iter().map(|key| &key[..]);
         let keys = Vec::from_iter(
             new_keys.filter(|key| catalog.covers(key) && (notes.keys.len() == 1 || seen.insert(*key))),
         );

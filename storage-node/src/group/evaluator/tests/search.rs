@@ -57,3 +57,11 @@ async fn marked_keys_are_indexed_before_the_next_batch_and_after_a_restart() {
         assert_eq!(leader.matches(&format!("@t:{{{tag}}}")).await, "500");
     }
 }
+
+#[tokio::test]
+async fn a_key_that_a_script_writes_again_after_a_query_is_indexed_again() {
+    let leader = Leader::with_index(Planted::default()).await;
+    let script = "redis.call('HSET', 'k', 't', 'b') redis.call('FT.SEARCH', 'idx', '*') redis.call('HSET', 'k', 't', 'c')";
+    leader.write(3, Id::Eval, &[script, "0"]).await;
+    assert_eq!([leader.matches("@t:{b}").await, leader.matches("@t:{c}").await], ["0", "1"]);
+}
