@@ -35,7 +35,7 @@ pub struct Use<'a> {
 
 pub struct Cursors {
     open: Mutex<BTreeMap<u64, Open>>,
-    bytes_max: usize,
+    pub bytes_max: usize,
 }
 
 fn page(rows: Reply, id: u64) -> Reply {

@@ -10,19 +10,23 @@ use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteVie
 use resp::{Protocol, Reply};
 use search::{
     Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
-    Search, Statistics, backlog,
+    Search, Statistics,
+    backlog::{self, Slice},
 };
 use topology::{Feature, Namespaces, SlotSet};
 
 use crate::{Args, CommandError, Cx, Id, args::is, handler::keyspace, journal, wire};
 
 type Outcome = Result<Reply, CommandError>;
+type Answered = Result<Result<Answer, Error>, CommandError>;
 
 /// The units of work and the time after which a group leaves an inquiry to a reader.
 const SHORT_WORK_MAX: usize = 6000;
 const SHORT_TIME_MAX: Duration = Duration::from_millis(3);
-/// The longest time for an inquiry in a script or transaction, during which its group does nothing else.
+/// The longest time for an inquiry in a script or transaction, during which its group does nothing else, and the units of work
+/// that are sure to take longer.
 const ATOMIC_TIME_MAX: Duration = Duration::from_millis(200);
+const ATOMIC_WORK_MAX: usize = 4_000_000;
 /// The most keys that one step of FT.DROPINDEX DD deletes.
 const PURGED_MAX: usize = 256;
 
@@ -119,7 +123,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
         return Err(CommandError::SeveralGroups(spec.full_name));
     }
     let elapsed = kv.stopwatch();
-    let is_late = |_| elapsed() > ATOMIC_TIME_MAX;
+    let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
     let mut basis = if coverage == Coverage::AllGroups { Basis::Unknown } else { Basis::Own };
     let shares = loop {
         let (mut answers, mut shares, mut statistics) = (Vec::new(), Vec::new(), None::<Statistics>);
@@ -128,7 +132,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
             answers =
                 borrowed_answers(kv, &wrap_inquiry(spec.id, &basis, args.all()), &inquiry, cx, &is_late)?;
         }
-        answers.push(answer(kv, &inquiry, cx, &is_late)?.0);
+        answers.push(past_marks(kv, cx.now_ms, &is_late, &|kv| Ok(answer(kv, &inquiry, cx, &is_late)?.0))?);
         for answer in answers {
             match answer {
                 Ok(Answer::Done(share)) => shares.push(share),
@@ -157,6 +161,28 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
             }
         },
     )
+}
+
+/// Runs `answer`. A script or transaction cannot wait for the keys that earlier commands have only marked, so if there are any, it
+/// runs again on records that are rolled back.
+fn past_marks(
+    kv: &mut dyn ReadView,
+    now_ms: u64,
+    is_late: &dyn Fn(usize) -> bool,
+    answer: &dyn Fn(&mut dyn ReadView) -> Answered,
+) -> Answered {
+    let mut answered = answer(kv);
+    if matches!(answered, Ok(Ok(Answer::Stale(_)))) && !backlog::marked_slots(kv)?.is_empty() {
+        let catalog = Catalog::read(kv)?;
+        kv.try_out(&mut |kv| {
+            kv.ignore_loans(true);
+            let worked = Slice { kv, indexes: catalog.indexes(), now_ms, goes_on: &mut || !is_late(0) }
+                .work_off_marks();
+            kv.ignore_loans(false);
+            answered = worked.map_err(CommandError::from).and_then(|_| answer(kv));
+        });
+    }
+    answered
 }
 
 /// Returns the answers for the keys of other groups: those of the lenders, and one for the keys that the home has changed.
@@ -202,17 +228,13 @@ pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Ve
             std::iter::from_fn(|| wire::take_bytes(&mut request).ok()).map(Bytes::copy_from_slice),
         );
         let (catalog, admitted, elapsed) = (Catalog::read(kv)?, kv.admit_keys(&|_| false)?, kv.stopwatch());
-        let is_late = |_| elapsed() > ATOMIC_TIME_MAX;
-        let db = kv.databases().stored(0);
-        let mut cx = Context {
-            kv,
-            db,
-            slots: &admitted.slots,
-            excluded: &changed,
-            now_ms,
-            budget: Budget::new(&is_late),
-        };
-        Ok::<_, CommandError>(match wrapped_inquiry(&args)?.answer(&mut cx, &catalog) {
+        let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
+        let (db, inquiry) = (kv.databases().stored(0), wrapped_inquiry(&args)?);
+        let answered = past_marks(kv, now_ms, &is_late, &|kv| {
+            let (slots, budget) = (&admitted.slots, Budget::new(&is_late));
+            Ok(inquiry.answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, budget }, &catalog))
+        });
+        Ok::<_, CommandError>(match answered? {
             Err(Error::Timeout) => Answer::Long(Default::default()),
             answer => answer?,
         })

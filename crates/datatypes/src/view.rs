@@ -175,7 +175,7 @@ pub trait ScanContext {
         Ok(Some(Borrowed::default()))
     }
 
-    /// Runs `work`, and rolls its writes back. Only a store that borrows keys has to offer this.
+    /// Runs `work`, and rolls its writes back. Only a store that borrows or marks keys has to offer this.
     fn try_out(&mut self, _work: &mut dyn FnMut(&mut dyn WriteView)) {}
 
     /// Sets whether the command reads the store's copies of lent keys.

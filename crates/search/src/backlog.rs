@@ -21,7 +21,8 @@ use crate::{
 };
 
 const FORMAT: u64 = 1;
-const MARKED_SLOTS: &[u8] = &System::Backlog.key(0);
+/// The store key that exists while there are marks.
+pub const MARKED_SLOTS: &[u8] = &System::Backlog.key(0);
 /// The most keys that one scan lists.
 const LISTED_MAX: usize = 32;
 
@@ -187,7 +188,7 @@ impl Slice<'_> {
     }
 
     /// Refreshes marked keys, first those of the served slots. Returns true if none is left.
-    fn work_off_marks(&mut self) -> Result<bool, Error> {
+    pub fn work_off_marks(&mut self) -> Result<bool, Error> {
         let marked = marked_slots(self.kv)?;
         let (hidden, served): (Vec<_>, Vec<_>) = marked.iter().partition(|slot| self.is_hidden(*slot));
         let mut done = Vec::new();

@@ -53,7 +53,7 @@ pub enum Answer {
 }
 
 /// The result of an inquiry in some slots.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Share {
     /// The id of the index. Shares of different indexes cannot be merged.
     pub index: u32,
@@ -61,7 +61,7 @@ pub struct Share {
     result: Outcome,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Outcome {
     Found(Found),
     Partial(Partial),
@@ -71,7 +71,7 @@ enum Outcome {
 }
 
 /// The words of a definition, the totals of some slots, and the number of those that are stale.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Described {
     commands: Vec<Vec<Bytes>>,
     totals: Totals,

@@ -17,7 +17,7 @@ use crate::{
     words::{Words, parse_number},
 };
 
-/// The highest sum of the offset and the count of LIMIT, and the most neighbours of KNN.
+/// The highest sum of the offset and the count of LIMIT, and the most rows of an aggregation.
 pub const ROWS_MAX: usize = 1_000_000;
 /// The number of rows beyond twice the needed ones at which the worst are dropped.
 const SPARE_ROWS: usize = 256;
@@ -199,7 +199,6 @@ impl Search {
             let expected = "a NUMERIC field after FILTER, or a GEO field and a valid circle after GEOFILTER";
             query.narrow(node.ok_or(Error::BadArgument { option: name.into(), expected })?);
         }
-        check_limit(query.nearest.as_ref().map_or(0, |(_, count)| *count), ROWS_MAX, "neighbours")?;
         match &self.sort_by {
             Some(name)
                 if definition.field(name).is_none() && !query.aliases().any(|alias| alias == Some(name)) =>
@@ -274,8 +273,12 @@ impl Search {
             Ok(())
         })?;
         keep_best(&mut best);
-        found.rows =
-            best.into_iter().map(|(rank, hit)| self.load(cx, index, rank, hit)).collect::<Result<_, _>>()?;
+        let mut bytes = 0;
+        for (rank, hit) in best {
+            let row = self.load(cx, index, rank, hit)?;
+            cx.budget.hold(&mut bytes, row.content.bytes())?;
+            found.rows.push(row);
+        }
         Ok(found)
     }
 
@@ -295,6 +298,7 @@ impl Search {
             Some(returned) => {
                 for (identifier, name) in returned {
                     cx.budget.spend(1 + row.content.0.len())?;
+                    cx.budget.check_room(0)?;
                     let value = match hit.distances.find(identifier) {
                         Some(distance) => Some(distance.clone()),
                         None => source.text(cx.kv, identifier, as_array)?.map(Value::Text),

@@ -8,7 +8,7 @@ use frostem::{Algorithm, Stemmer};
 
 use crate::error::Error;
 
-/// The version of the rules for terms and stems. An index that was made by other rules must be built again.
+/// The version of the rules for terms and stems. Each index stores it, so that a build with other rules can tell which to build again.
 pub const VERSION: u64 = 1;
 /// The fewest and the most bytes of a term that has a stem.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;

@@ -82,7 +82,7 @@ impl Value {
         Self::Text(text.into())
     }
 
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
                 Self::Null | Self::Number(_) => 0,

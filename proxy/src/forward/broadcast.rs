@@ -40,7 +40,7 @@ pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Mer
     if parts.is_empty() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, merge));
     }
-    let further = search::beside_flush(&*ctx.worker.backend, ctx.caller(), call.spec.id, &parts);
+    let further = search::beside_flush(&*ctx.worker.backend, ctx.caller(), (call.spec.id, args), &parts);
     let mut sinks = fan_out(ctx, call, merge, vec![Positions::new(); parts.len() + further.iter().len()]);
     for (part, sink) in parts.iter().zip(&mut sinks) {
         let (args, slots) = (part.args(args), Some(&part.slots));

@@ -9,6 +9,11 @@ use commands::{
 };
 use resp::Reply;
 use search::{Budget, Definition, Error, Finished};
+use tokio::{
+    sync::Semaphore,
+    task::spawn_blocking,
+    time::{Instant, timeout_at},
+};
 
 use crate::{
     authorization,
@@ -25,8 +30,11 @@ use crate::{
     worker::{Call, Worker},
 };
 
-/// The bytes of answers from which on another thread merges them, so that the worker's other clients do not wait.
-const MERGED_HERE_MAX: usize = 1 << 20;
+/// The bytes of answers and the units of work beyond which another thread merges them, so that the worker's other clients do not wait.
+const BYTES_HERE_MAX: usize = 1 << 20;
+const WORK_HERE_MAX: usize = 50_000;
+/// The turns of the merges on other threads. Each may take as much memory as all cursors.
+static MERGERS: Semaphore = Semaphore::const_new(4);
 
 /// The client that sends a command on indexes.
 pub struct SearchClient {
@@ -67,6 +75,10 @@ impl SearchClient {
         outcome.unwrap_or_else(|error| error)
     }
 
+    fn may_use_all_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        self.account.user.check_index(spec, args, &[b""]).is_ok()
+    }
+
     fn check_access(&self, spec: &Spec, args: &[&[u8]], prefixes: &[Bytes]) -> Result<(), Reply> {
         self.account.user.check_index(spec, args, prefixes).map_err(|denial| {
             authorization::deny(
@@ -90,22 +102,30 @@ impl SearchClient {
     ) -> Result<Reply, Reply> {
         let inquiry = inquiry(spec.id, args)?;
         let (begun, limit, protocol) = (searcher.begun, searcher.limit(&inquiry), caller.protocol);
+        // An error of the query could tell something about the keys.
+        if let Some(name) =
+            inquiry.index().filter(|_| spec.id != Id::FtInfo && !self.may_use_all_keys(spec, args))
+        {
+            self.check_indexes(searcher, spec, args, &[name]).await?;
+        }
         let (shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
         shares.first().map_or(Ok(()), |share| self.check_access(spec, args, &share.prefixes))?;
-        let finish = move || {
-            let deadline = tokio::time::Instant::now() + limit;
-            let is_late = |_| tokio::time::Instant::now() >= deadline;
-            inquiry.finish(
-                shares,
-                (protocol, begun.elapsed().as_secs_f64() * 1e3),
-                &mut Budget::new(&is_late),
-            )
-        };
-        let finished = match bytes {
-            ..=MERGED_HERE_MAX => finish(),
-            _ => tokio::task::spawn_blocking(finish).await.unwrap_or(Err(Error::Timeout)),
-        };
         let shared = &self.worker.shared;
+        let bytes_max = shared.cursors.bytes_max;
+        let finish = move |shares, is_late: &dyn Fn(usize) -> bool| {
+            let elapsed_ms = begun.elapsed().as_secs_f64() * 1e3;
+            inquiry.finish(shares, (protocol, elapsed_ms), &mut Budget::new(is_late).within(bytes_max))
+        };
+        let finished =
+            match (bytes <= BYTES_HERE_MAX).then(|| finish(shares.clone(), &|work| work > WORK_HERE_MAX)) {
+                None | Some(Err(Error::Timeout)) => {
+                    let deadline = searcher.deadline(limit);
+                    let turn = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
+                    let merge = move || (finish(shares, &|_| Instant::now() >= deadline), turn).0;
+                    spawn_blocking(merge).await.unwrap_or(Err(Error::Timeout))
+                }
+                Some(finished) => finished,
+            };
         Ok(match finished? {
             Finished::Reply(reply) => reply,
             Finished::Rows(rows, options) => {
@@ -116,7 +136,7 @@ impl SearchClient {
     }
 
     async fn change(&self, searcher: &Searcher, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
-        if self.account.user.check_index(spec, args, &[b""]).is_err() {
+        if !self.may_use_all_keys(spec, args) {
             self.check_change(searcher, spec, args).await?;
         }
         if let Some(rules) = self.worker.backend.namespaces()
@@ -140,6 +160,17 @@ impl SearchClient {
             Id::FtAliasadd | Id::FtAliasaddifnx | Id::FtAliasupdate => &args[..2],
             _ => &args[..1],
         };
+        self.check_indexes(searcher, spec, args, names).await
+    }
+
+    /// Checks the access to those of the named indexes that exist.
+    async fn check_indexes(
+        &self,
+        searcher: &Searcher,
+        spec: &Spec,
+        args: &[&[u8]],
+        names: &[&[u8]],
+    ) -> Result<(), Reply> {
         for name in names {
             match searcher.inquire(Id::FtInfo, &[name], searcher.default_limit).await {
                 Ok((shares, _)) => {

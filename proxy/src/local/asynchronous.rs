@@ -76,7 +76,7 @@ impl AsyncContext {
             let answer = broadcast_merged(&**backend, caller, &self.scope, spec, args, merge).await;
             let parts = self.scope.parts(spec.id, &**backend);
             if answer.as_ref().is_ok_and(|reply| reply.starts_with(b"+"))
-                && let Some(further) = search::beside_flush(&**backend, caller, spec.id, &parts)
+                && let Some(further) = search::beside_flush(&**backend, caller, (spec.id, args), &parts)
             {
                 return send_request(&**backend, &further, 0).await.map_or_else(Reply::from, Reply::Raw);
             }

@@ -7,7 +7,9 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{CommandError, Id, Spec, indexes::wrap_inquiry, wire};
+use commands::{
+    Args, CommandError, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire,
+};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
 use search::{Answer, Basis, Error, Inquiry, Share, Statistics};
@@ -92,10 +94,11 @@ fn change(
 pub fn beside_flush(
     backend: &dyn Submit,
     caller: Caller,
-    id: Id,
+    (id, args): (Id, &[&[u8]]),
     parts: &[BroadcastPart],
 ) -> Option<Request> {
-    let is_flush = id == Id::Flushall || id == Id::Flushdb && caller.db == 0;
+    let is_flush = (id == Id::Flushall || id == Id::Flushdb && caller.db == 0)
+        && check_flush_mode(&Args::new(args)).is_ok();
     let slots = &parts.first().filter(|_| is_flush && backend.format().allows(Feature::Search))?.slots;
     let home = slots.iter().next().filter(|_| *slots != SlotSet::all())?;
     Some(change(backend, caller, home, Id::DropIndexes.spec(), &[]))
@@ -106,6 +109,8 @@ pub struct Searcher {
     backend: Rc<dyn Submit>,
     caller: Caller,
     pub begun: Instant,
+    /// The time from which the limit of an inquiry counts, which is after its wait for a stale index.
+    attempted_at: Cell<Instant>,
     /// The time that a command may take unless it has a TIMEOUT.
     pub default_limit: Duration,
 }
@@ -118,7 +123,13 @@ impl Searcher {
             return Err(CommandError::NeedsUpgrade(Feature::Search).into());
         }
         let caller = Caller { keyspace: Keyspace::Whole, protocol: Protocol::Resp2, ..caller };
-        Ok(Self { backend, caller, begun: Instant::now(), default_limit: Duration::from_millis(deadline_ms) })
+        Ok(Self {
+            backend,
+            caller,
+            begun: Instant::now(),
+            attempted_at: Instant::now().into(),
+            default_limit: Duration::from_millis(deadline_ms),
+        })
     }
 
     /// Returns the time that an inquiry may take.
@@ -128,6 +139,11 @@ impl Searcher {
             Some(0) => TIMEOUT_MAX,
             Some(ms) => Duration::from_millis(ms).min(TIMEOUT_MAX),
         }
+    }
+
+    /// Returns the time at which an inquiry with this limit is late.
+    pub fn deadline(&self, limit: Duration) -> Instant {
+        self.attempted_at.get() + limit
     }
 
     /// Returns the shares of all slots for the command `id`, and their bytes.
@@ -163,6 +179,7 @@ impl Searcher {
                 return Err(Error::building(stale.unwrap_or(0)).into());
             }
             sleep(pause).await;
+            self.attempted_at.set(Instant::now());
             pause = (pause * 3 / 2).min(PAUSES.1);
         }
     }
@@ -209,7 +226,9 @@ impl Searcher {
         limit: Duration,
     ) -> Result<Bytes, RouteError> {
         let first = SlotSet::from_bytes(&slots).iter().next().ok_or(RouteError::Scattered)?;
-        let numbers = [now_ms, limit.as_millis() as u64].map(u64::to_le_bytes);
+        let numbers =
+            [now_ms, self.deadline(limit).saturating_duration_since(Instant::now()).as_millis() as u64]
+                .map(u64::to_le_bytes);
         let args = [&[&numbers[0][..], &numbers[1]], &borrow_args(args)[..], &[&slots]].concat();
         let mut command = Vec::new();
         wire::put_command(&mut command, Id::SearchLong as u16, wire::FLAG_SLOTS, 0, &args);

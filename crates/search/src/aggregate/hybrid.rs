@@ -248,13 +248,11 @@ impl Hybrid {
             }
             Ok(())
         })?;
+        let mut bytes = 0;
         let contenders = best.into_iter().map(|(id, (scores, hit))| {
-            Ok(Contender {
-                id,
-                key: cx.key_of(index, &hit)?,
-                scores,
-                row: self.aggregation.row(cx, index, &loads, hit)?,
-            })
+            let (key, row) = (cx.key_of(index, &hit)?, self.aggregation.row(cx, index, &loads, hit)?);
+            cx.budget.hold(&mut bytes, row.bytes())?;
+            Ok(Contender { id, key, scores, row })
         });
         contenders.collect()
     }
@@ -280,6 +278,7 @@ impl Hybrid {
         ranked.retain(|(_, contender)| contender.scores != [None; 2]);
         ranked.sort_by(|(a_fused, a), (b_fused, b)| b_fused.total_cmp(a_fused).then(a.id.cmp(&b.id)));
         let rows = Vec::from_iter(ranked.into_iter().map(|(fused, contender)| self.row(contender, fused)));
+        budget.check_room(rows.iter().map(Row::bytes).sum())?;
         Table::after(&self.aggregation.steps, rows.len(), rows, budget)
     }
 

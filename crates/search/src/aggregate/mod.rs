@@ -105,7 +105,8 @@ impl Table {
             (rows, counted) = stage.finish(collected);
             total = if stage.recounts() { counted } else { total };
         }
-        Ok(Self { total, rows: rows.into() })
+        let table = Self { total, rows: rows.into() };
+        budget.check_room(table.bytes()).map(|()| table)
     }
 
     /// Returns the approximate memory of the rows, in bytes.
@@ -324,6 +325,7 @@ impl Aggregation {
         }
         for Load { identifier, name, is_implicit } in loads {
             cx.budget.spend(1 + row.0.len())?;
+            cx.budget.check_room(0)?;
             let value = match row.find(identifier).filter(|_| index.definition.field(identifier).is_none()) {
                 Some(computed) => computed.clone(),
                 None => source.value(cx.kv, identifier, as_array && !is_implicit)?,

@@ -71,6 +71,13 @@ struct Kept {
 wire!(State { count, sum, squares, distinct, kept });
 wire!(Kept { keys, row_number, value });
 
+impl State {
+    pub fn bytes(&self) -> usize {
+        let kept = self.kept.iter().flat_map(|kept| kept.keys.iter().chain([&kept.value]));
+        size_of::<Self>() + self.distinct.iter().chain(kept).map(Value::bytes).sum::<usize>()
+    }
+}
+
 impl Collect {
     fn parse(words: &mut Words<'_>) -> Result<Self, Error> {
         let mut collect = Self::default();
@@ -140,6 +147,20 @@ impl Reducer {
                 it.order.properties().chain(it.fields.iter().flatten().cloned()).collect()
             }
             _ => vec![self.property.clone()],
+        }
+    }
+
+    /// Returns about the most bytes by which a row makes a state grow.
+    pub fn bytes_kept_of(&self, row: &Row) -> usize {
+        let bytes_of = |name: &Bytes| row.get(name).bytes();
+        match &self.function {
+            Function::Count | Function::Sum | Function::Mean | Function::Deviation => 0,
+            Function::Collect(Collect { fields: None, order, .. }) => order.bytes_of(row) + row.bytes(),
+            Function::Collect(Collect { fields: Some(names), order, .. }) => {
+                order.bytes_of(row) + names.iter().map(|name| name.len() + bytes_of(name)).sum::<usize>()
+            }
+            Function::First(order) => order.bytes_of(row) + bytes_of(&self.property),
+            _ => 2 * bytes_of(&self.property),
         }
     }
 

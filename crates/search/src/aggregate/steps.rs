@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::reducer::{Reducer, State};
 use crate::{
-    budget::Budget,
+    budget::{BYTES_PER_WORK, Budget},
     codec::wire,
     error::{Error, check_limit},
     expression::Expression,
@@ -20,6 +20,8 @@ use crate::{
 
 /// The most groups that one row may belong to, because its properties are lists.
 const GROUPS_PER_ROW_MAX: usize = 10_000;
+/// The least growth of the collected bytes after which they are measured again.
+const UNMEASURED_BYTES: usize = 1 << 20;
 
 /// The properties by which rows are sorted, each with true if it descends.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +42,11 @@ impl Order {
 
     pub fn keys(&self, row: &Row) -> Vec<Value> {
         self.0.iter().map(|(name, _)| row.get(name).clone()).collect()
+    }
+
+    /// Returns the bytes of a row's sort keys.
+    pub fn bytes_of(&self, row: &Row) -> usize {
+        self.0.iter().map(|(name, _)| row.get(name).bytes()).sum()
     }
 
     pub fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
@@ -77,10 +84,35 @@ pub struct Collected {
     /// The rows, each with its sort keys, unless the stage ends with GROUPBY.
     rows: Vec<(Vec<Value>, Placed)>,
     groups: BTreeMap<Vec<Value>, Vec<State>>,
+    /// The bytes at the last measurement, and those that were offered since, of which some may not have been kept.
+    measured: usize,
+    offered: usize,
 }
 
 wire!(Placed { place, row });
-wire!(Collected { total, rows, groups });
+wire!(Collected { total, rows, groups, measured, offered });
+
+fn bytes_of(values: &[Value]) -> usize {
+    values.iter().map(Value::bytes).sum()
+}
+
+impl Collected {
+    /// Makes sure that there is room for `bytes` more, beside a `row` that is on its way. Measuring takes amortised constant time.
+    fn offer(&mut self, bytes: usize, row: &Row, budget: &mut Budget<'_>) -> Result<(), Error> {
+        budget.spend(bytes / BYTES_PER_WORK)?;
+        self.offered += bytes;
+        if self.offered > UNMEASURED_BYTES + self.measured / 4 {
+            let rows = self.rows.iter().map(|(keys, placed)| bytes_of(keys) + placed.row.bytes());
+            let groups = self
+                .groups
+                .iter()
+                .map(|(key, states)| bytes_of(key) + states.iter().map(State::bytes).sum::<usize>());
+            (self.measured, self.offered) = (rows.chain(groups).sum::<usize>() + row.bytes() + bytes, 0);
+            budget.check_room(self.measured)?;
+        }
+        Ok(())
+    }
+}
 
 /// The steps that take one row at a time, and the one after them.
 #[derive(Clone, Copy)]
@@ -110,13 +142,12 @@ impl<'a> Stage<'a> {
         for step in self.each {
             match step {
                 Step::Apply(expression, name) => {
-                    budget.spend(expression.work)?;
-                    let value = expression.evaluate(&placed.row)?;
+                    let value = expression.evaluate(&placed.row, budget)?;
+                    collected.offer(value.bytes(), &placed.row, budget)?;
                     placed.row.set(name, value);
                 }
                 Step::Filter(expression) => {
-                    budget.spend(expression.work)?;
-                    if !expression.evaluate(&placed.row)?.is_true() {
+                    if !expression.evaluate(&placed.row, budget)?.is_true() {
                         return Ok(());
                     }
                 }
@@ -124,27 +155,51 @@ impl<'a> Stage<'a> {
             }
         }
         collected.total += 1;
+        let row = &placed.row;
+        // Rows beyond a limit are dropped only when there are as many of them.
+        let mut surplus_factor = 1;
         match self.last {
             Some(Step::Group(properties, reducers)) => {
-                for key in keys_of(properties, &placed.row)? {
+                let values = Vec::from_iter(properties.iter().map(|name| elements_of(row.get(name))));
+                let count = values.iter().fold(1usize, |count, values| count.saturating_mul(values.len()));
+                check_limit(count, GROUPS_PER_ROW_MAX, "groups for one row")?;
+                let kept: usize =
+                    reducers.iter().map(|reducer| size_of::<State>() + reducer.bytes_kept_of(row)).sum();
+                for number in 0..count {
+                    let key = Vec::from_iter(combination(&values, number));
                     budget.spend(1 + key.len() + reducers.len())?;
+                    collected.offer(
+                        key.iter().map(|value| value.bytes()).sum::<usize>() + kept,
+                        row,
+                        budget,
+                    )?;
+                    let key = key.into_iter().cloned().collect();
                     let states =
                         collected.groups.entry(key).or_insert_with(|| vec![State::default(); reducers.len()]);
                     reducers
                         .iter()
                         .zip(states)
-                        .for_each(|(reducer, state)| reducer.add(state, &placed.row, placed.place.1));
+                        .for_each(|(reducer, state)| reducer.add(state, row, placed.place.1));
                 }
             }
             Some(Step::Arrange { order, offset, count }) => {
-                collected.rows.push((order.keys(&placed.row), placed));
+                collected.offer(order.bytes_of(row) + row.bytes(), row, budget)?;
+                collected.rows.push((order.keys(row), placed));
                 if collected.rows.len() / 2 > offset.saturating_add(*count) {
                     self.arrange(collected);
                 }
+                surplus_factor += 2 * usize::from(*count <= ROWS_MAX);
             }
-            _ => collected.rows.push((Vec::new(), placed)),
+            _ => {
+                collected.offer(row.bytes(), row, budget)?;
+                collected.rows.push((Vec::new(), placed));
+            }
         }
-        check_limit(collected.rows.len() / 2 + collected.groups.len(), ROWS_MAX, "rows in an aggregation")
+        check_limit(
+            collected.rows.len() / surplus_factor + collected.groups.len(),
+            ROWS_MAX,
+            "rows in an aggregation",
+        )
     }
 
     /// Sorts the rows, and drops those after the last one that is needed.
@@ -174,7 +229,7 @@ impl<'a> Stage<'a> {
     /// Returns the rows after the stage, and their number without its LIMIT.
     pub fn finish(&self, mut collected: Collected) -> (Vec<Row>, usize) {
         self.arrange(&mut collected);
-        let Collected { total, rows, groups } = collected;
+        let Collected { total, rows, groups, .. } = collected;
         let Some(Step::Group(properties, reducers)) = self.last else {
             let offset = if let Some(Step::Arrange { offset, .. }) = self.last { *offset } else { 0 };
             return (rows.into_iter().skip(offset).map(|(_, placed)| placed.row).collect(), total);
@@ -191,20 +246,20 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Returns the keys of the groups of a row: one for each combination of the elements of those properties that are lists.
-fn keys_of(properties: &[Bytes], row: &Row) -> Result<Vec<Vec<Value>>, Error> {
-    let mut keys = vec![Vec::new()];
-    for name in properties {
-        let values = match row.get(name) {
-            Value::List(values) if values.is_empty() => &[Value::Null],
-            Value::List(values) => &values[..],
-            value => std::slice::from_ref(value),
-        };
-        check_limit(keys.len() * values.len(), GROUPS_PER_ROW_MAX, "groups for one row")?;
-        keys = keys
-            .iter()
-            .flat_map(|key| values.iter().map(|value| [&key[..], std::slice::from_ref(value)].concat()))
-            .collect();
+/// Returns the values by which a property puts its row into groups: the elements of a list, or else the one value.
+fn elements_of(value: &Value) -> &[Value] {
+    match value {
+        Value::List(values) if values.is_empty() => &[Value::Null],
+        Value::List(values) => values,
+        value => std::slice::from_ref(value),
     }
-    Ok(keys)
+}
+
+/// Returns the combination with this number, among all that take one value from each list.
+fn combination<'a>(lists: &[&'a [Value]], mut number: usize) -> impl Iterator<Item = &'a Value> {
+    lists.iter().map(move |values| {
+        let at = number % values.len();
+        number /= values.len();
+        &values[at]
+    })
 }

@@ -132,7 +132,8 @@ fn split(values: &[Value]) -> Option<Value> {
             ..=piece.iter().rposition(|byte| !is_stripped(byte))?;
         Some(Value::Text(text.slice_ref(&piece[kept])))
     });
-    Some(Value::List(stripped.collect()))
+    // A longer list is refused anyway.
+    Some(Value::List(stripped.take(super::VALUES_BYTES_MAX / size_of::<Value>()).collect()))
 }
 
 /// Replaces each `%s` by the next value, and `%%` by one `%`.

@@ -12,9 +12,13 @@ use bytes::Bytes;
 use self::functions::Function;
 pub use self::functions::parse_point;
 use crate::{
-    error::Error,
+    budget::{BYTES_PER_WORK, Budget},
+    error::{Error, check_limit},
     value::{Row, Value},
 };
+
+/// The most bytes of all values that one evaluation reads from its row or gets from functions.
+const VALUES_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operator {
@@ -46,29 +50,41 @@ pub struct Expression {
     /// The names of the properties that the expression reads.
     pub properties: Vec<Bytes>,
     /// The length of the expression's text, as a measure of the work on one row.
-    pub work: usize,
+    work: usize,
 }
 
 impl Expression {
-    /// Computes the value for a row. Fails only if a text gets too long.
-    pub fn evaluate(&self, row: &Row) -> Result<Value, Error> {
-        self.root.evaluate(row)
+    /// Computes the value for a row. Fails only if values get too large, or the budget ends.
+    pub fn evaluate(&self, row: &Row, budget: &mut Budget<'_>) -> Result<Value, Error> {
+        let mut bytes = 0;
+        let value = self.root.evaluate(row, &mut bytes)?;
+        budget.spend(self.work + bytes / BYTES_PER_WORK)?;
+        Ok(value)
     }
 }
 
+fn count(value: &Value, bytes: &mut usize) -> Result<(), Error> {
+    *bytes += value.bytes();
+    check_limit(*bytes, VALUES_BYTES_MAX, "bytes of values in an expression")
+}
+
 impl Term {
-    fn evaluate(&self, row: &Row) -> Result<Value, Error> {
+    fn evaluate(&self, row: &Row, bytes: &mut usize) -> Result<Value, Error> {
         match self {
             Self::Literal(value) => Ok(value.clone()),
-            Self::Property(name) => Ok(row.get(name).clone()),
-            Self::Not(term) => Ok((!term.evaluate(row)?.is_true()).into()),
+            Self::Property(name) => count(row.get(name), bytes).map(|()| row.get(name).clone()),
+            Self::Not(term) => Ok((!term.evaluate(row, bytes)?.is_true()).into()),
             Self::Chain(first, rest) => {
-                rest.iter().try_fold(first.evaluate(row)?, |left, (operator, right)| {
-                    Ok(operator.apply(&left, &right.evaluate(row)?))
+                rest.iter().try_fold(first.evaluate(row, bytes)?, |left, (operator, right)| {
+                    Ok(operator.apply(&left, &right.evaluate(row, bytes)?))
                 })
             }
-            Self::Call(function, arguments) => function
-                .call(&arguments.iter().map(|term| term.evaluate(row)).collect::<Result<Vec<_>, _>>()?),
+            Self::Call(function, arguments) => {
+                let arguments: Result<Vec<_>, _> =
+                    arguments.iter().map(|term| term.evaluate(row, bytes)).collect();
+                let value = function.call(&arguments?)?;
+                count(&value, bytes).map(|()| value)
+            }
         }
     }
 }
@@ -115,7 +131,9 @@ mod tests {
         let row =
             [("n", Value::Number(7.0)), ("digits", Value::text("10")), ("name", Value::text("Ann, Bo"))];
         let row = Row(row.map(|(name, value)| (name.into(), value)).into());
-        match Expression::parse(text.as_bytes()).and_then(|expression| expression.evaluate(&row)) {
+        match Expression::parse(text.as_bytes())
+            .and_then(|expression| expression.evaluate(&row, &mut Budget::new(&|_| false)))
+        {
             Ok(value) => {
                 value.printed().map_or(format!("{value:?}"), |text| String::from_utf8(text.into()).unwrap())
             }

@@ -25,7 +25,7 @@ pub use self::{
     statistics::{Basis, Statistics},
 };
 use crate::{
-    budget::Budget,
+    budget::{BYTES_PER_WORK, Budget},
     codec::CORRUPT,
     error::Error,
     index::{Index, Source, Totals, derive, document::Document, keys::DocumentId, parse_id},
@@ -33,9 +33,8 @@ use crate::{
     value::{Row, Value},
 };
 
-/// The work of reading one record by its key, and the bytes that count as one more unit of work.
+/// The work of reading one record by its key.
 const READ_WORK: usize = 8;
-const BYTES_PER_WORK: usize = 256;
 
 /// The distance of each of some documents from a vector.
 type Distances = BTreeMap<DocumentId, f64>;
@@ -258,14 +257,11 @@ impl Finder<'_, '_> {
         };
         let mut score = self.constant_score;
         if let Some(document) = &document {
-            let terms = if self.query.patterns > 0 {
-                document.texts().map(|(_, text)| text.terms.len()).sum()
-            } else {
-                0
-            };
-            self.cx.budget.spend(self.query.clauses + self.query.patterns * terms / READ_WORK)?;
+            self.cx.budget.spend(self.query.clauses)?;
             let examined = Examined { definition: &self.index.definition, balls: &self.balls, id, document };
-            if !document.is_indexed() || needs_check && !examined.meets(&self.query.root) {
+            if !document.is_indexed()
+                || needs_check && !examined.meets(&self.query.root, &mut self.cx.budget)?
+            {
                 return Ok(None);
             }
             if let Some(scorer) = &mut self.scorer {

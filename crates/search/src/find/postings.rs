@@ -265,6 +265,7 @@ impl Postings<'_, '_> {
         (most, found): (usize, &mut Candidates),
         note: &mut impl FnMut(&[u8]),
     ) -> Result<(), Error> {
+        self.cx.budget.spend(pattern.compiling_work())?;
         let kind: &[u8] = if list == TERMS { &[WORD] } else { &[] };
         let start = [kind, &pattern.start()].concat();
         let start = self.index.keys().postings(list, &posted(&start));

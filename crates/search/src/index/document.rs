@@ -91,6 +91,11 @@ impl Term {
         })
     }
 
+    /// Returns the bytes of the encoded positions, which are at least as many as those.
+    pub fn bytes(&self) -> usize {
+        self.deltas.len()
+    }
+
     pub fn frequency(&self) -> f64 {
         self.positions().count() as f64
     }

@@ -18,6 +18,7 @@ use crate::{
 };
 
 const BALLS_MAX: usize = 16;
+const NEIGHBOURS_MAX: usize = 1_000_000;
 const UNITS_M: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 /// The settings of Redis's approximate searches. Only those of [`effort_of`] have an effect.
 pub const TUNING: [&str; 8] = [
@@ -286,6 +287,7 @@ impl<'a> Parser<'a> {
             return Err(self.scanner.expected("KNN"));
         }
         let count = self.scanner.parsed("the number of neighbours", parse_count)?;
+        check_limit(count, NEIGHBOURS_MAX, "neighbours")?;
         let named = self.named()?;
         let alias = Some(Bytes::from([b"__", &named.name[..], b"_score"].concat()));
         let mut origin = Origin { alias, ..self.origin(&named)? };

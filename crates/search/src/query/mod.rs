@@ -104,9 +104,8 @@ pub struct Query {
     pub balls: Vec<(Origin, f64)>,
     /// The origin of KNN, and the number of the nearest matches that are the result.
     pub nearest: Option<(Origin, usize)>,
-    /// The number of clauses, and that of the patterns among them, as measures of the work on one document.
+    /// The number of clauses, as a measure of the work on one document.
     pub clauses: usize,
-    pub patterns: usize,
 }
 
 /// The options of a command that change how its query is read.

@@ -51,8 +51,8 @@ impl Query {
         if parser.scanner.peek_clause().is_some() {
             return Err(parser.scanner.expected("the end of the query"));
         }
-        let Parser { balls, clauses, patterns, .. } = parser;
-        Ok(Self { root, balls, nearest, clauses, patterns })
+        let Parser { balls, clauses, .. } = parser;
+        Ok(Self { root, balls, nearest, clauses })
     }
 }
 

@@ -1,7 +1,8 @@
 //! The patterns that match many terms or tags: prefixes, suffixes, infixes, wildcards and fuzzy words.
 
-use std::sync::OnceLock;
+use std::{cell::OnceCell, sync::OnceLock};
 
+use bytes::Bytes;
 use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
 use memchr::memmem;
 
@@ -9,13 +10,23 @@ use crate::error::{Error, check_limit};
 
 const FUZZY_BYTES_MAX: usize = 64;
 const WILDCARD_BYTES_MAX: usize = 256;
+/// The units of work in compiling one byte of a fuzzy word, by its distance.
+const FUZZY_WORK: [usize; 3] = [10, 80, 500];
+/// The number of compared bytes that count as one unit of work, and those that each value counts as in addition to its own.
+const COMPARED_PER_WORK: usize = 128;
+const VALUE_BYTES: usize = 8;
 
 pub enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
     Wildcard(Vec<Piece>),
-    Fuzzy(DFA),
+    /// The automaton is compiled at its first use, so that a query's budget covers that.
+    Fuzzy {
+        word: String,
+        distance: usize,
+        automaton: OnceCell<DFA>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,17 +70,29 @@ impl Pattern {
         Ok(Self::Wildcard(pieces.collect()))
     }
 
-    /// Compiles the words within a Levenshtein distance from 1 to 3.
+    /// Returns the pattern of the words within a Levenshtein distance from 1 to 3.
     pub fn fuzzy(word: &[u8], distance: usize) -> Result<Self, Error> {
-        static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] = [const { OnceLock::new() }; 3];
         check_limit(word.len(), FUZZY_BYTES_MAX, "bytes in a fuzzy term")?;
         let word =
             str::from_utf8(word).map_err(|_| Error::BadArgument { option: "%".into(), expected: "UTF-8" })?;
-        let builder =
-            BUILDERS[distance - 1].get_or_init(|| LevenshteinAutomatonBuilder::new(distance as u8, false));
-        let automaton = builder.build_dfa(word);
-        datatypes::memory::check(0)?;
-        Ok(Self::Fuzzy(automaton))
+        Ok(Self::Fuzzy { word: word.to_owned(), distance, automaton: OnceCell::new() })
+    }
+
+    /// Returns the units of work that the next use takes before it judges a value.
+    pub fn compiling_work(&self) -> usize {
+        match self {
+            Self::Fuzzy { word, distance, automaton } if automaton.get().is_none() => {
+                word.len() * FUZZY_WORK[distance - 1]
+            }
+            _ => 0,
+        }
+    }
+
+    /// Returns the most units of work in judging these values.
+    pub fn work<'a>(&self, values: impl Iterator<Item = &'a Bytes>) -> usize {
+        let passes = if let Self::Wildcard(pieces) = self { pieces.len() } else { 1 };
+        self.compiling_work()
+            + values.map(|value| VALUE_BYTES + passes * value.len()).sum::<usize>() / COMPARED_PER_WORK
     }
 
     /// Returns the bytes with which all matches begin.
@@ -80,7 +103,7 @@ impl Pattern {
                 .iter()
                 .map_while(|piece| if let Piece::Byte(byte) = piece { Some(*byte) } else { None })
                 .collect(),
-            Self::Suffix(_) | Self::Infix(_) | Self::Fuzzy(_) => Vec::new(),
+            Self::Suffix(_) | Self::Infix(_) | Self::Fuzzy { .. } => Vec::new(),
         }
     }
 
@@ -94,7 +117,8 @@ impl Pattern {
             Self::Suffix(end) => value.ends_with(end),
             Self::Infix(part) => memmem::find(value, part).is_some(),
             Self::Wildcard(pieces) => matches_wildcard(pieces, value),
-            Self::Fuzzy(automaton) => {
+            Self::Fuzzy { word, distance, automaton } => {
+                let automaton = automaton.get_or_init(|| compile_fuzzy(word, *distance));
                 let mut state = automaton.initial_state();
                 for (at, byte) in value.iter().enumerate() {
                     state = automaton.transition(state, *byte);
@@ -107,6 +131,13 @@ impl Pattern {
         };
         if matches { Verdict::Matches } else { Verdict::Differs }
     }
+}
+
+fn compile_fuzzy(word: &str, distance: usize) -> DFA {
+    static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] = [const { OnceLock::new() }; 3];
+    BUILDERS[distance - 1]
+        .get_or_init(|| LevenshteinAutomatonBuilder::new(distance as u8, false))
+        .build_dfa(word)
 }
 
 /// Returns a text without its first character.

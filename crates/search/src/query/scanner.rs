@@ -4,23 +4,26 @@ use bytes::Bytes;
 
 use super::Syntax;
 use crate::{
-    error::Error,
+    error::{Error, check_limit},
     text::{is_separator, take_term},
 };
 
 /// The marks that have a meaning between clauses. As in a document, all others only separate words.
 const MARKS: &[u8] = b"()|-~@\"'*%${}[]:\\";
+/// The most bytes of all uses of parameters in one query.
+const SUBSTITUTED_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy)]
 pub struct Scanner<'a> {
     text: &'a [u8],
     pub rest: &'a [u8],
     syntax: &'a Syntax,
+    substituted: usize,
 }
 
 impl<'a> Scanner<'a> {
     pub fn new(text: &'a [u8], syntax: &'a Syntax) -> Self {
-        Self { text, rest: text, syntax }
+        Self { text, rest: text, syntax, substituted: 0 }
     }
 
     pub fn offset(&self) -> usize {
@@ -96,12 +99,14 @@ impl<'a> Scanner<'a> {
             return Ok(None);
         }
         let name = self.name()?;
-        self.syntax
-            .parameters
-            .get(&name[..])
-            .cloned()
-            .map(Some)
-            .ok_or(Error::UnknownParameter((&name).into()))
+        let value = self.syntax.parameters.get(&name[..]).ok_or(Error::UnknownParameter((&name).into()))?;
+        self.substituted += value.len();
+        check_limit(
+            self.substituted,
+            SUBSTITUTED_MAX,
+            "bytes of parameters in a query, where each use counts",
+        )?;
+        Ok(Some(value.clone()))
     }
 
     /// Takes a word or a parameter.

@@ -53,6 +53,11 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
+/// Returns a budget that only a hostile query exceeds.
+fn budget() -> Budget<'static> {
+    Budget::new(&|work| work > 500_000).within(16 << 20)
+}
+
 struct Store {
     kv: MemKv,
     now_ms: u64,
@@ -142,7 +147,7 @@ impl Store {
         inquiry.set_basis(Basis::decode(&basis.encode())?);
         let (mut shares, mut statistics) = (Vec::new(), None::<Statistics>);
         for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
-            let budget = Budget::new(&|_| false);
+            let budget = budget();
             let mut cx = Context {
                 kv: &mut self.kv,
                 db: 0,
@@ -162,7 +167,7 @@ impl Store {
         if let Some(all) = statistics {
             return self.inquire_by(inquiry, parts, &Basis::All(all.into()));
         }
-        Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut Budget::new(&|_| false))? {
+        Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut budget())? {
             Finished::Reply(reply) => reply,
             Finished::Rows(mut table, _) => table.take_reply(usize::MAX, self.protocol),
         })

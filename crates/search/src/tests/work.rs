@@ -59,6 +59,42 @@ fn a_late_query_fails_and_has_no_partial_result() {
 }
 
 #[test]
+fn a_short_command_cannot_take_unbounded_memory_or_time() {
+    let (megabyte, many) = ("a".repeat(1 << 20), |text: &str, times| text.repeat(times));
+    let mut store = numbered(100).hashes(&format!("long kind {megabyte} n -1 t {}", many("x,", 100_000)));
+    let doubling = "GROUPBY 0 REDUCE COLLECT 2 FIELDS * AS a REDUCE COLLECT 2 FIELDS * AS b ";
+    let numbers = Vec::from_iter((0..10_000).map(|number| number.to_string())).join(",");
+    for (command, expected) in [
+        (
+            format!("SEARCH idx `{}` DIALECT 2 PARAMS 2 p {megabyte}", many("$p ", 90_000)),
+            "bytes of parameters",
+        ),
+        (format!("SEARCH idx * RETURN 3 n AS {megabyte} LIMIT 0 100"), "bytes of rows"),
+        (format!("SEARCH idx `\"{}\"`", many("x ", 5000)), "Timeout"),
+        (format!("SEARCH idx @kind:{{w'*{}b'}} DIALECT 2", many("a", 250)), "Timeout"),
+        (
+            format!(
+                "SEARCH idx `{}`",
+                many(&format!("%%%{}%%% ", many("z", 64)), 32).replace(' ', "|") + "y"
+            ),
+            "Timeout",
+        ),
+        (format!("AGGREGATE idx @n:[1] LOAD 1 n {}", many(doubling, 40)), "bytes of rows"),
+        (format!("AGGREGATE idx * APPLY 1 AS {megabyte}"), "bytes of rows"),
+        (format!("AGGREGATE idx @n:[-1] APPLY format('',{}1) AS l", many("@kind,", 100)), "bytes of values"),
+        (
+            format!("AGGREGATE idx @n:[1] APPLY split('{numbers}') AS l GROUPBY 900 @l {}", many("@n ", 899)),
+            "Timeout|bytes of rows",
+        ),
+        ("AGGREGATE idx `*=>[KNN 1000001 @v $q]` DIALECT 2 PARAMS 2 q y".to_owned(), "neighbours"),
+    ] {
+        let error =
+            store.execute(&split(&command), 1).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(expected.split('|').any(|it| error.contains(it)), "{command:.80}: {error}");
+    }
+}
+
+#[test]
 fn a_refresh_writes_only_what_differs() {
     let records = |store: &Store| {
         let pairs = store.kv.pairs().filter(|(key, _)| key.starts_with(&System::Index.prefix()));

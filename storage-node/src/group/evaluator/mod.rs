@@ -263,6 +263,7 @@ impl Evaluator {
     async fn work(&mut self) {
         self.answer_hold();
         self.answer_loads();
+        self.release_readers();
         if self.suspended.is_some() {
             self.resume().await;
         }

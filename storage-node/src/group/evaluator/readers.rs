@@ -11,8 +11,11 @@ use datatypes::{Kv, StoreError};
 use planted::Bug;
 use proto::v1::BatchReply;
 use resp::{Protocol, Reply};
-use search::{Answer, Budget, Catalog, Context, Error};
-use tokio::{sync::Semaphore, time::Instant};
+use search::{Answer, Budget, Catalog, Context, Error, backlog};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::Instant,
+};
 use topology::SlotSet;
 
 use super::Evaluator;
@@ -31,9 +34,23 @@ use crate::{
 const READERS_MAX: usize = 4;
 static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
 
-/// The log index that a snapshot must have reached, given the changes up to a settled entry.
+/// The states that snapshots must have reached.
 #[derive(Default)]
-pub(super) struct Needed(Option<(EntrySeq, u64)>);
+pub(super) struct Needed {
+    /// The log index that has the changes up to a settled entry.
+    known: Option<(EntrySeq, u64)>,
+    /// The queries that get their index once an entry is settled, because the applied state still has marks.
+    waiting: Vec<oneshot::Sender<u64>>,
+    awaited: EntrySeq,
+}
+
+impl Needed {
+    /// Returns true if batches must wait, so that they leave no new marks before a snapshot is taken.
+    #[inline]
+    pub fn holds_batches(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
 
 /// A long query, in the arguments of `searchlong`.
 struct Query {
@@ -102,21 +119,46 @@ impl Query {
 }
 
 impl Evaluator {
-    /// Starts the query that is the only command of a read batch.
-    pub(super) fn hand_to_reader(&mut self, state: &GroupState, Incoming { batch, sink, .. }: Incoming) {
+    /// Returns the log index that the next snapshot must have reached.
+    fn needed_index(&mut self, state: &GroupState) -> u64 {
         let is_current = |(settled, _): &(EntrySeq, u64)| self.pending.indexing().written_by <= *settled;
-        let known = self.needed_by_readers.0.filter(is_current);
+        let known = self.needed_by_readers.known.filter(is_current);
         let (_, index) = *self
             .needed_by_readers
-            .0
+            .known
             .insert(known.unwrap_or((self.pending.settled(), state.applied.index())));
-        let index = if self.shared.settings.planted.has(Bug::EarlySnapshot) { 0 } else { index };
+        if self.shared.settings.planted.has(Bug::EarlySnapshot) { 0 } else { index }
+    }
+
+    /// Lets the queries go on that have waited for the end of the marks.
+    #[inline]
+    pub(super) fn release_readers(&mut self) {
+        if self.needed_by_readers.holds_batches()
+            && (!self.is_serving()
+                || self.pending.settled() >= self.needed_by_readers.awaited.min(self.pending.latest_entry()))
+        {
+            let index = self.shared.state.lock().applied.index();
+            self.needed_by_readers.waiting.drain(..).for_each(|query| _ = query.send(index));
+        }
+    }
+
+    /// Starts the query that is the only command of a read batch.
+    pub(super) fn hand_to_reader(&mut self, state: &GroupState, Incoming { batch, sink, .. }: Incoming) {
+        let (sender, index) = oneshot::channel();
+        if self.pending.settled() < self.pending.latest_entry()
+            && matches!(state.get(backlog::MARKED_SLOTS), Ok(Some(_)))
+        {
+            self.needed_by_readers.awaited = self.pending.latest_entry();
+            self.needed_by_readers.waiting.push(sender);
+        } else {
+            _ = sender.send(self.needed_index(state));
+        }
         let (machine, db, shared) = (self.machine.clone(), state.db().clone(), self.shared.clone());
         let (query, stream) = (Query::parse(&batch.commands), sink.clone());
         let answer = async move {
             let query = query?;
             let failed = |error: std::io::Error| StoreError::Engine(error.into());
-            machine.store_through(index).await.map_err(failed)?;
+            machine.store_through(index.await.map_err(|_| Error::Timeout)?).await.map_err(failed)?;
             let _turn = tokio::time::timeout_at(query.deadline, READERS.acquire())
                 .await
                 .map_err(|_| Error::Timeout)?;

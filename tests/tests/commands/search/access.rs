@@ -22,6 +22,7 @@ async fn a_user_needs_all_keys_that_an_index_covers() {
              FT.SEARCH idx * LIMIT 0 0 => [3]
              FT.SEARCH all * LIMIT 0 0 => {denied}
              FT.AGGREGATE every * => {denied}
+             FT.AGGREGATE all * SORTBY 1 @unknown => {denied}
              FT.INFO all => {denied}
              FT.CURSOR READ all {cursor} => -Cursor not found
              FT.CREATE wide PREFIX 2 own: d SCHEMA n NUMERIC => {denied}

@@ -74,3 +74,38 @@ async fn the_metrics_show_each_index_and_a_check_finds_it_right() {
     assert!(sum("index_bytes").await > 300_000 && sum("index_long_queries_total").await > 0);
     assert!(metrics::http_get(&address, "/metrics").await.unwrap().contains("index=\"a%22b\""));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_queries_are_answered_beside_a_stream_of_large_writes() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let (mut writer, mut reader) = (cluster.connect().await, cluster.connect().await);
+    play(&mut reader, &format!("{CREATE} => OK")).await;
+    fill(&mut reader, 3000).await;
+    let write = async {
+        let script = "for at = 1, 600 do redis.call('HSET', 'doc:' .. at, 'kind', ARGV[1]) end";
+        for round in 0.. {
+            writer.call(["EVAL", script, "0", &format!("r{round}")]).await.unwrap();
+        }
+    };
+    let query = async {
+        for _ in 0..5 {
+            let sum = "FT.AGGREGATE idx * GROUPBY 0 REDUCE SUM 1 @n AS sum => [1 [sum 4498500]]";
+            play(&mut reader, sum).await;
+        }
+    };
+    tokio::select! {
+        () = write => unreachable!("the writes do not end"),
+        () = query => {}
+    }
+}
+
+#[tokio::test]
+async fn an_aggregation_that_grows_in_the_proxy_is_refused() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let mut client = cluster.connect().await;
+    play(&mut client, &format!("{CREATE} => OK\n HSET doc:1 text {} => 1", "x".repeat(1 << 20))).await;
+    let doubling = " GROUPBY 0 REDUCE COLLECT 2 FIELDS * AS a REDUCE COLLECT 2 FIELDS * AS b".repeat(40);
+    let refusal = run(&mut client, &format!("FT.AGGREGATE idx * LOAD *{doubling}")).await;
+    assert!(refusal.contains("bytes of rows in a proxy"), "{refusal:.200}");
+    play(&mut client, "FT.SEARCH idx * LIMIT 0 0 => [1]").await;
+}

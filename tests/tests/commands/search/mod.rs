@@ -184,6 +184,18 @@ async fn scripts_and_transactions_search_at_one_instant_and_see_their_own_writes
         let expected = "[[1 [sum 6]] 0 1 1 [2 doc:{b} doc:{a}] [1 [sum 11]] -Syntax error at offset 1";
         assert!(replies.starts_with(expected), "{replies}");
 
+        // One command changes more keys than it indexes itself.
+        let many = |part: &str| String::from_iter((0..600).map(|at| format!(" json:{at}{part}")));
+        let replies = transaction(&["FT.CREATE json ON JSON SCHEMA $.n AS n NUMERIC"]).await;
+        assert_eq!(replies, "[OK]");
+        for (write, count) in
+            [(format!("JSON.MSET{}", many(" $ {\"n\":1}")), 600), (format!("DEL{}", many("")), 0)]
+        {
+            let replies = transaction(&[&write, "FT.SEARCH json @n:[1] LIMIT 0 0"]).await;
+            assert!(replies.ends_with(&format!(" [{count}]]")), "{replies}");
+        }
+        assert_eq!(transaction(&["FT.DROPINDEX json"]).await, "[OK]");
+
         let count = "redis.call('FT.SEARCH', 'idx', '@n:[5 5]', 'LIMIT', 0, 0)[1]";
         let script = format!(
             "for at = 1, 300 do redis.call('HSET', 'doc:' .. at, 'n', 5) end
@@ -212,7 +224,7 @@ async fn a_flush_of_database_0_drops_the_indexes_on_every_listener_and_under_bot
         for flush in [&["FLUSHALL"][..], &["FLUSHDB"], &["MULTI", "FLUSHDB", "EXEC"]] {
             send_all(flusher, [CREATE.to_owned()]).await;
             fill(&mut client, 30).await;
-            play(flusher, "FT.SEARCH idx * LIMIT 0 0 => [30]").await;
+            play(flusher, "FLUSHALL NOW => -ERR syntax error\n FT.SEARCH idx * LIMIT 0 0 => [30]").await;
             let commands = Vec::from_iter(flush.iter().chain(&["FT._LIST"]).map(|word| encode([word])));
             let replies = flusher.pipeline(&commands).await.unwrap();
             assert!(replies.iter().all(|reply| reply.first_error().is_none()), "{replies:?}");

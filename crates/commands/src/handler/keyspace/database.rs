@@ -83,7 +83,7 @@ pub fn share_catalog(kv: &mut dyn WriteView, record: &Bytes) -> Outcome {
     Ok(Reply::OK)
 }
 
-fn check_flush_mode(args: &Args<'_>) -> Result<(), CommandError> {
+pub fn check_flush_mode(args: &Args<'_>) -> Result<(), CommandError> {
     match args.all() {
         [] => Ok(()),
         [mode] if is(mode, "SYNC") || is(mode, "ASYNC") => Ok(()),
