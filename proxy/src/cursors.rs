@@ -19,6 +19,8 @@ const TOO_MANY: &str =
 struct Open {
     /// The name of the only user that may read the rows.
     user: Bytes,
+    /// The prefixes of the index, which that user must still be allowed to read.
+    prefixes: Vec<Bytes>,
     rows: Table,
     bytes: usize,
     count: usize,
@@ -53,7 +55,13 @@ impl Cursors {
     }
 
     /// Returns the first rows, and keeps the others under an id that is made of `random`.
-    pub fn open(&self, by: &Use<'_>, mut rows: Table, options: search::Cursor, random: u64) -> Reply {
+    pub fn open(
+        &self,
+        by: &Use<'_>,
+        (mut rows, prefixes): (Table, Vec<Bytes>),
+        options: search::Cursor,
+        random: u64,
+    ) -> Reply {
         let count = options.count.filter(|count| *count > 0).unwrap_or(COUNT_DEFAULT);
         let first = rows.take_reply(count, by.protocol);
         if rows.is_empty() {
@@ -68,7 +76,10 @@ impl Cursors {
             return Reply::error(TOO_MANY);
         }
         let idle_ms_max = options.idle_ms_max.filter(|ms| *ms > 0).unwrap_or(u64::MAX).min(IDLE_MS_MAX);
-        open.insert(id, Open { user: by.user.clone(), rows, bytes, count, idle_ms_max, used_ms: by.now_ms });
+        open.insert(
+            id,
+            Open { user: by.user.clone(), prefixes, rows, bytes, count, idle_ms_max, used_ms: by.now_ms },
+        );
         page(first, id)
     }
 
@@ -79,9 +90,16 @@ impl Cursors {
         is_own.then(|| open.remove(&id)).flatten().ok_or(Reply::error(NOT_FOUND))
     }
 
-    /// Returns the next rows. A `count` also holds for later reads.
-    pub fn read(&self, by: &Use<'_>, id: u64, count: Option<usize>) -> Result<Reply, Reply> {
-        let mut cursor = self.take(by, id)?;
+    /// Returns the next rows. A `count` also holds for later reads. The cursor is closed unless `may_read` holds for its prefixes.
+    pub fn read(
+        &self,
+        by: &Use<'_>,
+        id: u64,
+        count: Option<usize>,
+        may_read: impl FnOnce(&[Bytes]) -> bool,
+    ) -> Result<Reply, Reply> {
+        let mut cursor =
+            Some(self.take(by, id)?).filter(|it| may_read(&it.prefixes)).ok_or(Reply::error(NOT_FOUND))?;
         (cursor.count, cursor.used_ms) = (count.unwrap_or(cursor.count), by.now_ms);
         let rows = cursor.rows.take_reply(cursor.count, by.protocol);
         if cursor.rows.is_empty() {

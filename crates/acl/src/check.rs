@@ -1,6 +1,5 @@
 //! Checks whether an ACL user may execute a command with given arguments.
 
-use commands::indexes::deletes_keys;
 use commands::keyspec::key_flag::{ACCESS, DELETE};
 use commands::{Id, Spec};
 
@@ -106,16 +105,15 @@ impl User {
         self.selectors.iter().any(may)
     }
 
-    /// Checks that a selector allows a command on an index of keys with these prefixes. The user must be able to read them all.
+    /// Checks that a selector allows a command on an index of keys with these prefixes. The user must be able to read them all,
+    /// and for a change of the index also to write them.
     pub fn check_index(
         &self,
         spec: &Spec,
         args: &[&[u8]],
         prefixes: &[impl AsRef<[u8]>],
     ) -> Result<(), Denial> {
-        let deletes =
-            matches!(spec.id, Id::FtDropindex | Id::FtDropindexifx) && deletes_keys(args).unwrap_or(false);
-        let flags = if deletes { ACCESS | DELETE } else { ACCESS };
+        let flags = if spec.is_write() { ACCESS | DELETE } else { ACCESS };
         let may = |selector: &Selector| {
             prefixes.iter().all(|prefix| selector.allows_prefix(prefix.as_ref(), flags))
                 && selector.check(0, spec, args, &mut None).is_ok()

@@ -109,7 +109,8 @@ impl SearchClient {
             self.check_indexes(searcher, spec, args, &[name]).await?;
         }
         let (shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
-        shares.first().map_or(Ok(()), |share| self.check_access(spec, args, &share.prefixes))?;
+        let prefixes = shares.first().map(|share| share.prefixes.clone()).unwrap_or_default();
+        self.check_access(spec, args, &prefixes)?;
         let shared = &self.worker.shared;
         let bytes_max = shared.cursors.bytes_max;
         let finish = move |shares, is_late: &dyn Fn(usize) -> bool| {
@@ -130,7 +131,7 @@ impl SearchClient {
             Finished::Reply(reply) => reply,
             Finished::Rows(rows, options) => {
                 let by = Use { user: &self.account.name, protocol, now_ms: shared.now_ms() };
-                shared.cursors.open(&by, rows, options, shared.env.entropy.next_u64())
+                shared.cursors.open(&by, (rows, prefixes), options, shared.env.entropy.next_u64())
             }
         })
     }

@@ -1,5 +1,8 @@
 //! FT.CURSOR, which reads and closes the cursors of FT.AGGREGATE.
 
+use bytes::Bytes;
+use commands::Id;
+
 use super::{Outcome, integer, is, syntax_error};
 use crate::{connection::ClientContext, cursors::Use};
 
@@ -20,7 +23,10 @@ pub fn read(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
         }
         _ => return Err(syntax_error()),
     };
-    ctx.worker.shared.cursors.read(&use_by(ctx), integer(args[2])?.cast_unsigned(), count)
+    let user = &ctx.session.access.account().user;
+    let may_read =
+        |prefixes: &[Bytes]| user.check_index(Id::FtAggregate.spec(), &[args[1], b"*"], prefixes).is_ok();
+    ctx.worker.shared.cursors.read(&use_by(ctx), integer(args[2])?.cast_unsigned(), count, may_read)
 }
 
 pub fn delete(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {

@@ -31,7 +31,8 @@ async fn a_user_needs_all_keys_that_an_index_covers() {
              FT.ALIASADD new own => OK
              FT.ALTER all SCHEMA ADD t TAG => {denied}
              FT.DROPINDEX every => {denied}
-             FT.DROPINDEX idx DD => {denied}
+             FT.DROPINDEX idx => {denied}
+             FT.ALTER idx SCHEMA ADD t TAG => {denied}
              FT.DROPINDEX own DD => OK
              FT._LIST => [all idx]
              MULTI => OK
@@ -40,6 +41,10 @@ async fn a_user_needs_all_keys_that_an_index_covers() {
         ),
     )
     .await;
+    let own = user.run("FT.AGGREGATE idx * WITHCURSOR COUNT 1").await.unwrap().items()[1].int().unwrap();
+    play(&mut user, &format!("FT.CURSOR READ idx {own} => [[3 []] {own}]")).await;
+    play(&mut admin, "ACL SETUSER reader resetkeys => OK").await;
+    play(&mut user, &format!("FT.CURSOR READ idx {own} => -Cursor not found")).await;
     let script = run(&mut user, "EVAL return(redis.call('FT.SEARCH','all','*')) 0").await;
     assert!(script.contains("ACL failure in script"), "{script}");
     play(&mut user, "AUTH plain x => OK\n FT._LIST => -NOPERM User plain has no permissions to run the 'ft._list' command").await;
