@@ -33,6 +33,8 @@ pub(super) enum Form {
     Deliveries,
     /// The command with only its first argument. The handler has recorded the keys that it has deleted.
     OnlyName,
+    /// The command without the options that only Miraft knows.
+    Portable,
     /// The commands that make all indexes and aliases.
     Indexes,
     /// No record of its own, because the handler or the client's command is recorded.
@@ -72,6 +74,7 @@ impl Form {
             Brpop => Self::OnRepliedKey(Rpop),
             Bzpopmin => Self::OnRepliedKey(Zpopmin),
             Bzpopmax => Self::OnRepliedKey(Zpopmax),
+            Vadd => Self::Portable,
             FtDropindex | FtDropindexifx => Self::OnlyName,
             SearchPurge | DropIndexes => Self::Nothing,
             RewriteIndexes => Self::Indexes,
@@ -92,7 +95,7 @@ impl Form {
             | Armset | Arring | Arseek | Arset | BfAdd | BfInsert | BfLoadchunk | BfMadd | BfReserve
             | JsonArrappend | JsonArrinsert | JsonArrpop | JsonArrtrim | JsonClear | JsonDel | JsonForget
             | JsonMerge | JsonMset | JsonNumincrby | JsonNummultby | JsonSet | JsonStrappend | JsonToggle
-            | Vadd | Vrem | Vsetattr => Self::Unchanged,
+            | Vrem | Vsetattr => Self::Unchanged,
             _ => return None,
         })
     }
@@ -111,6 +114,7 @@ impl Recorder<'_> {
         match form {
             Form::Unchanged => self.put(spec.id, args),
             Form::OnlyName => self.put(spec.id, &args[..1]),
+            Form::Portable => self.put(spec.id, &super::portable_arguments(spec.id, args)),
             Form::Indexes => self.indexes(),
             Form::Nothing => Ok(()),
             Form::Values => {

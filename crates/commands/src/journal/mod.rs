@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use self::{forms::Form, near_expiry::NearExpiry};
 pub use self::{
     near_expiry::NEAR_EXPIRY_MS,
-    values::{Emit, add_elements, add_entry},
+    values::{Emit, add_elements, add_entry, portable_arguments},
 };
 use crate::{
     Args, CommandError, Cx, Id, Spec, WriteFn, args::is, flags::flag,

@@ -9,7 +9,11 @@ use datatypes::{
 };
 
 use super::Recorder;
-use crate::{CommandError, Id, handler::print_score, rdb_export::Version};
+use crate::{
+    CommandError, Id,
+    handler::{print_score, vector_set::STORED_VECTOR},
+    rdb_export::Version,
+};
 
 /// The most elements, and about the most bytes, in one command.
 const ELEMENTS_MAX: usize = 512;
@@ -19,7 +23,7 @@ const BYTES_MAX: usize = 256 << 10;
 pub type Emit<'a, E> = dyn FnMut(Id, &[&[u8]]) -> Result<(), E> + 'a;
 
 /// Emits commands that add the elements of `value` to `key`, or append its string. Returns false, and emits nothing, for the
-/// types that only RESTORE can give.
+/// types that only RESTORE can give. The commands are for Miraft, which then stores exactly this value.
 pub fn add_elements<E>(key: &[u8], value: &Value<'_>, emit: &mut Emit<'_, E>) -> Result<bool, E> {
     match value {
         Value::String(text) => {
@@ -43,12 +47,18 @@ pub fn add_elements<E>(key: &[u8], value: &Value<'_>, emit: &mut Emit<'_, E>) ->
         }
         Value::VectorSet(VectorSetValue { shape, members }) => {
             let (dimensions, links) = (shape.dimensions.to_string(), shape.links.to_string());
-            let start: &[&[u8]] =
-                if shape.projected_from > 0 { &[key, b"REDUCE", dimensions.as_bytes()] } else { &[key] };
+            let reduce: &[&[u8]] =
+                if shape.projected_from > 0 { &[b"REDUCE", dimensions.as_bytes()] } else { &[] };
             for Member { name, vector, attributes } in members {
                 let numbers = Vec::from_iter(shape.input(vector).into_iter().flat_map(f32::to_le_bytes));
                 let option = shape.quantization.option().as_bytes();
-                let mut words = [start, &[b"FP32", &numbers, name, option, b"M", links.as_bytes()]].concat();
+                let stored = vector.to_bytes();
+                let mut words = [
+                    &[key, STORED_VECTOR, &stored],
+                    reduce,
+                    &[b"FP32", &numbers, name, option, b"M", links.as_bytes()],
+                ]
+                .concat();
                 words.extend([b"SETATTR", &attributes[..]].into_iter().filter(|_| !attributes.is_empty()));
                 emit(Id::Vadd, &words)?;
             }
@@ -56,6 +66,14 @@ pub fn add_elements<E>(key: &[u8], value: &Value<'_>, emit: &mut Emit<'_, E>) ->
         Value::Stream(_) | Value::Json(_) | Value::Array(_) | Value::Bloom(_) => return Ok(false),
     }
     Ok(true)
+}
+
+/// Returns the arguments of a command without what only Miraft knows.
+pub fn portable_arguments<'a>(id: Id, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    match (id, args) {
+        (Id::Vadd, [key, STORED_VECTOR, _, rest @ ..]) => [&[*key], rest].concat(),
+        _ => args.to_vec(),
+    }
 }
 
 /// Emits the XADD of one entry.
@@ -100,7 +118,7 @@ impl Recorder<'_> {
         let payload = types::Key { db, name, record, now_ms: self.cx.now_ms }.dump(self.kv, print_score)?;
         let value = rdb::restore(&payload).map_err(|_| CommandError::TooMuchAtOnce)?;
         self.put_in(db, Id::Del, &[name])?;
-        if !add_elements(name, &value, &mut |id, args| self.put_in(db, id, args))? {
+        if !add_elements(name, &value, &mut |id, args| self.put_in(db, id, &portable_arguments(id, args)))? {
             let payload = self.portable(&value, &payload)?;
             self.put_in(db, Id::Restore, &[name, b"0", &payload])?;
         }

@@ -75,10 +75,16 @@ fn vector_sets_answer_as_in_redis_and_travel_both_ways() {
             assert!(show(&server.run(&[b"RESTORE", b"refused", b"0", &ours])).starts_with("-ERR"));
             assert_eq!(shard.run(&[b"RESTORE", b"copy", b"0", &theirs]), Reply::OK);
             let emit = &mut |id: commands::Id, args: &[&[u8]]| {
-                assert_eq!(show(&server.run(&[&[id.spec().full_name.as_bytes()], args].concat())), ":1");
+                let name = [id.spec().full_name.as_bytes()];
+                assert_eq!(
+                    show(&server.run(&[&name[..], &journal::portable_arguments(id, args)].concat())),
+                    ":1"
+                );
+                shard.run(&[&name[..], &[b"exact"], &args[1..]].concat());
                 Ok::<_, Infallible>(())
             };
             assert_eq!(journal::add_elements(b"copy", &rdb::restore(&ours).unwrap(), emit), Ok(true));
+            assert_eq!(dump(shard.run(&words("DUMP exact"))), ours, "{option} {reduce}");
             for copy in [dump(shard.run(&words("DUMP copy"))), dump(server.run(&words("DUMP copy")))] {
                 let sets = (rdb::restore(&ours), rdb::restore(&copy));
                 let (Ok(rdb::Value::VectorSet(ours)), Ok(rdb::Value::VectorSet(copy))) = sets else {

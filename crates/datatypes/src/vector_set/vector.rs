@@ -56,7 +56,23 @@ pub struct Vector {
     pub numbers: Bytes,
 }
 
+impl Vector {
+    /// Returns the norm, the range and the numbers in one string.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        [&self.norm.to_le_bytes()[..], &self.range.to_le_bytes(), &self.numbers].concat()
+    }
+}
+
 impl Shape {
+    /// Decodes what [`Vector::to_bytes`] returns for a vector of this shape.
+    pub fn vector_of(self, bytes: &[u8]) -> Option<Vector> {
+        let (norm, rest) = bytes.split_first_chunk()?;
+        let (range, numbers) =
+            rest.split_first_chunk().filter(|(_, numbers)| numbers.len() == self.vector_bytes())?;
+        let [norm, range] = [*norm, *range].map(f32::from_le_bytes);
+        Some(Vector { norm, range, numbers: Bytes::copy_from_slice(numbers) })
+    }
+
     pub(crate) fn is_valid(self) -> bool {
         (1..=DIMENSIONS_MAX).contains(&self.dimensions)
             && (self.projected_from == 0 || (self.dimensions..=DIMENSIONS_MAX).contains(&self.projected_from))

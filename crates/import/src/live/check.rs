@@ -147,6 +147,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     let mut said = HashSet::new();
     warnings.retain(|warning| said.insert(warning.clone()));
     let server = match info.text("valkey_version") {
+        _ if !info.text("miraft_cluster_id").is_empty() => "Miraft".to_owned(),
         "" => format!("Redis {}", info.text("redis_version")),
         version => format!("Valkey {version}"),
     };

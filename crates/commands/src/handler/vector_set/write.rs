@@ -13,6 +13,8 @@ use crate::error::VectorSetError;
 use crate::{Args, CommandError, Cx};
 
 const LINKS_DEFAULT: u16 = 16;
+/// The option after VADD's key that gives the stored form of its vector. Only Miraft knows it, so the journal leaves it out.
+pub const STORED_VECTOR: &[u8] = b"_STORED";
 
 /// The arguments of VADD.
 struct Addition<'a> {
@@ -20,11 +22,16 @@ struct Addition<'a> {
     name: &'a [u8],
     shape: Shape,
     attributes: Option<&'a [u8]>,
+    /// The stored form of the vector, which an import gives so that it is not rounded twice.
+    stored: Option<&'a [u8]>,
 }
 
 impl<'a> Addition<'a> {
     fn parse(mut words: &[&'a [u8]]) -> Result<Self, CommandError> {
-        let mut reduced = None;
+        let (mut reduced, mut stored) = (None, None);
+        if let [STORED_VECTOR, bytes, rest @ ..] = words {
+            (stored, words) = (Some(*bytes), rest);
+        }
         if let [option, dimensions, rest @ ..] = words
             && is(option, "REDUCE")
         {
@@ -42,7 +49,7 @@ impl<'a> Addition<'a> {
         };
         let mut words = words.iter().copied();
         let name = words.next().ok_or(CommandError::WrongArity("VADD"))?;
-        let mut addition = Self { vector, name, shape, attributes: None };
+        let mut addition = Self { vector, name, shape, attributes: None, stored };
         let unknown = || CommandError::Specific("ERR invalid option after element");
         while let Some(option) = words.next() {
             let mut value = || words.next().ok_or_else(unknown);
@@ -91,12 +98,15 @@ pub fn vadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         Some(_) => keyspace.edit_vector_set(entry)?.ok_or(CommandError::NoSuchKey)?,
     };
     addition.check(set.shape())?;
-    let Addition { vector, name, shape, attributes } = addition;
+    let Addition { vector, name, shape, attributes, stored } = addition;
     let attributes = match attributes {
         Some(given) => Bytes::copy_from_slice(given),
         None => set.get(name)?.map(|old| old.attributes).unwrap_or_default(),
     };
-    let vector = shape.encode(&if shape.projected_from > 0 { shape.project(vector) } else { vector });
+    let vector = match stored {
+        Some(bytes) => shape.vector_of(bytes).ok_or(BAD_VECTOR)?,
+        None => shape.encode(&if shape.projected_from > 0 { shape.project(vector) } else { vector }),
+    };
     let is_new = set.put(&Member { name: Bytes::copy_from_slice(name), vector, attributes })?;
     set.save()?;
     Ok(Reply::Bool(is_new))
