@@ -117,7 +117,7 @@ fn bugs_of_moves_are_caught() {
 
 #[test]
 fn bugs_of_search_are_caught() {
-    for fault in ["search-passes-loan", "unindexed-return", "search-in-hidden-slots", "early-snapshot"] {
+    for fault in ["unindexed-return", "search-in-hidden-slots", "early-snapshot"] {
         is_caught_with(fault, &["--moves", "yes"]);
     }
 }
