@@ -49,7 +49,7 @@ impl Evaluator {
     /// Returns true if batches must wait until the marks are worked off, or until that is applied for a reader.
     #[inline]
     pub(super) fn has_marks(&self) -> bool {
-        self.pending.indexing().has_marks && self.is_indexing() || self.needed_by_readers.holds_batches()
+        self.pending.indexing().has_marks && self.is_indexing() || self.waiting_readers.holds_batches()
     }
 
     #[inline]

@@ -129,7 +129,7 @@ pub struct Evaluator {
     conversion: Conversion,
     /// The end of the pause after a slice of indexing has failed.
     indexing_paused_until: Option<Instant>,
-    needed_by_readers: readers::Needed,
+    waiting_readers: readers::Waiting,
     idle_sessions: IdleSessions,
 }
 
@@ -166,7 +166,7 @@ impl Evaluator {
             expiry: ExpirySchedule::default(),
             conversion: Conversion::default(),
             indexing_paused_until: None,
-            needed_by_readers: Default::default(),
+            waiting_readers: Default::default(),
             idle_sessions: IdleSessions::new(shared.settings.session_idle),
             shared,
             raft,

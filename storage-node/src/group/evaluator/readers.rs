@@ -34,21 +34,18 @@ use crate::{
 const READERS_MAX: usize = 4;
 static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
 
-/// The states that snapshots must have reached.
+/// The queries that get the log index for their snapshots once an entry is settled, because the applied state still has marks.
 #[derive(Default)]
-pub(super) struct Needed {
-    /// The log index that has the changes up to a settled entry.
-    known: Option<(EntrySeq, u64)>,
-    /// The queries that get their index once an entry is settled, because the applied state still has marks.
-    waiting: Vec<oneshot::Sender<u64>>,
+pub(super) struct Waiting {
+    queries: Vec<oneshot::Sender<u64>>,
     awaited: EntrySeq,
 }
 
-impl Needed {
+impl Waiting {
     /// Returns true if batches must wait, so that they leave no new marks before a snapshot is taken.
     #[inline]
     pub fn holds_batches(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.queries.is_empty()
     }
 }
 
@@ -121,24 +118,20 @@ impl Query {
 impl Evaluator {
     /// Returns the log index that the next snapshot must have reached.
     fn needed_index(&mut self, state: &GroupState) -> u64 {
-        let is_current = |(settled, _): &(EntrySeq, u64)| self.pending.indexing().written_by <= *settled;
-        let known = self.needed_by_readers.known.filter(is_current);
-        let (_, index) = *self
-            .needed_by_readers
-            .known
-            .insert(known.unwrap_or((self.pending.settled(), state.applied.index())));
+        let settled = self.pending.settled();
+        let index = self.pending.indexing_mut().needed_index(settled, &state.applied);
         if self.shared.settings.planted.has(Bug::EarlySnapshot) { 0 } else { index }
     }
 
     /// Lets the queries go on that have waited for the end of the marks.
     #[inline]
     pub(super) fn release_readers(&mut self) {
-        if self.needed_by_readers.holds_batches()
+        if self.waiting_readers.holds_batches()
             && (!self.is_serving()
-                || self.pending.settled() >= self.needed_by_readers.awaited.min(self.pending.latest_entry()))
+                || self.pending.settled() >= self.waiting_readers.awaited.min(self.pending.latest_entry()))
         {
             let index = self.shared.state.lock().applied.index();
-            self.needed_by_readers.waiting.drain(..).for_each(|query| _ = query.send(index));
+            self.waiting_readers.queries.drain(..).for_each(|query| _ = query.send(index));
         }
     }
 
@@ -148,8 +141,8 @@ impl Evaluator {
         if self.pending.settled() < self.pending.latest_entry()
             && matches!(state.get(backlog::MARKED_SLOTS), Ok(Some(_)))
         {
-            self.needed_by_readers.awaited = self.pending.latest_entry();
-            self.needed_by_readers.waiting.push(sender);
+            self.waiting_readers.awaited = self.pending.latest_entry();
+            self.waiting_readers.queries.push(sender);
         } else {
             _ = sender.send(self.needed_index(state));
         }

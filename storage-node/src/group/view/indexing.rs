@@ -20,7 +20,10 @@ use topology::{SLOT_COUNT, SlotSet, slot_of};
 use super::{Pending, View};
 use crate::group::{
     EntrySeq,
-    store::{memory::Found, state::GroupState},
+    store::{
+        memory::Found,
+        state::{Applied, GroupState},
+    },
 };
 
 /// The most keys that a view refreshes at its end, and the most steps that it takes into a backlog that it has made.
@@ -43,10 +46,18 @@ pub struct Indexing {
     pub has_marks: bool,
     /// The latest entry that may have changed an index or a covered key.
     pub written_by: EntrySeq,
+    /// A log index that has the changes up to a settled entry, and the slots that the group then served.
+    needed: Option<(u64, EntrySeq, SlotSet)>,
     pub planted: Planted,
 }
 
 impl Indexing {
+    /// Returns an early log index from which on a snapshot answers queries as the `applied` state does.
+    pub fn needed_index(&mut self, settled: EntrySeq, applied: &Applied) -> u64 {
+        self.needed.take_if(|(_, covered, slots)| self.written_by > *covered || *slots != applied.slots);
+        self.needed.get_or_insert_with(|| (applied.index(), settled, applied.slots.clone())).0
+    }
+
     /// Forgets what is known of a system key that is written or restored.
     pub(super) fn forget(&mut self, stored: &[u8]) {
         if stored == Catalog::KEY {

@@ -1,7 +1,10 @@
 //! Tests large indexes: their construction, long queries, and `maxmemory`.
 
-use miraft_tests::cluster::{info_field, metrics};
-use test_kit::by_tier;
+use miraft_tests::{
+    cluster::{info_field, metrics},
+    wait,
+};
+use test_kit::{TIMEOUT, by_tier};
 
 use super::*;
 
@@ -18,7 +21,7 @@ async fn a_large_index_is_built_in_the_background_and_outlasts_a_crash() {
             let reply = client.run("FT.SEARCH idx * LIMIT 0 0").await?;
             reply.error().map_or(Ok(client), |error| Err(std::io::Error::other(error)))
         };
-        let mut client = miraft_tests::wait::until("the index answers", test_kit::TIMEOUT, connect).await;
+        let mut client = wait::until("the index answers", TIMEOUT, connect).await;
         assert_eq!(info(&mut client, "idx", "percent_indexed").await, "1");
         // These queries go to readers, which must see the write before them.
         for left in (count - 5..count).rev() {
@@ -108,4 +111,35 @@ async fn an_aggregation_that_grows_in_the_proxy_is_refused() {
     let refusal = run(&mut client, &format!("FT.AGGREGATE idx * LOAD *{doubling}")).await;
     assert!(refusal.contains("bytes of rows in a proxy"), "{refusal:.200}");
     play(&mut client, "FT.SEARCH idx * LIMIT 0 0 => [1]").await;
+}
+
+#[tokio::test]
+async fn a_long_query_sees_what_was_written_while_another_server_led() {
+    let cluster = TestCluster::start().await;
+    let mut client = cluster.connect().await;
+    play(&mut client, &format!("{CREATE} => OK")).await;
+    fill(&mut client, 3000).await;
+    let first = cluster.leader_of("doc:0").await;
+    let other = cluster.members().iter().find(|it| it.id != first && it.id.role == first.role).unwrap().id;
+    let lead = async |id| {
+        let address =
+            |id| cluster.members().iter().find(|it| it.id == id).unwrap().address(Listener::Rpc).unwrap();
+        miraft_tests::miraft([
+            "cluster",
+            "leaders",
+            "--to",
+            &address(id),
+            "--meta",
+            &cluster.meta_addresses().join(","),
+        ])
+        .unwrap();
+        wait::until_true("the leader has changed", TIMEOUT, async || cluster.leader_of("doc:0").await == id)
+            .await;
+    };
+    let sum = "FT.AGGREGATE idx * GROUPBY 0 REDUCE SUM 1 @n AS sum";
+    play(&mut client, &format!("{sum} => [1 [sum 4498500]]")).await;
+    lead(other).await;
+    play(&mut client, "HSET doc:0 n 1 => 0").await;
+    lead(first).await;
+    play(&mut client, &format!("{sum} => [1 [sum 4498501]]")).await;
 }
