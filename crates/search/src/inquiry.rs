@@ -168,7 +168,9 @@ impl Inquiry {
                 result: Outcome::Names(names.collect()),
             }));
         };
-        self.answer_with(cx, catalog, catalog.index(name)?)
+        let index = catalog.index(name)?;
+        let stale = backlog::stale_among(cx.kv, index, cx.slots)?;
+        self.answer_with(cx, catalog, index, stale)
     }
 
     /// Answers for some keys that no index has yet. The caller must roll back the records that this writes.
@@ -182,11 +184,16 @@ impl Inquiry {
         let (scratch, db) = (Index { id: u32::MAX, ..index.clone() }, kv.databases().stored(0));
         keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, now_ms))?;
         let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, budget };
-        self.answer_with(&mut cx, &Catalog::default(), &scratch)
+        self.answer_with(&mut cx, &Catalog::default(), &scratch, 0)
     }
 
-    fn answer_with(&self, cx: &mut Context<'_>, catalog: &Catalog, index: &Index) -> Result<Answer, Error> {
-        let stale = backlog::stale_among(cx.kv, index, cx.slots)?;
+    fn answer_with(
+        &self,
+        cx: &mut Context<'_>,
+        catalog: &Catalog,
+        index: &Index,
+        stale: usize,
+    ) -> Result<Answer, Error> {
         let result = match self {
             Self::Info(_) => {
                 let commands = index.definition.commands.clone();

@@ -18,7 +18,7 @@ use crate::{
     words::{named, parse_number},
 };
 
-const DEPTH_MAX: usize = 64;
+const DEPTH_MAX: usize = 256;
 const CLAUSES_MAX: usize = 100_000;
 const PATTERNS_MAX: usize = 1024;
 /// The number of patterns that a fuzzy word counts as, for the work of compiling it.
@@ -62,7 +62,12 @@ fn joined(mut nodes: Vec<Node>, join: impl FnOnce(Vec<Node>) -> Node) -> Option<
 
 impl Parser<'_> {
     fn all_of(&self, nodes: Vec<Node>) -> Option<Node> {
-        joined(nodes, |nodes| Node::And(nodes, self.syntax.proximity))
+        // Libraries put each operator in brackets. Without terms those mean nothing, and a flat list has its rarest clause sooner.
+        let flat = nodes.into_iter().flat_map(|node| match node {
+            Node::And(inner, _) if !inner.iter().any(Node::has_terms) => inner,
+            node => vec![node],
+        });
+        joined(flat.collect(), |nodes| Node::And(nodes, self.syntax.proximity))
     }
 
     fn is_first_dialect(&self) -> bool {

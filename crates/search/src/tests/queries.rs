@@ -133,7 +133,7 @@ fn an_error_names_its_place_or_its_option() {
         SEARCH idx * SORTBY other ==> Property `other` not loaded nor in schema",
     );
     for (query, limit) in [
-        ("(".repeat(99), "levels of nesting"),
+        ("(".repeat(300), "levels of nesting"),
         ("%word% ".repeat(33), "patterns"),
         ("x|".repeat(100_001), "clauses"),
     ] {

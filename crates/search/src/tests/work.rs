@@ -117,3 +117,13 @@ fn a_refresh_writes_only_what_differs() {
     assert_eq!(written_by("id 0 kind common,new n 0 t `usual words zebra` v x"), (3, 0));
     assert_eq!(written_by("id 0 kind common,new n 0 t `zebra usual` v y"), (3, 2));
 }
+
+#[test]
+fn a_chain_of_operators_in_brackets_is_answered() {
+    let mut store = numbered(300);
+    for (operator, clause, expected) in [("|", "@n:[N N]", "[250]"), (" ", "@n:[N inf]", "[51]")] {
+        let clause = |at: usize| clause.replace('N', &at.to_string());
+        let query = (1..250).fold(clause(0), |left, at| format!("({left}{operator}({}))", clause(at)));
+        assert_eq!(store.run(&format!("SEARCH idx `{query}` LIMIT 0 0")), expected, "{query:.300}");
+    }
+}
