@@ -54,7 +54,13 @@ async fn work(workload: &Workload, owner: &str, rng: &mut Rng, checked: &mut usi
         let mut found =
             Vec::from_iter(reply.items()[1..].chunks(2).map(|row| (row[0].text(), row[1].text())));
         found.sort();
-        assert_eq!(found, Vec::from_iter(numbers.clone()));
+        if found != Vec::from_iter(numbers.clone()) {
+            let again = call(1, &search).await.map(|reply| reply.to_string());
+            let wrong = Vec::from_iter(
+                numbers.iter().filter(|(key, n)| !found.contains(&((*key).clone(), (*n).clone()))),
+            );
+            panic!("the search lacks {wrong:?}: {reply}\nthe next one gives {again:?}");
+        }
         *checked += 1;
     }
     Some(())

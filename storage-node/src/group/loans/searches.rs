@@ -59,7 +59,7 @@ impl Loans {
             _ if !self.lender.has_loans() || self.planted.has(Bug::SearchPassesLoan) => return Ok(u64::MAX),
             Access::Unchecked | Access::Scout => return Ok(u64::MAX),
             Access::Ordinary => (Instant::now(), u64::MAX),
-            Access::WaitQueue(ticket) => (self.wait_queue.run(ticket).entered_at, ticket.time_ms),
+            Access::WaitQueue(ticket) => self.wait_queue.run(ticket).arrival,
         };
         let (mut missed, mut is_all_lent) = (Vec::new(), false);
         for (name, ..) in self.lender.loans().filter(|(.., since)| *since <= arrived_at) {

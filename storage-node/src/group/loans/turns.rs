@@ -82,6 +82,7 @@ impl Loans {
         let ticket = self.add(Work::Batch(Box::new(incoming)), time_ms, now);
         if self.turn.is_none() {
             let run = self.wait_queue.run_mut(ticket);
+            run.arrival = (now, time_ms);
             // An error needs a commit and a round trip too, and must reach the proxy before its own deadline.
             let wait = Duration::from_millis(wait_ms).saturating_sub(self.timeouts.latency);
             run.deadline = now.checked_add(wait).filter(|_| wait_ms > 0);

@@ -63,6 +63,8 @@ pub struct Run {
     /// Present if the run waits only for the bookings from before its arrival.
     pub(super) waiter: Option<Waiter>,
     pub entered_at: Instant,
+    /// The instant and the group time at which the present batch has arrived. It may have taken the place of an abandoned one.
+    pub arrival: (Instant, u64),
     pub deadline: Option<Instant>,
     /// The least time that the run has left whenever it asks for further keys or records.
     pub(super) time_after_progress: Duration,
@@ -176,6 +178,7 @@ impl WaitQueue {
             charge: Charge::default(),
             waiter: None,
             entered_at: now,
+            arrival: (now, new.time_ms),
             deadline: None,
             time_after_progress: Duration::ZERO,
             progressed_at: now,
