@@ -18,7 +18,7 @@ use crate::{
     words::{named, parse_number},
 };
 
-const DEPTH_MAX: usize = 256;
+const DEPTH_MAX: usize = 64;
 const CLAUSES_MAX: usize = 100_000;
 const PATTERNS_MAX: usize = 1024;
 /// The number of patterns that a fuzzy word counts as, for the work of compiling it.

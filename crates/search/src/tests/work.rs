@@ -121,9 +121,9 @@ fn a_refresh_writes_only_what_differs() {
 #[test]
 fn a_chain_of_operators_in_brackets_is_answered() {
     let mut store = numbered(300);
-    for (operator, clause, expected) in [("|", "@n:[N N]", "[250]"), (" ", "@n:[N inf]", "[51]")] {
+    for (operator, clause, expected) in [("|", "@n:[N N]", "[60]"), (" ", "@n:[N inf]", "[241]")] {
         let clause = |at: usize| clause.replace('N', &at.to_string());
-        let query = (1..250).fold(clause(0), |left, at| format!("({left}{operator}({}))", clause(at)));
+        let query = (1..60).fold(clause(0), |left, at| format!("({left}{operator}({}))", clause(at)));
         assert_eq!(store.run(&format!("SEARCH idx `{query}` LIMIT 0 0")), expected, "{query:.300}");
     }
 }
