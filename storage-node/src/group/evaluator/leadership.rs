@@ -97,11 +97,11 @@ impl Evaluator {
             self.pending.follow_import(marker.phase());
             *self.pending.journal() = Journal::new(shared.group, head, shared.settings.planted);
             let leader = *leader;
+            self.serving_since = Instant::now();
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(leader, facts);
-            self.serving_since = Instant::now();
             self.logged_facts = logged.map(Arc::new);
             self.follow_move(record);
             self.log_format = state.applied.format;

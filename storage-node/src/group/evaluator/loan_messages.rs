@@ -59,14 +59,15 @@ fn request_of(LoanName { key, request, .. }: LoanName) -> LoanRequest {
 }
 
 impl Evaluator {
-    /// Reads the loans, stored returns, bookings and verdicts from a state that has applied the whole log.
+    /// Reads the loans, stored returns, bookings and verdicts from a state that has applied the whole log. They date from the
+    /// start of the leadership, also when they are read again, so that a search which has arrived since waits for them.
     pub(super) fn load_loans(&mut self, state: &GroupState) -> Result<(), EngineError> {
-        let (loans, now) = (self.pending.loans(), Instant::now());
-        loans.lender.load(state, now)?;
-        loans.lender.bookings = Bookings::load(state, now)?;
-        loans.verdicts = Verdicts::load(state, now)?;
+        let (loans, since) = (self.pending.loans(), self.serving_since);
+        loans.lender.load(state, since)?;
+        loans.lender.bookings = Bookings::load(state, since)?;
+        loans.verdicts = Verdicts::load(state, since)?;
         if !self.shared.settings.planted.has(Bug::ReturnOnlyInMemory) {
-            loans.home.load(state, now)?;
+            loans.home.load(state, since)?;
         }
         (loans.is_due, self.loan_messages.is_repeat_due) = (loans.is_due || !loans.is_idle(), true);
         if loans.lender.bookings.has_keys() {

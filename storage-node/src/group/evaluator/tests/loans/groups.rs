@@ -86,6 +86,16 @@ impl Groups {
         self.leaders.insert(group, leader);
     }
 
+    /// Replaces a group's leader, and gives the new one a batch before it has committed an entry of its evaluator.
+    pub async fn restart_and_submit(&mut self, group: u64, batch: Batch) -> Arc<ReplyQueue> {
+        let leader = self.leaders.remove(&group).unwrap().restart().await;
+        while !leader.replica.is_serving() {
+            tokio::task::yield_now().await;
+        }
+        self.leaders.insert(group, leader);
+        self.submit(group, batch)
+    }
+
     pub fn submit(&self, group: u64, batch: Batch) -> Arc<ReplyQueue> {
         self.leader(group).submit_batch(Batch { group, ..batch })
     }

@@ -6,6 +6,7 @@ mod charge;
 mod delays;
 mod distances;
 mod groups;
+mod searches;
 mod wide;
 
 use std::sync::atomic::Ordering;
@@ -345,31 +346,5 @@ async fn a_move_gives_no_slot_away_before_its_loans_have_ended() {
         let given = groups.leader(3).replica.shared().load(move |group| source::give(group, &listed)).await;
         assert_eq!(given.unwrap().is_ok(), has_returned);
         groups.carry_a_while(NONE).await;
-    }
-}
-
-#[tokio::test]
-async fn a_search_waits_for_the_return_of_an_acknowledged_write_and_a_planted_bug_is_found() {
-    for (planted, waits) in
-        [(Planted::default(), true), (Planted::new(planted::Bug::SearchPassesLoan), false)]
-    {
-        let mut groups = Groups::start_planted(Options::default, planted).await;
-        groups.execute(1, run(5, any_slots(Id::FtCreate, &["idx", "SCHEMA", "t", "TAG"])), NONE).await;
-        groups.carry_a_while(NONE).await;
-        assert_eq!(
-            groups.execute(1, run(6, any_slots(Id::Hset, &["a", "t", "x"])), STORED_RETURNS).await,
-            ":1\r\n"
-        );
-        let (id, slots, mut search) =
-            ((Id::FtSearch as u16).to_le_bytes(), desired(3).slots.to_bytes(), Vec::new());
-        wire::put_command(
-            &mut search,
-            Id::SearchPart as u16,
-            wire::FLAG_SLOTS,
-            0,
-            &[&id, b"idx", b"*", &slots],
-        );
-        let replies = reply(&groups.submit(3, run(0, search))).await.replies;
-        assert_eq!(replies[..] == [&[1], DEFERRED.as_bytes()].concat(), waits, "{replies:?}");
     }
 }
