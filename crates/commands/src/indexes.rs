@@ -10,7 +10,7 @@ use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteVie
 use resp::{Protocol, Reply};
 use search::{
     Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
-    Search, Statistics,
+    Round, Search,
     backlog::{self, Slice},
 };
 use topology::{Feature, Namespaces, SlotSet};
@@ -126,27 +126,21 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
     let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
     let mut basis = if coverage == Coverage::AllGroups { Basis::Unknown } else { Basis::Own };
     let shares = loop {
-        let (mut answers, mut shares, mut statistics) = (Vec::new(), Vec::new(), None::<Statistics>);
+        let mut answers = Vec::new();
         inquiry.set_basis(basis.clone());
         if coverage == Coverage::AllGroups {
             answers =
                 borrowed_answers(kv, &wrap_inquiry(spec.id, &basis, args.all()), &inquiry, cx, &is_late)?;
         }
         answers.push(past_marks(kv, cx.now_ms, &is_late, &|kv| Ok(answer(kv, &inquiry, cx, &is_late)?.0))?);
-        for answer in answers {
-            match answer {
-                Ok(Answer::Done(share)) => shares.push(share),
-                Ok(Answer::Statistics(part)) => statistics.get_or_insert_default().add(part),
-                Ok(Answer::Stale(slots)) => return Err(Error::building(slots).into()),
-                Ok(Answer::Long(_)) | Err(Error::Timeout) => {
-                    return Err(Error::TooLongForAtomic(ATOMIC_TIME_MAX.as_millis()).into());
-                }
-                Err(error) => return Err(error.into()),
+        match answers.into_iter().collect() {
+            Ok(Round::Done(shares)) => break shares,
+            Ok(Round::Again(all)) => basis = all,
+            Ok(Round::Stale(slots)) => return Err(Error::building(slots).into()),
+            Ok(Round::Long) | Err(Error::Timeout) => {
+                return Err(Error::TooLongForAtomic(ATOMIC_TIME_MAX.as_millis()).into());
             }
-        }
-        match statistics {
-            Some(all) => basis = Basis::All(all.into()),
-            None => break shares,
+            Err(error) => return Err(error.into()),
         }
     };
     Ok(

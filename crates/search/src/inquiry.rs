@@ -96,6 +96,36 @@ impl Answer {
     }
 }
 
+/// The answers of all groups to one sending of an inquiry.
+pub enum Round {
+    Done(Vec<Share>),
+    /// The index is not current in so many slots.
+    Stale(usize),
+    /// A group has found the inquiry too long.
+    Long,
+    /// The inquiry has to be sent again with this basis.
+    Again(Basis),
+}
+
+impl FromIterator<Answer> for Round {
+    fn from_iter<I: IntoIterator<Item = Answer>>(answers: I) -> Self {
+        let (mut shares, mut stale, mut statistics) = (Vec::new(), 0usize, None::<Statistics>);
+        for answer in answers {
+            match answer {
+                Answer::Done(share) => shares.push(share),
+                Answer::Stale(slots) => stale = stale.saturating_add(slots.max(1)),
+                Answer::Long(_) => return Self::Long,
+                Answer::Statistics(part) => statistics.get_or_insert_default().add(part),
+            }
+        }
+        match statistics {
+            _ if stale > 0 => Self::Stale(stale),
+            Some(all) => Self::Again(Basis::All(all.into())),
+            None => Self::Done(shares),
+        }
+    }
+}
+
 /// The result of an inquiry in all slots.
 pub enum Finished {
     Reply(Reply),

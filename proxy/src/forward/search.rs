@@ -108,25 +108,29 @@ impl SearchClient {
         {
             self.check_indexes(searcher, spec, args, &[name]).await?;
         }
-        let (shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
+        let (mut shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
         let prefixes = shares.first().map(|share| share.prefixes.clone()).unwrap_or_default();
         self.check_access(spec, args, &prefixes)?;
         let shared = &self.worker.shared;
         let bytes_max = shared.cursors.bytes_max;
+        let has_steps = matches!(spec.id, Id::FtAggregate | Id::FtHybrid);
         let finish = move |shares, is_late: &dyn Fn(usize) -> bool| {
             let elapsed_ms = begun.elapsed().as_secs_f64() * 1e3;
             inquiry.finish(shares, (protocol, elapsed_ms), &mut Budget::new(is_late).within(bytes_max))
         };
-        let finished =
-            match (bytes <= BYTES_HERE_MAX).then(|| finish(shares.clone(), &|work| work > WORK_HERE_MAX)) {
-                None | Some(Err(Error::Timeout)) => {
-                    let deadline = searcher.deadline(limit);
-                    let turn = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
-                    let merge = move || (finish(shares, &|_| Instant::now() >= deadline), turn).0;
-                    spawn_blocking(merge).await.unwrap_or(Err(Error::Timeout))
-                }
-                Some(finished) => finished,
-            };
+        // Only the steps of an aggregation can make few bytes a long job.
+        let mut for_here = || if has_steps { shares.clone() } else { std::mem::take(&mut shares) };
+        let finished = match (bytes <= BYTES_HERE_MAX)
+            .then(|| finish(for_here(), &|work| has_steps && work > WORK_HERE_MAX))
+        {
+            None | Some(Err(Error::Timeout)) => {
+                let deadline = searcher.deadline(limit);
+                let turn = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
+                let merge = move || (finish(shares, &|_| Instant::now() >= deadline), turn).0;
+                spawn_blocking(merge).await.unwrap_or(Err(Error::Timeout))
+            }
+            Some(finished) => finished,
+        };
         Ok(match finished? {
             Finished::Reply(reply) => reply,
             Finished::Rows(rows, options) => {

@@ -12,7 +12,7 @@ use commands::{
 };
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
-use search::{Answer, Basis, Error, Inquiry, Share, Statistics};
+use search::{Answer, Basis, Error, Inquiry, Round, Share};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -156,27 +156,22 @@ impl Searcher {
         let mut basis = if self.backend.groups().len() > 1 { Basis::Unknown } else { Basis::Own };
         let mut pause = PAUSES.0;
         loop {
-            let (bytes, mut shares, mut stale) = (Cell::new(0), Vec::new(), None);
-            let mut statistics = None::<Statistics>;
-            for answer in self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await? {
-                match answer {
-                    Answer::Done(share) => shares.push(share),
-                    Answer::Stale(slots) => *stale.get_or_insert(0) += slots,
-                    Answer::Statistics(part) if matches!(basis, Basis::Unknown) => {
-                        statistics.get_or_insert_default().add(part);
-                    }
-                    Answer::Long(_) | Answer::Statistics(_) => return Err(malformed_reply()),
+            let bytes = Cell::new(0);
+            let answers = self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await?;
+            let stale = match Round::from_iter(answers) {
+                Round::Done(shares) if shares.iter().all(|share| share.index == shares[0].index) => {
+                    return Ok((shares, bytes.take()));
                 }
-            }
-            if let Some(all) = statistics.filter(|_| stale.is_none()) {
-                basis = Basis::All(all.into());
-                continue;
-            }
-            if stale.is_none() && shares.iter().all(|share| share.index == shares[0].index) {
-                return Ok((shares, bytes.take()));
-            }
+                Round::Done(_) => 0,
+                Round::Stale(slots) => slots,
+                Round::Again(all) if matches!(basis, Basis::Unknown) => {
+                    basis = all;
+                    continue;
+                }
+                Round::Again(_) | Round::Long => return Err(malformed_reply()),
+            };
             if self.begun.elapsed() >= limit.max(self.default_limit) {
-                return Err(Error::building(stale.unwrap_or(0)).into());
+                return Err(Error::building(stale).into());
             }
             sleep(pause).await;
             self.attempted_at.set(Instant::now());

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::number::sortable;
+
 /// The items with the least distances so far. Their keys break ties.
 pub struct Best<K, V> {
     count: usize,
@@ -30,9 +32,7 @@ impl<K: Ord, V> Best<K, V> {
         if distance > self.limit() {
             return;
         }
-        // These bits sort as the numbers do. Adding zero turns -0 into 0.
-        let bits = (distance + 0.0).to_bits();
-        self.items.insert((if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }, key), (distance, value));
+        self.items.insert((u64::from_be_bytes(sortable(distance)), key), (distance, value));
         if self.items.len() > self.count {
             self.items.pop_last();
         }

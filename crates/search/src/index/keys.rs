@@ -12,6 +12,7 @@
 
 use std::borrow::Cow;
 
+pub use datatypes::number::sortable;
 use datatypes::{Slot, System};
 
 use crate::codec::wire;
@@ -63,13 +64,6 @@ pub fn posted(value: &[u8]) -> Cow<'_, [u8]> {
 /// Returns true if only this value has this posted form.
 pub fn is_unambiguous(value: &[u8]) -> bool {
     value.len() < POSTED_BYTES_MAX && value.iter().all(|byte| *byte > 1)
-}
-
-/// Encodes a number so that the bytes sort as the numbers do.
-pub fn sortable(number: f64) -> [u8; 8] {
-    // Adding zero turns -0 into 0.
-    let bits = (number + 0.0).to_bits();
-    (if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }).to_be_bytes()
 }
 
 /// The maker of the store keys of the index with this id.

@@ -19,7 +19,7 @@ use topology::SlotSet;
 
 use crate::{
     Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
-    Inquiry, Search, Statistics, backlog::Slice,
+    Inquiry, Round, Search, backlog::Slice,
 };
 
 /// Splits a command at its spaces, except between backticks.
@@ -145,7 +145,7 @@ impl Store {
 
     fn inquire_by(&mut self, mut inquiry: Inquiry, parts: usize, basis: &Basis) -> Result<Reply, Error> {
         inquiry.set_basis(Basis::decode(&basis.encode())?);
-        let (mut shares, mut statistics) = (Vec::new(), None::<Statistics>);
+        let mut answers = Vec::new();
         for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
             let budget = budget();
             let mut cx = Context {
@@ -158,15 +158,13 @@ impl Store {
             };
             let answer = inquiry.answer(&mut cx, &self.catalog);
             self.work = cx.budget.spent();
-            match Answer::decode(&answer?.encode())? {
-                Answer::Done(share) => shares.push(share),
-                Answer::Statistics(part) => statistics.get_or_insert_default().add(part),
-                _ => return Ok(Reply::Simple("stale")),
-            }
+            answers.push(Answer::decode(&answer?.encode())?);
         }
-        if let Some(all) = statistics {
-            return self.inquire_by(inquiry, parts, &Basis::All(all.into()));
-        }
+        let shares = match Round::from_iter(answers) {
+            Round::Done(shares) => shares,
+            Round::Again(basis) => return self.inquire_by(inquiry, parts, &basis),
+            Round::Stale(_) | Round::Long => return Ok(Reply::Simple("stale")),
+        };
         Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut budget())? {
             Finished::Reply(reply) => reply,
             Finished::Rows(mut table, _) => table.take_reply(usize::MAX, self.protocol),

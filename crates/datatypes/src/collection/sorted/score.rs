@@ -1,6 +1,7 @@
 //! Encodes sorted set scores in two ways: as plain values, and as keys that sort in numeric order.
 
 use crate::kv::StoreError;
+pub use crate::number::sortable as order;
 use crate::record::corrupt;
 
 /// The size in bytes of a score in either encoding.
@@ -13,13 +14,6 @@ pub fn encode(score: f64) -> [u8; BYTES] {
 
 pub fn decode(value: &[u8]) -> Result<f64, StoreError> {
     value.try_into().ok().map(f64::from_be_bytes).filter(|score| !score.is_nan()).ok_or_else(corrupt)
-}
-
-/// Encodes a score so that byte order equals numeric order. 0 and -0 have the same encoding.
-pub fn order(score: f64) -> [u8; BYTES] {
-    let bits = (score + 0.0).to_bits();
-    let ordered = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };
-    ordered.to_be_bytes()
 }
 
 /// Decodes a score from its order-preserving encoding. A score of -0 decodes as 0.
