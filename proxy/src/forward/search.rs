@@ -149,8 +149,11 @@ impl SearchClient {
         {
             return Err(Error::OverlapsNamespace(rule.into()).into());
         }
-        if spec.id == Id::FtDropindex && deletes_keys(args)? {
-            searcher.delete_keys(args[0]).await?;
+        if matches!(spec.id, Id::FtDropindex | Id::FtDropindexifx) && deletes_keys(args)? {
+            match searcher.delete_keys(args[0]).await {
+                Err(error) if spec.id == Id::FtDropindexifx && error == Error::UnknownIndex.into() => {}
+                deleted => deleted?,
+            }
             return searcher.change(spec, &args[..1]).await;
         }
         searcher.change(spec, args).await

@@ -118,7 +118,7 @@ fn a_set_of_many_pages_finds_the_similar_elements_after_changes() {
         assert!(matches!(shard.run(&words(&line)), Reply::Bool(_)));
     }
     shard.check_invariants();
-    for options in ["COUNT 3", "COUNT 3 EF 1000", "COUNT 3 FILTER .n%20==0"] {
+    for options in ["COUNT 3", "COUNT 3 EF 1000", "COUNT 3 FILTER .n%20==0", "COUNT 3 FILTER .n%200==0"] {
         let query = format!("VSIM k {} {options}", vector(&mut random, 8));
         assert_eq!(show(&shard.run(&words(&query))), show(&shard.run(&words(&format!("{query} TRUTH")))));
     }

@@ -190,9 +190,10 @@ impl Reducer {
             }
             Function::Min | Function::Max => {
                 let value = number.map_or(value.clone(), Value::Number);
-                keep(vec![value.clone()], value)
+                // A value that is not a number is the result only if there is no number.
+                let is_late = number.is_some() == matches!(self.function, Function::Max);
+                keep(vec![Value::Number(u8::from(is_late).into()), value.clone()], value)
             }
-
             _ if number.is_none() => return,
             Function::Quantile(_) => {
                 let value = Value::Number(number.unwrap_or_default());

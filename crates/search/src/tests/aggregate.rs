@@ -36,6 +36,13 @@ fn rows_are_loaded_computed_filtered_and_sorted() {
 }
 
 #[test]
+fn the_least_and_the_greatest_value_are_numbers_if_there_are_any() {
+    Store::with("SCHEMA t TAG").hashes("a t x p 5\n b t x p n/a\n c t x p 100").play(
+        "AGGREGATE idx * LOAD 1 @p GROUPBY 0 REDUCE MAX 1 @p AS most REDUCE MIN 1 @p AS least ==> [1 {most=100 least=5}]",
+    );
+}
+
+#[test]
 fn each_reducer_gives_the_same_on_any_division_of_the_slots() {
     for (reducer, expected) in [
         ("COUNT 0", "4"),

@@ -253,6 +253,21 @@ async fn the_example_of_the_manual_runs() {
 }
 
 #[tokio::test]
+async fn each_form_of_a_drop_with_keys_waits_until_the_index_is_built() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let mut client = cluster.connect().await;
+    for command in ["FT.DROPINDEX", "FT._DROPINDEXIFX"] {
+        send_all(&mut client, (0..3000).map(|at| format!("HSET doc:{at} n {at}"))).await;
+        play(
+            &mut client,
+            &format!("FT.CREATE idx SCHEMA n NUMERIC => OK\n {command} idx DD => OK\n DBSIZE => 0"),
+        )
+        .await;
+    }
+    play(&mut client, "FT._DROPINDEXIFX idx DD => OK").await;
+}
+
+#[tokio::test]
 async fn the_change_stream_has_the_definitions_and_the_deleted_keys() {
     let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
     let mut client = cluster.connect().await;

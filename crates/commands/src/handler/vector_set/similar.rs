@@ -14,9 +14,13 @@ use crate::error::VectorSetError;
 use crate::{Args, CommandError, Cx};
 
 const COUNT_DEFAULT: usize = 10;
-/// The value of EF that stands for the usual effort, and the candidates that a filter may refuse for each wanted element.
+/// The value of EF that stands for the usual effort, and the default FILTER-EF for each wanted element.
 const EF_DEFAULT: usize = 100;
-const REFUSED_FOR_EACH: usize = 100;
+const FILTER_EF_FOR_EACH: usize = 100;
+/// For each node that FILTER-EF counts, Redis also tries its neighbours. So the filter may refuse this many times as many further
+/// candidates, up to the second number.
+const NEIGHBOURS: usize = 15;
+const NEIGHBOURS_MAX: usize = 15_000;
 /// The longest time for a search, during which its group does nothing else.
 const TIME_MAX: Duration = Duration::from_secs(1);
 const TOO_LONG: CommandError = CommandError::Specific(
@@ -81,11 +85,12 @@ impl Options {
         query: &Vector,
     ) -> Result<Vec<(f64, Member)>, CommandError> {
         let count = self.count.unwrap_or(COUNT_DEFAULT);
+        let filter_ef = self.filter_ef.unwrap_or(count.saturating_mul(FILTER_EF_FOR_EACH));
         let wanted = Wanted {
             count,
             effort: (!self.is_exact).then(|| self.ef.unwrap_or(EF_DEFAULT) as f64 / EF_DEFAULT as f64),
             filter: self.filter.as_ref(),
-            refused_max: self.filter_ef.unwrap_or(count.saturating_mul(REFUSED_FOR_EACH)),
+            refused_max: filter_ef.saturating_add(filter_ef.saturating_mul(NEIGHBOURS).min(NEIGHBOURS_MAX)),
         };
         let elapsed = kv.stopwatch();
         let mut found = set
