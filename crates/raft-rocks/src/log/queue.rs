@@ -25,6 +25,7 @@ pub(super) enum Op {
     Truncate { group: GroupId, last: Option<LogId>, done: Done },
     Purge { group: GroupId, upto: LogId },
     Remove { group: GroupId, done: Done },
+    Rotate { done: Done },
 }
 
 impl Op {

@@ -6,7 +6,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -85,6 +85,8 @@ pub(super) struct Shared {
     pub segment_bytes: AtomicU64,
     /// The number of the open segment, and the offset up to which it is written.
     pub written: Mutex<(u32, u64)>,
+    /// The number of the newest segment that is to be freed as soon as possible, or 0.
+    pub expired_through: AtomicU32,
     pub spare: Spare,
     /// The first damage that a read has met.
     pub damage: std::sync::OnceLock<String>,
@@ -163,6 +165,7 @@ impl LogStore {
             unsynced_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             written: Mutex::default(),
+            expired_through: AtomicU32::new(0),
             spare: Spare::new(disk.clone())?,
             damage: Default::default(),
         });
@@ -213,6 +216,23 @@ impl LogStore {
     pub fn last_before(&self, group: GroupId, bytes: u64) -> Option<u64> {
         let segment = self.0.shared.segments.last_before(bytes)?;
         self.of_group(group, |state| state.last_within(segment))
+    }
+
+    /// Begins a new segment, and marks the earlier ones as expired. They are freed once all groups have purged their entries.
+    pub async fn expire_segments(&self) -> io::Result<()> {
+        self.0.run(|done| Op::Rotate { done }).await
+    }
+
+    /// Returns the index of the group's last entry in an expired segment.
+    pub fn last_expired(&self, group: GroupId) -> Option<u64> {
+        let segment = self.0.shared.expired_through.load(Ordering::Relaxed);
+        (segment > 0).then(|| self.of_group(group, |state| state.last_within(segment)))?
+    }
+
+    pub fn has_expired_segments(&self) -> bool {
+        self.segments()
+            .first()
+            .is_some_and(|oldest| *oldest <= self.0.shared.expired_through.load(Ordering::Relaxed))
     }
 
     /// Makes new segments at most `bytes` long, or as long as configured if that is less.

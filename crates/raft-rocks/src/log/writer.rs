@@ -224,9 +224,10 @@ impl LogWriter {
         for op in rest {
             self.callbacks.extend(match op {
                 Op::Append { done, .. } => Some(Callback::Flushed(done)),
-                Op::Vote { done, .. } | Op::Truncate { done, .. } | Op::Remove { done, .. } => {
-                    Some(Callback::Done(done))
-                }
+                Op::Vote { done, .. }
+                | Op::Truncate { done, .. }
+                | Op::Remove { done, .. }
+                | Op::Rotate { done } => Some(Callback::Done(done)),
                 Op::Purge { .. } => None,
             });
         }
@@ -282,6 +283,13 @@ impl LogWriter {
                 self.callbacks.push(Callback::Done(done));
                 self.put(Header::new(Kind::Removed, group), &[])?;
                 self.logged.remove(&group);
+                Ok(())
+            }
+            Op::Rotate { done } => {
+                self.callbacks.push(Callback::Done(done));
+                self.seal()?;
+                self.rotate()?;
+                self.shared.expired_through.store(self.next - 2, Ordering::Relaxed);
                 Ok(())
             }
         }
