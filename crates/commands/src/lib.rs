@@ -23,6 +23,7 @@
 //! caller discards the handler's writes.
 
 pub mod absent;
+mod administrative;
 pub mod args;
 pub mod blocking;
 pub mod doc;
