@@ -1,8 +1,23 @@
 //! Compiles the protobuf definitions without `protoc`.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
-        "activity", "backup", "cluster", "data", "events", "export", "import", "loans", "moves", "raft",
-        "restore", "meta", "seats",
+        "activity",
+        "audit",
+        "backup",
+        "cluster",
+        "data",
+        "diagnostics",
+        "erase",
+        "events",
+        "export",
+        "import",
+        "loans",
+        "moves",
+        "raft",
+        "relay",
+        "restore",
+        "meta",
+        "seats",
     ]
     .map(|name| format!("proto/miraft/v1/{name}.proto"));
     let descriptors = protox::compile(

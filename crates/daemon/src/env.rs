@@ -31,6 +31,8 @@ pub struct Env {
     pub security: Security,
     /// The number of threads that a proxy or a storage node may use under load.
     pub cores: usize,
+    /// True in the simulation, which has neither the files of an audit trail nor operators.
+    pub is_simulated: bool,
 }
 
 impl Env {
@@ -44,6 +46,7 @@ impl Env {
             parts: Parts::default(),
             security: Security::default(),
             cores: crate::cores::usable(),
+            is_simulated: false,
         }
     }
 

@@ -21,7 +21,7 @@ use tower::layer::{
 
 use crate::{
     env::{BoxIo, Env, Listener},
-    security::{Caller, Gate},
+    security::{self, Gate},
     tls::{self, Role},
 };
 
@@ -172,9 +172,14 @@ pub async fn serve_in(
     let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
         let env = env.clone();
         async move {
-            let (io, caller) = env.security.accept(&*env.entropy, &env.clock, accepted).await?;
+            let (address, attempts) = (accepted.peer, env.local.attempts);
+            let (io, caller) = env.security.accept(&*env.entropy, &env.clock, &attempts, accepted).await?;
             let end = caller.is_stranger().then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
-            Some(io::Result::Ok(ServerIo { io: buffered(io), caller, end }))
+            Some(io::Result::Ok(ServerIo {
+                io: buffered(io),
+                connected: security::Connected { address, caller, attempts },
+                end,
+            }))
         }
     }));
     let (ending, ended) = tokio::sync::oneshot::channel::<()>();
@@ -192,7 +197,7 @@ pub async fn serve_in(
 /// Adapts an accepted connection to the traits that tonic requires.
 struct ServerIo {
     io: BufReader<BoxIo>,
-    caller: Caller,
+    connected: security::Connected,
     /// The timer that ends the connection of a refused caller.
     end: Option<Pin<Box<Sleep>>>,
 }
@@ -202,10 +207,10 @@ fn buffered(io: BoxIo) -> BufReader<BoxIo> {
 }
 
 impl Connected for ServerIo {
-    type ConnectInfo = Caller;
+    type ConnectInfo = security::Connected;
 
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
+    fn connect_info(&self) -> security::Connected {
+        self.connected.clone()
     }
 }
 
@@ -215,7 +220,8 @@ impl AsyncRead for ServerIo {
         cx: &mut task::Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> task::Poll<io::Result<()>> {
-        if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) && self.caller.is_stranger()
+        if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready())
+            && self.connected.caller.is_stranger()
         {
             return task::Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

@@ -5,12 +5,15 @@
 // `options!` expands to paths that begin with `daemon::`, which must resolve inside this crate too.
 extern crate self as daemon;
 
+pub mod attempts;
 pub mod backoff;
 pub mod build;
 pub mod checked_file;
 pub mod config;
+mod configurations;
 pub mod console;
 pub mod cores;
+pub mod diagnostics;
 pub mod env;
 pub mod files;
 pub mod grpc;

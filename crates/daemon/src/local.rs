@@ -14,6 +14,8 @@ use tokio::sync::mpsc;
 use tonic::{Request, Status};
 
 use crate::{
+    attempts::Attempts,
+    configurations::Configurations,
     host::{Accepted, BoxFuture, BoxIo, Listener},
     logins::Logins,
 };
@@ -45,6 +47,8 @@ pub struct LocalNodes {
     cluster_id: Arc<OnceLock<String>>,
     proxy: Arc<Mutex<Option<mpsc::Sender<Accepted>>>>,
     pub logins: Logins,
+    pub attempts: Attempts,
+    pub configurations: Configurations,
 }
 
 impl LocalNodes {

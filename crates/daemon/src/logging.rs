@@ -2,16 +2,23 @@
 //! time. Logging can be set up only once per process.
 
 use std::{
+    collections::VecDeque,
     fs::{File, OpenOptions},
     io,
     path::Path,
     sync::OnceLock,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::{
-    EnvFilter, Layer, Registry, filter::filter_fn, fmt, fmt::writer::BoxMakeWriter, layer::SubscriberExt,
-    reload, util::SubscriberInitExt,
+    EnvFilter, Layer, Registry,
+    filter::filter_fn,
+    fmt,
+    fmt::writer::{BoxMakeWriter, MakeWriterExt as _},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
 };
 
 /// The default log filter. openraft is limited to warnings, because it is very verbose at `info`.
@@ -67,6 +74,34 @@ pub enum LogError {
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
+/// The newest lines of the levels `info` and above, for a bug report.
+static RECENT: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
+const RECENT_BYTES_MAX: usize = 1 << 20;
+/// The target of the lines that have a client's text, which a bug report must not have.
+pub const OF_CLIENT: &str = "storage_node::group::execution::scripts::log";
+
+struct Recent;
+
+impl io::Write for Recent {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut recent = RECENT.lock();
+        let kept = &line[line.len().saturating_sub(RECENT_BYTES_MAX)..];
+        let excess = (recent.len() + kept.len()).saturating_sub(RECENT_BYTES_MAX);
+        recent.drain(..excess);
+        recent.extend(kept);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the last megabyte of the log, without the lines of scripts and of the level `debug`.
+pub fn recent_lines() -> String {
+    String::from_utf8_lossy(RECENT.lock().make_contiguous()).into_owned()
+}
+
 fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     let bad = || LogError::BadFilter(filter.to_owned());
     // A bare word would parse as a module name, so a typo like `inof` would silently turn all logging off.
@@ -97,8 +132,15 @@ fn init_writer(options: &Options, writer: BoxMakeWriter) -> Result<(), LogError>
         Format::Text => lines.boxed(),
         Format::Json => lines.json().boxed(),
     };
-    let subscriber =
-        tracing_subscriber::registry().with(filter).with(filter_fn(|event| !is_echo(event))).with(lines);
+    let is_kept =
+        |event: &tracing::Metadata<'_>| *event.level() <= tracing::Level::INFO && event.target() != OF_CLIENT;
+    let recent =
+        fmt::layer().with_writer((|| Recent).with_filter(is_kept)).with_ansi(false).with_thread_names(true);
+    let subscriber = tracing_subscriber::registry()
+        .with(filter)
+        .with(filter_fn(|event| !is_echo(event)))
+        .with(lines)
+        .with(recent);
     subscriber.try_init().map_err(|_| LogError::AlreadySetUp)?;
     FILTER.set(handle).map_err(|_| LogError::AlreadySetUp)
 }

@@ -148,3 +148,8 @@ fn log_panics() {
         default(panic);
     }));
 }
+
+/// Returns the id of the operating system's user who runs this process.
+pub fn user_id() -> u32 {
+    rustix::process::getuid().as_raw()
+}

@@ -38,6 +38,7 @@ pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
     Env {
         parts: Default::default(),
         cores: 1,
+        is_simulated: true,
         clock: Arc::new(SimClock { skew, last: AtomicU64::new(0) }),
         entropy: Arc::new(SimEntropy(Mutex::new(Rng::new(seed, &format!("{name}/{start}"))))),
         net: Arc::new(SimNet { host: name.into(), trace }),

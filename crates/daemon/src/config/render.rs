@@ -18,6 +18,23 @@ pub fn dump<T: Options>(options: &T, logging: &logging::Options) -> String {
     flags::fields::<T>().iter().map(|field| dump_field(field, &values)).collect::<Vec<_>>().join("\n")
 }
 
+/// Renders the options that differ from their defaults, for a bug report. It also leaves out the parameters of CONFIG SET and
+/// the addresses with logins, which may have passwords.
+pub fn summary<T: Options>(options: &T) -> String {
+    let (values, defaults) = (flags::object(options), flags::defaults::<T>());
+    let changed = T::FIELDS.iter().filter(|field| values[field.name] != defaults[field.name]);
+    let line = |field: &Field| match toml_text(&values[field.name]) {
+        text if field.is_secret()
+            || field.name == "config_set"
+            || text.contains("://") && text.contains(['@', '?']) =>
+        {
+            format!("# {} is set, and not shown\n", field.name)
+        }
+        text => format!("{} = {text}\n", field.name),
+    };
+    changed.map(line).collect()
+}
+
 fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
     let comment = field.doc.lines().map(|line| format!("#{line}\n")).collect::<String>();
     match &values[field.name] {

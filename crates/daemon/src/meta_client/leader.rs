@@ -50,7 +50,7 @@ impl LeaderTracker {
         Ok(channel)
     }
 
-    fn addr(&self) -> Option<String> {
+    pub fn addr(&self) -> Option<String> {
         self.leader.clone().or_else(|| {
             let addrs = self.addrs();
             addrs.get(self.next.checked_rem(addrs.len())?).cloned()

@@ -12,6 +12,7 @@
 
 mod address;
 mod leader;
+pub mod relay;
 mod reports;
 mod watch;
 
@@ -192,6 +193,16 @@ impl MetaClient {
     /// Returns the configured addresses of meta nodes, and those that meta has reported.
     pub fn addresses(&self) -> Vec<String> {
         self.tracker.lock().addrs()
+    }
+
+    /// Returns [`Self::addresses`], each once, beginning with the one that a call to the leader would try.
+    pub fn addresses_leader_first(&self) -> Vec<String> {
+        let tracker = self.tracker.lock();
+        let mut addresses = Vec::from_iter(tracker.addr());
+        for address in tracker.addrs() {
+            addresses.extend((!addresses.contains(&address)).then_some(address));
+        }
+        addresses
     }
 
     /// Returns a channel to one meta node, whether it leads or not.

@@ -3,16 +3,18 @@
 
 use std::{
     future::ready,
+    net::SocketAddr,
     sync::Arc,
     task::{Context, Poll},
 };
 
 use http::header::AUTHORIZATION;
-use tonic::{Request, Status, body::Body};
+use tonic::{Code, Request, Status, body::Body};
 use tower::Service;
 
 use super::{NEEDS_SECRET, token::Tokens};
 use crate::{
+    attempts::{Attempt, Attempts, Verdict},
     host::BoxFuture,
     tls::{
         Peer,
@@ -40,6 +42,8 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Backup/Check", &[Admin]),
     (Storage, "/miraft.v1.Backup/Probe", &[Storage]),
     (Storage, "/miraft.v1.Restore/Step", &[Admin]),
+    (Storage, "/miraft.v1.Erase/Settle", &[Admin]),
+    (Storage, "/miraft.v1.Erase/Rewrite", &[Admin]),
     (Storage, "/miraft.v1.Moves/Step", &[Storage]),
     (Storage, "/miraft.v1.Loans/Deliver", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
@@ -86,6 +90,14 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.MetaAdmin/RepairSlots", &[Admin]),
     (Meta, "/miraft.v1.Activity/Report", &[Proxy, Storage]),
     (Meta, "/miraft.v1.Activity/Get", OBSERVERS),
+    (Meta, "/miraft.v1.Audit/Append", OBSERVERS),
+    (Meta, "/miraft.v1.Audit/Copy", &[Meta]),
+    (Meta, "/miraft.v1.Audit/Read", &[Admin, Meta]),
+    (Meta, "/miraft.v1.Audit/Search", OBSERVERS),
+    (Meta, "/miraft.v1.Diagnostics/Collect", &[Admin]),
+    (Storage, "/miraft.v1.Diagnostics/Collect", &[Admin]),
+    (Meta, "/miraft.v1.Relay/Attend", &[Proxy]),
+    (Meta, "/miraft.v1.Relay/Ask", &[Admin, Proxy]),
     (Meta, "/miraft.v1.Seats/Offer", &[Meta]),
     (Meta, "/miraft.v1.Seats/Spares", &[Admin]),
     (Meta, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
@@ -170,6 +182,50 @@ impl Caller {
     }
 }
 
+/// An accepted gRPC connection.
+#[derive(Clone)]
+pub struct Connected {
+    pub address: SocketAddr,
+    pub(crate) caller: Caller,
+    pub(crate) attempts: Attempts,
+}
+
+impl Connected {
+    pub fn of<T>(request: &Request<T>) -> Option<&Self> {
+        request.extensions().get()
+    }
+
+    /// Returns the name under which the caller of a request stands in the audit trail.
+    pub fn user_of<T>(request: &Request<T>) -> String {
+        let has_token = request.metadata().contains_key(AUTHORIZATION.as_str());
+        Self::of(request).map(|it| it.user(has_token)).unwrap_or_default()
+    }
+
+    fn user(&self, has_token: bool) -> String {
+        let caller = if let Caller::Unproven { caller, .. } = &self.caller { caller } else { &self.caller };
+        match caller {
+            Caller::Certified { holder, .. } => holder.common_name.clone().unwrap_or_default(),
+            _ if has_token => "(token)".to_owned(),
+            _ => String::new(),
+        }
+    }
+
+    fn report(&self, request: &http::Request<Body>, refusal: &Status) {
+        self.attempts.report(Attempt {
+            is_of_console: false,
+            address: self.address,
+            user: self.user(request.headers().contains_key(AUTHORIZATION)),
+            action: request.uri().path().rsplit('/').next().unwrap_or_default().to_owned(),
+            details: refusal.message().split(':').next().unwrap_or_default().to_owned(),
+            verdict: if refusal.code() == Code::PermissionDenied {
+                Verdict::Denied
+            } else {
+                Verdict::FailedLogin
+            },
+        });
+    }
+}
+
 /// A service that passes on only the calls that their [`Caller`] may make.
 #[derive(Debug, Clone)]
 pub struct Gate<S>(pub(crate) S);
@@ -192,14 +248,19 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let method = request.uri().path();
-        let caller = Caller::or_unknown(request.extensions().get()).with_token(method, request.headers());
+        let (method, connected) = (request.uri().path(), request.extensions().get::<Connected>());
+        let caller = Caller::or_unknown(connected.map(|it| &it.caller)).with_token(method, request.headers());
         match caller.and_then(|caller| caller.may_call(method).map(|()| caller)) {
             Ok(caller) => {
                 request.extensions_mut().insert(caller);
                 Box::pin(self.0.call(request))
             }
-            Err(refusal) => Box::pin(ready(Ok(refusal.into_http()))),
+            Err(refusal) => {
+                if let Some(connected) = connected {
+                    connected.report(&request, &refusal);
+                }
+                Box::pin(ready(Ok(refusal.into_http())))
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ mod token;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-pub use access::{Caller, Gate};
+pub use access::{Caller, Connected, Gate};
 pub use options::{Options, TlsMode};
 use parking_lot::Mutex;
 pub use secret::Secret;
@@ -22,6 +22,7 @@ use token::Tokens;
 use tokio::time::Instant;
 
 use crate::{
+    attempts::{Attempt, Attempts, Verdict},
     host::{Accepted, BoxIo, Clock, Entropy, Net},
     tls::{self, ClientAuth, Credentials, Expiry, Greeting, HandshakeError, Role},
 };
@@ -207,12 +208,25 @@ impl Security {
         &self,
         entropy: &dyn Entropy,
         clock: &Arc<dyn Clock>,
+        attempts: &Attempts,
         accepted: Accepted,
     ) -> Option<(BoxIo, Caller)> {
         let Some(own) = &self.inner else { return Some((accepted.io, Caller::Trusted)) };
-        let peer = accepted.peer.to_string();
+        let address = accepted.peer;
         let authenticated = own.accept(entropy, clock, accepted.io).await;
-        authenticated.inspect_err(|failure| own.log(Direction::Incoming, &peer, failure)).ok()
+        if let Some(failure) = authenticated.as_ref().err().filter(|failure| !failure.is_outage()) {
+            own.log(Direction::Incoming, &address.to_string(), failure);
+            let (user, action, details) = (String::new(), "connect".to_owned(), failure.to_string());
+            attempts.report(Attempt {
+                is_of_console: false,
+                address,
+                user,
+                action,
+                details,
+                verdict: Verdict::FailedLogin,
+            });
+        }
+        authenticated.ok()
     }
 }
 
