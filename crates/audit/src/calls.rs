@@ -1,0 +1,117 @@
+//! The calls to meta nodes that store, follow and search the trail.
+
+use std::time::Duration;
+
+use daemon::{
+    env::Env,
+    grpc,
+    meta_client::{MetaChannel, MetaClient},
+};
+use futures::future::join_all;
+use proto::v1::{AuditPositions, AuditRecords, audit_client::AuditClient};
+use serde::Serialize;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+use crate::{Positions, Query, Record, query::keep_newest};
+
+/// The time that one meta node gets to store records, and to read them.
+const APPEND_TIMEOUT: Duration = Duration::from_millis(1500);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of a search on all meta nodes.
+#[derive(Debug, Default, Serialize)]
+pub struct Found {
+    /// The matching records, the oldest first.
+    pub records: Vec<Record>,
+    /// The newest record of each class that tells of dropped ones.
+    pub dropped: Vec<Record>,
+    /// The address of each meta node that has not answered, and the cause.
+    pub unanswered: Vec<(String, String)>,
+}
+
+/// Calls one meta node. The error is the end of a sentence.
+async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+    meta: &MetaClient,
+    address: &str,
+    limit: Duration,
+    call: impl FnOnce(AuditClient<MetaChannel>) -> F,
+) -> Result<T, String> {
+    let cause = |status: Status| match status.code() {
+        Code::Unimplemented => "it keeps no audit trail".to_owned(),
+        _ => grpc::cause_of(&status),
+    };
+    let client = AuditClient::new(meta.channel_to(address).map_err(cause)?);
+    let called = timeout(limit, call(client.max_decoding_message_size(grpc::MESSAGE_BYTES_MAX))).await;
+    called.map_err(|_| "no answer")?.map(Response::into_inner).map_err(cause)
+}
+
+fn parsed(lines: &[String]) -> impl Iterator<Item = Record> {
+    lines.iter().filter_map(|line| Record::parse(line))
+}
+
+/// Gives records ids that ascend, so that those of one millisecond keep their order.
+pub(crate) fn give_ids(env: &Env, records: &mut [Record]) {
+    let (time_us, random) = (env.clock.now_us(), env.entropy.next_u64() as u32);
+    for (at, record) in records.iter_mut().enumerate() {
+        record.id = format!("{time_us:014x}{random:08x}{at:04x}");
+    }
+}
+
+/// Stores one record of a process that has no [`Recorder`](crate::Recorder).
+pub async fn append(env: &Env, meta: &MetaClient, record: Record) -> Result<(), String> {
+    let mut records = [record.bounded()];
+    give_ids(env, &mut records);
+    append_from(meta, &mut 0, &records).await
+}
+
+/// Tries each meta node once, from the one at position `first` on. Leaves there the position of the one that has the records.
+pub(crate) async fn append_from(
+    meta: &MetaClient,
+    first: &mut usize,
+    records: &[Record],
+) -> Result<(), String> {
+    let (addresses, lines) = (meta.addresses(), Vec::from_iter(records.iter().map(Record::line)));
+    let mut causes = Vec::new();
+    for at in (*first..*first + addresses.len()).map(|at| at % addresses.len()) {
+        let request = AuditRecords { lines: lines.clone() };
+        let append = |mut client: AuditClient<_>| async move { client.append(request).await };
+        match call(meta, &addresses[at], APPEND_TIMEOUT, append).await {
+            Ok(_) => {
+                *first = at;
+                return Ok(());
+            }
+            Err(cause) => causes.push(format!("{}: {cause}", addresses[at])),
+        }
+    }
+    Err(causes.join("; "))
+}
+
+/// Returns some of the records that one meta node has after these positions.
+pub async fn read(meta: &MetaClient, address: &str, after: &Positions) -> Result<Vec<Record>, String> {
+    let request = AuditPositions { numbers: after.clone().into_iter().collect() };
+    let read = |mut client: AuditClient<_>| async move { client.read(request).await };
+    Ok(parsed(&call(meta, address, READ_TIMEOUT, read).await?.lines).collect())
+}
+
+/// Searches the trails of these meta nodes, because one that was down may lack the latest records.
+pub async fn search(meta: &MetaClient, addresses: &[String], query: &Query) -> Found {
+    let searches = addresses.iter().map(|address| {
+        let query = query.clone();
+        call(meta, address, READ_TIMEOUT, |mut client| async move { client.search(query).await })
+    });
+    let mut found = Found::default();
+    for (address, answer) in addresses.iter().zip(join_all(searches).await) {
+        match answer {
+            Ok(matches) => {
+                found.records.extend(parsed(&matches.lines));
+                found.dropped.extend(parsed(&matches.dropped));
+            }
+            Err(cause) => found.unanswered.push((address.clone(), cause)),
+        }
+    }
+    keep_newest(&mut found.records, query);
+    found.dropped.sort_by_key(|record| (record.class, std::cmp::Reverse(record.time_ms)));
+    found.dropped.dedup_by_key(|record| record.class);
+    found
+}

@@ -1,0 +1,26 @@
+//! Decides which records a search finds.
+
+use crate::{Query, Record};
+
+/// The most records that one search returns.
+pub const LIMIT_MAX: u32 = 100_000;
+
+/// Returns true if a record meets all conditions of a query.
+pub fn matches(query: &Query, record: &Record) -> bool {
+    let has_text = || {
+        let wanted = query.text.to_lowercase();
+        let texts = [&format!("{} {}", record.action, record.details), &record.address, &record.server];
+        texts.into_iter().any(|text| text.to_lowercase().contains(&wanted))
+    };
+    (query.since_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX)).contains(&record.time_ms)
+        && (query.classes.is_empty() || query.classes.iter().any(|class| class == record.class.name()))
+        && (query.user.is_empty() || query.user == record.user)
+        && (query.text.is_empty() || has_text())
+}
+
+/// Orders records by time, takes out those that were sent twice, and keeps the newest that the query allows.
+pub(crate) fn keep_newest(records: &mut Vec<Record>, query: &Query) {
+    records.sort_by(|one, other| (one.time_ms, &one.id).cmp(&(other.time_ms, &other.id)));
+    records.dedup_by(|one, other| one.id == other.id);
+    records.drain(..records.len().saturating_sub(query.limit.min(LIMIT_MAX) as usize));
+}
