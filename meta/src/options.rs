@@ -101,6 +101,9 @@ daemon::server_options! {
         /// Time between two comparisons of all replicas in the background, seconds; 0 means never.
         #[advanced]
         pub verify_interval_s: u64 = 86_400,
+        /// Disk space of each of the five classes of audit records, in bytes. Beyond it, the oldest are deleted.
+        #[advanced]
+        pub audit_bytes: u64 = 16 << 20,
         /// Longest wait for a change to be committed and to take effect everywhere, ms, unless the caller
         /// sets a timeout.
         #[advanced]
@@ -209,6 +212,9 @@ fn problems(options: &Options) -> Vec<(&'static str, String)> {
         ("http_listen", options.http_listen.as_deref()),
     ]);
     problems.extend(options.security().problems());
+    if options.audit_bytes < 64 << 10 {
+        problems.push(("audit_bytes", "give at least 65536".to_owned()));
+    }
     if !options.advertise.is_empty() {
         problems.extend(dial_problem(&options.advertise).map(|problem| ("advertise", problem)));
     }

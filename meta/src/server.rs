@@ -16,8 +16,8 @@ use daemon::{
 use proto::{
     OwnCluster,
     v1::{
-        activity_server::ActivityServer, meta_admin_server::MetaAdminServer, meta_server::MetaServer,
-        seats_server::SeatsServer,
+        activity_server::ActivityServer, audit_server::AuditServer, meta_admin_server::MetaAdminServer,
+        meta_server::MetaServer, relay_server::RelayServer, seats_server::SeatsServer,
     },
 };
 use raft_rocks::{
@@ -47,7 +47,7 @@ use crate::{
     reachability,
     seat::{Contacts, Seat},
     seats::Seats,
-    service::{ClusterMetrics, SeatsService, Service, reflection},
+    service::{AuditService, Audited, ClusterMetrics, RelayService, SeatsService, Service, reflection},
     tracker::Tracker,
 };
 
@@ -130,6 +130,7 @@ async fn run_node(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), Role::Meta)?;
+    daemon::diagnostics::note_options(&env, &options);
     formation::refuse_lost(&options.data_dir)?;
     let listener =
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
@@ -189,7 +190,14 @@ async fn run_node(
     let mark = PasswordMark::new(&options.data_dir);
     tokio::spawn(tasks.clone().run_until_cancelled_owned(share_logins(core.clone(), mark)));
     let seats = seat.as_ref().map(|seat| (Seats::new(core.clone()), seat.server.contacts.clone()));
-    let router = router(service, core.consensus.cluster.clone(), registry.clone(), seats.clone())?;
+    let (recorder, trail) =
+        (audit::Recorder::default(), AuditService::new(core.clone(), client.clone(), &options));
+    let recording = recorder.start(&env, client.clone(), client.addresses().concat());
+    tokio::spawn(tasks.clone().run_until_cancelled_owned(recording));
+    if !env.is_simulated {
+        tokio::spawn(tasks.clone().run_until_cancelled_owned(trail.clone().catch_up()));
+    }
+    let router = router(&core, Audited { service, recorder }, trail, registry.clone(), seats.clone())?;
     let mut serving = tokio::spawn(grpc::serve_in(env.clone(), listener, router, shutdown));
     tracing::info!(%rpc, ?http, "serves");
     started(Addresses { rpc, http });
@@ -385,11 +393,13 @@ async fn share_logins(core: Arc<Core>, mut mark: PasswordMark) {
 
 /// Builds the gRPC services. `seats` is given for the meta node of a server.
 fn router(
-    service: Service,
-    cluster: OwnCluster,
+    core: &Arc<Core>,
+    admin: Audited,
+    trail: AuditService,
     registry: Registry,
     seats: Option<(Seats, Arc<Contacts>)>,
 ) -> anyhow::Result<grpc::Router> {
+    let (service, cluster) = (admin.service.clone(), core.consensus.cluster.clone());
     let health = daemon::health::service(service.readiness.clone());
     let (seats, contacts) = seats.unzip();
     let admit = move |request: Request<()>| {
@@ -399,14 +409,20 @@ fn router(
     let seats = seats.map(|seats| SeatsServer::new(SeatsService { service: service.clone(), seats }));
     let meta = MetaServer::new(service.clone()).max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     let activity = ActivityServer::new(service.clone()).max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
-    let admin = MetaAdminServer::new(service)
+    let trail = AuditServer::new(trail).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+    let relay =
+        RelayServer::new(RelayService::new(core.clone())).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+    let admin = MetaAdminServer::new(admin)
         .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     Ok(grpc::server()
         .add_service(health)
+        .add_service(daemon::diagnostics::service(&core.env))
         .add_service(InterceptedService::new(meta, admit.clone()))
         .add_optional_service(seats.map(|seats| InterceptedService::new(seats, admit.clone())))
         .add_service(InterceptedService::new(activity, admit.clone()))
+        .add_service(InterceptedService::new(trail, admit.clone()))
+        .add_service(InterceptedService::new(relay, admit.clone()))
         .add_service(InterceptedService::new(admin, admit))
         .add_service(PeerService::server(registry))
         .add_service(reflection()?))

@@ -94,6 +94,8 @@ impl Figures {
             piped: combine(self.piped, other.piped),
             line_runs: combine(self.line_runs, other.line_runs),
             line_us: combine(self.line_us, other.line_us),
+            disk_wait_us: combine(self.disk_wait_us, other.disk_wait_us),
+            write_delay_us: combine(self.write_delay_us, other.write_delay_us),
             cpu_ms: combine(self.cpu_ms, other.cpu_ms),
             ..*self
         }

@@ -239,6 +239,14 @@ pub trait ScriptEvents {
         false
     }
 
+    /// Returns true if storage nodes should report each write of scripts (for the audit trail).
+    fn wants_writes(&self) -> bool {
+        false
+    }
+
+    /// Reports an administrative call or a write in a script that `client` ran.
+    fn audited(&self, _client: ClientId, _call: &proto::v1::AuditedCall) {}
+
     /// Reports that a long script is blocking a group, or has just ended.
     fn script_running(&self, script: &RunningScript);
 

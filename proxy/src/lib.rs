@@ -26,6 +26,7 @@
 //! - `requests`: sends commands to one or many groups and merges their replies.
 //! - `cluster`: the proxies as nodes of a Redis Cluster, and changes through meta.
 //! - `worker`: the state of the process and of each worker thread.
+//! - `auditing`: the records of clients in the audit trail.
 //! - `authorization`: records ACL denials, changes users, and applies new users to connected clients.
 //! - `connection`: one client's socket, reply queue, session and command context.
 //! - `forward`: forwards a client's command to the groups of its keys.
@@ -34,6 +35,7 @@
 //! - `inspection`: finds what would stop the start, for `--check-config`.
 //! - `server`: starts and stops the process, and accepts clients.
 
+mod auditing;
 mod authorization;
 mod backend;
 mod backend_api;

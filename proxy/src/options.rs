@@ -159,6 +159,14 @@ daemon::server_options! {
         pub databases: Option<u16> = None,
         /// Classes of keyspace notifications, in Redis's letters.
         pub notify_keyspace_events: Option<String> = None,
+        /// Let CLIENT LIST, KILL and PAUSE, MONITOR, SLOWLOG and ACL LOG concern the clients of all servers.
+        pub cluster_wide_clients: bool = false,
+        /// Record successful logins in the audit trail too.
+        #[advanced]
+        pub audit_logins: bool = false,
+        /// Patterns of the keys whose writes are recorded in the audit trail.
+        #[advanced]
+        pub audit_keys: Vec<String> = Vec::new(),
         /// Further parameters of CONFIG SET, each as its name and its value.
         #[advanced]
         pub config_set: Vec<String> = Vec::new(),

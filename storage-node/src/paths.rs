@@ -6,6 +6,8 @@ use topology::GroupId;
 
 pub const LOG: &str = "log";
 pub const GROUPS: &str = "groups";
+/// The directory to which a node moves the data that it has given up.
+pub const REPLACED: &str = "replaced";
 
 pub fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
     data_dir.join(GROUPS).join(group.to_string())

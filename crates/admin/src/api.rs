@@ -198,6 +198,7 @@ impl Admin {
             operation_id: self.operation_id(),
             command: serde_json::to_vec(command).map_err(AdminError::State)?.into(),
             timeout_ms: APPLY_TIMEOUT_MS,
+            is_by_node: false,
         };
         let call = |mut admin: Stub| {
             let request = request.clone();

@@ -57,7 +57,7 @@ pub use interrupt::Supervisor;
 pub use libraries::Libraries;
 pub use library::{FunctionInfo, Library};
 pub use library_error::LibraryError;
-pub use table_host::{Monitor, Publish, ScriptContext, TableHost};
+pub use table_host::{Audit, Monitor, Publish, ScriptContext, TableHost};
 pub use vm::Limits;
 
 /// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.

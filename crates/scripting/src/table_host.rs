@@ -19,6 +19,8 @@ const TOO_MANY_MESSAGES: &str = "ERR Script attempted to publish too much";
 
 /// A callback for MONITOR that receives the database and arguments of each command before it is executed.
 pub type Monitor<'a> = dyn FnMut(u8, &[&[u8]]) + 'a;
+/// A callback for the audit trail that receives the database, row, arguments and reply of a command after its execution.
+pub type Audit<'a> = dyn FnMut(u8, &Spec, &[&[u8]], &Reply) + 'a;
 
 /// A callback for client-side caching that receives each key that the script reads.
 pub type NoteRead<'a> = &'a dyn Fn(&[u8]);
@@ -48,6 +50,8 @@ pub struct TableHost<'a> {
     /// The callback that takes published messages; `None` if the script may not publish.
     publish: Option<&'a mut Publish<'a>>,
     show: Option<&'a mut Monitor<'a>>,
+    /// The callback for administrative commands, and true if it gets all writes too.
+    audit: Option<(&'a mut Audit<'a>, bool)>,
     /// The source of the replication progress for WAIT; `None` if WAIT is not allowed.
     progress: Option<&'a dyn Fn() -> Progress>,
     /// The offset that TIME adds to the moment at which the script started.
@@ -174,6 +178,7 @@ impl<'a> TableHost<'a> {
             note_read: None,
             publish: None,
             show: None,
+            audit: None,
             progress: None,
             time_offset: Duration::ZERO,
             kept_start: None,
@@ -206,6 +211,12 @@ impl<'a> TableHost<'a> {
     /// Allows PUBLISH and SPUBLISH, and passes their messages to `publish`.
     pub fn publishing(mut self, publish: &'a mut Publish<'a>) -> Self {
         self.publish = Some(publish);
+        self
+    }
+
+    /// Passes each executed administrative command to `audit`, and `with_writes` also each write.
+    pub fn audited_by(mut self, audit: &'a mut Audit<'a>, with_writes: bool) -> Self {
+        self.audit = Some((audit, with_writes));
         self
     }
 
@@ -494,6 +505,11 @@ impl<'a> TableHost<'a> {
         self.cx.protocol = call.protocol;
         let reply = self.execute(spec, args, may_wait)?;
         self.call_stats.executed(spec, &reply);
+        if let Some((audit, with_writes)) = &mut self.audit
+            && (spec.is_administrative() || *with_writes && spec.is_write())
+        {
+            audit(self.cx.db, spec, args, &reply);
+        }
         Some(reply)
     }
 }

@@ -96,6 +96,8 @@ pub enum Feature {
     Bundles,
     /// Groups store search indexes and vector sets.
     Search,
+    /// An entry may drop the stored replies of a session.
+    ForgottenReplies,
 }
 
 impl Feature {
@@ -131,6 +133,7 @@ impl Feature {
             | Self::OwnPromises
             | Self::Bundles
             | Self::Search
+            | Self::ForgottenReplies
             | Self::DividedRuns => 13,
         })
     }

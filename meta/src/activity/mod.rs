@@ -16,9 +16,9 @@ use std::{
 
 use admin::names;
 use proto::v1::{
-    ActivityReport, ClientSet, ClusterActivity, Figures, GetHealthResponse, HotKey, IndexActivity, KeySurvey,
-    LeaderHint, NodeSample, ProxyHealth, Sample, StoreHealth, activity_report, cluster_event::Kind,
-    node_sample,
+    ActivityReport, ClientSet, ClusterActivity, Figures, GetActivityRequest, GetHealthResponse, HotKey,
+    IndexActivity, KeySurvey, LeaderHint, NodeSample, ProxyHealth, Sample, StoreHealth, activity_report,
+    cluster_event::Kind, node_sample,
 };
 use tokio::time::Instant;
 use topology::{ClusterState, GroupId, ProxyId, StoreId};
@@ -31,9 +31,10 @@ use self::{
 
 /// The time without a report after which a process counts as down.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The numbers of reports from which the present figures and the most used keys are computed.
+/// The numbers of reports from which the present figures, the most used keys and the doctor's figures are computed.
 const PRESENT_REPORTS: usize = 2;
 const RECENT_REPORTS: usize = 4;
+const JUDGED_REPORTS: usize = 10;
 /// The time for which the keys count as watched after somebody has looked at them.
 const WATCHED_FOR: Duration = Duration::from_secs(60);
 
@@ -67,12 +68,22 @@ struct Reports {
     indexes: Vec<IndexActivity>,
     /// The figures and the most used keys, the newest first.
     recent: VecDeque<(Figures, Vec<HotKey>)>,
+    /// The figures before those of `recent`.
+    earlier: VecDeque<Figures>,
 }
 
 impl Reports {
     fn present(&self) -> Figures {
         let figures = self.recent.iter().take(PRESENT_REPORTS).map(|(figures, _)| figures.clone());
         figures.reduce(|newer, older| newer.plus(&older)).unwrap_or_default()
+    }
+
+    fn judged(&self) -> Figures {
+        let all = || self.recent.iter().map(|(figures, _)| figures).chain(&self.earlier);
+        let mut loads = Vec::from_iter(all().map(|figures| figures.thread_percent));
+        loads.sort_unstable();
+        let sum = all().cloned().reduce(|newer, older| newer.plus(&older)).unwrap_or_default();
+        Figures { thread_percent: loads.get(loads.len().saturating_sub(1) / 2).copied().unwrap_or(0), ..sum }
     }
 }
 
@@ -129,10 +140,11 @@ impl Activity {
         if earlier.as_ref().is_some_and(|reports| !reports.is_up) {
             self.events.add(now_ms, Kind::Process, format!("{name} is back"));
         }
-        let mut recent =
-            earlier.filter(|reports| reports.is_up).map(|reports| reports.recent).unwrap_or_default();
+        let (mut recent, mut earlier) =
+            earlier.filter(|reports| reports.is_up).map(|it| (it.recent, it.earlier)).unwrap_or_default();
         recent.push_front((figures, report.hot_keys));
-        recent.truncate(RECENT_REPORTS);
+        recent.drain(RECENT_REPORTS.min(recent.len())..).for_each(|(figures, _)| earlier.push_front(figures));
+        earlier.truncate(JUDGED_REPORTS - RECENT_REPORTS);
         self.nodes.insert(
             node,
             Reports {
@@ -140,6 +152,7 @@ impl Activity {
                 is_up: true,
                 store,
                 recent,
+                earlier,
                 clients: report.clients,
                 indexes: report.indexes,
             },
@@ -219,13 +232,14 @@ impl Activity {
     }
 
     /// Returns everything but the state, the health, the members and the moves.
-    pub fn summary(&self, state: &ClusterState, with_history: bool, now_ms: u64) -> ClusterActivity {
+    pub fn summary(&self, state: &ClusterState, request: GetActivityRequest, now_ms: u64) -> ClusterActivity {
         let of_node = |(node, reports): (&Node, &Reports)| NodeSample {
             node: Some(match node {
                 Node::Store(id) => node_sample::Node::StoreId(id.0),
                 Node::Proxy(id) => node_sample::Node::ProxyId(id.to_string()),
             }),
             sample: Some(sample_of([reports.present()], Sizes::default(), now_ms)),
+            figures: request.with_figures.then(|| reports.judged()),
         };
         let of_groups =
             state.groups.iter().filter(|(_, group)| !group.slots.is_empty()).map(|(id, group)| {
@@ -239,7 +253,7 @@ impl Activity {
         ClusterActivity {
             now: Some(self.present(now_ms)),
             nodes: self.up().map(of_node).collect(),
-            histories: if with_history { self.histories.all() } else { Vec::new() },
+            histories: if request.with_history { self.histories.all() } else { Vec::new() },
             events: self.events.all(),
             hot_keys: hottest(false),
             borrowed_keys: hottest(true),

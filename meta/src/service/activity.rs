@@ -31,7 +31,7 @@ impl Activity for Service {
     }
 
     async fn get(&self, request: Request<GetActivityRequest>) -> Result<Response<ClusterActivity>, Status> {
-        let GetActivityRequest { from_any_node, with_history, watches } = request.into_inner();
+        let request @ GetActivityRequest { from_any_node, watches, .. } = request.into_inner();
         let leads = self.core.leadership().is_some();
         if !leads && !from_any_node {
             return Err(not_leader(&self.core));
@@ -54,7 +54,7 @@ impl Activity for Service {
             version: published.state.version.0,
             leaders,
         });
-        let summary = activity.summary(&published.state, with_history, now_ms);
+        let summary = activity.summary(&published.state, request, now_ms);
         Ok(Response::new(ClusterActivity { state, health: Some(health), members, moves, leads, ..summary }))
     }
 }
@@ -79,7 +79,8 @@ impl Service {
         let others = consensus.members().members.into_iter().filter(|member| member.id != consensus.id);
         let calls = others.map(async |member| {
             let client = ActivityClient::new(grpc::meta_channel(env, &member.addr).ok()?);
-            let request = GetActivityRequest { from_any_node: true, with_history: true, watches: false };
+            let request =
+                GetActivityRequest { from_any_node: true, with_history: true, ..Default::default() };
             let mut client = client.max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
             let call = client.get(consensus.cluster.signed(Request::new(request)));
             Some(timeout(INHERIT_TIMEOUT, call).await.ok()?.ok()?.into_inner())

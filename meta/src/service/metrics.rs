@@ -180,7 +180,10 @@ impl Collector for ClusterMetrics {
         let published = core.states.borrow().clone();
         let (activity, counts) = {
             let activity = core.activity.lock();
-            (activity.summary(&published.state, false, core.env.clock.now_ms()), activity.events.counts)
+            (
+                activity.summary(&published.state, Default::default(), core.env.clock.now_ms()),
+                activity.events.counts,
+            )
         };
         let help = "Elections, steps of moves, copies, flushes, and processes that went silent or came back";
         let mut events =

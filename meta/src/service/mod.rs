@@ -2,6 +2,8 @@
 
 mod activity;
 mod admin;
+mod audit;
+mod audited;
 mod changes;
 mod cluster;
 mod configuration;
@@ -10,6 +12,7 @@ mod membership;
 mod metrics;
 mod moves;
 mod registration;
+mod relay;
 mod seats;
 mod watch_session;
 
@@ -22,7 +25,10 @@ use tonic_reflection::server::{
     v1::{ServerReflection, ServerReflectionServer},
 };
 
+pub(crate) use audit::AuditService;
+pub(crate) use audited::Audited;
 pub(crate) use metrics::ClusterMetrics;
+pub(crate) use relay::RelayService;
 pub(crate) use seats::SeatsService;
 
 use crate::{

@@ -478,7 +478,7 @@ pub async fn holds_for(time: Duration, what: &str, wanted: impl AsyncFn() -> boo
 
 fn request(operation: &str, command: &Command, timeout_ms: u32) -> ApplyRequest {
     let command = serde_json::to_vec(command).unwrap().into();
-    ApplyRequest { operation_id: operation.to_owned(), command, timeout_ms }
+    ApplyRequest { operation_id: operation.to_owned(), command, timeout_ms, is_by_node: false }
 }
 
 /// Returns true if all groups have formed and exactly `proxies` live proxies share the slots.

@@ -54,6 +54,7 @@ pub fn deny(
     if let Some(reason) = Reason::of(denial) {
         log_denial(shared, client, reason, context, denial.object(spec, args), account.name.clone());
     }
+    crate::auditing::denied(shared, client, spec, args);
     denial_reply(account, denial, spec)
 }
 

@@ -161,9 +161,11 @@ impl Driver {
             return None;
         }
         let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.script_events.wants_calls());
+        let audits_writes = self.hooks.script_events.wants_writes();
         for batch in &mut batches {
             batch.limits.clone_from(&limits);
             batch.shows_calls = shows_calls;
+            batch.audits_writes = audits_writes;
         }
         if self.router.borrow().routes().shared_maxmemory().is_some() {
             self.hooks.allowances.attach(&mut batches);
@@ -236,6 +238,7 @@ impl Driver {
         }
         effects.side_effects.drain(..).for_each(|side_effects| script_events.side_effects(side_effects));
         effects.denied.drain(..).for_each(|(client, call)| script_events.denied(client, &call));
+        effects.audited.drain(..).for_each(|(client, call)| script_events.audited(client, &call));
         effects.call_counts.drain(..).for_each(|(client, calls)| script_events.called(client, calls));
         effects.delays.drain(..).for_each(|(client, delay)| script_events.delayed(client, delay));
         if self.replies_arrived_at.get().is_none() {

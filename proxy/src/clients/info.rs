@@ -152,6 +152,8 @@ pub struct ClientInfo {
     /// The proxy's own address on this connection.
     pub local: SocketAddr,
     pub listener: ListenerKind,
+    /// The number of the client's audit records that are not stored yet. It gets no output until there is none.
+    pub unstored_records: AtomicUsize,
     /// The time of connecting, in milliseconds since the process started.
     pub created_ms: u64,
     /// The time of the last socket read or write, in milliseconds since the process started.
@@ -197,6 +199,7 @@ impl ClientInfo {
             peer,
             local,
             listener,
+            unstored_records: AtomicUsize::new(0),
             created_ms: now_ms,
             active_ms: AtomicU64::new(now_ms),
             db: AtomicUsize::new(0),
@@ -221,6 +224,11 @@ impl ClientInfo {
             lifecycle: AtomicU8::new(Lifecycle::Open as u8),
             waker: Mutex::new(Waker::noop().clone()),
         }
+    }
+
+    #[inline]
+    pub fn awaits_audit(&self) -> bool {
+        self.unstored_records.load(Relaxed) > 0
     }
 
     pub fn selected_db(&self) -> u8 {

@@ -39,6 +39,17 @@ impl Monitor {
     pub fn take(&self) -> Vec<Frame> {
         std::mem::take(&mut *self.lines.lock()).frames
     }
+
+    pub(super) fn push(&self, line: &Frame) {
+        let mut lines = self.lines.lock();
+        lines.frames.push(line.clone());
+        lines.bytes += line.bytes();
+        if lines.bytes > LINES_BYTES_MAX {
+            self.client.kill();
+        }
+        drop(lines);
+        self.client.wake();
+    }
 }
 
 impl Monitors {
@@ -61,16 +72,7 @@ impl Monitors {
     }
 
     pub(super) fn publish(&self, line: &Frame) {
-        for monitor in self.monitors.lock().iter() {
-            let mut lines = monitor.lines.lock();
-            lines.frames.push(line.clone());
-            lines.bytes += line.bytes();
-            if lines.bytes > LINES_BYTES_MAX {
-                monitor.client.kill();
-            }
-            drop(lines);
-            monitor.client.wake();
-        }
+        self.monitors.lock().iter().for_each(|monitor| monitor.push(line));
     }
 }
 

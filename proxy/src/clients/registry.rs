@@ -11,7 +11,11 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    ClientInfo, blocked_keys::BlockedKeys, memory::ClientMemory, monitor::Monitors, pause::Pause,
+    ClientInfo,
+    blocked_keys::BlockedKeys,
+    memory::ClientMemory,
+    monitor::{Monitor, Monitors},
+    pause::Pause,
     refusals::RefusalLog,
 };
 
@@ -95,6 +99,12 @@ impl Clients {
     /// Queues a line for all clients that run MONITOR.
     pub fn show_to_monitors(&self, line: Vec<u8>, now_ms: impl FnOnce() -> u64) {
         self.monitors.publish(&self.held().frame(line));
+        self.keep_within_limit(now_ms);
+    }
+
+    /// Queues lines for one client that runs MONITOR.
+    pub fn show_to(&self, monitor: &Monitor, lines: Vec<u8>, now_ms: impl FnOnce() -> u64) {
+        monitor.push(&self.held().frame(lines));
         self.keep_within_limit(now_ms);
     }
 

@@ -26,7 +26,7 @@ const APPLY_TIMEOUT_MS: u32 = 4_000;
 /// One worker's handle for sending changes to meta. Cheap to clone.
 #[derive(Clone)]
 pub struct MetaAccess {
-    client: MetaClient,
+    pub(super) client: MetaClient,
     entropy: std::sync::Arc<dyn Entropy>,
     unanswered: Rc<RefCell<Unanswered>>,
 }
@@ -123,7 +123,12 @@ fn client() -> u64 {
 fn request_of(command: &Command, operation: impl FnOnce(&Bytes) -> String) -> Result<ApplyRequest, Reply> {
     let command = serde_json::to_vec(command).map_err(|_| Reply::error("ERR the change has no JSON form"))?;
     let command = Bytes::from(command);
-    Ok(ApplyRequest { operation_id: operation(&command), command, timeout_ms: APPLY_TIMEOUT_MS })
+    Ok(ApplyRequest {
+        operation_id: operation(&command),
+        command,
+        timeout_ms: APPLY_TIMEOUT_MS,
+        is_by_node: true,
+    })
 }
 
 /// Awaits a call to meta. Turns a refusal or a timeout into an error reply that says whether the change may

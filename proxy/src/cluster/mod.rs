@@ -359,6 +359,14 @@ impl Cluster {
         self.topologies.clone()
     }
 
+    pub fn meta_client(&self) -> &MetaClient {
+        &self.meta.client
+    }
+
+    pub fn proxy_id(&self) -> &ProxyId {
+        &self.myself.id
+    }
+
     /// Executes CLUSTER METARAFT.
     pub async fn meta_raft(&self, action: MetaRaftAction) -> Reply {
         metaraft::run(action, &self.meta).await

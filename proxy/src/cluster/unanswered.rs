@@ -108,7 +108,7 @@ mod tests {
     const DEL: Bytes = Bytes::from_static(b"DEL");
 
     fn request(command: Bytes, id: &str) -> ApplyRequest {
-        ApplyRequest { operation_id: id.to_owned(), command, timeout_ms: 0 }
+        ApplyRequest { operation_id: id.to_owned(), command, ..ApplyRequest::default() }
     }
 
     /// Returns the state after the command `ADD` went unanswered.

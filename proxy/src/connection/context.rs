@@ -15,6 +15,7 @@ use resp::{Protocol, Reply};
 
 use super::{ClientSession, Connection, Continuation};
 use crate::{
+    auditing,
     backend_api::Sink,
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
     requests::{internal::Caller, scope::Scope},
@@ -75,7 +76,11 @@ impl ClientContext {
         let is_tracked = self.session.wire_flags & wire::FLAG_TRACKED != 0;
         self.sample.set(self.worker.shared.stats.hot_keys.sample(call.spec, args));
         self.reply_bytes = 0;
+        if auditing::may_concern(&self.worker.shared, call.spec) {
+            self.note_for_audit(call.spec, args);
+        }
         handler(self);
+        self.conn.end_noted(&Reply::OK);
         self.session.wire_flags &= !wire::FLAG_TRACKED;
         self.record(None);
         for (log, bytes) in [(Log::LargeRequests, self.request_bytes), (Log::LargeReplies, self.reply_bytes)]
@@ -123,6 +128,7 @@ impl ClientContext {
     /// Queues an immediate reply to the current command and records it in the statistics.
     pub fn reply(&mut self, reply: &Reply) {
         self.record(error_of(reply));
+        self.conn.end_noted(reply);
         if !self.session.is_silent() {
             let before = self.conn.output.borrow().bytes();
             self.conn.push(reply, self.session.protocol);

@@ -231,7 +231,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let mut output = conn.output.borrow_mut();
         let mut io = conn.io.borrow_mut();
         let io = io.as_mut().ok_or(Closed)?;
-        let written = output.poll_write(io, cx);
+        let written = if conn.info.awaits_audit() { Poll::Pending } else { output.poll_write(io, cx) };
         conn.count_written(output.take_written_bytes());
         if let Poll::Ready(Err(_)) = written {
             return Err(Closed);
@@ -322,6 +322,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             || output
                 .is_window_full(worker.shared.clients.are_short_of_memory(), || worker.backend.is_crowded())
             || conn.deferred.borrow().is_full()
+            || conn.info.awaits_audit()
             || self.is_stalled()
     }
 

@@ -17,6 +17,7 @@ mod context;
 mod deferred;
 mod driver;
 mod input;
+mod noted;
 mod output;
 mod permissions;
 mod pieces;
@@ -78,6 +79,7 @@ pub struct Connection {
     pub info: Arc<ClientInfo>,
     output: RefCell<Output>,
     deferred: RefCell<DeferredActions>,
+    noted: noted::NotedCommands,
     /// The socket; `None` once the connection is closed.
     io: RefCell<Option<BoxIo>>,
     waker: RefCell<Waker>,
@@ -115,6 +117,7 @@ impl Connection {
             info,
             output: RefCell::default(),
             deferred: RefCell::default(),
+            noted: Default::default(),
             io: RefCell::new(Some(io)),
             waker: RefCell::new(Waker::noop().clone()),
             background: RefCell::default(),
@@ -132,7 +135,9 @@ impl Connection {
 
     /// Reserves a place in the reply queue and returns its token.
     fn reserve(&self, call: Call, silent: bool) -> u64 {
-        self.output.borrow_mut().reserve(call, silent)
+        let token = self.output.borrow_mut().reserve(call, silent);
+        self.keep_noted(token);
+        token
     }
 
     /// Returns true if any command still waits for its reply.
@@ -402,6 +407,7 @@ impl Connection {
 impl ReplyTarget for Connection {
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool {
         let bytes = result.unwrap_or_else(error_reply);
+        self.end_waiting_noted(token, &bytes);
         let (reply_bytes, error) = (bytes.len(), error_in(&bytes).map(Bytes::copy_from_slice));
         let mut output = self.output.borrow_mut();
         let completed = output.complete(token, bytes);
@@ -438,8 +444,8 @@ impl ReplyTarget for Connection {
     }
 
     fn flush(self: Rc<Self>) {
-        if self.info.has_messages() {
-            // Let the task append the push messages and write everything at once.
+        if self.info.has_messages() || self.info.awaits_audit() {
+            // Let the task write everything at once, with the push messages.
             return self.wake();
         }
         match self.try_write() {

@@ -18,7 +18,9 @@ impl ClientContext {
         let (shared, info) = (&self.worker.shared, &self.conn.info);
         // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
         let is_unverified = self.worker.cluster.is_cut_off();
-        if self.session.access.log_in_by_certificate(&shared.users, name.as_bytes()) {
+        let has_succeeded = self.session.access.log_in_by_certificate(&shared.users, name.as_bytes());
+        crate::auditing::login(shared, info, b"certificate", name.as_bytes(), has_succeeded);
+        if has_succeeded {
             info.login.set_account(self.session.access.account().clone());
             info.login.set_unverified(is_unverified);
             self.update_promise();

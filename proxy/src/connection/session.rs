@@ -91,6 +91,8 @@ pub struct ClientSession {
     pub topology_wait: TopologyWait,
     /// True if the current command flushes, and has waited for the moment before it.
     pub has_flush_moment: bool,
+    /// True once the client has sent the data of an import.
+    pub has_imported: bool,
     /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
@@ -118,6 +120,7 @@ impl ClientSession {
             sync: SyncOptions::default(),
             topology_wait: TopologyWait::NotBegun,
             has_flush_moment: false,
+            has_imported: false,
             closing: false,
         }
     }

@@ -14,7 +14,7 @@ use crate::{
     requests::args::{borrow_args, copy_args},
     settings::{self, Number},
     users::UserTable,
-    worker::Call,
+    worker::{Call, Shared},
 };
 
 /// The number of entries that ACL LOG shows by default.
@@ -114,18 +114,22 @@ pub fn generate_password(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     Ok(Reply::bulk(text))
 }
 
-pub fn log(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let shared = &ctx.worker.shared;
-    let count = match args[1..] {
-        [] => LOG_SHOWN,
-        [word] if is(word, "RESET") => {
-            shared.users.log.lock().clear();
-            return Ok(Reply::OK);
-        }
-        [count] => usize::try_from(integer(count)?).unwrap_or(0),
-        _ => return Err(too_many_args(args)),
-    };
+pub fn log(shared: &Shared, args: &[&[u8]]) -> Outcome {
+    if matches!(args[1..], [word] if is(word, "RESET")) {
+        shared.users.log.lock().clear();
+        return Ok(Reply::OK);
+    }
+    let count = log_count(args)?;
     Ok(shared.users.log.lock().show(count, shared.env.clock.now_ms()))
+}
+
+/// Returns the number of entries that ACL LOG asks for.
+pub fn log_count(args: &[&[u8]]) -> Result<usize, Reply> {
+    match args[1..] {
+        [] => Ok(LOG_SHOWN),
+        [count] => Ok(usize::try_from(integer(count)?).unwrap_or(0)),
+        _ => Err(too_many_args(args)),
+    }
 }
 
 /// Returns the channel permissions that new users and selectors start with (`acl-pubsub-default`).

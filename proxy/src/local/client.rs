@@ -14,11 +14,15 @@ use resp::{Protocol, Reply};
 use tokio::time::timeout;
 use topology::AcrossGroups;
 
-use super::{Outcome, client_filter, integer, is, syntax_error, too_many_args};
+use super::{
+    Outcome,
+    client_filter::{self, Asker},
+    integer, is, syntax_error, too_many_args,
+};
 use crate::{
     clients::{ClientInfo, MovingNotice, UnblockReason, pause::PauseMode},
     connection::{ClientContext, ReplyMode},
-    worker::Call,
+    worker::{Call, Shared},
 };
 
 /// The maximum time that CLIENT UNBLOCK waits for the target client to block, and then to be unblocked.
@@ -142,15 +146,14 @@ pub fn maintenance(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
 
 /// Updates this client's own entry for CLIENT LIST, which is otherwise updated only when the client goes
 /// idle.
-fn publish_own_entry(ctx: &ClientContext) {
+pub fn publish_own_entry(ctx: &ClientContext) {
     ctx.publish_last_command();
     ctx.conn.info.buffers.query_bytes.store(ctx.request_bytes, Relaxed);
     ctx.conn.info.buffers.watched.store(ctx.session.watched.len(), Relaxed);
 }
 
-pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    publish_own_entry(ctx);
-    let shared = &ctx.worker.shared;
+pub fn list(asker: Asker<'_>, args: &[&[u8]]) -> Outcome {
+    let shared = &asker.worker.shared;
     let clients = match args {
         [_, word, ids @ ..]
             if is(word, "ID") && !ids.is_empty() && !ids.iter().any(|id| client_filter::is_option(id)) =>
@@ -162,32 +165,44 @@ pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
             }
             found
         }
-        _ => client_filter::select(ctx, &args[1..], false)?,
+        _ => client_filter::select(asker, &args[1..], false)?,
     };
     let now_ms = shared.now_ms();
     Ok(text(clients.iter().map(|client| client.describe(now_ms) + "\n").collect()))
 }
 
 pub fn kill(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let killed = kill_matching(Asker::of(ctx), args)?;
+    ctx.session.closing |= ctx.conn.info.is_closing();
+    killed_reply(args, killed)
+}
+
+/// Closes the clients of this proxy that CLIENT KILL names, and returns their number.
+pub fn kill_matching(asker: Asker<'_>, args: &[&[u8]]) -> Result<i64, Reply> {
     let clients = match *args {
-        [_, addr] => client_filter::select(ctx, &[b"ADDR", addr], false)?,
-        _ => client_filter::select(ctx, &args[1..], true)?,
+        [_, addr] => client_filter::select(asker, &[b"ADDR", addr], false)?,
+        _ => client_filter::select(asker, &args[1..], true)?,
     };
     for client in &clients {
-        match client.id == ctx.conn.info.id {
+        match client.id == asker.client {
             // A client that kills itself is closed only after its reply is sent.
-            true => ctx.session.closing = true,
+            true => client.close_gracefully(),
             false => client.kill(),
         }
     }
-    match (args.len(), clients.len()) {
+    Ok(clients.len() as i64)
+}
+
+/// Returns the reply of a CLIENT KILL that has closed so many clients.
+pub fn killed_reply(args: &[&[u8]], killed: i64) -> Outcome {
+    match (args.len(), killed) {
         (2, 0) => Err(Reply::error("ERR No such client")),
         (2, _) => Ok(Reply::OK),
-        (_, killed) => Ok(Reply::Int(killed as i64)),
+        _ => Ok(Reply::Int(killed)),
     }
 }
 
-pub fn pause(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn pause(shared: &Shared, args: &[&[u8]]) -> Outcome {
     let what = match args[2..] {
         [] => PauseMode::All,
         [word] if is(word, "ALL") => PauseMode::All,
@@ -195,15 +210,14 @@ pub fn pause(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
         [_, _, ..] => return Err(too_many_args("client", args)),
         [_] => return Err(Reply::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
-    let shared = &ctx.worker.shared;
     let timeout = block_ms(args[1], shared.env.clock.now_ms())?;
     let now_ms = shared.now_ms();
     shared.clients.pause.begin(now_ms, now_ms.saturating_add(timeout), what);
     Ok(Reply::OK)
 }
 
-pub fn unpause(ctx: &ClientContext) -> Reply {
-    let clients = &ctx.worker.shared.clients;
+pub fn unpause(shared: &Shared) -> Reply {
+    let clients = &shared.clients;
     clients.pause.end();
     clients.wake_all();
     Reply::OK
@@ -212,7 +226,7 @@ pub fn unpause(ctx: &ClientContext) -> Reply {
 /// Executes CLIENT UNBLOCK. Replies once the blocked client has its reply, or has turned out not to be
 /// blocked.
 pub fn unblock(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    match parse_unblock(ctx, args) {
+    match parse_unblock(&ctx.worker.shared, args) {
         Ok((Some(client), reason)) => {
             ctx.reply_async(call, async move {
                 // The wait has a timeout, because the blocking command's group may have no leader.
@@ -230,16 +244,13 @@ pub fn unblock(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 }
 
 /// Executes CLIENT UNBLOCK without waiting for the blocked client.
-pub fn unblock_in_transaction(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let (client, reason) = parse_unblock(ctx, args)?;
+pub fn unblock_at_once(shared: &Shared, args: &[&[u8]]) -> Outcome {
+    let (client, reason) = parse_unblock(shared, args)?;
     Ok(Reply::Int(client.is_some_and(|client| client.activity.unblock(reason)).into()))
 }
 
 /// Parses CLIENT UNBLOCK. Returns the target client, if it exists, and whether it gets a timeout or an error.
-fn parse_unblock(
-    ctx: &ClientContext,
-    args: &[&[u8]],
-) -> Result<(Option<Arc<ClientInfo>>, UnblockReason), Reply> {
+fn parse_unblock(shared: &Shared, args: &[&[u8]]) -> Result<(Option<Arc<ClientInfo>>, UnblockReason), Reply> {
     let reason = match args[2..] {
         [] => UnblockReason::Timeout,
         [word] if is(word, "TIMEOUT") => UnblockReason::Timeout,
@@ -248,5 +259,5 @@ fn parse_unblock(
         [_] => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = u64::try_from(integer(args[1])?).ok();
-    Ok((id.and_then(|id| ctx.worker.shared.clients.get(id)), reason))
+    Ok((id.and_then(|id| shared.clients.get(id)), reason))
 }

@@ -8,7 +8,7 @@ use std::{
 use resp::{Reply, number::parse_i64};
 
 use super::{is, syntax_error};
-use crate::{clients::ClientInfo, connection::ClientContext};
+use crate::{clients::ClientInfo, connection::ClientContext, worker::Worker};
 
 /// The options that also have a form with `NOT-`, and the others.
 const NEGATABLE: [&str; 12] =
@@ -18,6 +18,19 @@ const OTHERS: [&str; 3] = ["MAXAGE", "IDLE", "SKIPME"];
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
 type Test<'a> = Box<dyn Fn(&ClientInfo) -> bool + 'a>;
+
+/// The worker that selects clients, and the id of the client that asks, which may be of another proxy.
+#[derive(Clone, Copy)]
+pub struct Asker<'a> {
+    pub worker: &'a Worker,
+    pub client: u64,
+}
+
+impl<'a> Asker<'a> {
+    pub fn of(ctx: &'a ClientContext) -> Self {
+        Self { worker: &ctx.worker, client: ctx.conn.info.id }
+    }
+}
 
 /// Returns the option that `word` names, and true if it is negated.
 fn option(word: &[u8]) -> Option<(&'static str, bool)> {
@@ -31,15 +44,11 @@ pub fn is_option(word: &[u8]) -> bool {
 }
 
 /// Returns the clients that match all filters in `args`. `skips_me` is the default of SKIPME.
-pub fn select(
-    ctx: &ClientContext,
-    mut args: &[&[u8]],
-    skips_me: bool,
-) -> Result<Vec<Arc<ClientInfo>>, Reply> {
+pub fn select(asker: Asker<'_>, mut args: &[&[u8]], skips_me: bool) -> Result<Vec<Arc<ClientInfo>>, Reply> {
     // A repeated option replaces the earlier one, but ids add up.
     let mut tests = BTreeMap::from([(
         ("SKIPME", false),
-        test(ctx, "SKIPME", false, if skips_me { b"YES" } else { b"NO" })?,
+        test(asker, "SKIPME", false, if skips_me { b"YES" } else { b"NO" })?,
     )]);
     let mut ids: BTreeMap<bool, BTreeSet<i64>> = BTreeMap::new();
     while !args.is_empty() {
@@ -55,11 +64,11 @@ pub fn select(
             }
             args = &args[1 + count..];
         } else {
-            tests.insert((name, is_negated), test(ctx, name, is_negated, value)?);
+            tests.insert((name, is_negated), test(asker, name, is_negated, value)?);
             args = rest;
         }
     }
-    let mut clients = ctx.worker.shared.clients.all();
+    let mut clients = asker.worker.shared.clients.all();
     clients.retain(|client| {
         ids.iter().all(|(is_negated, ids)| ids.contains(&client.id.cast_signed()) != *is_negated)
             && tests.iter().all(|((_, is_negated), test)| test(client) != *is_negated)
@@ -68,8 +77,8 @@ pub fn select(
 }
 
 /// Checks the value of an option, and returns the option's test without its negation.
-fn test<'a>(ctx: &ClientContext, name: &str, is_negated: bool, value: &'a [u8]) -> Result<Test<'a>, Reply> {
-    let (shared, me, shown) = (&ctx.worker.shared, ctx.conn.info.id, String::from_utf8_lossy(value));
+fn test<'a>(asker: Asker<'_>, name: &str, is_negated: bool, value: &'a [u8]) -> Result<Test<'a>, Reply> {
+    let (shared, me, shown) = (&asker.worker.shared, asker.client, String::from_utf8_lossy(value));
     let (now_ms, not) = (shared.now_ms(), if is_negated { "NOT-" } else { "" });
     let refused = |text: String| Reply::error(format!("ERR {text}"));
     let seconds_ms = |name: &str| match parse_i64(value) {
@@ -103,7 +112,7 @@ fn test<'a>(ctx: &ClientContext, name: &str, is_negated: bool, value: &'a [u8]) 
         "DB" => {
             let db = parse_i64(value)
                 .ok_or_else(|| refused(format!("{not}DB is not an integer or out of range")))?;
-            let last = i64::from(ctx.worker.cluster.settings().databases) - 1;
+            let last = i64::from(asker.worker.cluster.settings().databases) - 1;
             if !(0..=last).contains(&db) {
                 return Err(refused(format!("{not}DB number should be between 0 and {last}")));
             }

@@ -66,7 +66,9 @@ fn authenticate(ctx: &mut ClientContext, user: &[u8], password: &[u8], command: 
     let info = &ctx.conn.info;
     // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
     let is_unverified = ctx.worker.cluster.is_cut_off();
-    if !ctx.session.access.log_in(&shared.users, user, password) {
+    let has_succeeded = ctx.session.access.log_in(&shared.users, user, password);
+    crate::auditing::login(shared, info, command, user, has_succeeded);
+    if !has_succeeded {
         authorization::log_denial(
             shared,
             info,

@@ -2,12 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use commands::Id;
 use resp::Reply;
 
-use super::{Outcome, integer, is, too_many_args};
+use super::{Outcome, all_servers, integer, is, too_many_args};
 use crate::{
     connection::ClientContext,
     stats::slowlog::{Entry, Log},
+    worker::{Call, Shared},
 };
 
 /// The number of entries that SLOWLOG GET shows by default.
@@ -20,39 +22,60 @@ pub fn time(ctx: &ClientContext) -> Reply {
 }
 
 /// Executes MONITOR. A client that is already monitoring gets no reply, as in Redis.
-pub fn monitor(ctx: &mut ClientContext) {
+pub fn monitor(ctx: &mut ClientContext, call: Call) {
     if ctx.session.monitor.is_none() {
         let info = ctx.conn.info.clone();
         info.flags.monitor.store(true, Relaxed);
-        ctx.session.monitor = Some(ctx.worker.shared.clients.monitors.join(info));
-        ctx.reply(&Reply::OK);
+        let monitor = ctx.session.monitor.insert(ctx.worker.shared.clients.monitors.join(info)).clone();
+        match all_servers::is_on(ctx) {
+            true => all_servers::monitor::follow_others(ctx, &monitor, call),
+            false => ctx.reply(&Reply::OK),
+        }
     }
 }
 
-pub fn len(ctx: &ClientContext, log: Log) -> Reply {
-    Reply::Int(ctx.worker.shared.stats.log(log).lock().len() as i64)
+/// Returns the log that LEN or RESET of SLOWLOG or COMMANDLOG names.
+fn log_of(args: &[&[u8]]) -> Result<Log, Reply> {
+    args.get(1).map_or(Ok(Log::Slow), |name| named(name))
 }
 
-pub fn reset(ctx: &ClientContext, log: Log) -> Reply {
-    ctx.worker.shared.stats.log(log).lock().clear();
-    Reply::OK
+pub fn len(shared: &Shared, args: &[&[u8]]) -> Outcome {
+    Ok(Reply::Int(shared.stats.log(log_of(args)?).lock().len() as i64))
 }
 
-/// Executes SLOWLOG GET.
-pub fn get_slow(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn reset(shared: &Shared, args: &[&[u8]]) -> Outcome {
+    shared.stats.log(log_of(args)?).lock().clear();
+    Ok(Reply::OK)
+}
+
+/// Returns the number of entries and the log that SLOWLOG GET or COMMANDLOG GET asks for.
+pub fn wanted(id: Id, args: &[&[u8]]) -> Result<(usize, Log), Reply> {
     match args {
-        [_] => Ok(get(ctx, SLOWLOG_SHOWN, Log::Slow)),
-        [_, text] => Ok(get(ctx, count(text)?, Log::Slow)),
+        [_, text, name] if id == Id::CommandlogGet => Ok((count(text)?, named(name)?)),
+        [_] => Ok((SLOWLOG_SHOWN, Log::Slow)),
+        [_, text] => Ok((count(text)?, Log::Slow)),
         _ => Err(too_many_args("slowlog", args)),
     }
 }
 
-pub fn get(ctx: &ClientContext, count: usize, log: Log) -> Reply {
-    Reply::Array(ctx.worker.shared.stats.log(log).lock().entries().take(count).map(describe).collect())
+/// Executes SLOWLOG GET or COMMANDLOG GET.
+pub fn get(shared: &Shared, id: Id, args: &[&[u8]]) -> Outcome {
+    let (count, log) = wanted(id, args)?;
+    Ok(Reply::Array(
+        shared.stats.log(log).lock().entries().take(count).map(|it| Reply::Array(describe(it))).collect(),
+    ))
+}
+
+/// Returns the reply of [`get`] with the Unix milliseconds at the end of each entry.
+pub fn get_with_times(shared: &Shared, id: Id, args: &[&[u8]]) -> Outcome {
+    let (count, log) = wanted(id, args)?;
+    let timed =
+        |entry: &Entry| Reply::Array([describe(entry), vec![Reply::Int(entry.time_ms as i64)]].concat());
+    Ok(Reply::Array(shared.stats.log(log).lock().entries().take(count).map(timed).collect()))
 }
 
 /// Parses the number of entries to show.
-pub fn count(text: &[u8]) -> Result<usize, Reply> {
+fn count(text: &[u8]) -> Result<usize, Reply> {
     match integer(text) {
         Ok(-1) => Ok(usize::MAX),
         Ok(count @ 0..) => Ok(usize::try_from(count).unwrap_or(usize::MAX)),
@@ -61,7 +84,7 @@ pub fn count(text: &[u8]) -> Result<usize, Reply> {
 }
 
 /// Parses the name of a log of COMMANDLOG.
-pub fn named(name: &[u8]) -> Result<Log, Reply> {
+fn named(name: &[u8]) -> Result<Log, Reply> {
     let logs =
         [("slow", Log::Slow), ("large-request", Log::LargeRequests), ("large-reply", Log::LargeReplies)];
     let found = logs.into_iter().find_map(|(known, log)| is(name, known).then_some(log));
@@ -70,14 +93,14 @@ pub fn named(name: &[u8]) -> Result<Log, Reply> {
     })
 }
 
-fn describe(entry: &Entry) -> Reply {
+fn describe(entry: &Entry) -> Vec<Reply> {
     let words = entry.words().into_iter().map(Reply::Bulk).collect();
-    Reply::Array(vec![
+    vec![
         Reply::Int(entry.id as i64),
-        Reply::Int(entry.time_s as i64),
+        Reply::Int((entry.time_ms / 1000) as i64),
         Reply::Int(entry.amount as i64),
         Reply::Array(words),
         Reply::bulk(entry.client.to_string()),
         Reply::Bulk(entry.client_name.clone()),
-    ])
+    ]
 }

@@ -2,6 +2,7 @@
 //! command family. [`table`] names the function of each command.
 
 mod acl;
+pub mod all_servers;
 mod asynchronous;
 mod changes;
 mod client;
@@ -45,6 +46,7 @@ use crate::{connection::ClientContext, worker::Call};
 /// Executes a proxy-local command outside a transaction.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     match handler(call.spec) {
+        _ if all_servers::concerns(ctx, call.spec) => all_servers::run(ctx, args, call),
         Some(Handler::MayWait(run, _) | Handler::Async(run, _) | Handler::Unqueued(run)) => {
             run(ctx, args, call)
         }

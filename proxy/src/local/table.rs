@@ -10,11 +10,12 @@ use resp::Reply;
 use super::{
     Outcome, acl,
     asynchronous::{AsyncCall, AsyncContext},
-    changes, client, cluster, config, connection, cursors, function, hot_keys, import, info, latency, logs,
-    migrate, pubsub, replication, save, script, sentinel, slots, standalone, sync, tracking, transaction,
-    watch,
+    changes, client,
+    client_filter::Asker,
+    cluster, config, connection, cursors, function, hot_keys, import, info, latency, logs, migrate, pubsub,
+    replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
 };
-use crate::{connection::ClientContext, stats::slowlog::Log, worker::Call};
+use crate::{connection::ClientContext, worker::Call};
 
 /// A function that returns the command's reply at once.
 type ImmediateFn = fn(&mut ClientContext, &[&[u8]]) -> Outcome;
@@ -52,7 +53,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         AclGetuser => MayWait(acl::read_users, acl::get_user),
         AclList => MayWait(acl::read_users, |ctx, _| Ok(acl::list(ctx))),
         AclLoad => Unqueued(|ctx, _, call| acl::load(ctx, call)),
-        AclLog => Immediate(acl::log),
+        AclLog => Immediate(|ctx, args| acl::log(&ctx.worker.shared, args)),
         AclSave => Unqueued(|ctx, _, call| acl::save(ctx, call)),
         AclSetuser => Unqueued(acl::set_user),
         AclUsers => MayWait(acl::read_users, |ctx, _| Ok(acl::users(ctx))),
@@ -66,18 +67,23 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         ClientId => Immediate(|ctx, _| Ok(Reply::Int(ctx.conn.info.id as i64))),
         ClientInfo => Immediate(|ctx, _| Ok(client::info(ctx))),
         ClientKill => Immediate(client::kill),
-        ClientList => Immediate(client::list),
+        ClientList => Immediate(|ctx, args| {
+            client::publish_own_entry(ctx);
+            client::list(Asker::of(ctx), args)
+        }),
         ClientMaintNotifications => Immediate(client::maintenance),
         ClientNoEvict => Immediate(|ctx, args| client::set_flag(&ctx.conn.info.flags.no_evict, args[1])),
         ClientNoTouch => Immediate(|ctx, args| client::no_touch(ctx, args[1])),
-        ClientPause => Immediate(client::pause),
+        ClientPause => Immediate(|ctx, args| client::pause(&ctx.worker.shared, args)),
         ClientReply => Unqueued(|ctx, args, _| client::reply_mode(ctx, args)),
         ClientSetinfo => Immediate(|ctx, args| client::set_info(&ctx.conn.info, args[1], args[2])),
         ClientSetname => Immediate(client::set_name),
         ClientTracking => Unqueued(tracking::switch),
         ClientTrackinginfo => Immediate(|ctx, _| Ok(tracking::info(ctx))),
-        ClientUnblock => MayWait(client::unblock, client::unblock_in_transaction),
-        ClientUnpause => Immediate(|ctx, _| Ok(client::unpause(ctx))),
+        ClientUnblock => {
+            MayWait(client::unblock, |ctx, args| client::unblock_at_once(&ctx.worker.shared, args))
+        }
+        ClientUnpause => Immediate(|ctx, _| Ok(client::unpause(&ctx.worker.shared))),
 
         Asking => Immediate(|ctx, _| connection::cluster_mode(ctx, None)),
         Readonly => Immediate(|ctx, _| connection::cluster_mode(ctx, Some(true))),
@@ -181,15 +187,11 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         MemoryMallocStats => Immediate(|_, _| Ok(memory::malloc_stats())),
         MemoryPurge => Immediate(|_, _| Ok(memory::purge())),
         MemoryStats => Async(info::memory_stats, |cx, _| Box::pin(cx.info.memory_stats())),
-        Monitor => Unqueued(|ctx, _, _| logs::monitor(ctx)),
-        SlowlogGet => Immediate(logs::get_slow),
-        SlowlogLen => Immediate(|ctx, _| Ok(logs::len(ctx, Log::Slow))),
-        SlowlogReset => Immediate(|ctx, _| Ok(logs::reset(ctx, Log::Slow))),
-        CommandlogGet => {
-            Immediate(|ctx, args| Ok(logs::get(ctx, logs::count(args[1])?, logs::named(args[2])?)))
-        }
-        CommandlogLen => Immediate(|ctx, args| Ok(logs::len(ctx, logs::named(args[1])?))),
-        CommandlogReset => Immediate(|ctx, args| Ok(logs::reset(ctx, logs::named(args[1])?))),
+        Monitor => Unqueued(|ctx, _, call| logs::monitor(ctx, call)),
+        SlowlogGet => Immediate(|ctx, args| logs::get(&ctx.worker.shared, SlowlogGet, args)),
+        CommandlogGet => Immediate(|ctx, args| logs::get(&ctx.worker.shared, CommandlogGet, args)),
+        SlowlogLen | CommandlogLen => Immediate(|ctx, args| logs::len(&ctx.worker.shared, args)),
+        SlowlogReset | CommandlogReset => Immediate(|ctx, args| logs::reset(&ctx.worker.shared, args)),
         HotkeysGet => Immediate(|ctx, _| Ok(hot_keys::get(ctx))),
         HotkeysReset => Immediate(|ctx, _| hot_keys::reset(ctx)),
         HotkeysStart => Immediate(hot_keys::start),

@@ -92,6 +92,7 @@ fn totals(shared: &Shared) -> Figures {
         errors: errors.total,
         latencies: Some(latencies),
         clients: shared.clients.len() as u64,
+        thread_percent: shared.threads.highest_percent().into(),
         ..Figures::default()
     }
 }

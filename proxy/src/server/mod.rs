@@ -93,6 +93,7 @@ async fn run_until_stopped(
         options.requirepass = daemon::password_file::read(&file).context("requirepass_file")?;
     }
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
+    daemon::diagnostics::note_options(&env, &options);
     let shared = Arc::new(Shared::new(&options, env.clone()));
     shared.connect_own.get_or_init(|| listener::connect_own);
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
@@ -148,6 +149,11 @@ async fn run_until_stopped(
     }
     spawn_local(follow_readiness(readiness, topologies.clone(), shared.health.clone(), stop.clone()));
     spawn_local(identity::warn_if_local(options.clone(), identity.clone(), topologies.clone()));
+    spawn_local(shared.audit.start(
+        &env,
+        meta.clone(),
+        format!("{}:{}", identity.announce_host, identity.announce_port),
+    ));
     spawn_local(close_idle(shared.clone()));
     spawn_local(sample_rates(shared.clone()));
     if options.report_activity {
@@ -182,6 +188,9 @@ async fn run_until_stopped(
     }
     drop(ended);
     spawn_local(crate::local::import::sweep::sweep_spool(first.clone()));
+    if !env.is_simulated {
+        spawn_local(crate::local::all_servers::attend(first.clone()));
+    }
     while options.accept_when_ready && !env.parts.is_ready(daemon::tls::Role::Proxy) && !stop.is_cancelled() {
         sleep(READY_CHECK_INTERVAL).await;
     }
@@ -206,6 +215,7 @@ async fn run_until_stopped(
     }
     closing.cancel();
     drain_clients(&shared).await;
+    shared.audit.flush().await;
     // Each worker holds a sender until it exits, so this waits for all workers.
     while endings.recv().await.is_some() {}
     Ok(())

@@ -5,11 +5,12 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use commands::Spec;
 use proto::v1::{
-    Aside, CalledCommand, CalledError, DeniedCall, Publication, RunningScript, ShownCall, denied_call,
+    Aside, AuditedCall, CalledCommand, CalledError, DeniedCall, Publication, RunningScript, ShownCall,
+    denied_call,
 };
 
 use crate::{
-    authorization,
+    auditing, authorization,
     backend_api::{Delay, RunCounts, ScriptEvents},
     clients::monitor,
     pubsub::{Kind, Topic},
@@ -64,6 +65,14 @@ impl ScriptEvents for ScriptReports {
         authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);
     }
 
+    fn wants_writes(&self) -> bool {
+        self.shared.settings.audited_keys.is_any()
+    }
+
+    fn audited(&self, client: u64, call: &AuditedCall) {
+        auditing::script_call(&self.shared, self.shared.clients.get(client).as_ref(), call);
+    }
+
     fn called(&self, client: u64, calls: u64) {
         if let Some(client) = self.shared.clients.get(client) {
             client.traffic.script_calls.fetch_add(calls, Relaxed);
@@ -72,7 +81,7 @@ impl ScriptEvents for ScriptReports {
 
     fn side_effects(&self, aside: Aside) {
         // The parts that belong to one client are reported separately.
-        let Aside { published, called, errors, shown, denied: _, call_counts: _ } = aside;
+        let Aside { published, called, errors, shown, denied: _, call_counts: _, audited: _ } = aside;
         self.show(&shown);
         published.into_iter().for_each(|message| self.publish(message));
         let stats = self.shared.stats.commands(self.number);

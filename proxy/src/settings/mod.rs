@@ -4,6 +4,7 @@
 //! stored but ignored, because Redis clients and tools set them; and fixed parameters, which accept only their
 //! current value.
 
+mod audited_keys;
 pub mod cluster_wide;
 mod encoding_limits;
 mod fast_users;
@@ -75,6 +76,10 @@ pub enum Number {
     RdbVersion,
     /// `repl-timeout`: the seconds for which the transfer of an RDB file may stand still.
     ReplTimeoutS,
+    /// `audit-logins`: 1 if successful logins enter the audit trail.
+    AuditLogins,
+    /// `cluster-wide-clients`: 1 if the commands about clients and their logs concern all proxies.
+    ClusterWideClients,
     KeepaliveS,
 }
 
@@ -116,6 +121,7 @@ pub struct Settings {
     pub encoding_limits: Arc<EncodingLimits>,
     pub percentiles: Percentiles,
     pub fast_users: FastUsers,
+    pub audited_keys: audited_keys::AuditedKeys,
     pub tls: TlsSettings,
     /// The default user's password until the cluster stores its own users; empty if there is none.
     initial_password: Mutex<Bytes>,
@@ -163,6 +169,7 @@ impl Settings {
             encoding_limits: Arc::default(),
             percentiles: Percentiles::default(),
             fast_users: FastUsers::default(),
+            audited_keys: Default::default(),
             tls: TlsSettings::new(options),
             initial_password: Mutex::new(Bytes::copy_from_slice(options.requirepass.as_bytes())),
             ignored: Mutex::new(Vec::new()),
@@ -374,6 +381,7 @@ impl Settings {
             }
             Kind::Password => *self.initial_password.lock() = Bytes::copy_from_slice(value),
             Kind::FastUsers => self.fast_users.set(parse_line(value)?),
+            Kind::AuditedKeys => self.audited_keys.set(parse_line(value)?),
             Kind::Zone => *self.zone.lock() = parse_line(value)?.to_owned(),
             Kind::OutputLimits => self.set_output_limits(value).map_err(refused)?,
             Kind::Percentiles => self.percentiles.set(value).map_err(refused)?,
@@ -437,6 +445,7 @@ impl Settings {
             // The password is never shown, and the CONFIG command fills in the cluster's values.
             Kind::Password | Kind::OriginPassword | Kind::ClusterWide => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
+            Kind::AuditedKeys => self.audited_keys.text().into(),
             Kind::Percentiles => self.percentiles.text().into(),
             Kind::Tls(parameter) => self.tls.value(parameter),
             Kind::IgnoredFlag(default)

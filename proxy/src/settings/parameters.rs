@@ -24,6 +24,8 @@ pub enum Kind {
     Percentiles,
     /// The names of the users for whom `across-groups` is fast.
     FastUsers,
+    /// The patterns of the keys whose writes enter the audit trail.
+    AuditedKeys,
     /// A setting of TLS for clients.
     Tls(TlsParameter),
     /// A `yes` or `no` that is stored but has no effect; holds the default.
@@ -109,6 +111,9 @@ static PARAMETERS: &[Parameter] = &[
     parameter("requirepass", Kind::Password),
     parameter("acllog-max-len", Kind::Number(Number::AclLogLen, 0, i64::MAX, false)),
     parameter("acl-pubsub-default", Kind::Enum(Number::AclPubsubDefault, &["resetchannels", "allchannels"])),
+    parameter("audit-logins", Kind::Flag(Number::AuditLogins)),
+    parameter("audit-keys", Kind::AuditedKeys),
+    parameter("cluster-wide-clients", Kind::Flag(Number::ClusterWideClients)),
     parameter("tracking-table-max-keys", Kind::Number(Number::TrackingTableKeys, 0, i64::MAX, false)),
     parameter("rdb-version", Kind::Enum(Number::RdbVersion, RDB_VERSIONS)),
     parameter("repl-timeout", Kind::Number(Number::ReplTimeoutS, 1, INT_MAX, false)),

@@ -40,9 +40,12 @@ fn shared_as(name: &str) -> Option<Parameter> {
         Kind::EncodingLimit(at) => {
             parameters().find(|first| matches!(first.kind, Kind::EncodingLimit(other) if other == at))
         }
-        Kind::Flag(_) | Kind::Enum(..) | Kind::OutputLimits | Kind::Percentiles | Kind::FastUsers => {
-            Some(own)
-        }
+        Kind::Flag(_)
+        | Kind::Enum(..)
+        | Kind::OutputLimits
+        | Kind::Percentiles
+        | Kind::FastUsers
+        | Kind::AuditedKeys => Some(own),
         kind => kind.is_ignored().then_some(own),
     }
 }

@@ -62,6 +62,9 @@ impl Options {
             ("maxmemory-policy", self.maxmemory_policy.map(|policy| policy.name().to_owned())),
             ("databases", self.databases.map(|count| count.to_string())),
             ("notify-keyspace-events", self.notify_keyspace_events.clone()),
+            ("cluster-wide-clients", self.cluster_wide_clients.then(|| "yes".to_owned())),
+            ("audit-logins", self.audit_logins.then(|| "yes".to_owned())),
+            ("audit-keys", Some(self.audit_keys.join(" ")).filter(|patterns| !patterns.is_empty())),
         ];
         let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let listed = self.config_set.iter().map(|line| line.split_once(' ').unwrap_or((line, "")));

@@ -7,6 +7,11 @@ pub const REDACTED: &[u8] = b"(redacted)";
 const SECRET_PARAMETERS: [&str; 5] =
     ["requirepass", "masterauth", "masteruser", "primaryauth", "primaryuser"];
 
+/// Returns true if the value of the parameter with this lower-case name is secret.
+pub fn is_secret_parameter(name: &str) -> bool {
+    SECRET_PARAMETERS.contains(&name)
+}
+
 /// Returns a command's words (name first) with each secret replaced by [`REDACTED`].
 pub fn shown<'a>(argv: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let is_secret = secrets(argv);

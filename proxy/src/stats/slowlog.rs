@@ -81,8 +81,8 @@ impl SavedArgs {
 #[derive(Debug)]
 pub struct Entry {
     pub id: u64,
-    /// The time of logging, in seconds since the Unix epoch.
-    pub time_s: u64,
+    /// The time of logging, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
     /// The duration in microseconds, or in the logs of large commands the size in bytes.
     pub amount: u64,
     pub spec: &'static Spec,
@@ -160,7 +160,7 @@ mod tests {
     fn entry(line: &[&[u8]], args: Option<SavedArgs>) -> Entry {
         Entry {
             id: 0,
-            time_s: 1,
+            time_ms: 1,
             amount: 0,
             spec: commands::named(line).unwrap(),
             in_capitals: line[0][0].is_ascii_uppercase(),

@@ -166,7 +166,7 @@ impl Recorder {
         let time_ms = self.shared.env.clock.now_ms();
         let entry = slowlog::Entry {
             id: 0,
-            time_s: time_ms / 1000,
+            time_ms,
             amount,
             spec,
             in_capitals,

@@ -47,6 +47,7 @@ pub struct Shared {
     pub tracking: Arc<Tracking>,
     pub busy_scripts: BusyScripts,
     pub cursors: Cursors,
+    pub audit: audit::Recorder,
     /// The set of groups that do not respond.
     pub health: Health,
     /// The contact with the leader of each group.
@@ -87,6 +88,7 @@ impl Shared {
             tracking,
             busy_scripts: BusyScripts::default(),
             cursors: Cursors::new(clients_bytes / 2),
+            audit: audit::Recorder::default(),
             health: Health::default(),
             contacts: Contacts::default(),
             migrations: Mutex::default(),

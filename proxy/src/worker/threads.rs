@@ -52,6 +52,11 @@ impl Threads {
         std::mem::take(&mut self.receivers.lock())
     }
 
+    /// Returns the load of the busiest thread, in percent of a core.
+    pub fn highest_percent(&self) -> u32 {
+        self.all.iter().map(|thread| thread.percent.load(Relaxed)).max().unwrap_or(0)
+    }
+
     pub fn are_several_in_use(&self) -> bool {
         self.all.iter().skip(1).any(|thread| self.busy_percent.is_none() || thread.percent.load(Relaxed) > 0)
     }
@@ -73,11 +78,14 @@ impl Threads {
 
     /// Measures a worker's load and decides on its departures. Runs on its thread until it is dropped.
     pub async fn balance(&self, worker: &Worker) {
-        let Some(busy_percent) = self.busy_percent else { return };
+        if worker.shared.env.is_simulated {
+            return;
+        }
         let (mut meter, mut calm) = (LoadMeter::new(thread_time()), 0_u32);
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.all[worker.number].percent.store(meter.percent(thread_time()), Relaxed);
+            let Some(busy_percent) = self.busy_percent else { continue };
             let loads: Vec<u32> = self.all.iter().map(|thread| thread.percent.load(Relaxed)).collect();
             let order = next_order(worker.number, &loads, busy_percent);
             let gathers = order.is_some_and(|order| order.every == 1);

@@ -65,7 +65,7 @@ async fn report_archive(meta: &MetaClient, backups: &Backups) {
 /// Sends a command to meta once. The caller repeats it until the cluster state shows its effect.
 async fn apply(meta: MetaClient, command: Command) {
     let command = serde_json::to_vec(&command).expect("a command serializes to JSON").into();
-    let request = ApplyRequest { command, ..ApplyRequest::default() };
+    let request = ApplyRequest { command, is_by_node: true, ..ApplyRequest::default() };
     let apply = |mut admin: daemon::meta_client::Admin| {
         let request = request.clone();
         async move { admin.apply(request).await }

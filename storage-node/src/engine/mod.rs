@@ -11,13 +11,17 @@ mod damage;
 mod fetch;
 mod pages;
 mod reader;
+mod rewriting;
 #[cfg(test)]
 mod tests;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, LazyLock},
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     thread,
 };
 
@@ -85,6 +89,8 @@ pub struct Engine {
     compression: DBCompressionType,
     /// The database that was last opened for writing in each group's directory.
     opened: Arc<parking_lot::Mutex<std::collections::HashMap<PathBuf, std::sync::Weak<DB>>>>,
+    /// The time for which RocksDB has held back the writes of all groups.
+    write_delay_ns: Arc<AtomicU64>,
 }
 
 impl Engine {
@@ -108,6 +114,7 @@ impl Engine {
             memtable_bytes,
             memtables: None,
             opened: Arc::default(),
+            write_delay_ns: Arc::default(),
             compression,
         })
     }
@@ -115,6 +122,11 @@ impl Engine {
     /// Changes the size of the block cache, and evicts the blocks that no longer fit.
     pub fn resize_cache(&self, bytes: usize) {
         self.cache.clone().set_capacity(bytes);
+    }
+
+    /// Returns the time for which writes have waited for flushes and compactions, in microseconds.
+    pub fn write_delay_us(&self) -> u64 {
+        self.write_delay_ns.load(Relaxed) / 1000
     }
 
     /// Returns an engine whose checkpoints read every block from the files, because they share no cache.
@@ -260,6 +272,7 @@ impl Engine {
             db: Arc::new(db),
             read_options: Arc::default(),
             fitted_to: Arc::default(),
+            write_delay_ns: self.write_delay_ns.clone(),
             dir,
             generation,
         })
@@ -283,6 +296,7 @@ impl Engine {
             db,
             read_options: Arc::default(),
             fitted_to: Arc::default(),
+            write_delay_ns: self.write_delay_ns.clone(),
             dir: dir.to_owned(),
             generation,
         })
@@ -346,6 +360,7 @@ pub struct GroupDb {
     read_options: Arc<ReadOptions>,
     /// The argument of the last [`fit_files_to`](Self::fit_files_to).
     fitted_to: Arc<parking_lot::Mutex<Option<u64>>>,
+    write_delay_ns: Arc<AtomicU64>,
     dir: PathBuf,
     generation: u64,
 }
@@ -373,7 +388,14 @@ impl GroupDb {
     pub fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(batch, &options)
+        COUNTERS.with(|counters| {
+            let before_ns = counters.metric(PerfMetric::WriteDelayTime);
+            set_perf_stats(PerfStatsLevel::EnableTimeExceptForMutex);
+            let written = self.db.write_opt(batch, &options);
+            set_perf_stats(PerfStatsLevel::EnableCount);
+            self.write_delay_ns.fetch_add(counters.metric(PerfMetric::WriteDelayTime) - before_ns, Relaxed);
+            written
+        })
     }
 
     /// Returns the approximate number of bytes in memtables, which are not on disk yet.
@@ -462,6 +484,15 @@ impl GroupDb {
             true => Ok(()),
             false => Err(io::Error::other(format!("{} names no manifest", dir.join(CURRENT).display()))),
         }
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns true if the database has another handle.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.db) > 1
     }
 
     /// Returns true if both handles are of the same database.

@@ -32,7 +32,7 @@ use super::{
         state::{Applied, CHECK_KEY, GroupState},
     },
 };
-use crate::engine::{Checkpoint, Engine, EngineError, Pages};
+use crate::engine::{Checkpoint, Engine, EngineError, GroupDb, Pages};
 
 /// The pause before a failed flush is retried. The disk may have been full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -391,6 +391,20 @@ impl StateMachine {
     pub async fn compact(&self, from: Vec<u8>, to: Vec<u8>) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();
         self.blocking.run(move || db.compact(&from, &to)).await
+    }
+
+    /// Goes on with the next generation of the database, which has the same tables, and returns the earlier one. The future must
+    /// not be dropped halfway.
+    pub async fn renew_database(&self) -> io::Result<GroupDb> {
+        let _checkpoint = self.checkpointing.lock().await;
+        let _flush = self.flushing.lock().await;
+        if self.stop.is_cancelled() {
+            return Err(io::Error::other("the replica has stopped"));
+        }
+        self.flush().await?;
+        let (old, engine) = (self.shared.state.lock().db().clone(), self.engine.clone());
+        let renewed = self.blocking.run(move || old.renewed(&engine)).await??;
+        Ok(self.shared.state.lock().replace_db(renewed))
     }
 
     /// Returns true if a snapshot is being sent to another replica.

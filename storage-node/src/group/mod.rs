@@ -40,7 +40,7 @@ pub use assignment::{
 pub use execution::scripts::{store_scripts, stored_scripts};
 pub use machine::{Blocking, FlushPermit, FreezeResult};
 pub use queues::{Destination, HoldRequest, Incoming, LoadTarget, Post, Release, ReplyQueue, Request};
-pub use replica::{ArchivedIndexes, CutOff, Damaged, Replica, ReplicaConfig, Scrubs};
+pub use replica::{ArchivedIndexes, CutOff, Damaged, Patience, Replica, ReplicaConfig, Scrubs};
 pub use shared::{
     CommitDelay, DiskSpace, DiskUsage, GroupStats, IndexFigures, Load, Shared, Thread, Workers,
 };

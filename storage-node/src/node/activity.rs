@@ -21,14 +21,19 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
     let reporting = async {
         for number in 0u64.. {
             reporter.due().await;
+            let health = health(&node);
+            let (disk_free_bytes, write_delay_us) =
+                (health.disk_free_bytes, node.config.engine.write_delay_us());
             let report = ActivityReport {
-                node: Some(Node::Store(health(&node))),
+                node: Some(Node::Store(health)),
                 hot_keys: most_lent(&state),
                 indexes: indexes(&state),
                 surveys: surveys.take(number.is_multiple_of(REPEAT_SURVEYS_EVERY)),
                 ..ActivityReport::default()
             };
-            surveys.set_watched(reporter.send(report, totals(&state)).await);
+            surveys.set_watched(
+                reporter.send(report, Figures { disk_free_bytes, write_delay_us, ..totals(&state) }).await,
+            );
         }
     };
     tokio::join!(reporting, surveys.run(&state.replicas));
@@ -88,6 +93,7 @@ fn totals(state: &NodeState) -> Figures {
         block_misses,
         line_runs: sum(|stats| &stats.wait_queue_runs),
         line_us: sum(|stats| &stats.wait_queue_us),
+        disk_wait_us: sum(|stats| &stats.disk_wait_us),
         ..Figures::default()
     }
 }

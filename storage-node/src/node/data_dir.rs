@@ -21,9 +21,8 @@ use daemon::{env::Entropy, files};
 use raft_rocks::log::RealDisk;
 
 use super::identity::{self, Identity};
-use crate::paths::{GROUPS, LOG};
+use crate::paths::{GROUPS, LOG, REPLACED};
 
-const REPLACED: &str = "replaced";
 const LOCK: &str = "LOCK";
 
 /// The result of inspecting the path of a data directory: an initialized directory, or none.

@@ -14,9 +14,9 @@ use daemon::{
     tls::Role,
 };
 use proto::v1::{
-    backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
-    export_server::ExportServer, loans_server::LoansServer, moves_server::MovesServer,
-    restore_server::RestoreServer,
+    backup_server::BackupServer, data_server::DataServer, erase_server::EraseServer,
+    events_server::EventsServer, export_server::ExportServer, loans_server::LoansServer,
+    moves_server::MovesServer, restore_server::RestoreServer,
 };
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
@@ -26,8 +26,8 @@ use super::{Addresses, setup::NodeState};
 use crate::{
     options::Options,
     services::{
-        BackupService, DataService, EventsService, ExportService, LoansService, LocalService, MovesService,
-        RestoreService,
+        BackupService, DataService, EraseService, EventsService, ExportService, LoansService, LocalService,
+        MovesService, RestoreService,
     },
 };
 
@@ -67,12 +67,20 @@ impl Listeners {
             None => None,
         };
         let cluster = state.registry.cluster().clone();
+        let erase = EraseServer::new(EraseService {
+            replicas: state.replicas.clone(),
+            cluster: cluster.clone(),
+            data_dir: options.data_dir.clone(),
+            disk_space: state.disk_space.clone(),
+            attempts: env.local.attempts.clone(),
+            rewriting: Default::default(),
+        });
         let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
         let local = env.local.add(&advertise, Arc::new(local));
         let server = tokio::spawn(serve(
             env.clone(),
             listener,
-            standard_services(readiness)?,
+            standard_services(readiness)?.add_service(erase),
             state.clone(),
             end.clone(),
         ));
@@ -105,6 +113,7 @@ async fn serve(
     let NodeState { replicas, registry, events, backups, .. } = state;
     let cluster = registry.cluster().clone();
     let router = router
+        .add_service(daemon::diagnostics::service(&env))
         .add_service(
             DataServer::new(DataService::new(replicas.clone(), cluster.clone()))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)

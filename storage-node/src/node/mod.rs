@@ -104,6 +104,7 @@ async fn run_node(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), daemon::tls::Role::Storage)?;
+    daemon::diagnostics::note_options(&env, &options);
     let (state, readiness) = (NodeState::new(&options, &env), Readiness::default());
     // The listeners have their own token: proxies and peers must be served until leadership has been
     // transferred.
@@ -148,6 +149,9 @@ async fn run_node(
         let (meta, backups) = (admission.meta.clone(), state.backups.clone());
         let coordinator = backup::coordinate(env.clone(), meta, backups.clone(), state.replicas.clone());
         tokio::spawn(background.clone().run_until_cancelled_owned(coordinator));
+        let recording =
+            audit::Recorder::default().start(&env, admission.meta.clone(), listeners.advertise.clone());
+        tokio::spawn(background.clone().run_until_cancelled_owned(recording));
         let store = admitted.data_dir.identity().store_id;
         if options.report_activity {
             let reporter = Reporter { config: config.clone(), replicas: state.replicas.clone(), store };

@@ -3,6 +3,7 @@
 mod backup;
 mod data;
 mod duplex;
+mod erase;
 mod events;
 mod export;
 mod loans;
@@ -12,6 +13,7 @@ mod restore;
 pub use self::{
     backup::BackupService,
     data::{DataService, LocalService},
+    erase::EraseService,
     events::{EventsService, watch_leadership},
     export::ExportService,
     loans::LoansService,

@@ -92,8 +92,11 @@ async fn give_up_lost(
     let lost = state.stores.iter().filter(|(id, node)| !node.gone && !is_connected(id) && !is_intact(id));
     for (&store, _) in lost {
         let command = serde_json::to_vec(&Command::GiveUpStore { store }).expect("commands are JSON");
-        let request =
-            ApplyRequest { operation_id: format!("lost-{store}"), command: command.into(), timeout_ms: 0 };
+        let request = ApplyRequest {
+            operation_id: format!("lost-{store}"),
+            command: command.into(),
+            ..Default::default()
+        };
         // Ignore a failure: the next poll finds the store again and retries.
         let _ = client.admin(async |mut admin| admin.apply(request.clone()).await).await;
     }

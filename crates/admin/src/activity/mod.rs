@@ -6,11 +6,14 @@ mod keys;
 mod machines;
 mod slow;
 
+use std::collections::BTreeMap;
+
 use daemon::{grpc, meta_client::MetaChannel};
-pub use proto::v1::{BackupList, Breakdown, ClientSet, History, NamedFigure, Sample};
-use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient};
+pub use proto::v1::{BackupList, Breakdown, ClientSet, Figures, History, Latencies, NamedFigure, Sample};
+use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient, node_sample::Node};
 use serde::Serialize;
 use tokio::time::timeout;
+use topology::{ProxyId, StoreId};
 
 pub use self::{
     keys::{BorrowedKey, HotKey, Keys, LargeKey, Prefix},
@@ -60,6 +63,13 @@ impl Event {
     }
 }
 
+/// The figures of the last 20 seconds, of each process that reports.
+#[derive(Debug, Clone, Default)]
+pub struct Recent {
+    pub stores: BTreeMap<StoreId, Figures>,
+    pub proxies: BTreeMap<ProxyId, Figures>,
+}
+
 fn client(channel: MetaChannel) -> ActivityClient<MetaChannel> {
     ActivityClient::new(channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
 }
@@ -72,14 +82,35 @@ impl Admin {
 
     pub(crate) async fn recent_history(&self) -> Option<History> {
         let request = GetActivityRequest { with_history: true, ..GetActivityRequest::default() };
+        self.activity_at_leader(request, self.time_limit / 4).await?.histories.into_iter().next()
+    }
+
+    /// Returns `None` if meta's leader does not answer, or is too old to have such figures.
+    pub async fn recent_figures(&self) -> Option<Recent> {
+        let request = GetActivityRequest { with_figures: true, ..GetActivityRequest::default() };
+        let mut recent = Recent::default();
+        for sample in self.activity_at_leader(request, self.time_limit * 3 / 4).await?.nodes {
+            match sample.node? {
+                Node::StoreId(id) => recent.stores.insert(StoreId(id), sample.figures?),
+                Node::ProxyId(id) => recent.proxies.insert(ProxyId::parse(&id)?, sample.figures?),
+            };
+        }
+        Some(recent)
+    }
+
+    async fn activity_at_leader(
+        &self,
+        request: GetActivityRequest,
+        limit: std::time::Duration,
+    ) -> Option<ClusterActivity> {
         let call = self.client.call_with_retries(|channel| async move { client(channel).get(request).await });
-        let activity = timeout(self.time_limit / 4, call).await.ok()?.ok()?.into_inner();
-        activity.histories.into_iter().next()
+        Some(timeout(limit, call).await.ok()?.ok()?.into_inner())
     }
 
     /// Asks meta's leader, or if there is none, the meta node with the newest state.
     pub async fn observe(&self, with_history: bool) -> Result<Observation, AdminError> {
-        let request = GetActivityRequest { from_any_node: false, with_history, watches: true };
+        let request =
+            GetActivityRequest { from_any_node: false, with_history, watches: true, with_figures: false };
         let of_leader =
             self.client.call_with_retries(|channel| async move { client(channel).get(request).await });
         match timeout(self.time_limit / 4, of_leader).await {
@@ -165,7 +196,7 @@ impl Observation {
     }
 
     /// Returns the sets of similar connections, by the address of their proxy.
-    pub fn clients(&self) -> std::collections::BTreeMap<String, Vec<&ClientSet>> {
+    pub fn clients(&self) -> BTreeMap<String, Vec<&ClientSet>> {
         let of = |id: &topology::ProxyId| {
             self.activity.clients.iter().filter(|set| set.proxy_id == id.as_str()).collect()
         };

@@ -93,6 +93,8 @@ pub struct Effects<S> {
     pub side_effects: Vec<Aside>,
     /// The calls in scripts that ACL rules denied, each with the id of the client that ran the script.
     pub denied: Vec<(ClientId, DeniedCall)>,
+    /// The calls in scripts for the audit trail, each with the id of the client that ran the script, or 0.
+    pub audited: Vec<(ClientId, proto::v1::AuditedCall)>,
     /// The clients that ran scripts, each with the number of commands that its script called.
     pub call_counts: Vec<(ClientId, u64)>,
     /// The clients with commands in slow batches, and the explanation of each batch.
@@ -115,6 +117,7 @@ impl<S> Default for Effects<S> {
         Self {
             side_effects: Vec::new(),
             denied: Vec::new(),
+            audited: Vec::new(),
             call_counts: Vec::new(),
             delays: Vec::new(),
             replies: Vec::new(),

@@ -153,6 +153,10 @@ impl<S: Recipient> BatchRouter<S> {
         let denied = std::mem::take(&mut side_effects.denied);
         let with_client = |call: DeniedCall| Some((commands.client_of(call.command as usize)?, call));
         self.effects.denied.extend(denied.into_iter().filter_map(with_client));
+        let audited = std::mem::take(&mut side_effects.audited).into_iter();
+        self.effects
+            .audited
+            .extend(audited.map(|call| (commands.client_of(call.command as usize).unwrap_or(0), call)));
         let of_client = |count: &CallCount| Some((commands.client_of(count.command as usize)?, count.calls));
         self.effects.call_counts.extend(side_effects.call_counts.iter().filter_map(of_client));
         self.effects.side_effects.push(side_effects);

@@ -11,6 +11,7 @@ use super::{
     take,
 };
 use crate::{
+    auditing,
     backend_api::{RouteError, Submit, Target},
     connection::{ClientContext, Queued, Transaction},
     forward::{READ_ONLY, across_groups, any_slot, reply_without_groups},
@@ -40,6 +41,7 @@ pub fn exec(ctx: &mut ClientContext, call: Call) {
     }
     recheck(ctx, &mut transaction);
     show_to_monitors(ctx, &transaction, call.spec);
+    note_for_audit(ctx, &transaction);
     if transaction.queued.iter().any(|queued| matches!(queued, Queued::Topology(..))) {
         return change_topology(ctx, transaction.queued, call);
     }
@@ -222,6 +224,32 @@ fn show_to_monitors(ctx: &ClientContext, transaction: &Transaction, exec: &Spec)
         }
     }
     ctx.show_to_monitors(exec, ctx.session.db, &[]);
+}
+
+/// Notes those of the queued commands that get a record in the audit trail.
+fn note_for_audit(ctx: &ClientContext, transaction: &Transaction) {
+    let shared = &ctx.worker.shared;
+    let is_concerned = |queued: &Queued| match queued {
+        Queued::Keyed(spec)
+        | Queued::Topology(spec, _)
+        | Queued::Local { spec, .. }
+        | Queued::Async { spec, .. } => auditing::may_concern(shared, spec),
+        Queued::Answered(..) | Queued::Denied(_) => false,
+    };
+    if !transaction.queued.iter().any(is_concerned) {
+        return;
+    }
+    let mut keyed = wire::commands(&transaction.commands);
+    let record = |db, spec, args: &[&[u8]]| auditing::of_command(shared, &ctx.conn.info, db, spec, args);
+    let records = transaction.queued.iter().map(|queued| match queued {
+        Queued::Keyed(spec) => keyed.next()?.ok().and_then(|it| record(it.db, spec, &client_args(&it))),
+        Queued::Local { spec, args } | Queued::Async { spec, args, .. } => {
+            record(ctx.session.db, spec, &borrow_args(args))
+        }
+        Queued::Topology(spec, _) => record(0, spec, &[]),
+        Queued::Answered(..) | Queued::Denied(_) => None,
+    });
+    ctx.note_records(records.enumerate().filter_map(|(at, record)| Some((Some(at), record?))).collect());
 }
 
 fn change_topology(ctx: &mut ClientContext, queued: Vec<Queued>, call: Call) {

@@ -12,7 +12,7 @@ use crate::{
     cluster::Cluster,
     connection::{ClientContext, Queued, Transaction, copied_bytes},
     forward::{namespaces, redirect},
-    local::{Handler, Outcome, connection, handler, pubsub},
+    local::{Handler, Outcome, all_servers, connection, handler, pubsub},
     requests::{
         args::{copy_args, with_user},
         scope,
@@ -63,6 +63,7 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
                 Queued::Keyed(spec)
             })
         }
+        Kind::Local if all_servers::concerns(ctx, spec) => transaction.push_async(spec, args),
         Kind::Local | Kind::Container => match handler(spec) {
             Some(Handler::Immediate(_) | Handler::MayWait(..) | Handler::Help) => {
                 if spec.id == Id::Select {

@@ -100,6 +100,7 @@ impl Evaluator {
         let is_importing = self.pending.import_phase() != ImportPhase::NoImport;
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
         let mut loans = OpenLoans { has_lent, has_returns, ..OpenLoans::default() };
+        let mut forgotten_replies = Vec::new();
         let written = self.pending.write(&state, Cause::Load, |view| {
             let mut target = LoadTarget {
                 kv: view,
@@ -114,6 +115,7 @@ impl Evaluator {
                 is_importing,
                 journal,
                 journal_event: None,
+                forgotten_replies: &mut forgotten_replies,
             };
             let answer = step(&mut target);
             loans = target.loans;
@@ -134,6 +136,7 @@ impl Evaluator {
         let (slots, time_ms, search, journal_event, marker, record) = written?;
         self.executor.slot_states = SlotStates::marked(&marker);
         let (journal, effects) = self.pending.journal_and_effects();
+        forgotten_replies.into_iter().for_each(|(session, seq)| effects.forget_replies(session, seq));
         journal_event
             .into_iter()
             .for_each(|event| journal.follow(event, shared.node.entropy.next_u64(), effects));

@@ -110,7 +110,11 @@ impl Evaluator {
                     }
                 }
                 if batch.fetch.is_none() {
-                    batch.incoming.stopwatch.lap(Lap::Disk);
+                    let (waited, _) = batch.incoming.stopwatch.lap(Lap::Disk);
+                    self.shared
+                        .stats
+                        .disk_wait_us
+                        .fetch_add(waited.as_micros() as u64, std::sync::atomic::Ordering::Relaxed);
                     return Some(batch.incoming);
                 }
                 self.parked.batches.insert(at, batch);

@@ -146,7 +146,7 @@ impl Evaluator {
         } else {
             _ = sender.send(self.needed_index(state));
         }
-        let (machine, db, shared) = (self.machine.clone(), state.db().clone(), self.shared.clone());
+        let (machine, shared) = (self.machine.clone(), self.shared.clone());
         let (query, stream) = (Query::parse(&batch.commands), sink.clone());
         let answer = async move {
             let query = query?;
@@ -155,6 +155,7 @@ impl Evaluator {
             let _turn = tokio::time::timeout_at(query.deadline, READERS.acquire())
                 .await
                 .map_err(|_| Error::Timeout)?;
+            let db = shared.state.lock().db().clone();
             machine
                 .blocking()
                 .run(move || query.answer(&db, &shared, &|| stream.is_closed()))

@@ -281,6 +281,7 @@ impl Execution<'_> {
             }
             self.tracking.begin_command(&command, done.commands as usize);
             let (denied, called) = (self.side_effects.denied.len(), script_calls(&self.side_effects));
+            let audited = self.side_effects.audited.len();
             self.pending.loans().access = self.access(&command);
             let step = match interrupted.take() {
                 None if is_backlogged => Step::Done((Err(CommandError::TooMuchAtOnce), 0)),
@@ -308,6 +309,7 @@ impl Execution<'_> {
                 continue;
             }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
+            self.side_effects.audited[audited..].iter_mut().for_each(|call| call.command = done.commands);
             if let calls @ 1.. = script_calls(&self.side_effects) - called {
                 self.side_effects.call_counts.push(CallCount { command: done.commands, calls });
             }

@@ -25,7 +25,7 @@ pub(super) struct Reports {
     lookups: Lookups,
     called: Vec<CalledCommand>,
     /// The numbers of errors, shown calls and denials.
-    lengths: [usize; 3],
+    lengths: [usize; 4],
 }
 
 /// Returns true if the command starts a script.
@@ -56,20 +56,21 @@ impl Execution<'_> {
     }
 
     pub(super) fn reports(&self) -> Reports {
-        let Aside { called, errors, shown, denied, .. } = &self.side_effects;
-        let lengths = [errors.len(), shown.len(), denied.len()];
+        let Aside { called, errors, shown, denied, audited, .. } = &self.side_effects;
+        let lengths = [errors.len(), shown.len(), denied.len(), audited.len()];
         Reports { lookups: self.pending.lookups(), called: called.clone(), lengths }
     }
 
     pub(super) fn take_reports_back(
         &mut self,
-        Reports { lookups, called, lengths: [errors, shown, denied] }: Reports,
+        Reports { lookups, called, lengths: [errors, shown, denied, audited] }: Reports,
     ) {
         self.pending.restore_lookups(lookups);
         self.side_effects.called = called;
         self.side_effects.errors.truncate(errors);
         self.side_effects.shown.truncate(shown);
         self.side_effects.denied.truncate(denied);
+        self.side_effects.audited.truncate(audited);
     }
 
     /// Returns the result of a command that is not executed: the second half of a double read, or one of a run that fails.

@@ -77,6 +77,8 @@ pub struct LoadTarget<'a> {
     pub journal: (u64, u64),
     /// The change of the journal that the step asks for.
     pub journal_event: Option<crate::group::journal::MoveEvent>,
+    /// The sessions whose stored replies the step drops, each up to a sequence number.
+    pub forgotten_replies: &'a mut Vec<(u64, u64)>,
 }
 
 /// The group's part in loans, and what a step wants to end.

@@ -106,7 +106,10 @@ impl Checkpoints {
     /// Returns the index of the group's last entry that is too old to keep, even for a lagging follower.
     fn too_old(&self, bound: u64) -> Option<u64> {
         let kept = (LOG_KEPT * self.log_bytes).min(bound / BOUND_PER_LOG);
-        self.log.last_before(self.group, if self.disk_space.is_used_up() { 0 } else { kept })
+        // An erasure waits for the archive, and so leaves no gap in it.
+        let expired =
+            self.log.last_expired(self.group).filter(|index| self.archived.covers(self.group, *index));
+        self.log.last_before(self.group, if self.disk_space.is_used_up() { 0 } else { kept }).max(expired)
     }
 
     /// Lets Raft purge the durable entries, except those that it keeps for followers, once the archive has them;

@@ -3,6 +3,7 @@
 mod archived;
 mod checkpoints;
 mod cut_off;
+mod erase;
 mod membership;
 mod scrub;
 mod space;
@@ -20,7 +21,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use topology::{GroupId, ReplicaId};
 
-pub use self::{archived::ArchivedIndexes, cut_off::CutOff, scrub::Scrubs};
+pub use self::{archived::ArchivedIndexes, cut_off::CutOff, erase::Patience, scrub::Scrubs};
 use self::{checkpoints::Checkpoints, scrub::Scrub};
 use super::{
     Workers,
@@ -180,7 +181,14 @@ impl Replica {
         if config.blocking == Blocking::Threads {
             let (log, scrubs) = (config.log.clone(), config.scrubs.clone());
             let dirs = [config.options.data_dir.clone(), config.engine.group_dir(group)];
-            let scrub = Scrub { shared: shared.clone(), machine: machine.clone(), log, scrubs, dirs };
+            let scrub = Scrub {
+                shared: shared.clone(),
+                machine: machine.clone(),
+                log,
+                scrubs,
+                dirs,
+                generation: 0.into(),
+            };
             tokio::spawn(stop.clone().run_until_cancelled_owned(scrub.run()));
         }
         let (log, registry) = (config.log.clone(), config.registry.clone());

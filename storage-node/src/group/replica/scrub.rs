@@ -10,7 +10,10 @@
 use std::{
     hash::Hasher as _,
     io,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -95,6 +98,8 @@ pub(super) struct Scrub {
     pub scrubs: Arc<Scrubs>,
     /// The directories of the node and of the replica, which have small files.
     pub dirs: [std::path::PathBuf; 2],
+    /// The generation of the database that the present pass reads.
+    pub generation: AtomicU64,
 }
 
 impl Scrub {
@@ -107,6 +112,7 @@ impl Scrub {
             let (begun, db) = (Instant::now(), self.shared.state.lock().db().clone());
             let (logged, frozen) = (self.logged_check(), self.machine.take_begun_check());
             let known = self.shared.check.lock().map_or(0, |progress| progress.number);
+            self.generation.store(db.generation(), Relaxed);
             let pass = match frozen {
                 Some((record, frozen)) => self.pass(Some(decode(&record)), frozen.await.ok()).await,
                 // The replica has restarted or got a snapshot since that entry, and can only read its files.
@@ -247,12 +253,16 @@ impl Scrub {
     }
 
     /// Waits as the rate demands after a read. Returns false if the pass must end: for a newer check, or because its files
-    /// take room on a full disk.
+    /// have been replaced or take room on a full disk.
     async fn pause(&self, bytes: u64, is_urgent: bool) -> bool {
         let until = if is_urgent { Instant::now() } else { self.scrubs.charge(bytes) };
         loop {
             self.log_check().await;
-            if self.machine.has_begun_check() || !is_urgent && self.shared.node.disk_space.is_used_up() {
+            let is_replaced = self.shared.state.lock().db().generation() != self.generation.load(Relaxed);
+            if self.machine.has_begun_check()
+                || is_replaced
+                || !is_urgent && self.shared.node.disk_space.is_used_up()
+            {
                 return false;
             }
             if Instant::now() >= until {

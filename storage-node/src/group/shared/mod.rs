@@ -61,6 +61,8 @@ pub struct GroupStats {
     /// The runs that have left the wait queue, and the sum of their times there.
     pub wait_queue_runs: AtomicU64,
     pub wait_queue_us: AtomicU64,
+    /// The time that batches have waited for their records to be read from the disk, added up.
+    pub disk_wait_us: AtomicU64,
     /// The commands that were executed by the verdict on a bundle.
     pub bundled_commands: AtomicU64,
     /// The search indexes that differed from their keys.

@@ -68,6 +68,13 @@ impl Sessions {
     /// Applies the session record of one batch. A record with an old sequence number is ignored; that is only
     /// a safeguard, because the evaluator admits each batch once.
     pub fn apply(&mut self, record: SessionRecord, time_ms: u64) {
+        if record.seq == 0 && record.acked > 0 {
+            if let Some(session) = self.table.get_mut(&record.id) {
+                session.replies.retain(|(seq, _)| *seq > record.acked);
+                session.dirty = true;
+            }
+            return;
+        }
         if record.seq == 0 {
             if self.table.remove(&record.id).is_some() {
                 self.dropped.push(record.id);
@@ -86,6 +93,12 @@ impl Sessions {
         }
         // Copy the replies, because a slice would keep the whole entry's buffer alive.
         session.replies.push_back((record.seq, Bytes::copy_from_slice(&record.replies)));
+    }
+
+    /// Returns the id and the last sequence number of each session that has stored replies.
+    pub fn with_replies(&self) -> Vec<(u64, u64)> {
+        let sessions = self.table.iter().filter(|(_, session)| !session.replies.is_empty());
+        sessions.map(|(id, session)| (*id, session.last_seq)).collect()
     }
 
     /// Lowers every session's last activity to at most `time_ms`, after group time was set back.
@@ -137,6 +150,18 @@ mod tests {
         assert_eq!(session.replies_of(2).unwrap(), "+2\r\n");
         sessions.apply(record(3, 3), 11);
         assert_eq!(sessions.get(1).unwrap().last_seq, 4, "an old number changes nothing");
+    }
+
+    #[test]
+    fn forgotten_replies_leave_the_session_and_its_later_replies() {
+        let mut sessions = Sessions::default();
+        (1..=2).for_each(|seq| sessions.apply(record(seq, 0), 10));
+        sessions.apply(record(0, 1), 11);
+        let session = sessions.get(1).unwrap();
+        assert_eq!(
+            (session.last_seq, session.replies_of(1), session.replies_of(2).is_some()),
+            (2, None, true)
+        );
     }
 
     #[test]

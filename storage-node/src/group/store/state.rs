@@ -150,8 +150,15 @@ impl GroupState {
         Ok(state)
     }
 
+    /// Returns the database. A handle that is kept across a flush may be of an earlier generation, which lacks that flush.
     pub fn db(&self) -> &GroupDb {
         &self.db
+    }
+
+    /// Goes on with a database that has the same pairs, and returns the earlier one. No flush may be under way.
+    pub fn replace_db(&mut self, db: GroupDb) -> GroupDb {
+        assert!(!self.is_flushing(), "a flush must not write to a replaced database");
+        std::mem::replace(&mut self.db, db)
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

@@ -258,6 +258,7 @@ impl<'e> Execution<'e> {
             allowed_bytes: self.allowance.map_or(0, |allowance| allowance.evicts_above),
             group,
             shows_calls,
+            audits_writes: self.incoming.batch.audits_writes,
             is_full,
             kept_time: self.kept_time,
             is_guessed: command.flags & FLAG_TRY != 0,
@@ -294,6 +295,8 @@ struct Environment<'a> {
     group: GroupId,
     /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
+    /// True if the writes of the script are to be reported for the audit trail.
+    audits_writes: bool,
     /// True if the disk is full, so that commands that need more space fail.
     is_full: bool,
     /// The reply to TIME, if it must be that of an earlier attempt.
@@ -385,6 +388,7 @@ impl ActiveScript {
             return Step::Declined(Outcome::Moved { slot: Some(slot) }, view.discard());
         }
         result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));
+        let audited = batch.audited.len();
         let published = self.side_effects.report(batch);
         let step = match result {
             Ok(reply) => Step::Done(view.finish(Ok(reply))),
@@ -394,6 +398,7 @@ impl ActiveScript {
         if matches!(step, Step::Done((Ok(_), _))) {
             messages.extend(published);
         } else {
+            batch.audited.truncate(audited);
             // The rolled-back writes may include the script's own body, so remove it from the cache of stored
             // digests.
             self.stored.iter().for_each(|digest| digests.forget(digest));
@@ -427,6 +432,9 @@ impl ActiveScript {
             }
         };
         let mut show = |db: u8, argv: &[&[u8]]| side_effects.borrow_mut().show(db, argv);
+        let mut audit = |db: u8, spec: &commands::Spec, args: &[&[u8]], reply: &Reply| {
+            side_effects.borrow_mut().audit(db, spec, args, reply)
+        };
         let (ran, info) = (self.lua.deadline.ran(), || env.info());
         let mut host = TableHost::resuming(view, self.context, env.serves, &mut log)
             .refusing_namespaces(&is_namespace)
@@ -443,6 +451,7 @@ impl ActiveScript {
             .with_replication(env.progress)
             .with_info(&info)
             .publishing(&mut publish)
+            .audited_by(&mut audit as &mut scripting::Audit<'_>, env.audits_writes)
             .monitored_by(env.shows_calls.then_some(&mut show as &mut scripting::Monitor<'_>));
         let result = self.lua.engine.resume(&mut self.lua.run, &mut host);
         self.context = host.context();

@@ -1,7 +1,9 @@
 //! The effects of a script other than writes: its messages, and what the proxy receives with the batch's reply.
 
 use bytes::Bytes;
-use proto::v1::{Aside, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
+use commands::Spec;
+use proto::v1::{Aside, AuditedCall, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
+use resp::Reply;
 use scripting::{CallStats, CommandCalls};
 
 use super::authorization::DENIED_MAX;
@@ -12,8 +14,11 @@ const PUBLISHED_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of one script's calls that are reported for MONITOR.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
+/// The most bytes of one script's writes that are reported for the audit trail, and separately of its administrative calls.
+const AUDITED_BYTES_MAX: usize = 256 << 10;
+
 /// The side effects of a script other than writes: published messages, call statistics, calls for MONITOR and
-/// ACL denials.
+/// the audit trail, and ACL denials.
 #[derive(Default)]
 pub struct SideEffects {
     published: Vec<Publication>,
@@ -22,6 +27,9 @@ pub struct SideEffects {
     shown: Vec<ShownCall>,
     shown_bytes: usize,
     denied: Vec<DeniedCall>,
+    audited: Vec<AuditedCall>,
+    /// The bytes of the writes in `audited`, and those of the administrative calls.
+    audited_bytes: [usize; 2],
 }
 
 impl SideEffects {
@@ -51,9 +59,34 @@ impl SideEffects {
         }
     }
 
+    /// Records a call of the script for the audit trail, or counts it if the script has exceeded its limit of such bytes.
+    pub fn audit(&mut self, db: u8, spec: &Spec, args: &[&[u8]], reply: &Reply) {
+        let words = match spec.is_administrative() {
+            true => args.to_vec(),
+            false => spec.key_positions(args).map(|at| args[at]).collect(),
+        };
+        let bytes = &mut self.audited_bytes[usize::from(spec.is_administrative())];
+        let is_full = *bytes > AUDITED_BYTES_MAX;
+        *bytes += size_of::<AuditedCall>()
+            + words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
+        if let Some(last) = self.audited.last_mut().filter(|_| is_full) {
+            last.omitted += 1;
+            return;
+        }
+        let error =
+            if let Reply::Error(text) = reply { text.split(|byte| *byte == b' ').next() } else { None };
+        self.audited.push(AuditedCall {
+            db: db.into(),
+            id: spec.id as u32,
+            words: words.into_iter().map(Bytes::copy_from_slice).collect(),
+            error: Bytes::copy_from_slice(error.unwrap_or_default()),
+            ..AuditedCall::default()
+        });
+    }
+
     /// Adds the side effects to the batch's reply, except for the messages, which it returns.
     pub fn report(self, batch: &mut Aside) -> Vec<Publication> {
-        let Self { published, call_stats: CallStats { commands, errors }, shown, denied, .. } = self;
+        let Self { published, call_stats: CallStats { commands, errors }, shown, denied, audited, .. } = self;
         for CommandCalls { id, calls, rejected, failed } in commands {
             match batch.called.iter_mut().find(|sum| sum.id == id as u32) {
                 Some(sum) => {
@@ -67,6 +100,7 @@ impl SideEffects {
         batch.errors.extend(errors.into_iter().map(|(code, count)| CalledError { code: code.into(), count }));
         batch.shown.extend(shown);
         batch.denied.extend(denied);
+        batch.audited.extend(audited);
         published
     }
 }

@@ -265,6 +265,11 @@ impl EffectsBuilder {
         self.session(id, 0, 0, b"");
     }
 
+    /// Drops a session's stored replies up to the batch `seq`, which must not be 0.
+    pub fn forget_replies(&mut self, id: u64, seq: u64) {
+        self.session(id, 0, seq, b"");
+    }
+
     /// Makes sure that the entry is proposed, although it may have no other effect. No session has the id 0.
     pub fn force_entry(&mut self) {
         self.drop_session(0);

@@ -9,7 +9,7 @@
 //!           | 4 key before:varint head:varint tail:varint middle   a change of the value: [`Patch`]
 //! counts   := changes of numbers of keys: [`counts`](super::counts)
 //! sizes    := changes of the stored bytes: [`sizes`](super::sizes)
-//! session  := id:u64le  seq:u64le  acked:u64le  replies:bytes      seq 0: the session is dropped
+//! session  := id:u64le  seq:u64le  acked:u64le  replies:bytes      seq 0: the session is dropped, or its replies up to acked
 //! slots    := version:u64le  n × ( first:u16le last:u16le )        present when slots changed
 //! namespaces := version:u64le  JSON                           present when namespaces changed
 //! ```
@@ -93,7 +93,7 @@ pub enum Op<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct SessionRecord {
     pub id: u64,
-    /// The batch's sequence number; 0 means that the session is dropped.
+    /// The batch's sequence number; 0 drops the session, or only its replies up to `acked` if that is not 0.
     pub seq: u64,
     pub acked: u64,
     pub replies: Bytes,

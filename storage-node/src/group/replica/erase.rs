@@ -1,0 +1,186 @@
+//! The steps by which a replica loses every copy of deleted data (ADR 97).
+
+use std::{ops::ControlFlow, time::Duration};
+
+use datatypes::{Kv, StoreError, System};
+use proto::v1::Settled;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use topology::Feature;
+
+use super::Replica;
+use crate::group::{LoadTarget, journal};
+
+const POLL: Duration = Duration::from_millis(100);
+/// The time for which a stored reply is kept. By default, a proxy no longer waits for it then.
+const REPLIES_KEPT: Duration = Duration::from_secs(10);
+/// The most sessions whose replies one entry drops.
+const SESSIONS_PER_ENTRY: usize = 10_000;
+
+/// The longest time for which one step waits for something.
+#[derive(Clone, Copy)]
+pub struct Patience(pub Duration);
+
+impl Patience {
+    /// Waits until `awaited` returns `None`. Otherwise that is the end of the sentence "it still waits for".
+    async fn until<F>(self, mut awaited: impl FnMut() -> F) -> Result<(), Status>
+    where
+        F: Future<Output = Result<Option<&'static str>, Status>>,
+    {
+        let begun = Instant::now();
+        while let Some(what) = awaited().await? {
+            if begun.elapsed() >= self.0 {
+                return Err(Status::deadline_exceeded(format!(
+                    "it has waited {} s for {what}",
+                    self.0.as_secs()
+                )));
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    async fn until_true(self, what: &'static str, holds: impl Fn() -> bool) -> Result<(), Status> {
+        self.until(|| std::future::ready(Ok((!holds()).then_some(what)))).await
+    }
+}
+
+/// Returns the keys of the stored returns and bookings, which have values and commands for other groups.
+fn keys_for_other_groups(kv: &mut dyn Kv) -> Result<Vec<Vec<u8>>, StoreError> {
+    let (returns, mut keys) = (System::Return.range(), Vec::new());
+    for (from, to) in [(&returns.from[..], &returns.to[..]), (&System::Bundle.key(1), &System::Bundle.key(2))]
+    {
+        kv.scan(from, to, &mut |key, _| {
+            keys.push(key.to_vec());
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(keys)
+}
+
+/// Names what may still have data that was deleted by the time `time_ms`, at which these records were kept for other groups.
+fn unsettled(kv: &mut dyn Kv, time_ms: u64, kept: &[Vec<u8>]) -> Result<Option<&'static str>, StoreError> {
+    let (backlog, mut has_backlog) = (System::Backlog.range(), false);
+    kv.scan(&backlog.from, &backlog.to, &mut |_, _| {
+        has_backlog = true;
+        ControlFlow::Break(())
+    })?;
+    Ok(if datatypes::next_expiry(kv)?.is_some_and(|when_ms| when_ms < time_ms) {
+        Some("the deletion of expired keys")
+    } else if keys_for_other_groups(kv)?.iter().any(|key| kept.binary_search(key).is_ok()) {
+        Some("other groups to confirm changes of their keys")
+    } else {
+        has_backlog.then_some("its search indexes to catch up")
+    })
+}
+
+fn failed(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+impl Replica {
+    /// Runs a step at the end of the log of the group, which this replica must lead.
+    async fn step<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut LoadTarget<'_>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Status> {
+        let answer = self.shared.load(|group| step(group).map_err(failed)).await;
+        answer.unwrap_or_else(|| Err(Status::unavailable("the node does not lead the group")))
+    }
+
+    /// Runs work until the replica stops, so that the node can close its database.
+    async fn unless_stopped<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let outcome = self.stop.run_until_cancelled(work).await;
+        outcome.unwrap_or_else(|| Err(Status::unavailable("its replica has stopped")))
+    }
+
+    /// Waits until no live record of the group has data that was deleted before the call, except in the journal.
+    pub async fn settle(&self, forgets_replies: bool, patience: Patience) -> Result<Settled, Status> {
+        self.unless_stopped(async {
+            let begin = |group: &mut LoadTarget<'_>| {
+                Ok((group.format, group.time_ms, keys_for_other_groups(group.kv)?))
+            };
+            let (format, time_ms, kept) = self.step(begin).await?;
+            if !format.allows(Feature::ForgottenReplies) {
+                return Err(Status::unavailable("its leader has not taken up the cluster's format yet"));
+            }
+            let sessions = self.shared.with_state(|state| state.sessions.with_replies());
+            if forgets_replies && !sessions.is_empty() {
+                sleep(REPLIES_KEPT).await;
+                for some in sessions.chunks(SESSIONS_PER_ENTRY).map(<[_]>::to_vec) {
+                    self.step(|group| {
+                        *group.forgotten_replies = some;
+                        Ok(())
+                    })
+                    .await?;
+                }
+            }
+            let look = || {
+                let kept = kept.clone();
+                self.step(move |group| unsettled(group.kv, time_ms, &kept))
+            };
+            patience.until(look).await?;
+            let has_journal = self.shared.with_state(journal::Head::applied).map_err(failed)?.is_on();
+            Ok(Settled { index: self.summary().applied_index.unwrap_or(0), has_journal })
+        })
+        .await
+    }
+
+    /// Replaces the replica's files, once it has applied the entry `index`, by files that only have what is live.
+    pub async fn rewrite_tables(&self, index: u64, patience: Patience) -> Result<(), Status> {
+        self.unless_stopped(async {
+            let is_applied = || self.summary().applied_index.is_some_and(|applied| applied >= index);
+            patience.until_true("its replica to catch up", is_applied).await?;
+            self.machine.checkpoint().await.map_err(failed)?;
+            let db = self.shared.with_state(|state| state.db().clone());
+            let mut rewriting = db.begin_rewriting();
+            patience.until_true("a long query to end", || !rewriting.is_held_up()).await?;
+            for piece in rewriting.pieces().map_err(failed)? {
+                let db = db.clone();
+                self.machine.blocking().run(move || db.rewrite(piece)).await.map_err(failed)?;
+            }
+            rewriting.end().map_err(failed)?;
+            if !self.shared.with_state(|state| state.db().is(&db)) {
+                return Err(Status::unavailable("a snapshot has replaced its replica meanwhile"));
+            }
+            drop(db);
+            let earlier = self.renew_database().await?;
+            patience
+                .until_true("a backup, export or snapshot to end", || !earlier.iter().any(|dir| dir.exists()))
+                .await
+        })
+        .await
+    }
+
+    /// Begins a new generation of the database. Returns the directories of earlier generations and copies, which go when their
+    /// readers have ended.
+    async fn renew_database(&self) -> Result<Vec<std::path::PathBuf>, Status> {
+        let (machine, stop) = (self.machine.clone(), self.stop.clone());
+        let renewal = tokio::spawn(async move {
+            let old = machine.renew_database().await?;
+            let earlier = old.directories_before_next();
+            // After a stop, the next start deletes the old generation.
+            tokio::spawn(stop.run_until_cancelled_owned(async move {
+                while old.is_shared() {
+                    sleep(POLL).await;
+                }
+                if let Err(error) = machine.blocking().run(move || old.discard()).await.flatten() {
+                    tracing::warn!(%error, "cannot remove the database that an erasure has replaced");
+                }
+            }));
+            earlier
+        });
+        renewal.await.map_err(failed)?.map_err(failed)
+    }
+
+    /// Replaces the segments of the node's log, which has the entries of all its replicas.
+    pub async fn rewrite_log(&self, patience: Patience) -> Result<(), Status> {
+        self.unless_stopped(async {
+            self.log.expire_segments().await.map_err(failed)?;
+            let awaited =
+                "all its replicas to purge their logs, which under a backup policy must first be archived";
+            patience.until_true(awaited, || !self.log.has_expired_segments()).await
+        })
+        .await
+    }
+}
