@@ -4,8 +4,10 @@
 //! appear only on terminals; the exit status is 0 on success, 1 for problems found, refusals and failures,
 //! and 2 for an invalid command line.
 
+mod audit;
 mod backup;
 mod certs;
+mod clients;
 mod cluster;
 mod confirm;
 mod credentials;
@@ -14,7 +16,9 @@ mod import;
 mod login;
 mod manual;
 mod progress;
+mod recording;
 mod recover;
+mod report;
 mod server;
 mod server_file;
 mod styles;
@@ -57,6 +61,12 @@ enum Command {
     Doctor(cluster::doctor::Args),
     /// Show the load, the hot and large keys and the slow commands of a cluster, every two seconds.
     Top(top::Args),
+    /// List, kill or pause the clients of all servers.
+    Clients(clients::Args),
+    /// Show who has done what: failed logins, and administrative and destructive acts.
+    Audit(audit::Args),
+    /// Collect what a bug report needs from all machines into one file, without values or secrets.
+    Report(report::Args),
     /// Make, list, check and restore backups, and set their schedule.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -124,7 +134,12 @@ pub fn main() -> ExitCode {
         Some(("proxy", matches)) => serve::<proxy::Options>(matches),
         _ => {
             let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-            run(cli).map(Into::into).unwrap_or_else(|error| {
+            let recording = recording::Recording::of(&command(), &matches);
+            let result = run(cli);
+            if let Some(recording) = recording {
+                recording.end(&result);
+            }
+            result.map(Into::into).unwrap_or_else(|error| {
                 eprintln!("miraft: {error:#}");
                 ExitCode::FAILURE
             })
@@ -174,6 +189,9 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Status(args) => process::block_on(cluster::run(cluster::Command::Status(args)))?,
         Command::Doctor(args) => process::block_on(cluster::run(cluster::Command::Doctor(args)))?,
         Command::Top(args) => process::block_on(top::run(&args))?,
+        Command::Clients(args) => process::block_on(clients::run(&args))?,
+        Command::Audit(args) => process::block_on(audit::run(&args))?,
+        Command::Report(args) => process::block_on(report::run(&args))?,
         Command::Token(args) => process::block_on(token::run(&args))?,
         Command::Backup(command) => backup::run(command),
         Command::Recover(args) => recover::run(&args),

@@ -14,7 +14,7 @@ mod rdb;
 mod reading;
 mod restore;
 mod source;
-mod time;
+pub(crate) mod time;
 mod verify;
 
 use std::time::Duration;

@@ -18,7 +18,7 @@ const NO_TIME: &str = "is neither the name of a copy, nor the id of a moment, no
 
 /// Parses a point in time into Unix milliseconds. A time without a zone is in that of `now`, and one without a
 /// date is today. The error continues a sentence that begins with the text.
-pub(super) fn parse<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Result<u64, &'static str> {
+pub(crate) fn parse<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Result<u64, &'static str> {
     let text = text.trim().to_ascii_lowercase();
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     let time_ms = match text.strip_suffix("ago") {

@@ -15,19 +15,25 @@ pub(crate) struct Args {
     #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
     password_from_file: Option<String>,
     #[command(flatten)]
-    target: Target,
+    pub target: Target,
 }
 
-pub(super) async fn run(Args { auth, password_from_file, target }: Args) -> anyhow::Result<Outcome> {
-    let admin = super::admin(&target)?;
-    let access = ProxyAccess {
-        user: None,
-        password: password_from_file.or(auth).or_else(|| target.server_file().password()),
-        tls: target.connector(),
-        known_addresses: target.proxies(),
-    };
-    let report = doctor::examine(&admin, &access).await?;
-    super::print(&target, &report, || text(&report))?;
+impl Args {
+    pub(crate) async fn examine(&self, admin: &admin::Admin) -> Result<Report, doctor::Denied> {
+        let Self { auth, password_from_file, target } = self;
+        let access = ProxyAccess {
+            user: None,
+            password: password_from_file.clone().or(auth.clone()).or_else(|| target.server_file().password()),
+            tls: target.connector(),
+            known_addresses: target.proxies(),
+        };
+        doctor::examine(admin, &access).await
+    }
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
+    let report = args.examine(&super::admin(&args.target)?).await?;
+    super::print(&args.target, &report, || text(&report))?;
     Ok(if report.healthy { Outcome::Fine } else { Outcome::Findings })
 }
 

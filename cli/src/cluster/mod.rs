@@ -4,6 +4,7 @@
 mod announce;
 mod convert;
 pub(crate) mod doctor;
+mod erase;
 mod groups;
 mod leaders;
 mod metaraft;
@@ -49,6 +50,8 @@ pub(crate) enum Command {
     Leaders(leaders::Args),
     /// Read all files of all nodes for damage, and compare the replicas.
     Verify(Target),
+    /// Remove data that was deleted earlier from the files of all storage nodes. Deletes no key. Safe to run again.
+    Erase(erase::Args),
     /// Give a user a new password without knowing the present one, and turn the user on.
     ResetPassword(password::Args),
     /// List the settings that the cluster stores, or undo a CONFIG SET. Needs no client connection.
@@ -93,6 +96,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Slots(args) => slots::run(&args).await,
         Command::Announce(args) => announce::run(&args).await,
         Command::Verify(target) => verify::run(&target).await,
+        Command::Erase(args) => erase::run(&args).await,
         Command::ResetPassword(args) => password::run(&args).await,
         Command::Settings(args) => settings::run(&args).await,
         Command::Grow(args) => args.run().await,

@@ -5,6 +5,8 @@
 
 pub mod activity;
 mod api;
+pub mod diagnostics;
+pub mod erase;
 pub mod growth;
 pub mod integrity;
 pub mod moves;
@@ -18,6 +20,7 @@ pub mod roles;
 pub mod rows;
 #[doc(hidden)]
 pub mod sample;
+mod servers;
 pub mod stores;
 
 pub use self::{

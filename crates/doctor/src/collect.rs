@@ -39,6 +39,7 @@ pub(crate) struct Collected {
     pub coordinator: Option<Coordinator>,
     /// The figures of the last minutes, if the cluster has several groups.
     pub samples: Option<Vec<admin::activity::Sample>>,
+    pub recent: Option<admin::activity::Recent>,
     /// The build and the certificates of this command.
     pub own: ProcessInfo,
     /// The time on this machine, in Unix milliseconds.
@@ -82,7 +83,11 @@ impl Collected {
         let addresses = announced(snapshot.as_ref(), access);
         let nodes = node_addresses(&metas, snapshot.as_ref());
         let with_archive = snapshot.as_ref().filter(|snapshot| !snapshot.state.backups.archive.is_empty());
-        let (samples, coordinator, open, probes, stores) = tokio::join!(
+        let (recent, samples, coordinator, open, probes, stores) = tokio::join!(
+            async {
+                snapshot.as_ref()?;
+                admin.recent_figures().await
+            },
             async {
                 snapshot.as_ref()?.state.across_groups()?;
                 admin.recent_samples().await
@@ -121,6 +126,7 @@ impl Collected {
             open,
             coordinator,
             samples,
+            recent,
             now_ms: admin.env.clock.now_ms(),
         }
     }

@@ -174,7 +174,7 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 /// Returns the value of a parameter in the query of a URL.
-fn parameter(query: &str, name: &str) -> Option<Vec<u8>> {
+pub fn parameter(query: &str, name: &str) -> Option<Vec<u8>> {
     let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
     Some(percent_decode_str(&value.replace('+', " ")).collect())
 }

@@ -135,11 +135,14 @@ pub struct Parts {
     of: fn(&Breakdown) -> &[NamedFigure],
 }
 
-pub const BREAKDOWNS: [Parts; 4] = [
+pub const BREAKDOWNS: [Parts; 7] = [
+    Parts { title: "Latency of 99 %, by machine", unit: Unit::Micros, of: |it| &it.latency_p99_us },
+    Parts { title: "Median sync time, by machine", unit: Unit::Micros, of: |it| &it.sync_p50_us },
     Parts { title: "Commands per second, by machine", unit: Unit::Count, of: |it| &it.machines },
     Parts { title: "Commands per second, by name", unit: Unit::Count, of: |it| &it.commands },
     Parts { title: "Errors per second, by code", unit: Unit::Count, of: |it| &it.errors },
     Parts { title: "Processor, by machine", unit: Unit::Percent, of: |it| &it.cpu_percent },
+    Parts { title: "Free disk space, by machine", unit: Unit::Bytes, of: |it| &it.disk_free_bytes },
 ];
 
 /// The name of a line, and its values by their Unix milliseconds. The last is the present one.
@@ -213,12 +216,17 @@ impl Period<'_> {
         all.iter().flat_map(of).for_each(|part| *sums.entry(&part.name).or_default() += part.value);
         let mut largest = Vec::from_iter(sums);
         largest.sort_by(|one, other| other.1.total_cmp(&one.1));
+        if matches!(unit, Unit::Bytes) {
+            // The fullest disks matter most.
+            largest.reverse();
+        }
         largest.truncate(LINES_MAX);
         // A line keeps its colour when it overtakes another.
         largest.sort_by_key(|(name, _)| *name);
         let series = |(name, _): (&str, f64)| {
-            let value = |it| of(it).iter().find(|part| part.name == name).map_or(0.0, |part| part.value);
-            (names::printable(name.as_bytes()), all.iter().map(|it| (it.time_ms, Some(value(it)))).collect())
+            let absent = matches!(unit, Unit::Count | Unit::Percent).then_some(0.0);
+            let value = |it| of(it).iter().find(|part| part.name == name).map(|part| part.value).or(absent);
+            (names::printable(name.as_bytes()), all.iter().map(|it| (it.time_ms, value(it))).collect())
         };
         self.chart(title, *unit, largest.into_iter().map(series).collect())
     }

@@ -16,6 +16,7 @@ mod findings;
 mod format;
 mod log_level;
 mod source;
+mod trail;
 mod views;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use axum::{
     routing::{get, put},
 };
 use daemon::{
+    attempts::Verdict,
     console::{Console, FindingCounts},
     env::Env,
     http::Peer,
@@ -105,7 +107,8 @@ async fn answer(
     let observation = source.observe().await.map_err(|cause| Refusal::NoMeta(is_local.then_some(cause)))?;
     let viewer = Viewer::admit(&observation.overview.snapshot.state.users, is_local, headers);
     if let (Err(Refusal::NoLogin), Some((name, password))) = (&viewer, access::credentials(headers)) {
-        // The proxy refuses this login too, and records that.
+        trail::record(&source.env, peer, &name, ("login", ""), Verdict::FailedLogin);
+        // The proxy refuses this login too, and so has it in its ACL LOG.
         let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
     }
     let viewer = viewer?;
@@ -124,6 +127,11 @@ async fn answer(
             browser::Browsed::fetch(&source.env, peer.remote, &viewer, uri.query().unwrap_or_default()).await
         } else {
             browser::Browsed::default()
+        },
+        searched: if is_allowed && view == View::Audit {
+            trail::Searched::fetch(&source, uri.query().unwrap_or_default()).await
+        } else {
+            trail::Searched::default()
         },
         span_s: uri.query().and_then(|query| query.strip_prefix("span=")?.parse().ok()),
         observation,

@@ -6,6 +6,7 @@ use axum::{
 };
 use commands::Id;
 use daemon::{
+    attempts::Verdict,
     env::Env,
     http::{Peer, put_log_level},
     logins::{KnownUsers, Logins},
@@ -15,6 +16,7 @@ use topology::{User, Users};
 use crate::{
     access::{self, Refusal, Viewer},
     source::Source,
+    trail,
 };
 
 /// Changes this process's log filter for a local caller who may run CONFIG SET. A token serves too.
@@ -28,12 +30,17 @@ pub async fn change(
         return (StatusCode::FORBIDDEN, "the log level can be changed only from localhost\n").into_response();
     }
     let token = headers.get(header::AUTHORIZATION);
-    if !token.is_some_and(|token| env.security.accepts_token(token.as_bytes(), &env.clock))
-        && let Err(refusal) = admit(source, headers).await
-    {
+    let has_token = token.is_some_and(|token| env.security.accepts_token(token.as_bytes(), &env.clock));
+    let user =
+        if has_token { b"(token)".to_vec() } else { access::credentials(headers).unwrap_or_default().0 };
+    let record = |verdict| trail::record(env, peer, &user, ("PUT /log-level", filter.trim()), verdict);
+    if !has_token && let Err(refusal) = admit(source, headers).await {
+        record(if refusal == Refusal::NoLogin { Verdict::FailedLogin } else { Verdict::Denied });
         return (refusal.status(), format!("{refusal}\n")).into_response();
     }
-    put_log_level(peer, filter)
+    let response = put_log_level(peer, filter);
+    record(if response.status().is_success() { Verdict::Done } else { Verdict::Failed });
+    response
 }
 
 async fn admit(source: &Source, headers: &HeaderMap) -> Result<(), Refusal> {

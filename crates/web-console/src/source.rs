@@ -34,12 +34,19 @@ pub struct Source {
     checkup: Checkup,
     /// The last outcome with its time. Requests wait here while one of them asks meta.
     last: Mutex<Option<(Instant, Observed)>>,
+    searching: Mutex<()>,
 }
 
 impl Source {
     pub fn new(env: &Env, meta: &MetaClient) -> Self {
         let admin = Arc::new(Admin::with_client(env.clone(), meta.clone(), META_TIMEOUT));
-        Self { env: env.clone(), checkup: Checkup::new(admin.clone()), admin, last: Mutex::default() }
+        Self {
+            env: env.clone(),
+            checkup: Checkup::new(admin.clone()),
+            admin,
+            last: Mutex::default(),
+            searching: Mutex::default(),
+        }
     }
 
     pub async fn observe(&self) -> Observed {
@@ -68,6 +75,14 @@ impl Source {
                 recent(CHECKUP_EVERY)
             }
         }
+    }
+
+    /// Searches the audit trails of the meta nodes, for one request at a time.
+    pub async fn search_trail(&self, query: &audit::Query) -> audit::Found {
+        let _turn = self.searching.lock().await;
+        let members = self.observe().await.map(|it| it.overview.members.members.clone()).unwrap_or_default();
+        let members = Vec::from_iter(members.into_iter().map(|member| member.address));
+        audit::search(self.admin.client(), &members, query).await
     }
 
     /// Returns the backups or why they cannot be listed, unless the cluster has no archive.

@@ -19,6 +19,7 @@ use crate::{
     browser::Browsed,
     chart::{BREAKDOWNS, Chart, Period, TOPICS},
     format::Figure,
+    trail::Searched,
 };
 
 /// The numbers of charts and of events in the overview, and of the rows in a long list.
@@ -37,10 +38,11 @@ pub enum View {
     Clients,
     Slow,
     Backups,
+    Audit,
 }
 
 impl View {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Overview,
         Self::Cluster,
         Self::Charts,
@@ -49,6 +51,7 @@ impl View {
         Self::Clients,
         Self::Slow,
         Self::Backups,
+        Self::Audit,
     ];
 
     fn title(self) -> String {
@@ -71,6 +74,7 @@ impl View {
             Self::Clients => Id::ClientList,
             Self::Slow => Id::SlowlogGet,
             Self::Backups => Id::Lastsave,
+            Self::Audit => Id::AclLog,
         }
     }
 }
@@ -187,6 +191,13 @@ struct BackupsPage<'a> {
     list: &'a Option<Result<BackupList, String>>,
 }
 
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct AuditPage<'a> {
+    frame: Frame,
+    page: &'a Searched,
+}
+
 /// Everything from which one view is made.
 pub struct Facts {
     pub observation: Arc<Observation>,
@@ -195,6 +206,7 @@ pub struct Facts {
     pub findings: Option<(Duration, Arc<Report>)>,
     pub backups: Option<Result<BackupList, String>>,
     pub browsed: Browsed,
+    pub searched: Searched,
     /// The span of the history that is asked for, in seconds.
     pub span_s: Option<u32>,
 }
@@ -250,6 +262,7 @@ impl Facts {
                 .render()
             }
             View::Browse => BrowsePage { frame, page: &self.browsed }.render(),
+            View::Audit => AuditPage { frame, page: &self.searched }.render(),
             View::Clients => ClientsPage { frame, proxies: self.observation.clients() }.render(),
             View::Keys => KeysPage { frame, keys: self.keys() }.render(),
             View::Slow => {
@@ -280,6 +293,7 @@ impl Facts {
             View::Cluster => json!(observation.cluster()),
             View::Charts => json!({ "histories": observation.histories(), "events": observation.events() }),
             View::Browse => json!(self.browsed),
+            View::Audit => json!(self.searched.found),
             View::Clients => json!({ "clients": observation.clients() }),
             View::Keys => json!(self.keys()),
             View::Slow => json!({ "slow": self.slow() }),

@@ -26,21 +26,22 @@ const MAY_USE: &[(&str, &str)] = &[
     ("client", "daemon resp topology"),
     ("moment", "client daemon proto topology"),
     ("admin", "daemon proto topology"),
+    ("audit", "daemon proto"),
     ("doctor", "admin client daemon topology"),
-    ("web-console", "acl admin client commands daemon doctor topology"),
-    ("proxy", "acl client commands search daemon import moment proto resp topology"),
+    ("web-console", "acl admin audit client commands daemon doctor topology"),
+    ("proxy", "acl audit client commands search daemon import moment proto resp topology"),
     (
         "storage-node",
-        "acl archive commands search daemon datatypes moment planted proto raft-rocks resp scripting topology",
+        "acl archive audit commands search daemon datatypes moment planted proto raft-rocks resp scripting topology",
     ),
-    ("meta", "acl admin daemon proto raft-rocks scripting topology"),
+    ("meta", "acl admin audit daemon proto raft-rocks scripting topology"),
     ("restore", "admin archive client daemon proto storage-node topology"),
     ("import", "client commands search daemon datatypes planted proto resp topology"),
     ("server", "client commands daemon meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "acl admin archive client daemon datatypes doctor import local-cluster meta planted proxy restore server \
+        "acl admin archive audit client daemon datatypes doctor import local-cluster meta planted proxy resp restore server \
          storage-node topology web-console",
     ),
 ];

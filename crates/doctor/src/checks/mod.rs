@@ -20,6 +20,7 @@ mod restore;
 #[cfg(test)]
 mod sample;
 mod slots;
+mod slowness;
 mod stores;
 mod survival;
 mod view;
@@ -66,10 +67,16 @@ const CHECKS: &[Check] = &[
     check("storage-clones", "no clone of a storage node is known", stores::clones),
     check("storage-draining", "every drain can complete", stores::draining),
     check("disks", "disks have free space", machines::disks),
+    check("disks-sync", "no disk is known to be slow", slowness::syncs),
+    check("compaction", "no compaction is known to hold writes back", slowness::compaction),
+    check("cold-reads", "no server is known to read much from its disk", slowness::cold_reads),
+    check("groups-waits", "no command is known to wait long for other groups", slowness::loan_waits),
+    check("proxies-load", "no proxy's thread is known to be nearly full", slowness::proxy_threads),
     check("leaders-load", "no leader's thread is nearly full", moves::load),
     check("across-groups", "nothing is known that would make commands over groups faster", loans::suited),
     check("leaders-zone", "no leader is outside a chosen zone", distances::leader_zone),
     check("round-trips", "no round trip is known to be too long", distances::round_trips),
+    check("distant-servers", "no server is known to be far away", slowness::distant),
     check("clocks", "clocks agree", machines::clocks),
     check("proxies-live", "every proxy is live", proxies::live),
     check("proxies-acquainted", "all proxies know each other", proxies::acquainted),
@@ -124,6 +131,7 @@ mod tests {
                 "disks",
                 "leaders-load",
                 "round-trips",
+                "distant-servers",
                 "clocks",
                 "proxies-current",
                 "certificates",

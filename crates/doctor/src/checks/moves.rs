@@ -14,7 +14,16 @@ pub(super) fn load(seen: &Collected) -> CheckResult {
     let fault = |&id: &topology::GroupId| {
         let percent =
             Some(health.leader_of(id)?.thread_percent).filter(|percent| *percent >= BUSY_PERCENT)?;
-        let fault = Fault::notice(format!("the thread that leads group {id} is {percent} % busy"));
+        let leader = seen
+            .snapshot()
+            .ok()?
+            .leaders
+            .get(&id)
+            .map(|store| format!(" on {}", names::store(state, *store)));
+        let fault = Fault::notice(format!(
+            "the thread that leads group {id} is {percent} % busy{}",
+            leader.unwrap_or_default()
+        ));
         Some(fault.because("commands queue up once it is full").next(
             "see what `miraft cluster grow --spread --dry-run` would do; add servers first if each has a replica",
         ))

@@ -54,6 +54,7 @@ pub(super) fn healthy() -> Collected {
         stores,
         snapshot: Some(snapshot),
         samples: Some(Vec::new()),
+        recent: Some(Default::default()),
         ..Collected::default()
     }
 }

@@ -1,0 +1,50 @@
+//! The view of the audit trail, and the console's own records in it.
+
+use audit::{Class, Found, Query};
+use daemon::{
+    attempts::{Attempt, Verdict},
+    env::Env,
+    http::Peer,
+};
+
+use crate::{browser::parameter, source::Source};
+
+/// The most records in the view.
+pub const RECORDS_MAX: u32 = 200;
+
+/// A search of the trail, and what it has found.
+#[derive(Default)]
+pub struct Searched {
+    pub query: Query,
+    pub found: Found,
+}
+
+impl Searched {
+    /// Searches for what the parameters `text`, `user` and `class` of a query ask for.
+    pub async fn fetch(source: &Source, query: &str) -> Self {
+        let text =
+            |name| String::from_utf8_lossy(&parameter(query, name).unwrap_or_default()).trim().to_owned();
+        let classes = Vec::from_iter(Some(text("class")).filter(|class| !class.is_empty()));
+        let query =
+            Query { text: text("text"), user: text("user"), classes, limit: RECORDS_MAX, ..Query::default() };
+        Self { found: source.search_trail(&query).await, query }
+    }
+
+    /// Returns the name of each class, and true if it is the chosen one.
+    pub fn classes(&self) -> [(&'static str, bool); Class::ALL.len()] {
+        Class::ALL.map(|class| (class.name(), self.query.classes.iter().any(|name| name == class.name())))
+    }
+}
+
+/// Records a request to the console.
+pub fn record(env: &Env, peer: Peer, user: &[u8], (action, details): (&str, &str), verdict: Verdict) {
+    let (user, action, details) = (audit::text_of(user), action.to_owned(), details.to_owned());
+    env.local.attempts.report(Attempt {
+        is_of_console: true,
+        address: peer.remote,
+        user,
+        action,
+        details,
+        verdict,
+    });
+}
