@@ -44,6 +44,7 @@ pub mod real_redis;
 pub mod relay;
 pub mod resp;
 pub mod rng;
+pub mod slow_disk;
 pub mod stall;
 pub mod wait;
 

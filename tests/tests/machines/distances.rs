@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use miraft_tests::{distance::Distance, network::Network, wait};
 
-use crate::machines::{ALL, Machines, SPARE, Setup, TIMEOUT, ask, block, connect, others, try_to_operate};
+use crate::machines::{
+    ALL, Machines, SPARE, Setup, TIMEOUT, address, ask, block, connect, others, try_to_operate,
+};
 
 fn separate(network: &Network, pairs: &[(u8, u8)], round_trip_ms: u64) -> Option<Vec<Distance>> {
     let distances: Result<Vec<_>, _> =
@@ -32,6 +34,7 @@ async fn a_leader_far_from_its_majority_hands_over() {
     println!("a near machine leads after {:.1?}", since.elapsed());
     assert_eq!(ask(far, "INCR counter").await, "1");
     until_doctor_says("the longest round trips are").await;
+    until_doctor_says(&format!("the server {} is far away", address(far, 7400))).await;
 }
 
 #[tokio::test]

@@ -1,13 +1,16 @@
 //! Tests `miraft server`, which runs a meta node, a storage node and a proxy in one process on each host.
 
 mod admin_grpc;
+mod all_clients;
 mod any_client;
+mod audit;
 mod cache;
 mod configurations;
 mod console;
 mod conversion;
 mod damage;
 mod directories;
+mod erase;
 mod greedy;
 mod growth;
 mod identities;
@@ -16,9 +19,11 @@ mod one_redis;
 mod password_files;
 mod placement;
 mod redis_settings;
+mod report;
 mod resources;
 mod retire;
 mod sentinel;
+mod slowness;
 mod support;
 mod threads;
 

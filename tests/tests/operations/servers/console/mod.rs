@@ -17,7 +17,8 @@ use serde_json::Value;
 
 use super::support::TIMEOUT;
 
-const VIEWS: [&str; 8] = ["overview", "cluster", "charts", "keys", "browse", "clients", "slow", "backups"];
+const VIEWS: [&str; 9] =
+    ["overview", "cluster", "charts", "keys", "browse", "clients", "slow", "backups", "audit"];
 /// A name that would run a script, if a page took it for HTML.
 const MARKUP: &str = "<script>window.harm=1</script><img/src=x/onerror=window.harm=1>";
 

@@ -1,0 +1,145 @@
+//! Tests that `miraft cluster erase` leaves no deleted byte in the files of three servers, and names what it cannot reach.
+
+use std::{path::Path, process::Command, time::Duration};
+
+use miraft_tests::{
+    hosts::Hosts,
+    miraft,
+    resp::{play, run, send_all},
+    wait,
+};
+use serde_json::Value;
+
+use super::support::{TIMEOUT, ask, until_healthy};
+
+/// The part of all deleted keys and values. RocksDB's info log has keys in hexadecimal.
+const SECRET: [&str; 2] = ["zzhush", "7A7A68757368"];
+
+async fn start(variables: &[(&str, &str)]) -> Hosts {
+    let mut hosts = Hosts::new(3);
+    std::fs::create_dir(hosts.dir().join("archive")).unwrap();
+    for host in 1..=3 {
+        start_host(&mut hosts, host, variables);
+    }
+    for host in 1..=3 {
+        hosts.wait_for_vote(host).await;
+    }
+    until_healthy(&hosts, 1).await;
+    hosts
+}
+
+fn start_host(hosts: &mut Hosts, host: u8, variables: &[(&str, &str)]) {
+    let mut command = hosts.server(host);
+    command.envs(variables.iter().copied()).env("MIRAFT_STORAGE_COMPRESSION", "none");
+    command.env("MIRAFT_STORAGE_ARCHIVE", hosts.dir().join("archive"));
+    hosts.spawn(host, command);
+}
+
+/// Returns the names of the files in a directory that have the secret.
+fn files_with_secret(dir: &Path) -> String {
+    let found = Command::new("grep").args(["-rlsF", "-e", SECRET[0], "-e", SECRET[1]]).arg(dir).output();
+    String::from_utf8(found.unwrap().stdout).unwrap()
+}
+
+async fn erase(hosts: &Hosts) -> Result<Value, String> {
+    let meta = hosts.meta(1);
+    let said = tokio::task::spawn_blocking(move || miraft(["cluster", "erase", "--json", "--meta", &meta]));
+    said.await.unwrap().map(|said| serde_json::from_str(&said).unwrap())
+}
+
+// covers: O13
+#[tokio::test]
+async fn deleted_data_leaves_all_files_while_clients_write() {
+    let variables = [("MIRAFT_META_GROUPS", "3")];
+    let mut hosts = start(&variables).await;
+    let mut client = hosts.client(1).await;
+    play(&mut client, "FT.CREATE idx PREFIX 1 doc: SCHEMA t TAG w TEXT => OK\nSET kept value => OK").await;
+    let writes = |at| {
+        [
+            format!("SET zzhush{at} zzhush"),
+            format!("SET overwritten{at} zzhush"),
+            format!("HSET doc:{at} t zzhush{at} w zzhush"),
+            format!("ZADD ranks {at} zzhush{at}"),
+            format!("RPUSH queue zzhush{at}"),
+            format!("XADD events * f zzhush{at}"),
+        ]
+    };
+    send_all(&mut client, (0..300).flat_map(writes)).await;
+    // A copy puts the data into tables.
+    ask(&hosts, 1, "backup now --name before").unwrap();
+    let deletions = |at| [format!("DEL zzhush{at} doc:{at}"), format!("SET overwritten{at} plain")];
+    send_all(&mut client, (0..300).flat_map(deletions)).await;
+    play(&mut client, "DEL ranks => 1\nXTRIM events MAXLEN 0 => 300\nSET brief zzhush PX 1 => OK").await;
+    // The reply to a proxy's last write stays stored.
+    assert!(run(&mut hosts.client(2).await, "LPOP queue 300").await.contains("zzhush"));
+    for host in 1..=3 {
+        let files = files_with_secret(&hosts.data_dir(host));
+        assert!(files.contains(".sst") && files.contains(".log"), "{files}");
+    }
+
+    let mut count = 0;
+    let writing = async {
+        loop {
+            count += 1;
+            play(&mut client, &format!("HSET doc:live t v{count} => {}", u8::from(count == 1))).await;
+            assert!(
+                run(&mut client, &format!("FT.SEARCH idx @t:{{v{count}}} NOCONTENT"))
+                    .await
+                    .contains("doc:live")
+            );
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let erased = tokio::select! {
+        erased = erase(&hosts) => erased.unwrap(),
+        () = writing => unreachable!(),
+    };
+    assert_eq!([1, 2, 3].map(|host| files_with_secret(&hosts.data_dir(host))), ["", "", ""], "{erased}");
+    assert_eq!(
+        (erased["erased"].as_array().unwrap().len(), erased["remaining"].as_array().unwrap().len()),
+        (3, 1)
+    );
+    assert!(erased["remaining"][0].as_str().unwrap().contains("among before"), "{erased}");
+
+    play(&mut hosts.client(2).await, "SET after erasure => OK").await;
+    (1..=3).for_each(|host| hosts.kill(host));
+    (1..=3).for_each(|host| start_host(&mut hosts, host, &variables));
+    until_healthy(&hosts, 1).await;
+    play(&mut hosts.client(3).await, "GET kept => value\nGET overwritten7 => plain\nGET after => erasure")
+        .await;
+    assert_eq!(ask(&hosts, 1, "cluster verify").unwrap()["ok"], true);
+}
+
+// covers: O13
+#[tokio::test]
+async fn an_erasure_names_what_it_leaves_and_costs_no_moment() {
+    let mut hosts = start(&[]).await;
+    ask(&hosts, 1, "backup policy --copy-every 1h --log 1h --moment-every 1s").unwrap();
+    let backups = |hosts: &Hosts| ask(hosts, 1, "backup list");
+    wait::until_true("a copy exists", TIMEOUT, async || {
+        backups(&hosts).is_ok_and(|it| !it["ranges"][0].is_null())
+    })
+    .await;
+    let mut client = hosts.client(1).await;
+    play(&mut client, "SET k zzhush => OK\nDEL k => 1\nMIRAFT.CHANGES ON => OK").await;
+    std::fs::create_dir(hosts.data_dir(2).join("storage/groups/1.damaged")).unwrap();
+    hosts.stop(3).await;
+
+    let said = erase(&hosts).await.unwrap_err();
+    let erased: Value =
+        serde_json::from_str(&said[said.find('{').unwrap()..=said.rfind('}').unwrap()]).unwrap();
+    assert!(
+        erased["failed"][0].as_str().unwrap().contains(&hosts.address(3)) && erased["failed"][1].is_null(),
+        "{said}"
+    );
+    for place in ["1.damaged", "the journal", "the backups"] {
+        assert!(erased["remaining"].to_string().contains(place), "{said}");
+    }
+    assert_eq!([1, 2].map(|host| files_with_secret(&hosts.data_dir(host))), ["", ""]);
+
+    start_host(&mut hosts, 3, &[]);
+    until_healthy(&hosts, 1).await;
+    erase(&hosts).await.unwrap();
+    assert_eq!(files_with_secret(&hosts.data_dir(3)), "");
+    assert_eq!(backups(&hosts).unwrap()["gaps"], serde_json::json!([]));
+}
