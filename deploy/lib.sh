@@ -38,6 +38,7 @@ check_settings() {
             die "$port=${!port} is the plain listeners' port in the containers: set MIRAFT_PLAIN_PORT_INSIDE to another, such as 6378"
     done
     [[ ${MIRAFT_TLS:-no} =~ ^(no|optional|yes)$ ]] || die "MIRAFT_TLS is no, optional or yes"
+    [[ ${MIRAFT_CLUSTER_WIDE_CLIENTS:-no} =~ ^(no|yes)$ ]] || die "MIRAFT_CLUSTER_WIDE_CLIENTS is yes or no"
     [[ ${MIRAFT_CLUSTER_SECRET:-} =~ ^(|.{16,})$ ]] ||
         die "MIRAFT_CLUSTER_SECRET needs at least 16 characters: take the output of 'openssl rand -hex 32'"
     case "${MIRAFT_ARCHIVE:-}" in
@@ -128,6 +129,12 @@ find_layout() {
 
 # Succeeds if the cluster has containers, running or not.
 exists() { [ -n "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" ]; }
+
+# Succeeds if this cluster has no data yet, and no other one shares its settings.
+is_first_start() {
+    ! grep -qs '^COMPOSE_FILE=' "$deploy_dir/.env" &&
+        [ -z "$(docker volume ls --quiet --filter "label=com.docker.compose.project=$project")" ]
+}
 
 # Writes the layout to .env, so that plain `docker compose` in this directory refers to the cluster started last.
 remember_layout() {

@@ -46,6 +46,7 @@ if $build || ! docker image inspect "$image" >/dev/null 2>&1; then
     "$deploy_dir/build-image.sh" --tag "$image" "${from[@]}"
 fi
 ! uses_tls || "$deploy_dir/certs.sh"
+if [ -z "${MIRAFT_CLUSTER_WIDE_CLIENTS:-}" ] && is_first_start; then remember_setting MIRAFT_CLUSTER_WIDE_CLIENTS yes; fi
 compose up -d --remove-orphans
 remember_layout
 wait_until "$(start_timeout_s)" "every process is ready" all_ready || explain_failure

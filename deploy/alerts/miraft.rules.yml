@@ -56,6 +56,38 @@ groups:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
           action: "Enlarge the disk or delete keys; a group whose disks are all full refuses writes"
 
+      - alert: MiraftDiskFullSoon
+        expr: predict_linear(miraft_storage_disk_free_bytes[1h], 6 * 3600) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "At the rate of the last hour, the disk of {{ $labels.instance }} is full within six hours"
+          action: "Enlarge the disk, or find the keys that grow on the console's page Keys"
+
+      - alert: MiraftCommandsSlow
+        # Change the 0.1 s to what your application needs.
+        expr: max by (job) (miraft_cluster_latency_seconds{percentile="99"}) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One command in a hundred takes over {{ $value | humanizeDuration }}"
+          action: "`miraft doctor` names a slow machine and the cause, and `miraft top` the slow commands"
+
+      - alert: MiraftSyncsSlow
+        expr: histogram_quantile(0.5, rate(miraft_storage_sync_duration_seconds_bucket[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A sync on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+          action: "Look for other work on that disk and for a used-up limit of its operations, or move to a faster one"
+
+      - alert: MiraftElectionsFrequent
+        expr: sum by (job, group) (changes(miraft_storage_group_leader[30m])) > 12
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has changed its leader over six times in half an hour"
+          action: "Unless servers are being restarted, `miraft doctor` looks for slow disks and long round trips"
+
       - alert: MiraftClockWrong
         expr: miraft_storage_clock_skew_seconds != 0
         for: 5m

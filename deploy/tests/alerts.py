@@ -57,6 +57,13 @@ REASONS = {
     "MiraftReplicasUnverified": {"miraft_cluster_unverified_checks": {"a": "3x60"}},
     "MiraftReplicaStandsStill": {"miraft_storage_group_applied_index": {"c": "7x60"}},
     "MiraftDiskFillsUp": {"miraft_storage_disk_free_bytes": {"a": "50x60"}},
+    "MiraftDiskFullSoon": {"miraft_storage_disk_free_bytes": {"a": "900-5x60"}},
+    "MiraftCommandsSlow": {'miraft_cluster_latency_seconds{percentile="99"}': {"a": "0.3x60"}},
+    "MiraftSyncsSlow": {
+        'miraft_storage_sync_duration_seconds_bucket{le="0.1"}': {"a": "0x60"},
+        'miraft_storage_sync_duration_seconds_bucket{le="+Inf"}': {"a": "0+100x60"},
+    },
+    "MiraftElectionsFrequent": {"miraft_storage_group_leader": {"a": "1 0 " * 30, "b": "0 1 " * 30}},
     "MiraftClockWrong": {"miraft_storage_clock_skew_seconds": {"a": "-3600x60"}},
     "MiraftBackupsFail": {"miraft_backup_failures_total": {"a": "0+6x60"}},
     "MiraftBackupsBehind": {"miraft_backup_restorable_timestamp_seconds": {"a": "60x60"}},

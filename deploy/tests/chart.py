@@ -107,6 +107,7 @@ archive: {existingClaim: backups}
     "servers": "mode: servers",
     "servers, everything set": """
 mode: servers
+zoneSpread: hard
 servers:
   replicas: 6
   options: {log_format: json}
@@ -273,6 +274,15 @@ def check_selectors(objects, case):
         require(len(found) == 1, f"{name} selects {found}")
     budgets = of_kind(objects, "PodDisruptionBudget")
     require(budgets.keys() == sets.keys(), f"PodDisruptionBudgets: {list(budgets)}")
+
+
+def check_zones(objects, values):
+    """Checks that the pods of each kind keep to different zones if that is asked for."""
+    for name, item in of_kind(objects, "StatefulSet").items():
+        spreads = item["spec"]["template"]["spec"].get("topologySpreadConstraints", [])
+        found = [(spread["topologyKey"], spread["whenUnsatisfiable"], spread["labelSelector"]) for spread in spreads]
+        hard = [("topology.kubernetes.io/zone", "DoNotSchedule", item["spec"]["selector"])]
+        require(found == (hard if "zoneSpread" in values else []), f"{name} is spread by {found}")
 
 
 def check_services(objects):
@@ -715,6 +725,7 @@ def main():
                 check_schemas(objects)
                 check_unique(objects)
                 check_selectors(objects, case)
+                check_zones(objects, values)
                 check_services(objects)
                 check_network(objects, values)
                 check_sentinel(objects, case)

@@ -145,6 +145,7 @@ check_clients() {
     [ -z "$MIRAFT_PASSWORD" ] || console=401
     wait_until "$PATIENCE_S" "the console answers" console_answers $console || die "the console does not answer $console"
     docker exec "$(container_of "$inner")" miraft-health log-level "$MIRAFT_LOG_LEVEL" || die "the log level stays as it is"
+    [[ $(redis 1 CONFIG GET cluster-wide-clients) == *yes ]] || die "a new cluster does not handle its clients as one"
     write 60 1
     read_all 2
     outside=$(redis 1 CLUSTER NODES | cut -d' ' -f1,2 | sort)

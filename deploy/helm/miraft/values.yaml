@@ -11,6 +11,9 @@ imagePullSecrets: []
 # (recommended for a new release). parts: each pod runs one of them.
 mode: parts
 
+# How the pods of each kind are spread over the zones of the nodes. hard: evenly, or a pod waits. soft: evenly if possible.
+zoneSpread: none
+
 # The pods of mode servers. They use the settings of `meta`, `storage` and `proxy` below, except for the pod settings
 # there: replicas (other than meta.replicas), persistence, resources and so on.
 servers:

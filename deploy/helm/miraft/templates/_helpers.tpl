@@ -186,6 +186,14 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with .values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- if ne (.root.Values.zoneSpread | default "none") "none" }}
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: {{ eq .root.Values.zoneSpread "hard" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+    labelSelector:
+      matchLabels: {{- include "miraft.selector" . | nindent 8 }}
+{{- end }}
 {{- if ne .values.antiAffinity "none" }}
 affinity:
   podAntiAffinity:
