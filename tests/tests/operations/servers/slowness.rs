@@ -146,12 +146,14 @@ async fn waits_for_another_group_are_named() {
 
 #[tokio::test]
 async fn full_threads_are_named() {
-    let (hosts, _) = start(1, &[]).await;
-    let busy = async |command: &'static str| {
+    // Further workers would share the clients, and on a small machine none would be full.
+    let (hosts, _) = start(1, &[("MIRAFT_PROXY_WORKERS", "1")]).await;
+    let busy = async |command: &str| {
         join_all([(); 3].map(|()| load(&hosts, 1, (20, 0), move |_| command.to_owned()))).await
     };
     run(&mut hosts.client(1).await, "CONFIG SET slowlog-log-slower-than -1").await;
     until_named(&hosts, "leaders-load", &[leader(&hosts, 1).await], busy("EVAL for\ti=1,1e6\tdo\tend 0"))
         .await;
-    until_named(&hosts, "proxies-load", &[1], busy("COMMAND LIST FILTERBY PATTERN *x*y*z*")).await;
+    let listing = format!("COMMAND LIST FILTERBY PATTERN *[{}]x", "0123456789".repeat(20));
+    until_named(&hosts, "proxies-load", &[1], busy(&listing)).await;
 }
