@@ -62,7 +62,7 @@ enum Command {
     /// Show the load, the hot and large keys and the slow commands of a cluster, every two seconds.
     Top(top::Args),
     /// List, kill or pause the clients of all servers.
-    Clients(clients::Args),
+    Clients(Box<clients::Args>),
     /// Show who has done what: failed logins, and administrative and destructive acts.
     Audit(audit::Args),
     /// Collect what a bug report needs from all machines into one file, without values or secrets.

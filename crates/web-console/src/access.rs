@@ -48,6 +48,7 @@ impl fmt::Display for Refusal {
                  also through an SSH tunnel, or set a password with `CONFIG SET requirepass`.",
             ),
             Self::NoLogin => f.write_str("Log in as one of the cluster's users. With `requirepass`, the user's name is `default`."),
+            Self::Forbidden(Id::AclLog) => f.write_str("This view needs a user who may run `ACL LOG` and read all keys."),
             Self::Forbidden(command) => write!(f, "This view needs a user who may run `{}`.", command.spec().full_name.replace('|', " ").to_uppercase()),
         }
     }

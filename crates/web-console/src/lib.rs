@@ -112,7 +112,7 @@ async fn answer(
         let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
     }
     let viewer = viewer?;
-    let is_allowed = viewer.may_run(view.command());
+    let is_allowed = view.is_open_to(&viewer);
     if !is_allowed && form == Form::Json {
         return Err(Refusal::Forbidden(view.command()));
     }

@@ -77,6 +77,11 @@ impl View {
             Self::Audit => Id::AclLog,
         }
     }
+
+    /// Returns true if a user may see the view. The records of the audit trail may name any key.
+    pub fn is_open_to(self, viewer: &Viewer) -> bool {
+        viewer.may_run(self.command()) && (self != Self::Audit || viewer.may_read(None, None))
+    }
 }
 
 /// The parts that every page has.
@@ -221,7 +226,7 @@ impl Facts {
             TOPICS.iter().map(|topic| period.draw(topic)).chain(parts).take(count).collect()
         };
         match view {
-            _ if !self.viewer.may_run(view.command()) => {
+            _ if !view.is_open_to(&self.viewer) => {
                 Message { frame, text: &Refusal::Forbidden(view.command()).to_string() }.render()
             }
             View::Overview => {
@@ -313,7 +318,7 @@ impl Facts {
         };
         Frame {
             view,
-            links: View::ALL.into_iter().filter(|view| self.viewer.may_run(view.command())).collect(),
+            links: View::ALL.into_iter().filter(|view| view.is_open_to(&self.viewer)).collect(),
             state: self.viewer.may_run(View::Overview.command()).then_some(state),
             user: self.viewer.name.as_deref().map(names::printable),
             now_ms: cluster.now.time_ms,

@@ -85,7 +85,8 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
     .await;
     for view in VIEWS {
         let shown = view_until(&hosts, 1, (view, &[&all]), |_| true).await.to_string();
-        assert!(!shown.contains("sesame") && !shown.contains("~open"), "{view}: {shown}");
+        // Only the audit trail tells how a user was changed.
+        assert!(!shown.contains("sesame") && shown.contains("~open") == (view == "audit"), "{view}: {shown}");
     }
     for path in ["/keys", "/api/keys", "/slow", "/api/slow", "/browse", "/api/browse"] {
         let shown = get(&hosts, 1, path, &[&part]).await.body;
@@ -97,6 +98,7 @@ async fn the_console_shows_a_user_only_what_it_may_see() {
         let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert_eq!(shown["value"]["rows"][0][0] == "value", is_shown, "{shown}");
     }
+    assert_eq!(get(&hosts, 1, "/api/audit", &[&part]).await.status, 403);
     assert_eq!(get(&hosts, 1, "/clients", &[&watcher]).await.status, 403);
     assert_eq!(get(&hosts, 1, "/cluster", &[&watcher]).await.status, 200);
 
