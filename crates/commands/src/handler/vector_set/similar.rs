@@ -17,8 +17,8 @@ const COUNT_DEFAULT: usize = 10;
 /// The value of EF that stands for the usual effort, and the default FILTER-EF for each wanted element.
 const EF_DEFAULT: usize = 100;
 const FILTER_EF_FOR_EACH: usize = 100;
-/// For each node that FILTER-EF counts, Redis also tries its neighbours. So the filter may refuse this many times as many further
-/// candidates, up to the second number.
+/// The further candidates that a filter may refuse for each unit of FILTER-EF, and at most. Redis also tries the neighbours of
+/// each node that it counts.
 const NEIGHBOURS: usize = 15;
 const NEIGHBOURS_MAX: usize = 15_000;
 /// The longest time for a search, during which its group does nothing else.
