@@ -60,18 +60,17 @@ pub fn wanted(id: Id, args: &[&[u8]]) -> Result<(usize, Log), Reply> {
 
 /// Executes SLOWLOG GET or COMMANDLOG GET.
 pub fn get(shared: &Shared, id: Id, args: &[&[u8]]) -> Outcome {
-    let (count, log) = wanted(id, args)?;
-    Ok(Reply::Array(
-        shared.stats.log(log).lock().entries().take(count).map(|it| Reply::Array(describe(it))).collect(),
-    ))
+    Ok(entries(shared, wanted(id, args)?, describe))
 }
 
 /// Returns the reply of [`get`] with the Unix milliseconds at the end of each entry.
 pub fn get_with_times(shared: &Shared, id: Id, args: &[&[u8]]) -> Outcome {
-    let (count, log) = wanted(id, args)?;
-    let timed =
-        |entry: &Entry| Reply::Array([describe(entry), vec![Reply::Int(entry.time_ms as i64)]].concat());
-    Ok(Reply::Array(shared.stats.log(log).lock().entries().take(count).map(timed).collect()))
+    let timed = |entry: &Entry| [describe(entry), vec![Reply::Int(entry.time_ms as i64)]].concat();
+    Ok(entries(shared, wanted(id, args)?, timed))
+}
+
+fn entries(shared: &Shared, (count, log): (usize, Log), fields: fn(&Entry) -> Vec<Reply>) -> Reply {
+    Reply::Array(shared.stats.log(log).lock().entries().take(count).map(fields).map(Reply::Array).collect())
 }
 
 /// Parses the number of entries to show.

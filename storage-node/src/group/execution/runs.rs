@@ -24,7 +24,7 @@ pub(super) const VOID_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Reports {
     lookups: Lookups,
     called: Vec<CalledCommand>,
-    /// The numbers of errors, shown calls and denials.
+    /// The numbers of errors, shown calls, denials and audited calls.
     lengths: [usize; 4],
 }
 
