@@ -1,6 +1,6 @@
 //! The rules of each phase of a live import.
 
-use crate::v1::{ImportPhase, ImportReport};
+use crate::v1::{ImportPhase, ImportReport, StandbyPage, Witness};
 
 /// The time without a heartbeat after which an import or its way back counts as stalled.
 pub const IMPORT_STALLED_AFTER_MS: u64 = 5000;
@@ -11,6 +11,10 @@ impl ImportReport {
                                   `miraft import cutover` is still running, repeat it";
     pub const IN_REVERT: &str = "both sides may refuse writes, because a return has begun and not ended: unless \
                                  `miraft import revert` is still running, repeat it";
+
+    /// The problem of a cluster whose writes `miraft standby switch` has stopped.
+    pub const IN_SWITCH: &str = "neither cluster takes writes, because a switch has begun and not ended: unless \
+                                 `miraft standby switch` is still running, repeat it";
 
     /// Returns true if one side should follow the other and does not, or if the wrong side has taken writes.
     pub fn has_problem(&self) -> bool {
@@ -28,5 +32,17 @@ impl ImportPhase {
     #[inline]
     pub fn is_read_only(self) -> bool {
         !matches!(self, Self::NoImport | Self::ImportFinished)
+    }
+}
+
+impl StandbyPage {
+    /// Returns true if the cluster provably has all writes up to the reader's witness.
+    pub fn has_witness(&self) -> bool {
+        self.proof.as_ref().is_some_and(|proof| proof.has_witness)
+    }
+
+    /// Returns the end of the page's commands, or else that of the journal.
+    pub fn reached(&self) -> Option<&Witness> {
+        self.proof.as_ref()?.reached.as_ref()
     }
 }

@@ -96,7 +96,8 @@ mod tests {
         const HARMLESS: &str = "acl|dryrun acl|getuser acl|list acl|users bgrewriteaof client|list client|no-evict \
             cluster|count-failure-reports cluster|getslotmigrations cluster|replicas cluster|saveconfig cluster|slaves \
             commandlog|get commandlog|len config|get hotkeys|get latency|doctor latency|graph latency|histogram \
-            latency|history latency|latest module|list pfdebug pfselftest replconf slowlog|get slowlog|len";
+            latency|history latency|latest miraft.standby module|list pfdebug pfselftest replconf slowlog|get \
+            slowlog|len";
         let unrecorded = table::all().filter(|spec| spec.flags.has(flag::ADMIN) && !spec.is_administrative());
         let names =
             unrecorded.map(|spec| spec.full_name).filter(|name| !HARMLESS.split(' ').any(|it| it == *name));

@@ -538,9 +538,10 @@ pub enum Id {
     Vrem = 530,
     Vsetattr = 531,
     Vsim = 532,
+    MiraftStandby = 533,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::Vsim as usize + 1;
+    pub const COUNT: usize = Self::MiraftStandby as usize + 1;
 }

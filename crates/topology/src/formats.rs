@@ -98,6 +98,8 @@ pub enum Feature {
     Search,
     /// An entry may drop the stored replies of a session.
     ForgottenReplies,
+    /// A group keeps its journal for a standby, and may be one.
+    Standby,
 }
 
 impl Feature {
@@ -134,6 +136,7 @@ impl Feature {
             | Self::Bundles
             | Self::Search
             | Self::ForgottenReplies
+            | Self::Standby
             | Self::DividedRuns => 13,
         })
     }

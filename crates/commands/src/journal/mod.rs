@@ -40,6 +40,11 @@ fn only_adds(id: Id, args: &Args<'_>) -> bool {
     }
 }
 
+/// Returns the code that precedes the deletion of a library, so that the deletion does not fail at a server that lacks it.
+pub fn placeholder_library(name: &str) -> String {
+    format!("#!lua name={name}\nredis.register_function('__miraft__{name}', function() end)")
+}
+
 /// Returns true for the commands that change nothing, and only append to the journal.
 fn only_records(id: Id) -> bool {
     matches!(id, Id::Rewrite | Id::RewriteIndexes)

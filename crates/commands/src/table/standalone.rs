@@ -111,6 +111,14 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(ADMIN | NOSCRIPT | NO_MULTI)
         .needs_groups()
         .doc("8.0.0", "Depends on the step.", "Executes a step of `miraft import`."),
+    local(Id::MiraftStandby, "miraft.standby", exactly(2))
+        .flags(ADMIN | NOSCRIPT | NO_MULTI)
+        .needs_groups()
+        .doc(
+            "8.0.0",
+            "O(N) where N is the size of the reply.",
+            "Gives a standby the next writes, and the users.",
+        ),
     local(Id::MiraftChanges, "miraft.changes", at_least(2))
         .flags(ADMIN | NOSCRIPT | NO_MULTI)
         .needs_groups()

@@ -144,7 +144,7 @@ pub enum MoveRefused {
     #[error("a restore is under way; wait for it, or end it with `miraft backup restore --abort`")]
     Restoring,
     #[error(
-        "an import is under way, or its way back is open; see `miraft import status`, and end it with `miraft import close`"
+        "the cluster is a standby, an import is under way, or its way back is open; see `miraft import status`, and end it with `miraft import close`"
     )]
     Importing,
     #[error(

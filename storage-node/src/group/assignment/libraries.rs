@@ -66,10 +66,7 @@ pub fn append_to_journal(view: &mut dyn Journal, assigned: &AssignedLibraries, e
         // A function must leave its library before another one can take its name.
         let has_all = |new: &Library| old.functions.iter().all(|info| new.function(&info.name).is_some());
         if !present.get(name).is_some_and(has_all) {
-            // The server may lack the library. A placeholder keeps the deletion from failing there.
-            let placeholder =
-                format!("#!lua name={name}\nredis.register_function('__miraft__{name}', function() end)");
-            append_load(view, placeholder.as_bytes());
+            append_load(view, commands::journal::placeholder_library(name).as_bytes());
             view.append_to_journal(0, Id::FunctionDelete as u16, &[b"FUNCTION", b"DELETE", name.as_bytes()]);
         }
     }

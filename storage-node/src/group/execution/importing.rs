@@ -40,6 +40,11 @@ fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Resul
             marker.set_phase(ImportLoading);
             return Ok(phase.is_unfinished());
         }
+        Some(Step::Fence(_)) if attempt > marker.attempt && phase == NoImport => {
+            *marker = Marker::new(attempt);
+            marker.set_phase(ImportFollowing);
+        }
+        Some(Step::Fence(_)) if attempt == marker.attempt && phase == ImportFollowing => {}
         Some(Step::Claim(_)) if attempt >= marker.attempt && phase != NoImport => marker.attempt = attempt,
         // A group that was made during the import has no marker, and no slots.
         Some(Step::Claim(_) | Step::Change(_)) if phase == NoImport && is_empty => {}
@@ -90,7 +95,7 @@ impl Execution<'_> {
         if is_step != self.pending.is_in_transaction() || !is_read && self.incoming.batch.seq == 0 {
             return (Err(CommandError::Syntax), 0);
         }
-        if matches!(request.step, Some(Step::Begin(_))) && self.pending.is_moving() {
+        if matches!(request.step, Some(Step::Begin(_) | Step::Fence(_))) && self.pending.is_moving() {
             return (Ok(Reply::error(IS_MOVING)), 0);
         }
         let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
@@ -152,6 +157,9 @@ impl Execution<'_> {
     fn enter(&mut self, phase: ImportPhase, earlier: ImportPhase, step: Option<Step>) {
         self.pending.change_import(phase);
         let (seed, (journal, effects)) = (self.random.next_u64(), self.pending.journal_and_effects());
+        if phase == ImportLoading {
+            journal.shut_out_standbys(effects);
+        }
         match step {
             Some(Step::Change(PhaseChange { way_back, .. }))
                 if (earlier, phase) == (ImportFollowing, ImportFinished) =>
@@ -168,7 +176,9 @@ impl Execution<'_> {
 
     /// Executes JOURNAL. The reply has the committed state, without the change that the request makes.
     pub(super) fn journal(&mut self, command: &WireCommand<'_>) -> Evaluated {
-        use journal_request::Step::{Advance, After, ChangeStream, FromStamp, KeepForReplicas};
+        use journal_request::Step::{
+            Advance, After, ChangeStream, ForStandby, FromStamp, KeepForReplicas, KeepForStandby,
+        };
         let Some(Ok(JournalRequest { step, window })) =
             command.args.first().map(|bytes| JournalRequest::decode(*bytes))
         else {
@@ -177,10 +187,11 @@ impl Execution<'_> {
         let (state, own, seed) = (self.state, self.shared.group.0, self.random.next_u64());
         let (journal, effects) = self.pending.journal_and_effects();
         match &step {
-            None | Some(FromStamp(_) | After(_)) => {}
+            None | Some(FromStamp(_) | After(_) | ForStandby(_)) => {}
             _ if self.incoming.batch.seq == 0 => return (Err(CommandError::Syntax), 0),
             Some(Advance(stamp)) => journal.raise(*stamp),
             Some(KeepForReplicas(_)) => journal.keep_for_replicas(self.time_ms, seed, effects),
+            Some(KeepForStandby(_)) => journal.keep_for_standby(self.time_ms, seed, effects),
             Some(ChangeStream(setting)) => journal.set_change_stream(*setting, seed, effects),
         }
         if self.incoming.batch.seq > 0 {
@@ -193,6 +204,19 @@ impl Execution<'_> {
                 Some(FromStamp(from)) => head.records_from(state, own, *from, window)?,
                 _ => (Vec::new(), head.clock),
             };
+            let position = match &step {
+                Some(After(position)) => Some(position),
+                Some(ForStandby(read)) => read.position.as_ref(),
+                _ => None,
+            };
+            let bytes = position.map_or(Ok(None), |position| head.bytes_after(state, own, position))?;
+            let reached = position.zip(bytes.as_ref()).map(|(at, bytes)| at.offset + bytes.len() as u64);
+            let proof = match &step {
+                Some(ForStandby(read)) => {
+                    Some(head.proof((state, own), read.witness.as_ref(), reached, self.time_ms)?)
+                }
+                _ => None,
+            };
             Ok(JournalState {
                 horizon,
                 clock: head.clock,
@@ -203,11 +227,8 @@ impl Execution<'_> {
                 version: state.applied.slots_version.max(self.facts.version),
                 end: head.end(),
                 records,
-                bytes: if let Some(After(position)) = &step {
-                    head.bytes_after(state, own, position)?
-                } else {
-                    None
-                },
+                bytes,
+                proof,
             })
         };
         (read().map(|state| Reply::Bulk(state.encode_to_vec().into())).map_err(CommandError::Store), 0)

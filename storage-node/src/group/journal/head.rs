@@ -3,7 +3,7 @@
 //! ```text
 //! FF 11 00                             →  clock  lost_through  history  history_byte  shift  first_byte  end_byte
 //!                                         change_stream_bytes  replicas_until_ms  first  end  len previous_id
-//!                                         way_back  n × (group first end)
+//!                                         way_back  n × (group first end)  [standby_seen_ms]
 //!   way_back                           := 0 | (1 + is_for_client + 2 × is_for_cluster + 4 × databases)  n × command id
 //! FF 11 01 group:u64be number:u64be    →  a record, or a part of one
 //! ```
@@ -23,6 +23,8 @@ const REPLICATION_BYTES: u64 = 1 << 30;
 pub(super) const REPLICAS_MS: u64 = 3_600_000;
 /// The time for which it gets published messages after that sign.
 const MESSAGES_MS: u64 = 60_000;
+/// The time for which the journal is kept after the last sign of a standby.
+pub(super) const STANDBY_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) fn record_key(group: u64, number: u64) -> Vec<u8> {
     [&System::Journal.key(1)[..], &group.to_be_bytes(), &number.to_be_bytes()].concat()
@@ -64,6 +66,8 @@ pub struct Head {
     pub(super) end_byte: u64,
     pub change_stream_bytes: u64,
     pub(super) replicas_until_ms: u64,
+    /// The time of the last sign of a standby; 0 if the journal is kept for none.
+    pub(super) standby_seen_ms: u64,
     pub(super) way_back: Option<WayBack>,
     pub(super) own: Track,
     /// The records of groups that were merged into this one.
@@ -87,7 +91,7 @@ impl Head {
 
     #[inline]
     fn is_replicated(&self) -> bool {
-        self.replicas_until_ms > 0 || self.way_back.is_some()
+        self.replicas_until_ms > 0 || self.standby_seen_ms > 0 || self.way_back.is_some()
     }
 
     /// Returns true if a replica has lately shown that it follows.
@@ -164,7 +168,8 @@ impl Head {
             put(lacking.len() as u64);
             lacking.iter().for_each(|&id| put(id.into()));
         }
-        self.inherited.iter().flat_map(|(&group, track)| [group, track.first, track.end]).for_each(put);
+        let tracks = self.inherited.iter().flat_map(|(&group, track)| [group, track.first, track.end]);
+        tracks.chain(Some(self.standby_seen_ms).filter(|&ms| ms > 0)).for_each(put);
         out
     }
 
@@ -184,8 +189,11 @@ impl Head {
                 lacking,
             });
         }
-        while let Some(group) = take() {
-            head.inherited.insert(group, Track { first: take()?, end: take()? });
+        while let Some(number) = take() {
+            match take() {
+                Some(first) => drop(head.inherited.insert(number, Track { first, end: take()? })),
+                None => head.standby_seen_ms = number,
+            }
         }
         Some(head)
     }
@@ -206,6 +214,9 @@ mod tests {
         let inherited = [(9, Track { first: 3, end: 5 })].into();
         let mut head = Head { previous_id: "ab".into(), way_back, inherited, ..Head::default() };
         head.numbers().into_iter().zip(1..).for_each(|(number, value)| *number = u64::MAX / value);
-        assert_eq!(Head::decode(&head.encode()), Some(head));
+        for standby_seen_ms in [0, 77] {
+            head.standby_seen_ms = standby_seen_ms;
+            assert_eq!(Head::decode(&head.encode()).as_ref(), Some(&head));
+        }
     }
 }

@@ -27,7 +27,7 @@ impl From<Place> for RecordPlace {
 }
 
 impl Head {
-    fn replication_id(&self) -> String {
+    pub(super) fn replication_id(&self) -> String {
         format!("{:040x}", self.history)
     }
 

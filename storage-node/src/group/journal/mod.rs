@@ -1,4 +1,5 @@
-//! The journal of a group: the commands that have changed its data, for replicas, the way back and the change stream (ADR 77).
+//! The journal of a group: the commands that have changed its data, for replicas, standbys, the way back and the change
+//! stream (ADR 77).
 //!
 //! Each entry with such commands also stores them as one record. Miraft never executes them. Invariants:
 //! - A record is committed with its commands' effects, and readers see only committed records.
@@ -9,6 +10,7 @@ mod head;
 mod messages;
 pub mod read;
 mod record;
+mod standby;
 
 use commands::{Id, journal::cursor::stamp_at};
 use planted::Planted;
@@ -18,7 +20,7 @@ use topology::{Feature, Format, GroupId};
 
 pub use self::head::{HEAD_KEY, Head};
 use self::{
-    head::{REPLICAS_MS, Track, record_key},
+    head::{REPLICAS_MS, STANDBY_MS, Track, record_key},
     record::{Place, Record},
 };
 use super::store::{effects::EffectsBuilder, state::GroupState};
@@ -285,6 +287,10 @@ impl Journal {
             self.keep(0, 0, effects, |head| head.replicas_until_ms = 0);
             effects.force_entry();
         }
+        if (1..time_ms.saturating_sub(STANDBY_MS)).contains(&self.head.standby_seen_ms) {
+            self.keep(0, 0, effects, |head| head.standby_seen_ms = 0);
+            effects.force_entry();
+        }
         let bytes_max = self.head.bytes_max();
         if self.head.end_byte - self.head.first_byte <= bytes_max + bytes_max / 8 {
             return Ok(());
@@ -292,9 +298,7 @@ impl Journal {
         let (group, stored) = (self.group.0, Head::applied(state)?);
         let committed = Track { first: self.head.own.first, end: stored.own.end };
         let kept_from = self.head.end_byte - bytes_max;
-        let first = read::search(state, group, committed, |record| {
-            record.start + record.commands.len() as u64 > kept_from
-        })?;
+        let first = read::search(state, group, committed, |record| record.end() > kept_from)?;
         if first <= committed.first {
             return Ok(());
         }
@@ -309,7 +313,7 @@ impl Journal {
         effects.delete_range(&record_key(group, 0), &record_key(group, first));
         let head = self.edit();
         head.inherited.retain(|_, track| track.first < track.end);
-        (head.own.first, head.first_byte) = (first, last.start + last.commands.len() as u64);
+        (head.own.first, head.first_byte) = (first, last.end());
         head.lost_through = head.lost_through.max(last.stamp);
         Ok(())
     }

@@ -97,9 +97,8 @@ impl Head {
         if byte == self.end_byte {
             return Ok(Some(Bytes::new()));
         }
-        let (mut bytes, is_wanted) =
-            (Vec::new(), |record: &Record| record.start + record.commands.len() as u64 > byte);
-        let mut numbers = search(state, own, self.own, is_wanted)?..self.own.end;
+        let mut bytes = Vec::new();
+        let mut numbers = search(state, own, self.own, |record| record.end() > byte)?..self.own.end;
         while let Some(number) = numbers.next().filter(|_| bytes.len() < PAGE_BYTES) {
             let Record { start, commands, .. } = record(state, own, number)?;
             bytes.extend_from_slice(&commands[byte.saturating_sub(start) as usize..]);

@@ -61,6 +61,11 @@ impl Record {
         Ok(Self { stamp: stamp & !IS_PART, start, place, commands: rest })
     }
 
+    /// Returns the number of the byte after its last.
+    pub fn end(&self) -> u64 {
+        self.start + self.commands.len() as u64
+    }
+
     /// Returns an index that none of its commands exceeds, and that all of a following part do.
     pub fn last_index(&self) -> u64 {
         self.place.and_then(|place| place.next_index.checked_sub(1)).map_or(u64::MAX, u64::from)

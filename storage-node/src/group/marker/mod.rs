@@ -40,6 +40,7 @@ impl Marker {
             notes: self.notes.into_iter().collect(),
             positions: self.positions.into_iter().collect(),
             silent_ms: time_ms.saturating_sub(self.heartbeat_ms),
+            time_ms,
             ..MarkerState::default()
         }
     }
@@ -72,6 +73,8 @@ impl Marker {
             problem,
             silent_ms,
             open_switch,
+            is_standby: !note("standby_of").is_empty(),
+            lag_ms: note("current_at").parse().ok().map(|at| time_ms.saturating_sub(at)),
         };
         (self.phase() != ImportPhase::NoImport).then_some(report)
     }
