@@ -115,7 +115,7 @@ impl Sides<'_> {
             "the data takes {used} bytes, which is more than `maxmemory`: raise that first"
         );
         if !has_begun {
-            self.await_indexes().await?;
+            super::indexes::await_built(self.cluster, "cut-over").await?;
             self.look_for_vector_sets().await?;
         }
         match has_begun {

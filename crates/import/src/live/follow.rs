@@ -132,14 +132,7 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
         work.mirror_indexes(listed.as_ref()).await?;
         if files > 0 {
             work.retain_libraries(|name| libraries.borrow().contains(name)).await?;
-            let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
-            let saved_files = SavedFiles::in_dir(&work.room.dir);
-            let copied = work
-                .cluster
-                .clone()
-                .mark(MarkerRequest { notes: Note::encode(work.figures()), ..change })
-                .await?;
-            saved_files.remove_needless(&copied).await;
+            end_load(work).await?;
             loaded.notify_one();
         } else {
             work.recognize_libraries(&status).await?;
@@ -154,6 +147,15 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
     };
     tokio::try_join!(receive, apply)?;
     Err(Halt::CopyAgain(CANNOT_CONTINUE))
+}
+
+/// Lets clients read the copy, and removes the files that were saved in its place.
+pub(super) async fn end_load(work: &Work) -> anyhow::Result<()> {
+    let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
+    let saved_files = SavedFiles::in_dir(&work.room.dir);
+    let request = MarkerRequest { notes: Note::encode(work.figures()), ..change };
+    saved_files.remove_needless(&work.cluster.clone().mark(request).await?).await;
+    Ok(())
 }
 
 /// Passes a cluster's messages on, and ends the copy once it has moved slots, because the commands of two masters have no common order.
@@ -243,7 +245,7 @@ enum Next {
 }
 
 /// Loads the file of a master, and records the position of its commands. Adds the names of its `libraries`.
-async fn load(
+pub(super) async fn load(
     work: &Work,
     replica: &Replica,
     spool: &Spool,
@@ -268,7 +270,11 @@ async fn load(
         reader = advanced;
         match next {
             Next::Item(Item::End) => break,
-            Next::Item(Item::Metadata | Item::Indexes(_)) => continue,
+            Next::Item(Item::Metadata) => continue,
+            Next::Item(Item::Indexes(record)) => {
+                replica.indexes.set(Some(record));
+                continue;
+            }
             Next::Item(Item::Unsupported { kind, .. }) if kind == INDEXES && knows_indexes => continue,
             Next::Item(Item::Library(_)) if skips_name(&work.origin.plan, "function") => continue,
             Next::Item(Item::Library(code)) => {
@@ -319,7 +325,12 @@ struct Follower<'a> {
 }
 
 /// Applies the commands of a master until their spool is closed.
-async fn follow(work: &Work, replica: &Replica, source: Source, is_cluster: bool) -> Result<(), Halt> {
+pub(super) async fn follow(
+    work: &Work,
+    replica: &Replica,
+    source: Source,
+    is_cluster: bool,
+) -> Result<(), Halt> {
     let db = if work.planted.has(Bug::PositionWithoutDatabase) { 0 } else { source.db };
     let (name, mut input) =
         (replica.master.name(), Input { spool: &replica.commands, buffer: Vec::new(), read: 0 });
@@ -341,7 +352,13 @@ async fn follow(work: &Work, replica: &Replica, source: Source, is_cluster: bool
         })?;
         if let Decoded::Request { consumed } = decoded {
             offset += consumed as u64;
-            if let Err(halt) = follower.take(&Vec::from_iter(decoder.args(input.rest())), offset).await {
+            let argv = Vec::from_iter(decoder.args(input.rest()));
+            // A library changes outside the steps, and must not get ahead of the keys.
+            if argv.first().is_some_and(|name| name.eq_ignore_ascii_case(b"function")) {
+                follower.send(&mut steps).await?;
+                steps.drain().await?;
+            }
+            if let Err(halt) = follower.take(&argv, offset).await {
                 // The commands before the one that has stopped the import still take effect.
                 follower.send(&mut steps).await?;
                 return steps.drain().await.and(Err(halt));
@@ -394,7 +411,8 @@ impl Follower<'_> {
                 self.transaction.take().into_iter().for_each(|queued| self.batch.append(queued))
             }
             Some((_, "ping" | "replconf" | "script")) => {}
-            Some((Id::Publish | Id::Spublish, _)) if args[0] == b"__sentinel__:hello" => {}
+            Some((Id::Publish | Id::Spublish, _))
+                if args[0] == b"__sentinel__:hello" || self.work.standby.is_some() => {}
             Some((Id::Publish | Id::Spublish, _)) => {
                 batch.messages.push(argv.iter().map(|word| Bytes::copy_from_slice(word)).collect())
             }

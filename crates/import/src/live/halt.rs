@@ -27,7 +27,7 @@ impl<E: Into<anyhow::Error>> From<E> for Halt {
             Some("NOPERM") if error.chain().count() == 1 => Self::Stop(anyhow::anyhow!(
                 "a permission is missing ({error}): see `ACL LOG` at the origin, grant it, and repeat the command"
             )),
-            Some("WRONGPASS" | "NOAUTH" | "NOPERM") => Self::Stop(error),
+            Some("WRONGPASS" | "NOAUTH" | "NOPERM" | "NOSTANDBY") => Self::Stop(error),
             _ if error.is::<Refusal>() || error.is::<Lasting>() => Self::Stop(error),
             _ => Self::Retry(error),
         }

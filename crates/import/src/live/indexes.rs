@@ -10,7 +10,7 @@ use bytes::Bytes;
 use commands::Id;
 use proto::v1::ImportPlan;
 use resp::Reply;
-use search::Definition;
+use search::{Catalog, Definition};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -94,6 +94,19 @@ async fn list(link: &mut Link) -> anyhow::Result<Result<Listed, Refused>> {
 /// Returns the indexes of a master, unless they are left out or it does not show them.
 pub(super) async fn at_origin(plan: &ImportPlan, link: &mut Link) -> anyhow::Result<Option<Listed>> {
     if skips_name(plan, INDEXES) { Ok(None) } else { Ok(list(link).await?.ok()) }
+}
+
+/// Returns the indexes in the record of a file that Miraft has written.
+pub(super) fn in_record(record: Option<Bytes>) -> anyhow::Result<Listed> {
+    let Some(record) = record else { return Ok(Listed::new()) };
+    let catalog = Catalog::decode(&record)?;
+    let shown = |definition: &Definition| {
+        let aliases = Some(catalog.aliases_of(&definition.name)?);
+        let shown =
+            Shown { definition: definition.clone(), aliases, documents: String::new(), is_built: false };
+        Ok((definition.name.clone(), shown))
+    };
+    catalog.indexes().iter().map(|index| shown(&index.definition)).collect()
 }
 
 /// Returns the indexes of the cluster. It has none while its format is too old for them.
@@ -247,20 +260,18 @@ impl Sides<'_> {
         ensure!(differences.is_empty(), "{differences}: copy again with `miraft import URL --replace`");
         Ok(())
     }
+}
 
-    /// Waits until the cluster's indexes are built, so that no query fails after the cut-over.
-    pub async fn await_indexes(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + BUILT_WITHIN;
-        while let Some((name, _)) =
-            in_cluster(self.cluster).await?.into_iter().find(|(_, index)| !index.is_built)
-        {
-            ensure!(
-                Instant::now() < deadline,
-                "nothing has changed, because the index {} is still being built: repeat the cut-over once FT.INFO shows its end",
-                printable(&name)
-            );
-            sleep(RETRY_PAUSE).await;
-        }
-        Ok(())
+/// Waits until the cluster's indexes are built, so that no query fails after the `step` by which it takes over.
+pub(super) async fn await_built(cluster: &Cluster, step: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + BUILT_WITHIN;
+    while let Some((name, _)) = in_cluster(cluster).await?.into_iter().find(|(_, index)| !index.is_built) {
+        ensure!(
+            Instant::now() < deadline,
+            "nothing has changed, because the index {} is still being built: repeat the {step} once FT.INFO shows its end",
+            printable(&name)
+        );
+        sleep(RETRY_PAUSE).await;
     }
+    Ok(())
 }

@@ -1,26 +1,34 @@
 //! The work that a proxy does for an import: it begins or resumes, tries again after failures, and reports in the marker.
 
-use std::{cell::Cell, path::PathBuf, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    path::PathBuf,
+    rc::Rc,
+    time::Duration,
+};
 
-use anyhow::Context as _;
+use anyhow::ensure;
 use daemon::env::Env;
 use planted::Planted;
 use proto::v1::{ImportPhase, ImportPlan, import_plan::Method, marker_request::Step};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Cluster, Halt, Origin, back, check, follow,
+    Cluster, Halt, Origin, Status, back, check, follow,
     machine::{
-        Note,
+        Note, Refusal,
         rules::{self, Resume},
     },
     scan,
     sides::Sides,
     spool::Room,
+    standby,
     work::{Progress, Work},
 };
 
 const HEARTBEAT: Duration = Duration::from_millis(500);
+/// The interval of a standby's heartbeats, by which its lag seems larger than it is.
+const STANDBY_HEARTBEAT: Duration = Duration::from_millis(150);
 /// The interval at which a scan looks for the request to catch up.
 const POLL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -57,19 +65,18 @@ async fn has_worker(cluster: &mut Cluster) -> anyhow::Result<bool> {
 /// An import, or a way back, that a proxy has taken on.
 pub struct Job(Work);
 
-impl Job {
-    /// Checks a plan and takes the import over. Returns `None` if a proxy already does that work.
-    pub async fn start(host: Host, plan: ImportPlan) -> anyhow::Result<Option<Self>> {
+impl Host {
+    /// Returns the work of a plan, whose attempt follows that of `status`.
+    pub(super) async fn work(self, plan: ImportPlan, status: &Status) -> anyhow::Result<Work> {
         let Host { env, mut cluster, address, spool_dir: dir, spool_bytes: bytes_max, allowed, planted } =
-            host;
-        let (status, databases) = (cluster.status().await?, cluster.setting("databases").await?);
-        let attempt = (status.attempt + 1).max(env.clock.now_ms() << 16 | env.entropy.next_u64() >> 48);
+            self;
+        let (attempt, databases) = (next_attempt(&env, status), cluster.setting("databases").await?);
         let (origin, room) =
             (Origin::new(env, plan, allowed)?, Rc::new(Room { dir, bytes_max, used: Cell::new(0) }));
         let is_known = status.is_unfinished() && status.notes.first_attempt != 0;
-        let mut work = Work {
+        Ok(Work {
             origin,
-            cluster: cluster.clone(),
+            cluster,
             attempt,
             first_attempt: if is_known { status.notes.first_attempt } else { attempt },
             address,
@@ -77,7 +84,38 @@ impl Job {
             progress: Progress::default(),
             planted,
             databases,
-        };
+            standby: status.is_standby().then(|| RefCell::new(status.notes.clone())),
+        })
+    }
+}
+
+/// Returns an attempt that follows the marker's, and that no other proxy or command chooses.
+pub(super) fn next_attempt(env: &Env, status: &Status) -> u64 {
+    (status.attempt + 1).max(env.clock.now_ms() << 16) + (env.entropy.next_u64() >> 48)
+}
+
+impl Job {
+    /// Takes over the work of the standby that `status` shows.
+    pub async fn for_standby(host: Host, own: standby::OwnTls, status: &Status) -> anyhow::Result<Self> {
+        let work = host.work(own.plan(&status.notes), status).await?;
+        let claim = work.request(Some(Step::Claim(true)), []);
+        let claimed = work.cluster.clone().mark(claim).await?;
+        let way = |status: &Status| (status.notes.first_attempt, Note::encode(status.notes.way_to_origin()));
+        ensure!(
+            way(&claimed) == way(status) && !claimed.notes.stopped,
+            "the standby has been changed meanwhile"
+        );
+        work.progress.resume(&claimed.notes);
+        work.progress.clock.set(Some((claimed.time_ms, Instant::now())));
+        Ok(Self(work))
+    }
+
+    /// Checks a plan and takes the import over. Returns `None` if a proxy already does that work.
+    pub async fn start(host: Host, plan: ImportPlan) -> anyhow::Result<Option<Self>> {
+        let mut cluster = host.cluster.clone();
+        let status = cluster.status().await?;
+        ensure!(!status.is_standby(), Refusal::IsStandby);
+        let mut work = host.work(plan, &status).await?;
         work.origin.recall(&status);
         let is_needed = match work.origin.plan.method() {
             Method::Back => work.claim_way_back(&mut cluster).await.map(|()| true)?,
@@ -101,7 +139,7 @@ impl Job {
         let Halt::Stop(error) = halt else {
             return tracing::info!(origin, "this proxy no longer works on the import");
         };
-        let cause = error.to_string();
+        let cause = if work.standby.is_some() { standby::advice(&error) } else { error.to_string() };
         tracing::error!(origin, "the import has stopped: {cause}");
         let notes = work.figures().into_iter().chain([Note::Problem(cause), Note::Stopped(true)]);
         if let Err(error) = work.cluster.clone().note(work.attempt, notes).await {
@@ -131,11 +169,7 @@ impl Work {
 
     /// Begins or resumes the copy, unless another proxy works on it. The operator's confirmation of a loss holds only here.
     async fn claim_copy(&mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
-        let dir = &self.room.dir;
-        let usable = std::fs::create_dir_all(dir).and_then(|()| daemon::files::check_writable(dir));
-        usable.with_context(|| {
-            format!("correct the option `spool_dir`, because {} cannot be written", dir.display())
-        })?;
+        self.room.prepare()?;
         let method = check(&self.origin, cluster).await?.method;
         self.origin.plan.set_method(method);
         let Sides { status, seen, layout, .. } = Sides::open(&self.origin, cluster).await?;
@@ -164,6 +198,7 @@ impl Work {
         let mut must_copy = false;
         loop {
             let Err(halt) = match self.origin.plan.method() {
+                _ if self.standby.is_some() => standby::run(self).await,
                 Method::Follow => follow::run(self, &mut must_copy).await,
                 Method::Scan => scan::run(self).await,
                 Method::Back => back::run(self, &mut must_copy).await,
@@ -174,7 +209,8 @@ impl Work {
                     must_copy |= cause != follow::CANNOT_CONTINUE;
                 }
                 Halt::Retry(error) => {
-                    self.progress.hinder(format!("{error:#}; the import tries again"));
+                    let who = if self.standby.is_some() { "standby" } else { "import" };
+                    self.progress.hinder(format!("{error:#}; the {who} tries again"));
                     sleep(RETRY_PAUSE).await;
                 }
                 Halt::Stop(_) | Halt::Replaced => return halt,
@@ -187,10 +223,11 @@ impl Work {
         let (mut cluster, method) = (self.cluster.clone(), self.origin.plan.method());
         let (mut beat_at, mut synced) = (Instant::now(), 0);
         let (mut measured_at, mut behind, mut growths) = (Instant::now(), 0, 0);
+        let period = if self.standby.is_some() { STANDBY_HEARTBEAT } else { HEARTBEAT };
         loop {
-            let status = if beat_at.elapsed() >= HEARTBEAT || synced != self.progress.synced.get() {
+            let status = if beat_at.elapsed() >= period || synced != self.progress.synced.get() {
                 (beat_at, synced) = (Instant::now(), self.progress.synced.get());
-                self.heartbeat(&mut cluster, growths >= GROWTH_PERIODS).await
+                self.heartbeat(&mut cluster, growths >= GROWTH_PERIODS && self.standby.is_none()).await
             } else {
                 cluster.status().await
             };
@@ -209,7 +246,7 @@ impl Work {
                 Err(Halt::Replaced | Halt::Stop(_)) => return,
                 Err(_) => {}
             }
-            sleep(if method == Method::Scan && self.progress.pause_ms.get() > 0 { POLL } else { HEARTBEAT })
+            sleep(if method == Method::Scan && self.progress.pause_ms.get() > 0 { POLL } else { period })
                 .await;
         }
     }

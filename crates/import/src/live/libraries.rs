@@ -1,6 +1,7 @@
 //! Copies and compares function libraries. Meta stores them, so a change is no part of a step, and may be repeated.
 //!
 //! The marker names a library before the import loads it. All others are the cluster's own, which the import never changes.
+//! A standby has none of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ const FUNCTION: &str = "function";
 const ROUNDS: usize = 2;
 
 /// Names of libraries with their code. The masters of a cluster may have different code under one name.
-type Codes = BTreeSet<(String, Bytes)>;
+pub(super) type Codes = BTreeSet<(String, Bytes)>;
 
 /// A library of the cluster.
 struct Library {
@@ -54,6 +55,12 @@ async fn in_cluster(cluster: &mut Cluster, options: &[&str]) -> anyhow::Result<B
     Ok(libraries)
 }
 
+/// Returns the names of a cluster's libraries, each with its code.
+pub(super) async fn codes(cluster: &mut Cluster) -> anyhow::Result<Codes> {
+    let libraries = in_cluster(cluster, &["WITHCODE"]).await?;
+    Ok(libraries.into_iter().map(|(name, library)| (name, library.code)).collect())
+}
+
 fn decode(payload: &[u8]) -> Result<Codes, rdb::NotLibrary> {
     Ok(rdb::restore_libraries(payload)?.into_iter().map(|code| named(code.into())).collect())
 }
@@ -71,6 +78,12 @@ async fn at_origin(servers: &mut Servers) -> anyhow::Result<Option<Codes>> {
         all.extend(codes);
     }
     Ok(Some(all))
+}
+
+/// Returns true for the library that a Miraft's journal loads only so that the following deletion cannot fail.
+fn is_placeholder(code: &[u8]) -> bool {
+    let (name, _) = named(Bytes::copy_from_slice(code));
+    code == commands::journal::placeholder_library(&name).as_bytes()
 }
 
 fn in_the_way<T>(own: &str, name: &str) -> Result<T, Halt> {
@@ -101,9 +114,19 @@ impl Work {
         Ok(Note::Libraries(if goes_on { status.notes.libraries } else { Vec::new() }))
     }
 
+    /// Returns the names of the libraries that this job may change.
+    async fn imported_libraries(&self) -> Result<Vec<String>, Halt> {
+        let noted = self.status().await?.notes.libraries;
+        match self.standby {
+            Some(_) => Ok(in_cluster(&mut self.cluster.clone(), &[]).await?.into_keys().collect()),
+            None => Ok(noted),
+        }
+    }
+
     /// Applies a FUNCTION command of the origin.
     pub async fn change_libraries(&self, args: &[&[u8]]) -> Result<(), Halt> {
         match (&args[0].to_ascii_uppercase()[..], args) {
+            (b"LOAD", [_, .., code]) if is_placeholder(code) => Ok(()),
             (b"LOAD", [_, .., code]) => self.load_library(Bytes::copy_from_slice(code)).await.map(drop),
             (b"RESTORE", [_, payload, policy @ ..]) => {
                 let codes = decode(payload).map_err(|error| Halt::Stop(error.into()))?;
@@ -161,7 +184,7 @@ impl Work {
         let mut cluster = self.cluster.clone();
         let mut ours = in_cluster(&mut cluster, &[]).await?;
         ours.remove(&name);
-        let mut imported = self.status().await?.notes.libraries;
+        let mut imported = self.imported_libraries().await?;
         let mut matching = in_cluster(&mut cluster, &["LIBRARYNAME", name.as_str(), "WITHCODE"]).await?;
         let earlier = matching.remove(&name).map(|library| library.code);
         let is_equal = earlier.as_ref() == Some(&code);
@@ -198,7 +221,7 @@ impl Work {
             return Ok(());
         }
         let _changing = self.progress.changing_libraries.lock().await;
-        for name in self.status().await?.notes.libraries {
+        for name in self.imported_libraries().await? {
             if !is_kept(&name) {
                 self.delete_library(&name).await?;
             }

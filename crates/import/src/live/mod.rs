@@ -4,6 +4,7 @@
 //! in a proxy, as a Job      origin ─► replica ─► spool ─► follow ─┬─► batch ─► steps ─► cluster
 //!                           origin ─► notifications ───► scan ────┘
 //!                           origin ◄─ back ◄─ the change stream
+//!                           Miraft ─► standby ─► spool ─► follow
 //! in `miraft import`        check, compare, cutover, revert, close
 //! ```
 //!
@@ -41,6 +42,7 @@ mod scan;
 mod servers;
 mod sides;
 mod spool;
+pub mod standby;
 mod steps;
 mod values;
 mod vector_sets;

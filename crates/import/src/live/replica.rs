@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
 use daemon::env::BoxIo;
 use planted::Bug;
 use resp::encode::{put_bulk, put_head};
@@ -54,6 +55,8 @@ pub(super) struct Replica {
     pub commands: Spool,
     /// The offset up to which the commands are committed.
     pub committed: Cell<u64>,
+    /// The record with the search indexes, if the file has one.
+    pub indexes: Cell<Option<Bytes>>,
 }
 
 /// A master's answer to PSYNC.
@@ -105,22 +108,23 @@ impl Replica {
         position: Option<&Position>,
     ) -> anyhow::Result<(Self, Stream)> {
         let Answer { stream, server, id, new_start } = psync(work, &master.address, position).await?;
-        let (start, spool) =
-            (new_start.or(position.map(|it| it.offset)).unwrap_or(0), || Spool::new(work.room.clone()));
-        let (file, committed) =
-            (new_start.map(|_| spool()), Cell::new(if new_start.is_some() { 0 } else { start }));
-        Ok((
-            Self {
-                master: master.clone(),
-                server: server.into(),
-                id: id.into(),
-                start,
-                file,
-                commands: spool(),
-                committed,
-            },
-            stream,
-        ))
+        let offset = new_start.or(position.map(|it| it.offset)).unwrap_or(0);
+        Ok((Self::new(work, master.clone(), server, Position { id, offset }, new_start.is_some()), stream))
+    }
+
+    /// Returns the empty spools for the commands after `start`, and for a file before them if it `has_file`.
+    pub fn new(work: &Work, master: Master, server: Server, start: Position, has_file: bool) -> Self {
+        let spool = || Spool::new(work.room.clone());
+        Self {
+            master,
+            server: server.into(),
+            id: start.id.into(),
+            start: start.offset,
+            file: has_file.then(spool),
+            commands: spool(),
+            committed: Cell::new(if has_file { 0 } else { start.offset }),
+            indexes: Cell::default(),
+        }
     }
 
     /// Returns the state of this master's stream at an offset.
@@ -258,7 +262,7 @@ async fn acknowledge(stream: &mut Stream, offset: u64) -> Result<(), Halt> {
 }
 
 /// Receives `$length` or `$EOF:mark`, and the file. Nothing follows a mark until the replica acknowledges.
-async fn receive_file(stream: &mut Stream, spool: &Spool, is_paced: bool) -> Result<(), Halt> {
+pub(super) async fn receive_file(stream: &mut Stream, spool: &Spool, is_paced: bool) -> Result<(), Halt> {
     let mut line = Vec::new();
     while line.trim_ascii().is_empty() {
         line.clear();

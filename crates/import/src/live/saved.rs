@@ -38,8 +38,7 @@ pub(super) async fn keep(parts: Vec<NamedTempFile>) -> io::Result<Vec<PathBuf>> 
 
 /// Returns the sentence that says where the files are, and how to load them through the proxy at `address`.
 pub(super) fn advice(paths: &[PathBuf], address: &str, plan: &ImportPlan) -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let files = Vec::from_iter(paths.iter().map(|path| quoted(&path.to_string_lossy()))).join(" ");
+    let (name, files) = place_of(paths);
     let skip = match plan.skipped.is_empty() {
         true => String::new(),
         false => format!(" --skip {}", quoted(&plan.skipped.join(","))),
@@ -47,10 +46,27 @@ pub(super) fn advice(paths: &[PathBuf], address: &str, plan: &ImportPlan) -> Str
     let extra = if plan.skipped_keys.is_empty() { "" } else { ", with the skipped keys," };
     let to = quoted(address);
     format!(
-        "a whole copy of the origin{extra} is saved on the host {} ({address}): if the origin has lost data, run there, with \
+        "a whole copy of the origin{extra} is saved on the host {name} ({address}): if the origin has lost data, run there, with \
          your flags for the login, `miraft import close --yes --to {to}`, then \
-         `miraft import {files} --replace{skip} --to {to}`, and once that has succeeded `rm {files}`",
-        name.trim()
+         `miraft import {files} --replace{skip} --to {to}`, and once that has succeeded `rm {files}`"
+    )
+}
+
+/// Returns the sentence that says where the file of a standby is, and how to load it.
+pub(super) fn advice_for_standby(paths: &[PathBuf]) -> String {
+    let (name, files) = place_of(paths);
+    format!(
+        "a whole copy of the origin is saved on the host {name}: if the origin is lost, send the standby REPLICAOF NO ONE, which \
+         deletes the incomplete copy, and run `miraft import {files} --replace` on that host"
+    )
+}
+
+/// Returns the name of this host, and the paths as words for a shell.
+fn place_of(paths: &[PathBuf]) -> (String, String) {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    (
+        name.trim().to_owned(),
+        Vec::from_iter(paths.iter().map(|path| quoted(&path.to_string_lossy()))).join(" "),
     )
 }
 

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use tokio::{sync::Notify, time::sleep};
 
 use super::{Halt, stop};
@@ -29,6 +30,17 @@ pub(super) struct Room {
     pub dir: PathBuf,
     pub bytes_max: u64,
     pub used: Cell<u64>,
+}
+
+impl Room {
+    /// Creates the directory, and fails if it cannot be written.
+    pub fn prepare(&self) -> anyhow::Result<()> {
+        let dir = &self.dir;
+        let usable = std::fs::create_dir_all(dir).and_then(|()| daemon::files::check_writable(dir));
+        usable.with_context(|| {
+            format!("correct the option `spool_dir`, because {} cannot be written", dir.display())
+        })
+    }
 }
 
 #[derive(Default)]

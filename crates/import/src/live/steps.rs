@@ -115,7 +115,9 @@ impl<'a> Steps<'a> {
                     from: *from,
                     to: *to,
                 })),
-                notes: Note::encode(source.clone().map(|source| Note::Source(self.master.clone(), source))),
+                notes: Note::encode(source.iter().flat_map(|source| {
+                    self.work.witness().into_iter().chain([Note::Source(self.master.clone(), source.clone())])
+                })),
                 is_heartbeat: true,
             };
             link.connection.queue(&[IMPORT, self.verb, &request.encode_to_vec(), &batch.commands]);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use planted::Planted;
-use proto::v1::{MarkerRequest, import_plan::Method, marker_request::Step};
+use proto::v1::{MarkerRequest, Witness, import_plan::Method, marker_request::Step};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
@@ -43,6 +43,12 @@ pub(super) struct Progress {
     pub changing_libraries: Mutex<()>,
     masters: RefCell<String>,
     hindrance: RefCell<Option<(String, Instant)>>,
+    /// The end of all that a standby has received, which each step stores.
+    pub witness: RefCell<Option<Witness>>,
+    /// The moment before which a standby has every write that the origin had acknowledged.
+    pub current_at: Cell<Option<Instant>>,
+    /// A group time, and a moment that is no earlier.
+    pub clock: Cell<Option<(u64, Instant)>>,
 }
 
 impl Progress {
@@ -70,6 +76,13 @@ impl Progress {
     pub fn go_on(&self) {
         self.hindrance.take();
     }
+
+    /// Returns the note with the age of a standby's copy, in the time of its own group. It never makes the copy seem newer.
+    fn currency(&self) -> Option<Note> {
+        let (at, (time_ms, read_at)) = self.current_at.get().zip(self.clock.get())?;
+        let millis = |later: Instant, earlier: Instant| (later - earlier).as_millis() as u64;
+        Some(Note::CurrentAt(Some((time_ms + millis(at, read_at)).saturating_sub(millis(read_at, at) + 1))))
+    }
 }
 
 /// The state that the parts of a job share.
@@ -83,6 +96,8 @@ pub(super) struct Work {
     pub progress: Progress,
     pub planted: Planted,
     pub databases: u64,
+    /// The notes by which a standby reaches its origin; `None` in an ordinary import.
+    pub standby: Option<RefCell<Notes>>,
 }
 
 impl Work {
@@ -121,6 +136,7 @@ impl Work {
             Note::SkippedNames(plan.skipped.clone()),
             Note::SkippedKeys(patterns.collect()),
         ]);
+        notes.extend(self.standby.iter().flat_map(|notes| notes.borrow().way_to_origin()));
         notes
     }
 
@@ -129,7 +145,7 @@ impl Work {
         let progress = &self.progress;
         match self.origin.plan.method() {
             Method::Back => Vec::new(),
-            Method::Follow | Method::Scan => vec![
+            Method::Follow | Method::Scan => [
                 Note::Copied(progress.copied.get()),
                 Note::Expected(progress.expected.get()),
                 Note::Behind(self.room.used.get()),
@@ -137,8 +153,16 @@ impl Work {
                 Note::Skipped(progress.skipped.get()),
                 Note::Notified(!progress.is_unnotified.get()),
                 Note::PauseMs(progress.pause_ms.get()),
-            ],
+            ]
+            .into_iter()
+            .chain(progress.currency())
+            .collect(),
         }
+    }
+
+    /// Returns the note with the end of all that a standby has received.
+    pub fn witness(&self) -> Option<Note> {
+        self.progress.witness.borrow().clone().map(|witness| Note::Witness(Some(witness)))
     }
 
     /// Returns a request to the marker that also shows that this job is alive.
@@ -157,7 +181,9 @@ impl Work {
         let mut notes = self.figures();
         notes.extend([Note::Problem(problem), Note::Synced(progress.synced.get())]);
         notes.extend(Some(progress.masters.borrow().clone()).filter(|it| !it.is_empty()).map(Note::Masters));
-        cluster.mark(self.request(None, notes)).await
+        let status = cluster.mark(self.request(None, notes)).await?;
+        progress.clock.set(Some((status.time_ms, Instant::now())));
+        Ok(status)
     }
 
     /// Begins to load the masters of a layout. Deletes what was copied so far, or keeps a complete copy and returns the permit.
@@ -189,7 +215,8 @@ impl Work {
         self.mark_beginning(EarlierCopy::Deleted, saved, layout, masters).await
     }
 
-    async fn mark_beginning(
+    /// Records the beginning of a copy. Unless the `earlier` one is kept, that deletes all keys.
+    pub async fn mark_beginning(
         &self,
         earlier: EarlierCopy,
         saved: &str,
@@ -199,6 +226,7 @@ impl Work {
         let Progress { copied, expected, skipped, pause_ms, reporting, .. } = &self.progress;
         let _reporting = reporting.lock().await;
         [copied, skipped, pause_ms].iter().for_each(|figure| figure.set(0));
+        self.progress.current_at.set(None);
         expected.set(masters.iter().map(|master| master.keys).sum());
         self.progress.set_masters(layout);
         let mut notes =
@@ -210,6 +238,7 @@ impl Work {
         if !is_kept || self.origin.plan.method() == Method::Scan {
             let sources = layout.masters.iter().zip(masters);
             notes.extend(sources.map(|(master, seen)| Note::Source(master.name(), seen.as_source())));
+            notes.extend(self.witness());
         }
         notes.push(self.libraries_note().await?);
         let step = if is_kept { Step::Claim(true) } else { Step::Begin(true) };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use commands::StreamId;
-use proto::v1::{MarkerState, import_plan::Method};
+use proto::v1::{MarkerState, Witness, import_plan::Method};
 
 use super::{
     history::{Position, Source},
@@ -62,6 +62,12 @@ forms! {
             Position { id: id.to_owned(), offset: Text::read(offset) }
         },
         |Position { id, offset }| format!("{offset} {id}");
+    Witness:
+        |text| {
+            let (stamp, end) = text.split_once(' ').unwrap_or_default();
+            Witness { end: Text::read(end), stamp: Text::read(stamp) }
+        },
+        |Witness { end, stamp }| format!("{stamp} {}", end.write());
 }
 
 impl Text for Statistics {
@@ -237,6 +243,38 @@ notes! {
     Returned returned: bool,
     /// The position of the journal at which a replica took over.
     ReturnedAt returned_at: Option<Position>,
+
+    /// The id of the cluster whose standby this one is; empty in an ordinary import.
+    StandbyOf standby_of: String,
+    /// The password of the user that the origin has for its standby.
+    Password password: String,
+    /// The authorities of the origin's certificates, in PEM.
+    Authorities authorities: String,
+    /// True if the origin demands a client certificate.
+    NeedsCertificate needs_certificate: bool,
+    /// The addresses of the origin's proxies.
+    Servers servers: Vec<String>,
+    /// The end of all that the standby has received. Without it, the operator has given up the standby's data.
+    Witness witness: Option<Witness>,
+    /// The group time before which the standby has every write that the origin had acknowledged.
+    CurrentAt current_at: Option<u64>,
+    /// True from the moment at which a switch stops this cluster's writes until the other cluster is seen to take them.
+    HandsOver hands_over: bool,
+}
+
+impl Notes {
+    /// Returns the notes by which a standby finds its origin, and logs in there.
+    pub fn way_to_origin(&self) -> [Note; 7] {
+        [
+            Note::StandbyOf(self.standby_of.clone()),
+            Note::Origin(self.origin.clone()),
+            Note::Servers(self.servers.clone()),
+            Note::User(self.user.clone()),
+            Note::Password(self.password.clone()),
+            Note::Authorities(self.authorities.clone()),
+            Note::NeedsCertificate(self.needs_certificate),
+        ]
+    }
 }
 
 impl Note {
@@ -288,6 +326,7 @@ mod tests {
             Note::SkippedKeys(vec!["a *".into(), "b".into()]),
             Note::Stopped(true),
             Note::EarlierCopy(EarlierCopy::Deleted),
+            Note::Witness(Some(Witness { end: Some(position.clone()), stamp: 9 })),
             Note::Replaceable(Some(position)),
             Note::Cursor(Some(StreamId::MAX)),
             Note::Dirty(Dirty::All),

@@ -63,6 +63,12 @@ pub enum Loss {
          then give up what only the origin has with `miraft import back --replace`"
     )]
     Uncounted(String),
+    #[error(
+        "the origin may lack writes that this cluster has, because it runs on older disks, is another cluster, or has not been \
+         followed for a week: keep this cluster's {0} keys with `miraft standby promote`, or give them up with \
+         `miraft standby follow URL --replace`"
+    )]
+    Standby(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +77,8 @@ pub enum Refusal {
     Unconfirmed(#[from] Loss),
     #[error("there is no import: begin one with `miraft import redis://HOST:PORT`")]
     NoImport,
+    #[error("the cluster is a standby, which `miraft import` does not steer: see `miraft standby status`")]
+    IsStandby,
     #[error(
         "the cluster has {0} keys, which the import would delete, and may have their only copy: use a cluster without \
          keys, or see what only this one has with `miraft import compare URL` before you delete any"

@@ -3,7 +3,7 @@
 //! The rule: no side's data is replaced or deleted unless the other side provably has its history, or the operator has confirmed
 //! the named loss. Code that replaces data takes a [`Permit`], and only [`permit`] makes one.
 
-use proto::v1::{ImportPhase, import_plan::Method};
+use proto::v1::{ImportPhase, StandbyPage, import_plan::Method};
 
 use super::{
     history::{Position, Role, Server, Source},
@@ -62,6 +62,18 @@ pub fn copy(status: &Status, servers: &[Server], is_confirmed: bool) -> Result<P
         _ => return Err(occupied(status)),
     };
     permit(loss, is_confirmed)
+}
+
+/// Decides how a standby goes on, from the origin's answer to its position and its witness.
+pub fn resume_standby(status: &Status, page: &StandbyPage) -> Result<Resume, Refusal> {
+    let is_loading = status.access == ImportPhase::ImportLoading;
+    let is_given_up =
+        status.notes.witness.is_none() || is_loading && status.notes.earlier_copy != EarlierCopy::Deleted;
+    let is_proven = page.cluster_id == status.notes.standby_of && page.has_witness();
+    if is_proven && page.continues && !is_loading {
+        return Ok(Resume::Continue);
+    }
+    permit((!is_proven).then_some(Loss::Standby(status.keys)), is_given_up).map(Resume::Refill)
 }
 
 /// Returns the reason why no import may begin in a cluster whose keys are its own.
@@ -164,7 +176,7 @@ pub fn cut_over(status: &Status, servers: &[Server], fence: Fence) -> Result<Way
     }
 }
 
-/// The step that makes the origin follow the cluster again.
+/// The step that makes one side follow the other again.
 #[derive(Debug)]
 pub enum Resume {
     Continue,

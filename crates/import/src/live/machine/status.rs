@@ -46,6 +46,8 @@ pub struct Status {
     pub keys: u64,
     /// The end of the cluster's journal.
     pub journal: Option<Position>,
+    /// The group time at which the marker was read.
+    pub time_ms: u64,
 }
 
 impl From<MarkerState> for Status {
@@ -56,6 +58,7 @@ impl From<MarkerState> for Status {
             notes: Notes::of(&marker),
             silent_ms: marker.silent_ms,
             keys: marker.keys,
+            time_ms: marker.time_ms,
             journal: marker.replication,
         }
     }
@@ -112,6 +115,15 @@ impl Status {
         (is_needed && !self.notes.saved.is_empty()).then_some(self.notes.saved.as_str())
     }
 
+    pub fn is_standby(&self) -> bool {
+        !self.notes.standby_of.is_empty()
+    }
+
+    /// Returns the age of a standby's copy, if it has a complete one.
+    pub fn lag_ms(&self) -> Option<u64> {
+        self.notes.current_at.map(|at| self.time_ms.saturating_sub(at))
+    }
+
     pub fn is_scan(&self) -> bool {
         self.notes.method == Method::Scan
     }
@@ -137,6 +149,9 @@ impl Status {
                 "the origin does not follow the cluster, and may take writes of its own: run `miraft import back`"
             }
             Some(Way::Client) => "no proxy works on the way back: run `miraft import back`",
+            None if self.is_standby() => {
+                "no server works on the copy: start one that has the option `spool_dir`, and see its log"
+            }
             None if self.is_unfinished() => "no proxy works on the import: repeat `miraft import URL`",
             None => return None,
         };
