@@ -1,0 +1,191 @@
+//! Makes a cluster the standby of another, or points a standby at its origin again. It may be repeated.
+
+use anyhow::{Context as _, ensure};
+use daemon::env::Env;
+use prost::Message as _;
+use proto::v1::{MarkerRequest, MarkerState, StandbyPage, StandbyRead, StandbyUsers, marker_request::Step};
+
+use crate::{
+    live::{
+        Cluster, Phase, Status,
+        cluster::IMPORT,
+        indexes,
+        job::next_attempt,
+        libraries,
+        machine::{Note, Notes, rules},
+    },
+    printable,
+};
+
+/// The beginning of the name of the user with which a standby logs in at its origin.
+pub const USER_PREFIX: &str = "miraft-standby-";
+/// The rights of that user, which can read everything and change nothing.
+const RIGHTS: &str = "%R~* +miraft.standby +acl|list +psync +replconf +info +ping";
+/// The longest PEM of authorities. Each step rewrites the marker that has it.
+const AUTHORITIES_BYTES_MAX: usize = 16 << 10;
+const UNCONFIRMED_USERS: &str =
+    "a cluster cannot show its users, because its meta group does not answer: see `miraft doctor`";
+
+/// The way by which the proxies of one cluster reach another.
+pub struct Route {
+    /// The URL of one proxy, without a login.
+    pub url: String,
+    /// The authorities of its certificate in PEM; empty for those of the system.
+    pub authorities: String,
+    /// True if it demands a client certificate.
+    pub needs_certificate: bool,
+}
+
+impl Route {
+    /// Returns the read that asks the other cluster for the addresses that fit this route.
+    pub(super) fn read(&self) -> StandbyRead {
+        StandbyRead { uses_tls: self.url.starts_with("rediss:"), ..StandbyRead::default() }
+    }
+
+    /// Returns the notes by which a standby reaches the cluster that `page` describes.
+    pub(super) fn notes(self, page: &StandbyPage, user: String, password: String) -> anyhow::Result<Notes> {
+        let Self { url: origin, authorities, needs_certificate } = self;
+        ensure!(
+            authorities.len() <= AUTHORITIES_BYTES_MAX,
+            "the file of authorities has over {AUTHORITIES_BYTES_MAX} bytes: give one with only the other cluster's authority"
+        );
+        let (standby_of, servers) = (page.cluster_id.clone(), page.servers.clone());
+        let notes = Status::default().notes;
+        Ok(Notes { standby_of, origin, servers, user, password, authorities, needs_certificate, ..notes })
+    }
+}
+
+impl Cluster {
+    /// Fails unless the proxy could follow the cluster that the notes describe.
+    pub(super) async fn probe(&mut self, notes: &Notes) -> anyhow::Result<()> {
+        let planned = MarkerState { notes: Note::encode(notes.way_to_origin()), ..MarkerState::default() };
+        self.call(&[IMPORT, b"PROBE", &planned.encode_to_vec()]).await.map(drop)
+    }
+}
+
+fn users(page: &StandbyPage) -> anyhow::Result<&StandbyUsers> {
+    page.users.as_ref().context(UNCONFIRMED_USERS)
+}
+
+/// Returns true if both clusters show the same users.
+pub async fn has_same_users(one: &mut Cluster, other: &mut Cluster) -> anyhow::Result<bool> {
+    let read = StandbyRead::default;
+    let (one, other) = tokio::try_join!(one.describe(read()), other.describe(read()))?;
+    Ok(one.users.zip(other.users).is_some_and(|(one, other)| one.rules == other.rules))
+}
+
+/// A checked plan to make a cluster a standby, of which nothing has been done yet.
+pub struct Attachment {
+    status: Status,
+    notes: Notes,
+    /// True if the origin has the user for this standby already.
+    has_user: bool,
+    /// The things that the cluster has and would lose, such as "7 keys".
+    pub losses: Vec<String>,
+}
+
+impl Attachment {
+    pub async fn plan(
+        env: &Env,
+        cluster: &mut Cluster,
+        origin: &mut Cluster,
+        route: Route,
+    ) -> anyhow::Result<Self> {
+        let own = cluster.describe(StandbyRead::default()).await.context("the cluster of --to")?;
+        let status = cluster.status().await?;
+        ensure!(
+            status.is_standby() || status.phase() == Phase::None,
+            "the cluster has an import: end that first with `miraft import close`"
+        );
+        let read = StandbyRead { witness: status.notes.witness.clone(), ..route.read() };
+        let theirs = origin.describe(read).await?;
+        ensure!(
+            own.cluster_id != theirs.cluster_id,
+            "{} is this cluster: name the origin in the URL, and the standby with --to",
+            route.url
+        );
+        ensure!(
+            !theirs.phase().is_read_only(),
+            "{} takes no writes, because it follows another server itself: name the cluster that takes them",
+            route.url
+        );
+        let (user, password) = if status.notes.standby_of == theirs.cluster_id {
+            (status.notes.user.clone(), status.notes.password.clone())
+        } else {
+            let mut secret = [0; 32];
+            env.entropy.fill_secret(&mut secret);
+            let id = String::from_iter(own.cluster_id.chars().filter(char::is_ascii_alphanumeric).take(12));
+            (format!("{USER_PREFIX}{id}"), secret.iter().map(|byte| format!("{byte:02x}")).collect())
+        };
+        let is_safe = status.is_standby()
+            && (status.notes.witness.is_some() || !status.has_whole_copy())
+            && rules::resume_standby(&status, &theirs).is_ok();
+        let losses = match is_safe {
+            true => Vec::new(),
+            false => losses(cluster, &status, users(&own)?, users(&theirs)?).await?,
+        };
+        let has_user = users(&theirs)?.rules.contains_key(&user);
+        let mut notes = route.notes(&theirs, user, password)?;
+        notes.witness = status.notes.witness.clone().filter(|_| is_safe);
+        Ok(Self { status, notes, has_user, losses })
+    }
+
+    /// Creates the standby's user at the origin, and lets the proxies begin. With `copies_anew`, no earlier copy is continued.
+    pub async fn carry_out(
+        self,
+        env: &Env,
+        cluster: &mut Cluster,
+        origin: &mut Cluster,
+        copies_anew: bool,
+    ) -> anyhow::Result<()> {
+        let Self { status, notes, has_user, losses } = self;
+        let create = format!("ACL SETUSER {} reset on >{} {RIGHTS}", notes.user, notes.password);
+        let created = origin.call(&Vec::from_iter(create.split(' ').map(str::as_bytes))).await;
+        created.context("the origin does not create a user for its standby")?;
+        if let Err(error) = cluster.probe(&notes).await {
+            if !has_user {
+                let _nobody_has_its_password =
+                    origin.call(&[b"ACL", b"DELUSER", notes.user.as_bytes()]).await;
+            }
+            return Err(error.context("the cluster of --to cannot follow the origin"));
+        }
+        let attempt = next_attempt(env, &status);
+        let step = match status.is_standby() {
+            true => Step::Claim(true),
+            false if losses.is_empty() => Step::Begin(true),
+            false => Step::Fence(true),
+        };
+        let mut all = Vec::from(notes.way_to_origin());
+        all.extend([Note::Stopped(false), Note::Problem(String::new()), Note::HandsOver(false)]);
+        all.extend((!status.is_standby()).then_some(Note::FirstAttempt(attempt)));
+        all.extend((copies_anew || notes.witness.is_none()).then_some(Note::Witness(None)));
+        let request =
+            MarkerRequest { attempt, step: Some(step), notes: Note::encode(all), is_heartbeat: false };
+        ensure!(cluster.mark(request).await?.is_standby(), "the cluster has been promoted meanwhile");
+        Ok(())
+    }
+}
+
+/// Returns the things that a copy of the origin would take from the cluster.
+async fn losses(
+    cluster: &mut Cluster,
+    status: &Status,
+    own: &StandbyUsers,
+    theirs: &StandbyUsers,
+) -> anyhow::Result<Vec<String>> {
+    let is_open = |users: &StandbyUsers| {
+        users.rules.get("default").is_some_and(|rules| rules.split(' ').any(|rule| rule == "nopass"))
+    };
+    let is_lacking = |name: &&String| !theirs.rules.contains_key(*name) && !name.starts_with(USER_PREFIX);
+    let lacking = own.rules.keys().filter(is_lacking).min();
+    let losses = [
+        (status.keys > 0).then(|| format!("its {} keys", status.keys)),
+        (status.keys == 0 && status.notes.witness.is_some()).then(|| "its copy of the origin".to_owned()),
+        (!libraries::codes(cluster).await?.is_empty()).then(|| "its function libraries".to_owned()),
+        indexes::has_any(cluster).await?.then(|| "its search indexes".to_owned()),
+        lacking
+            .map(|name| format!("its users that the origin lacks, such as {}", printable(name.as_bytes()))),
+        (is_open(theirs) && !is_open(own)).then(|| "its password, because the origin has none".to_owned()),
+    ];
+    Ok(losses.into_iter().flatten().collect())
+}

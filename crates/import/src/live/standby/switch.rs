@@ -1,0 +1,146 @@
+//! Hands the writes from the origin to its standby, and makes the origin the standby. It may be repeated after an interruption.
+//!
+//! ```text
+//! 1. the origin is fenced, and its job is held back       it may be given its writes back
+//! 2. the standby reaches the end of the origin's journal
+//! 3. the origin gets its place in the standby's journal   from here on, only the standby may take writes
+//! 4. the standby takes writes
+//! ```
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use daemon::env::Env;
+use proto::v1::{
+    ImportPhase::{ImportFollowing, NoImport},
+    ImportReport, MarkerRequest, StandbyRead,
+    marker_request::Step,
+};
+use tokio::time::{Instant, sleep};
+
+use super::{Route, has_same_users, promote::end};
+use crate::live::{
+    Cluster, Phase, Status, indexes, job::next_attempt, libraries, machine::Note, sides::APPROACH,
+};
+
+/// The time for which the standby may catch up while neither cluster takes writes.
+const PAUSE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(5);
+const UNCHANGED: &str = "the origin goes on taking writes";
+const UNDECIDED: &str = "neither cluster may take writes now, until you repeat `miraft standby switch`";
+
+/// Returns the time for which neither cluster took writes. The origin reaches the standby by the route `back`.
+pub async fn switch(
+    env: &Env,
+    standby: &mut Cluster,
+    origin: &mut Cluster,
+    back: Route,
+) -> anyhow::Result<Duration> {
+    let (status, own) = (standby.status().await?, standby.describe(back.read()).await?);
+    let mut theirs = origin.status().await?;
+    let mut began = Instant::now();
+    if theirs.phase() == Phase::None {
+        let notes = back.notes(&own, status.notes.user.clone(), status.notes.password.clone())?;
+        let prepare = async {
+            catch_up(standby, origin, APPROACH).await?;
+            origin.probe(&notes).await.context("the origin could not follow the standby (see --back-to)")
+        };
+        prepare.await.context(UNCHANGED)?;
+        indexes::await_built(standby, "switch").await?;
+        catch_up(standby, origin, APPROACH).await.context(UNCHANGED)?;
+        began = Instant::now();
+        let attempt = next_attempt(env, &theirs);
+        let held =
+            [Note::HandsOver(true), Note::Stopped(true), Note::Problem(ImportReport::IN_SWITCH.to_owned())];
+        let notes = notes.way_to_origin().into_iter().chain(held).chain([Note::FirstAttempt(attempt)]);
+        theirs = origin.mark(request(attempt, Step::Fence(true), notes)).await.context(UNDECIDED)?;
+    }
+    ensure!(
+        !status.notes.hands_over || !standby.status().await?.notes.hands_over,
+        "this cluster has begun to hand its writes to {0}: repeat `miraft standby switch` with that cluster in --to",
+        status.notes.origin
+    );
+    ensure!(
+        theirs.notes.hands_over && theirs.notes.standby_of == own.cluster_id,
+        "the origin has an import or follows a third cluster: see `miraft import status` there"
+    );
+    if theirs.notes.witness.is_none() {
+        hand_over(standby, origin, &theirs).await?;
+    }
+    end(standby, &status).await.context(UNDECIDED)?;
+    Ok(began.elapsed())
+}
+
+fn request(attempt: u64, step: Step, notes: impl IntoIterator<Item = Note>) -> MarkerRequest {
+    MarkerRequest { attempt, step: Some(step), notes: Note::encode(notes), is_heartbeat: false }
+}
+
+/// Makes the `fenced` origin follow the standby once both are equal. If they do not become so, the origin takes writes again.
+async fn hand_over(standby: &mut Cluster, origin: &mut Cluster, fenced: &Status) -> anyhow::Result<()> {
+    let level = async {
+        catch_up(standby, origin, PAUSE).await?;
+        let page = standby.describe(StandbyRead { follows: true, ..StandbyRead::default() }).await?;
+        ensure!(page.phase() == ImportFollowing, "the standby has been promoted meanwhile");
+        page.reached().cloned().context("the standby keeps no journal")
+    };
+    // Both outcomes need the attempt of the fence, so that two commands cannot each take one.
+    match level.await {
+        Ok(witness) => {
+            let notes = [
+                Note::Witness(Some(witness)),
+                Note::CurrentAt(Some(fenced.time_ms)),
+                Note::Stopped(false),
+                Note::Problem(String::new()),
+            ];
+            let claimed = origin.mark(request(fenced.attempt + 1, Step::Claim(true), notes)).await;
+            let claimed = match claimed {
+                Ok(claimed) => claimed,
+                // The reply may be lost, after which a proxy of the origin has taken over.
+                Err(_) => origin.status().await.context(UNDECIDED)?,
+            };
+            let is_done =
+                claimed.notes.first_attempt == fenced.notes.first_attempt && claimed.notes.witness.is_some();
+            ensure!(is_done, "the switch has not taken place: see `miraft standby status` at both clusters");
+            Ok(())
+        }
+        Err(error) => {
+            let undone = origin.change_phase(fenced.attempt, ImportFollowing, NoImport).await;
+            Err(error.context(if undone.is_ok() { UNCHANGED } else { UNDECIDED }))
+        }
+    }
+}
+
+/// Waits until the standby has all writes that the origin has now, and the same users and functions.
+async fn catch_up(standby: &mut Cluster, origin: &mut Cluster, patience: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + patience;
+    let end = origin.describe(StandbyRead::default()).await?.end.unwrap_or_default();
+    let mut other = origin.clone();
+    loop {
+        let is_late = Instant::now() >= deadline;
+        let status = standby.status().await?;
+        ensure!(status.is_standby(), "the standby has been promoted meanwhile");
+        let has_all = status.is_copied() && !status.notes.hands_over && status.has(&end);
+        let mut lack = if status.has_whole_copy() { "all writes" } else { "a complete copy" };
+        if has_all {
+            let read = StandbyRead { witness: status.notes.witness.clone(), ..StandbyRead::default() };
+            let is_equal = async {
+                let is_proven = origin.describe(read).await?.has_witness();
+                anyhow::Ok(is_proven && has_same_users(standby, origin).await?)
+            };
+            let (is_equal, codes) = tokio::try_join!(is_equal, libraries::codes(&mut other))?;
+            if is_equal && codes == libraries::codes(standby).await? {
+                return Ok(());
+            }
+            lack = "the origin's history, users or functions";
+        }
+        if let Some(problem) = status.problem().filter(|_| is_late || status.notes.stopped) {
+            bail!("the standby does not have {lack}: {problem}");
+        }
+        ensure!(
+            !is_late,
+            "the standby does not have {lack} after {} s: see `miraft standby status`, and `miraft doctor` at both clusters",
+            patience.as_secs()
+        );
+        sleep(POLL).await;
+    }
+}
