@@ -214,13 +214,13 @@ daemon::server_options! {
         /// with an effect has been changed.
         #[advanced]
         pub settings_file: Option<String> = None,
-        /// Directory in which this proxy keeps what a Redis sends during a live import. If unset, this proxy connects to no
-        /// origin, and refuses REPLICAOF and `miraft import URL`.
+        /// Directory in which this proxy keeps what a Redis sends during a live import, or the origin of a standby. If unset,
+        /// this proxy connects to no origin, and refuses REPLICAOF, `miraft import URL` and `miraft standby follow`.
         pub spool_dir: Option<String> = None,
         /// Maximum number of bytes in `spool_dir`.
         #[advanced]
         pub spool_bytes: u64 = 64 << 30,
-        /// Hosts or host:port addresses from which a live import may copy, as patterns such as `10.0.*`. Empty: any.
+        /// Hosts or host:port addresses from which a live import or a standby may copy, as patterns such as `10.0.*`. Empty: any.
         #[advanced]
         pub import_from: Vec<String> = Vec::new(),
         /// Hosts or host:port addresses outside the cluster to which MIGRATE may connect, as patterns such as `10.0.*`. Empty: any.

@@ -76,12 +76,13 @@ fn of_import(args: &[&[u8]]) -> Option<String> {
     match args {
         [word, request] if is_any(word, "MARK") => match MarkerRequest::decode(*request).ok()?.step? {
             Step::Begin(_) => Some("begin".to_owned()),
+            Step::Fence(_) => Some("fence".to_owned()),
             Step::Change(change) => {
                 Some(format!("{} to {}", change.from().as_str_name(), change.to().as_str_name()))
             }
             Step::Claim(_) | Step::Advance(_) => None,
         },
-        [word, ..] => is_any(word, "START APPLY LOAD").then(|| text_of(word)),
+        [word, ..] => is_any(word, "START APPLY LOAD USERS").then(|| text_of(word)),
         [] => None,
     }
 }

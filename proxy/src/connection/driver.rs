@@ -64,9 +64,9 @@ pub enum Transport {
     Tls {
         user: Option<String>,
     },
-    /// Memory, from a task of this proxy that acts for this ACL user.
+    /// Memory, from a task of this proxy that acts for this ACL user, or else for the standby.
     Own {
-        user: String,
+        user: Option<String>,
     },
 }
 
@@ -107,8 +107,12 @@ pub async fn serve(
         lingers: false,
         asked_in: 0,
     };
-    if is_new && let Transport::Tls { user: Some(name) } | Transport::Own { user: name } = &transport {
-        driver.ctx.log_in_by_certificate(name);
+    match &transport {
+        Transport::Tls { user: Some(name) } | Transport::Own { user: Some(name) } if is_new => {
+            driver.ctx.log_in_by_certificate(name)
+        }
+        Transport::Own { user: None } if is_new => driver.ctx.log_in_as_standby(),
+        _ => {}
     }
     if let Some(next) = poll_fn(|cx| driver.poll(cx)).await {
         let ClientContext { conn, session, .. } = driver.ctx;

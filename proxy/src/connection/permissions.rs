@@ -30,6 +30,12 @@ impl ClientContext {
         }
     }
 
+    pub(super) fn log_in_as_standby(&mut self) {
+        self.session.access.log_in_as_standby();
+        self.conn.info.login.set_account(self.session.access.account().clone());
+        self.conn.info.login.set_unverified(false);
+    }
+
     /// Applies changes of the ACL users to this client. Closes the connection if its user was deleted or its
     /// access revoked.
     pub(super) fn refresh_user(&mut self) {

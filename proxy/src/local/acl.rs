@@ -2,12 +2,17 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use ::import::live::standby::USER_PREFIX;
 use acl::{Channels, DEFAULT, User};
 use bytes::Bytes;
 use commands::{CommandError, Spec};
 use resp::Reply;
 
-use super::{Outcome, immediate, integer, is, reply_at_once};
+use super::{
+    Outcome, immediate,
+    import::{markers, standby::unless_standby},
+    integer, is, reply_at_once,
+};
 use crate::{
     authorization::{UserEdit, UserEditor},
     connection::ClientContext,
@@ -193,16 +198,19 @@ pub fn load(ctx: &mut ClientContext, call: Call) {
             }
         };
         match users {
-            Ok(users) => editor.change(|_| Ok((Some(replace_all(&users)), Reply::OK))).await,
+            Ok(users) => editor.change(|table| Ok((Some(replace_all(table, &users)), Reply::OK))).await,
             Err(reply) => Err(reply),
         }
     };
-    ctx.reply_after(call, work, finish_edit);
+    ctx.reply_after(call, unless_standby(markers(ctx), work), finish_edit);
 }
 
-fn replace_all(users: &BTreeMap<Vec<u8>, User>) -> UserEdit {
+/// Returns the edit that leaves only these users, and those with which standbys log in.
+fn replace_all(table: &UserTable, users: &BTreeMap<Vec<u8>, User>) -> UserEdit {
+    let of_standbys = table.accounts().filter(|account| account.name.starts_with(USER_PREFIX.as_bytes()));
+    let kept = of_standbys.map(|account| (account.name.clone(), Some(account.user.clone())));
     let users = users.iter().map(|(name, user)| (Bytes::copy_from_slice(name), Some(user.clone())));
-    UserEdit { users: users.collect(), replace_all: true }
+    UserEdit { users: users.chain(kept).collect(), replace_all: true }
 }
 
 /// Executes ACL SAVE: writes the cluster's users to this proxy's ACL file, on a blocking thread.
@@ -260,5 +268,9 @@ fn change(
     edit: impl Fn(&UserTable) -> Result<(Option<UserEdit>, Reply), Reply> + 'static,
 ) {
     let editor = editor(ctx, call.spec);
-    ctx.reply_after(call, async move { editor.change(edit).await }, finish_edit);
+    ctx.reply_after(
+        call,
+        unless_standby(markers(ctx), async move { editor.change(edit).await }),
+        finish_edit,
+    );
 }

@@ -7,7 +7,7 @@ use commands::{Spec, glob};
 use resp::Reply;
 use topology::{Feature, Setting};
 
-use super::Outcome;
+use super::{Outcome, import};
 use crate::{
     authorization::{UserEdit, UserEditor},
     clients::{Keyspace, ListenerKind},
@@ -139,10 +139,11 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if !changed.is_cluster_wide() && !changed.pass_on(&ctx.worker) {
         return ctx.reply(&Reply::OK);
     }
-    let conn = ctx.conn.clone();
+    let (conn, markers) = (ctx.conn.clone(), import::markers(ctx).filter(|_| changed.password.is_some()));
     ctx.reply_async(call, async move {
         let Worker { shared, cluster, .. } = &*conn.worker;
-        if let Err(error) = changed.apply_cluster_wide(&conn, call.spec).await {
+        let apply = changed.apply_cluster_wide(&conn, call.spec);
+        if let Err(error) = import::standby::unless_standby(markers, apply).await {
             changed.undo(&shared.settings);
             return error;
         }

@@ -14,7 +14,7 @@ use crate::{
     backend_api::{RouteError, Submit},
     clients::Keyspace,
     connection::{ClientContext, Connection},
-    local::journal::Groups,
+    local::{import::standby, journal::Groups},
     requests::internal::{Caller, malformed_reply, send_to_group, send_urgent},
     worker::Call,
 };
@@ -173,7 +173,10 @@ impl FunctionExecutor {
     async fn change(&self, spec: &Spec, change: LibraryChange) -> Result<(), Reply> {
         self.conn.confirm_permission(spec).await?;
         match self.refusal_by_import(&change).await? {
-            None => self.conn.worker.cluster.change_libraries(change).await,
+            None => {
+                self.conn.worker.cluster.change_libraries(change).await?;
+                standby::confirm(self.markers.as_ref()).await
+            }
             // Many applications load their libraries at each start.
             Some(_) if self.changes_nothing(&change).await? => Ok(()),
             Some(refusal) => Err(refusal.into()),
@@ -191,8 +194,8 @@ impl FunctionExecutor {
             state => Status::from(state?),
         };
         // A library of the cluster's own may be in the way of the origin's.
-        let deletes_own =
-            matches!(change, LibraryChange::Delete { name, .. } if !status.notes.libraries.contains(name));
+        let deletes_own = !status.is_standby()
+            && matches!(change, LibraryChange::Delete { name, .. } if !status.notes.libraries.contains(name));
         Ok(match status.access {
             _ if status.is_unfinished() && (status.skips_libraries() || deletes_own) => None,
             ImportPhase::ImportLoading => Some(CommandError::Importing),

@@ -45,6 +45,20 @@ impl Groups {
         Ok(Self { worker: ctx.worker.clone(), caller })
     }
 
+    /// Returns the way for a task of the proxy itself.
+    pub fn of_proxy(worker: Rc<Worker>) -> Self {
+        let caller = Caller {
+            origin: 0,
+            protocol: Protocol::Resp2,
+            db: 0,
+            flags: 0,
+            writer: 0,
+            keyspace: Keyspace::Whole,
+            promise: None,
+        };
+        Self { worker, caller }
+    }
+
     /// Returns the groups, beginning with that of slot 0.
     pub fn ids(&self) -> Result<Vec<GroupId>, Reply> {
         self.worker.backend.catch_up();
@@ -96,7 +110,8 @@ impl Groups {
     }
 
     pub async fn ask_journal(&self, group: GroupId, request: &JournalRequest) -> Result<JournalState, Reply> {
-        let writes = !matches!(request.step, None | Some(Step::FromStamp(_) | Step::After(_)));
+        let writes =
+            !matches!(request.step, None | Some(Step::FromStamp(_) | Step::After(_) | Step::ForStandby(_)));
         self.ask(group, Id::Journal, prost::Message::encode_to_vec(request), writes).await
     }
 

@@ -27,6 +27,7 @@ mod script;
 pub mod sentinel;
 mod slots;
 mod standalone;
+mod standbys;
 mod sync;
 mod table;
 mod tracking;

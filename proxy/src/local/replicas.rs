@@ -1,6 +1,6 @@
 //! Lets a Redis or Valkey follow a cluster of one group: an export, or a continuation, and then the group's journal (ADR 77).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use commands::rdb_export::Unfit;
 use futures::future::OptionFuture;
@@ -17,6 +17,7 @@ use super::{
 use crate::{
     export::{Destination as _, ExportError, Request},
     transport::{Backoff, DelayRange},
+    worker::Shared,
 };
 
 const POLL_DELAY: DelayRange = DelayRange { first_ms: 1, max_ms: 20 };
@@ -26,39 +27,47 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 const ONE_GROUP: &str = "ERR only a cluster of one group and without namespaces can have a Redis replica: read the change stream, or copy the data with `redis-cli --rdb`";
 
-/// A client that follows the cluster. It is in the proxy's list of replicas until it is dropped.
-pub struct Replica {
-    client: Client,
-    groups: Groups,
+/// The entry of a client in the proxy's list of replicas, which it leaves when this is dropped.
+pub struct Listed {
+    shared: Arc<Shared>,
+    client: u64,
 }
 
-impl Drop for Replica {
-    fn drop(&mut self) {
-        self.groups.worker.shared.replicas.lock().remove(&self.client.conn.info.id);
-        self.report();
-    }
-}
-
-impl Replica {
-    pub fn new(client: Client, groups: Groups) -> Self {
-        groups
-            .worker
-            .shared
-            .replicas
-            .lock()
-            .insert(client.conn.info.id, (client.conn.info.peer.to_string(), None));
-        let replica = Self { client, groups };
-        replica.report();
-        replica
+impl Listed {
+    pub fn new(shared: Arc<Shared>, client: u64, address: String) -> Self {
+        shared.replicas.lock().insert(client, (address, None));
+        let listed = Self { shared, client };
+        listed.report();
+        listed
     }
 
     /// Tells meta the replicas of this proxy, so that no change of the cluster cuts them off unnoticed.
     fn report(&self) {
-        let shared = &self.groups.worker.shared;
-        let replicas = shared.replicas.lock();
-        shared
-            .reported_replicas
-            .send_replace(replicas.values().map(|(address, _)| address.clone()).collect());
+        let replicas = self.shared.replicas.lock();
+        let addresses = replicas.values().map(|(address, _)| address.clone());
+        self.shared.reported_replicas.send_replace(addresses.collect());
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.shared.replicas.lock().remove(&self.client);
+        self.report();
+    }
+}
+
+/// A client that follows the cluster.
+pub struct Replica {
+    client: Client,
+    groups: Groups,
+    _listed: Listed,
+}
+
+impl Replica {
+    pub fn new(client: Client, groups: Groups) -> Self {
+        let info = &client.conn.info;
+        let listed = Listed::new(groups.worker.shared.clone(), info.id, info.peer.to_string());
+        Self { client, groups, _listed: listed }
     }
 
     /// Serves the replica from the position that it has named, if it has sent PSYNC. Returns the error with which it is refused.

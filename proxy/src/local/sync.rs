@@ -91,7 +91,9 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let version = if options.is_recent_valkey { Some(80) } else { version };
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
     let (keys, functions) = (!options.skips_keys, !options.skips_functions);
-    let slots = (ctx.session.keyspace == Keyspace::Announced).then(|| ctx.scope(false).slots().clone());
+    // A standby wants all keys, whichever slots this proxy is announced for.
+    let slots = (ctx.session.keyspace == Keyspace::Announced && !options.is_miraft)
+        .then(|| ctx.scope(false).slots().clone());
     let is_replica = !options.rdb_only && !is_cluster_backup(ctx, call);
     let is_for_redis = !options.is_miraft && (is_replica || version.is_some());
     let wanted = Wanted { version: version.and_then(Version::of), is_for_redis };
@@ -100,6 +102,7 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         conn: ctx.conn.clone(),
         groups: Groups::of(ctx).ok(),
         stall_timeout,
+        is_miraft: options.is_miraft,
         reads_end_mark: options.reads_end_mark || is_cluster_backup(ctx, call),
     };
     if is_replica {
@@ -157,6 +160,8 @@ pub(super) struct Client {
     /// The way to the journals; `None` while the cluster has processes without them.
     groups: Option<Groups>,
     pub reads_end_mark: bool,
+    /// True for another Miraft, which goes on from the file's position in the journal.
+    is_miraft: bool,
     /// The longest time for which the client may read nothing.
     stall_timeout: Duration,
 }
@@ -171,10 +176,9 @@ impl Client {
         };
         let (version, held_us) = (export.version(), export.held().as_micros() as u64);
         let cursor = export.cursor.map(|id| id.to_string());
-        match self
-            .send(export, is_psync.then(|| ReplicationPosition { id: self.random_id(), offset: 0 }))
-            .await
-        {
+        let position = export.replication.clone().filter(|_| self.is_miraft);
+        let position = position.unwrap_or_else(|| ReplicationPosition { id: self.random_id(), offset: 0 });
+        match self.send(export, is_psync.then_some(position)).await {
             Ok(()) => {
                 let took_ms = started.elapsed().as_millis() as u64;
                 tracing::info!(%client, version, held_us, took_ms, cursor, "sent an RDB file");

@@ -13,7 +13,7 @@ use super::{
     changes, client,
     client_filter::Asker,
     cluster, config, connection, cursors, function, hot_keys, import, info, latency, logs, migrate, pubsub,
-    replication, save, script, sentinel, slots, standalone, sync, tracking, transaction, watch,
+    replication, save, script, sentinel, slots, standalone, standbys, sync, tracking, transaction, watch,
 };
 use crate::{connection::ClientContext, worker::Call};
 
@@ -224,6 +224,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Pfselftest => Immediate(|_, _| standalone::hyperloglog_self_test()),
         MiraftChanges => Unqueued(changes::steer),
         MiraftImport => Unqueued(import::run),
+        MiraftStandby => Unqueued(standbys::run),
         Replicaof => MayWait(import::replica_of, |ctx, args| {
             standalone::replica_of("REPLICAOF", args, ctx.session.keyspace)
         }),

@@ -133,13 +133,14 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port
     shared.threads.send(worker, shared.threads.first_of(id), Box::new(begin));
 }
 
-/// Serves a task of this proxy as a client that is logged in as `user`, and returns the task's end of the connection.
-pub fn connect_own(worker: &Rc<Worker>, user: &str) -> Option<BoxIo> {
+/// Serves a task of this proxy as a client that is logged in as `user`, or else as the standby. Returns the task's end of the
+/// connection.
+pub fn connect_own(worker: &Rc<Worker>, user: Option<&str>) -> Option<BoxIo> {
     let (shared, (io, other_end)) = (&worker.shared, tokio::io::duplex(OWN_BUFFER_BYTES));
     let (id, address) = (shared.clients.admit(usize::MAX)?, (std::net::Ipv4Addr::LOCALHOST, 0).into());
     let info = Arc::new(ClientInfo::new(id, address, address, ListenerKind::Plain, shared.now_ms()));
     shared.clients.insert(info.clone());
-    let client = Client::new(info, Box::new(io), Transport::Own { user: user.to_owned() });
+    let client = Client::new(info, Box::new(io), Transport::Own { user: user.map(str::to_owned) });
     serve(worker.clone(), client, Registration { shared: shared.clone(), id });
     Some(Box::new(other_end))
 }

@@ -94,6 +94,11 @@ impl Access {
         self.log_in_if(users, name, |user| user.enabled)
     }
 
+    /// Makes the client the standby's own work.
+    pub fn log_in_as_standby(&mut self) {
+        (self.account, self.login, self.is_restricted) = (Account::of_standby().clone(), Login::Done, false);
+    }
+
     fn log_in_if(&mut self, users: &UserStore, name: &[u8], admits: impl Fn(&User) -> bool) -> bool {
         let generation = users.generation();
         let table = users.table();

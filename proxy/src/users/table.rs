@@ -51,6 +51,19 @@ impl Account {
         ANYONE.clone()
     }
 
+    /// Returns the account of a standby's own work, which no change of users affects and nobody can log in as.
+    pub fn of_standby() -> &'static Arc<Self> {
+        static STANDBY: LazyLock<Arc<Account>> = LazyLock::new(|| {
+            Account::new(Bytes::from_static(b"(standby)"), u64::MAX, User::unrestricted(), String::new())
+        });
+        &STANDBY
+    }
+
+    /// Returns the user's rules as the text that meta stores.
+    pub fn rules(&self) -> String {
+        if self.id == 0 { acl::latin1(&self.user.stored()) } else { self.rules.clone() }
+    }
+
     /// Builds an account from the rules that meta stores. If the rules cannot be parsed, the user gets no
     /// permissions.
     fn stored(name: Bytes, id: u64, rules: &str) -> Arc<Self> {
@@ -112,6 +125,9 @@ impl UserTable {
     /// Returns the current version of an account from an older table, or `None` if that user was deleted,
     /// even if a new user has the same name.
     pub fn of_account(&self, before: &Account) -> Option<&Arc<Account>> {
+        if before.id == Account::of_standby().id {
+            return Some(Account::of_standby());
+        }
         let is_same = |now: &&Arc<Account>| now.id == before.id || before.id == 0 || before.name == DEFAULT;
         self.get(&before.name).filter(is_same)
     }

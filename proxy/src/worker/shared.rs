@@ -29,8 +29,9 @@ use crate::{
     users::UserStore,
 };
 
-/// A function that connects a task of the proxy to the proxy itself, as a client of the plain listener with this user.
-pub type ConnectOwn = fn(&Rc<Worker>, &str) -> Option<BoxIo>;
+/// A function that connects a task of the proxy to the proxy itself, as a client of the plain listener with this user, or else
+/// as the standby.
+pub type ConnectOwn = fn(&Rc<Worker>, Option<&str>) -> Option<BoxIo>;
 
 /// The services that all workers of a proxy process share. Each of them owns its state and its locks.
 pub struct Shared {

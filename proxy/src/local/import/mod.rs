@@ -3,6 +3,7 @@
 
 mod marker;
 pub mod origin;
+pub mod standby;
 mod steps;
 pub mod sweep;
 
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use commands::{Id, wire};
 use import::live::{Address, Cluster, Host, ImportPlan, Job, LIMITS, Status};
 use prost::Message as _;
-use proto::v1::MarkerRequest;
+use proto::v1::{MarkerRequest, MarkerState, StandbyUsers, marker_request::Step};
 use resp::Reply;
 use tokio::{task::spawn_local, time::timeout};
 
@@ -49,9 +50,21 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         }
         [word, request] if is(word, "MARK") => {
             let request = MarkerRequest::decode(*request).map_err(|_| syntax_error())?;
-            let marked =
-                async move { Ok(Reply::Bulk(marker::mark(&groups, request).await?.encode_to_vec().into())) };
-            reply_with(ctx, call, marked);
+            reply_with(ctx, call, mark(groups, request, standby::admit(ctx)));
+        }
+        [word, planned] if is(word, "PROBE") => {
+            standby::admit(ctx)?;
+            let planned = Status::from(MarkerState::decode(*planned).map_err(|_| syntax_error())?);
+            let (host, own) = (host_of(ctx)?, standby::own_tls(&ctx.worker, &planned)?);
+            reply_with(ctx, call, async move {
+                Box::pin(import::live::standby::probe(host, own, &planned)).await.map_err(refusal)?;
+                Ok(Reply::OK)
+            });
+        }
+        [word, users] if is(word, "USERS") => {
+            standby::admit(ctx)?;
+            let users = StandbyUsers::decode(*users).map_err(|_| syntax_error())?;
+            reply_with(ctx, call, standby::store_users(ctx.conn.clone(), users));
         }
         [word, plan] if is(word, "START") => {
             start(ctx, ImportPlan::decode(*plan).map_err(|_| syntax_error())?, call)?
@@ -63,6 +76,18 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         _ => return Err(Reply::error("ERR MIRAFT.IMPORT is for the program `miraft import`: run that")),
     }
     Ok(())
+}
+
+/// Reads or changes the marker. That of a standby is only for a client that `may_steer` one.
+async fn mark(groups: Groups, request: MarkerRequest, may_steer: Result<(), Reply>) -> Outcome {
+    if let Err(refusal) = may_steer {
+        let planned = Status::from(MarkerState { notes: request.notes.clone(), ..MarkerState::default() });
+        let present = Status::from(groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?);
+        if planned.is_standby() || present.is_standby() || matches!(request.step, Some(Step::Fence(_))) {
+            return Err(refusal);
+        }
+    }
+    Ok(Reply::Bulk(marker::mark(&groups, request).await?.encode_to_vec().into()))
 }
 
 fn reply_with(ctx: &ClientContext, call: Call, work: impl Future<Output = Outcome> + 'static) {
@@ -83,32 +108,41 @@ fn admit(ctx: &ClientContext) -> Result<Groups, Reply> {
     Groups::of(ctx)
 }
 
-/// Returns a client of this proxy that acts for the user of `ctx`.
-fn own_client(ctx: &ClientContext) -> Cluster {
-    let (worker, user) =
-        (ctx.worker.clone(), String::from_utf8_lossy(&ctx.session.access.account().name).into_owned());
+/// Returns a client of this proxy that acts for this user, or else for the standby.
+fn own_client(worker: Rc<Worker>, user: Option<String>) -> Cluster {
     Cluster::new(move || {
-        let io = worker.shared.connect_own.get().and_then(|connect| connect(&worker, &user));
+        let io = worker.shared.connect_own.get().and_then(|connect| connect(&worker, user.as_deref()));
         Box::pin(std::future::ready(
             io.map(|io| client::Connection::new(io, LIMITS)).context("the proxy is stopping"),
         ))
     })
 }
 
-/// Checks a plan, replies, and then does its work on this worker for as long as that takes.
-fn start(ctx: &ClientContext, plan: ImportPlan, call: Call) -> Result<(), Reply> {
-    let (shared, conn) = (&ctx.worker.shared, ctx.conn.clone());
-    let imports = &shared.settings.imports;
+/// Returns a client of this proxy that acts for the user of `ctx`.
+fn client_of(ctx: &ClientContext) -> Cluster {
+    own_client(ctx.worker.clone(), Some(String::from_utf8_lossy(&ctx.session.access.account().name).into()))
+}
+
+/// Returns the means for a job that works through `cluster`.
+fn host(worker: &Worker, cluster: Cluster, address: String) -> Result<Host, Reply> {
+    let (env, imports) = (worker.shared.env.clone(), &worker.shared.settings.imports);
     let spool_dir = imports.spool_dir.as_ref().ok_or_else(|| Reply::error(NO_CONSENT))?.into();
-    if ctx.worker.backend.namespaces().is_some() {
+    if worker.backend.namespaces().is_some() {
         return Err(Reply::error(
             "ERR a cluster with namespaces cannot follow another server: remove their rules first",
         ));
     }
     let (spool_bytes, allowed) = (imports.spool_bytes, imports.allowed.clone());
-    let (env, cluster) = (shared.env.clone(), own_client(ctx));
-    let address = ctx.conn.info.local.to_string();
-    let host = Host { env, cluster, address, spool_dir, spool_bytes, allowed, planted: Default::default() };
+    Ok(Host { env, cluster, address, spool_dir, spool_bytes, allowed, planted: Default::default() })
+}
+
+fn host_of(ctx: &ClientContext) -> Result<Host, Reply> {
+    host(&ctx.worker, client_of(ctx), ctx.conn.info.local.to_string())
+}
+
+/// Checks a plan, replies, and then does its work on this worker for as long as that takes.
+fn start(ctx: &ClientContext, plan: ImportPlan, call: Call) -> Result<(), Reply> {
+    let (host, conn) = (host_of(ctx)?, ctx.conn.clone());
     reply_with(ctx, call, async move {
         conn.confirm_permission(call.spec).await?;
         if let Some(job) = Box::pin(Job::start(host, plan)).await.map_err(refusal)? {
@@ -136,7 +170,7 @@ pub fn replica_of(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
     let begun = match ends {
         true => Groups::of(ctx)
-            .map(|groups| reply_with(ctx, call, end_import(groups, admit(ctx).map(|_| own_client(ctx))))),
+            .map(|groups| reply_with(ctx, call, end_import(groups, admit(ctx).map(|_| client_of(ctx))))),
         false if ctx.worker.shared.settings.imports.spool_dir.is_none() => Err(Reply::error(NO_CONSENT)),
         false => admit(ctx).and_then(|_| start(ctx, plan_of(&ctx.worker, args)?, call)),
     };
@@ -154,15 +188,16 @@ async fn end_import(groups: Groups, client: Result<Cluster, Reply>) -> Outcome {
     Ok(Reply::OK)
 }
 
+/// Returns the value of one of Redis's parameters.
+fn parameter(worker: &Worker, name: &str) -> String {
+    let value = worker.shared.settings.get(|known| known == name).pop();
+    value.map_or_else(String::new, |(_, value)| String::from_utf8_lossy(&value).into())
+}
+
 /// Returns the plan for `REPLICAOF host port`, with the login and the certificates of Redis's parameters.
 fn plan_of(worker: &Worker, args: &[&[u8]]) -> Result<ImportPlan, Reply> {
     let settings = &worker.shared.settings;
-    let text = |name: &str| {
-        settings
-            .get(|known| known == name)
-            .pop()
-            .map_or_else(String::new, |(_, value)| String::from_utf8_lossy(&value).into())
-    };
+    let text = |name: &str| parameter(worker, name);
     let uses_tls = text("tls-replication") == "yes";
     let file = |name: &str| match text(name) {
         path if path.is_empty() || !uses_tls => Ok(Bytes::new()),

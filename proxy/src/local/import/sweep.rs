@@ -3,27 +3,17 @@
 use std::{path::PathBuf, rc::Rc, time::Duration};
 
 use import::live::SavedFiles;
-use resp::Protocol;
 use tokio::time::sleep;
 
 use super::status;
-use crate::{clients::Keyspace, local::journal::Groups, requests::internal::Caller, worker::Worker};
+use crate::{local::journal::Groups, worker::Worker};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until no file is left, because another proxy may complete the copy at any time.
 pub async fn sweep_spool(worker: Rc<Worker>) {
     let Some(dir) = worker.shared.settings.imports.spool_dir.as_ref().map(PathBuf::from) else { return };
-    let caller = Caller {
-        origin: 0,
-        protocol: Protocol::Resp2,
-        db: 0,
-        flags: 0,
-        writer: 0,
-        keyspace: Keyspace::Whole,
-        promise: None,
-    };
-    let groups = Groups { worker, caller };
+    let groups = Groups::of_proxy(worker);
     SavedFiles::remove_parts(&dir).await;
     loop {
         let files = SavedFiles::in_dir(&dir);

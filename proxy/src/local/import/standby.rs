@@ -1,0 +1,135 @@
+//! This proxy's part in a cluster that is a standby (ADR 98): it takes the work over when no other proxy does it, stores the
+//! origin's users, and keeps clients from changing them.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use commands::{CommandError, Id};
+use import::live::{Job, Status, standby::OwnTls};
+use proto::v1::StandbyUsers;
+use resp::Reply;
+use tokio::time::{Instant, sleep};
+use topology::{Feature, UsersChange};
+
+use super::{host, own_client, parameter, refusal, status, sweep::sweep_spool};
+use crate::{
+    connection::{ClientContext, Connection},
+    local::{Outcome, journal::Groups},
+    worker::Worker,
+};
+
+const POLL: Duration = Duration::from_millis(400);
+/// The silence of the working proxy that is suspicious, and the number of looks in a row that make it count as dead.
+/// One look would not do, because no heartbeat is stored during an election.
+const SILENT_MS: u64 = 1000;
+const SILENT_LOOKS: u32 = 4;
+const USERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Does the work of a standby whenever no other proxy does. Returns at once if this proxy may connect to no other server.
+pub async fn attend(worker: Rc<Worker>) {
+    if worker.shared.settings.imports.spool_dir.is_none() {
+        return;
+    }
+    let (groups, mut looks, mut last_failure) = (Groups::of_proxy(worker.clone()), 0, String::new());
+    loop {
+        sleep(POLL).await;
+        if worker.cluster.require(Feature::Standby).is_err() {
+            continue;
+        }
+        let is_orphan = |it: &Status| it.is_standby() && !it.notes.stopped && it.silent_ms >= SILENT_MS;
+        let Some(status) = status(&groups).await.filter(is_orphan) else {
+            looks = 0;
+            continue;
+        };
+        looks += 1;
+        // A new standby has never had a heartbeat.
+        if looks < SILENT_LOOKS && status.silent_ms < status.time_ms {
+            continue;
+        }
+        looks = 0;
+        let job = async {
+            let host = host(&worker, own_client(worker.clone(), None), String::new())?;
+            Box::pin(Job::for_standby(host, own_tls(&worker, &status)?, &status)).await.map_err(refusal)
+        };
+        match job.await {
+            Ok(job) => {
+                Box::pin(job.run()).await;
+                tokio::task::spawn_local(sweep_spool(worker.clone()));
+            }
+            Err(Reply::Error(text)) if last_failure.as_bytes() != text => {
+                last_failure = String::from_utf8_lossy(&text).into();
+                tracing::warn!("this proxy does not take over the work of the standby: {last_failure}");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Returns this proxy's certificate, if the origin demands one.
+pub(super) fn own_tls(worker: &Worker, status: &Status) -> Result<OwnTls, Reply> {
+    if !status.notes.needs_certificate {
+        return Ok(OwnTls::default());
+    }
+    let file = |name: &str| {
+        std::fs::read(parameter(worker, name)).map(Bytes::from).map_err(|error| {
+            Reply::error(format!(
+                "ERR the other cluster demands a certificate, and `{name}` cannot be read: {error}"
+            ))
+        })
+    };
+    Ok(OwnTls { certificate: file("tls-cert-file")?, key: file("tls-key-file")? })
+}
+
+/// Checks that the client may change users. A standby's marker decides who they are, and has a password.
+pub(super) fn admit(ctx: &ClientContext) -> Result<(), Reply> {
+    ctx.worker.cluster.require(Feature::Standby)?;
+    ctx.session.access.check(0, Id::AclSetuser.spec(), &[b"setuser", b"default"]).map_err(|_| {
+        Reply::error(
+            "NOPERM a standby has the users of its origin, so steering it needs the permission +acl|setuser",
+        )
+    })
+}
+
+/// Replaces the users by these, if they still have this revision.
+pub(super) async fn store_users(conn: Rc<Connection>, users: StandbyUsers) -> Outcome {
+    conn.confirm_permission(Id::AclSetuser.spec()).await?;
+    let (table, cluster) = (conn.worker.shared.users.table(), &conn.worker.cluster);
+    let changed = || Reply::error("ERR the users have been changed meanwhile");
+    if table.revision != users.revision {
+        return Err(changed());
+    }
+    let mut rules = BTreeMap::from_iter(table.accounts().map(|it| (acl::latin1(&it.name), None)));
+    rules.extend(users.rules.into_iter().map(|(name, text)| (name, Some(text))));
+    let version = cluster.change_users(UsersChange { seen: table.revision, rules, anew_but: None }).await?;
+    cluster.reached(version.ok_or_else(changed)?, Instant::now() + USERS_TIMEOUT).await?;
+    Ok(Reply::OK)
+}
+
+async fn is_standby(groups: Option<&Groups>) -> bool {
+    match groups {
+        Some(groups) => status(groups).await.is_some_and(|status| status.is_standby()),
+        None => false,
+    }
+}
+
+/// Makes a client's change of users, unless the cluster is a standby.
+pub async fn unless_standby<T>(
+    groups: Option<Groups>,
+    change: impl Future<Output = Result<T, Reply>>,
+) -> Result<T, Reply> {
+    if is_standby(groups.as_ref()).await {
+        return Err(CommandError::ReadOnly.into());
+    }
+    let outcome = change.await?;
+    confirm(groups.as_ref()).await.map(|()| outcome)
+}
+
+/// Fails if a switch has made the cluster a standby while meta stored a change, which the other cluster may therefore lack.
+pub async fn confirm(groups: Option<&Groups>) -> Result<(), Reply> {
+    match is_standby(groups).await {
+        true => Err(Reply::error(
+            "READONLY The change is not confirmed, because the cluster has become a standby: repeat it at the other cluster",
+        )),
+        false => Ok(()),
+    }
+}
