@@ -75,6 +75,9 @@ enum Command {
     Recover(recover::Args),
     /// Move the data of Redis, Valkey or KeyDB into a cluster: from a running server, or from its files.
     Import(import::Args),
+    /// Keep a copy of a cluster in another region, and let it take over.
+    #[command(subcommand)]
+    Standby(import::standby::Command),
     /// Make a certificate authority and the certificates for a cluster with TLS.
     Certs(certs::Args),
     /// Print a token with which a gRPC tool such as grpcurl calls a cluster that has a secret.
@@ -127,14 +130,17 @@ pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
         return server::main(std::env::args_os().skip(2));
     }
-    let matches = command().try_get_matches().unwrap_or_else(|error| without_passwords(error).exit());
+    let mut command = command();
+    let matches = command
+        .try_get_matches_from_mut(std::env::args_os())
+        .unwrap_or_else(|error| without_passwords(error).exit());
     match matches.subcommand() {
         Some(("meta", matches)) => serve::<meta::Options>(matches),
         Some(("storage", matches)) => serve::<storage_node::Options>(matches),
         Some(("proxy", matches)) => serve::<proxy::Options>(matches),
         _ => {
             let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-            let recording = recording::Recording::of(&command(), &matches);
+            let recording = recording::Recording::of(&command, &matches);
             let result = run(cli);
             if let Some(recording) = recording {
                 recording.end(&result);
@@ -196,6 +202,7 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Backup(command) => backup::run(command),
         Command::Recover(args) => recover::run(&args),
         Command::Import(args) => import::run(&args),
+        Command::Standby(command) => import::standby::run(&command),
         Command::Certs(args) => certs::run(&args).map(|()| Outcome::Fine),
         Command::BuildKind => {
             println!("{}", daemon::build::current().kind.name());

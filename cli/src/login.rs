@@ -27,13 +27,13 @@ pub(crate) struct Login {
     pub tls: bool,
     /// The PEM file with the authority of the proxy's certificate.
     #[arg(long, requires = "tls", value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
     /// The client certificate to present, in PEM format.
     #[arg(long, requires_all = ["tls", "key"], value_name = "FILE")]
-    cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// The private key of the client certificate.
     #[arg(long, requires = "cert", value_name = "FILE")]
-    key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
 }
 
 /// Reads the password in the file that an argument names.
@@ -45,6 +45,11 @@ impl Login {
     /// Returns the password that the flags or the environment give.
     pub fn password(&self) -> Option<String> {
         self.password_from_file.clone().or_else(|| self.password.clone())
+    }
+
+    /// Returns the same flags with another user and password.
+    pub fn as_user(&self, user: Option<String>, password: String) -> Self {
+        Self { user, password: Some(password), password_from_file: None, ..self.clone() }
     }
 
     /// Connects to a proxy and logs in. `tls` and `password` apply unless the flags give others.

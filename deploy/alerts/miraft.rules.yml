@@ -192,6 +192,14 @@ groups:
           summary: "A live import or its way back has stalled, or the wrong side or neither takes writes"
           action: "`miraft import status` names the cause and the next step"
 
+      - alert: MiraftStandbyBehind
+        expr: max by (job) (miraft_cluster_standby_lag_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The standby's copy is {{ $value }} seconds old"
+          action: "`miraft standby status` names the cause and the next step"
+
       - alert: MiraftProcessDown
         expr: up{job=~".*miraft.*"} == 0
         for: 2m

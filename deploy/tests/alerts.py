@@ -74,6 +74,7 @@ REASONS = {
     "MiraftMetaNodeMissing": {"miraft_meta_is_voter": {"c": "_x60"}},
     "MiraftMetaTooSmall": {"miraft_meta_voters": {"a": "1x60", "b": "1x60", "c": "1x60"}},
     "MiraftImportProblem": {"miraft_cluster_import_problem": {"a": "1x60"}},
+    "MiraftStandbyBehind": {"miraft_cluster_standby_lag_seconds": {"a": "45x60"}},
     "MiraftProcessDown": {"up": {"c": "0x60"}},
 }
 

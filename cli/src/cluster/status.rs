@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use admin::{
     names,
-    rows::status::{Groups, Meta, Process, Proxies, Report, Size, Slots, Storage, Summary},
+    rows::status::{Groups, Meta, Process, Proxies, Report, Size, Slots, Standby, Storage, Summary},
 };
 use console::Style;
 use topology::SlotSet;
@@ -79,7 +79,7 @@ fn lines(summary: &Summary) -> Vec<Line> {
     let result = |good: bool| if good { styles::PLAIN } else { styles::WARNING };
     let Summary { slots, meta, storage, groups, proxies, .. } = summary;
     let line = |name, good, text| Line { name, style: result(good), text };
-    vec![
+    let mut lines = vec![
         line("cluster", true, format!("{}, version {}", summary.cluster_id, summary.version)),
         Line {
             name: "state",
@@ -94,7 +94,16 @@ fn lines(summary: &Summary) -> Vec<Line> {
         line("proxies", proxies.live == proxies.total, proxies_text(proxies)),
         line("data", true, data_text(&summary.size)),
         line("disks", true, disks_text(&summary.size)),
-    ]
+    ];
+    lines.extend(summary.standby.iter().map(|it| line("standby", it.follows, standby_text(it))));
+    lines
+}
+
+fn standby_text(Standby { origin, lag_ms, follows }: &Standby) -> String {
+    let lag = lag_ms
+        .map_or("without a complete copy".to_owned(), |ms| format!("at most {} behind", names::lag(ms)));
+    let problem = if *follows { "" } else { "; it does not follow (see `miraft standby status`)" };
+    format!("of {origin}, {lag}{problem}")
 }
 
 fn known_bytes(bytes: Option<u64>) -> String {

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::report::{self, Meter};
 use crate::{Outcome, confirm::confirmed, login::Login, progress::Progress, target::parse_address};
 
-const PASSWORD: &str = "MIRAFT_ORIGIN_PASSWORD";
+pub(super) const PASSWORD: &str = "MIRAFT_ORIGIN_PASSWORD";
 const STEPS: [&str; 8] = ["check", "scan", "status", "compare", "cutover", "back", "revert", "close"];
 const POLL: Duration = Duration::from_millis(250);
 /// The time for which a step that can do without the origin waits for it.
@@ -37,15 +37,8 @@ pub(super) struct Args {
     /// Leave out the keys that match this pattern. May be given several times.
     #[arg(long, value_name = "PATTERN")]
     skip_keys: Vec<String>,
-    /// The PEM file with the authority of the origin's certificate [default: the authorities of the system].
-    #[arg(long, value_name = "FILE")]
-    origin_cacert: Option<PathBuf>,
-    /// The client certificate to present to the origin, in PEM format.
-    #[arg(long, requires = "origin_key", value_name = "FILE")]
-    origin_cert: Option<PathBuf>,
-    /// The private key of that certificate.
-    #[arg(long, requires = "origin_cert", value_name = "FILE")]
-    origin_key: Option<PathBuf>,
+    #[command(flatten)]
+    tls: OriginTls,
     /// Let `compare` read only about this many keys of each database.
     #[arg(long, value_name = "KEYS")]
     sample: Option<u64>,
@@ -64,6 +57,27 @@ pub(super) struct Args {
     /// Let `close` proceed without asking, and `cutover` with an origin that cannot reach the cluster.
     #[arg(long)]
     yes: bool,
+}
+
+/// The files with which the origin is reached by TLS.
+#[derive(Debug, clap::Args)]
+pub(super) struct OriginTls {
+    /// The PEM file with the authority of the origin's certificate [default: the authorities of the system].
+    #[arg(long, value_name = "FILE")]
+    pub origin_cacert: Option<PathBuf>,
+    /// The client certificate to present to the origin, in PEM format.
+    #[arg(long, requires = "origin_key", value_name = "FILE")]
+    pub origin_cert: Option<PathBuf>,
+    /// The private key of that certificate.
+    #[arg(long, requires = "origin_cert", value_name = "FILE")]
+    pub origin_key: Option<PathBuf>,
+}
+
+/// Returns the contents of a file, or nothing if no file is named.
+pub(super) fn read(path: Option<&PathBuf>) -> anyhow::Result<Vec<u8>> {
+    path.map_or(Ok(Vec::new()), |path| {
+        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    })
 }
 
 /// Returns the arguments if they ask for a live import. A file of the same name as a step is a file.
@@ -105,7 +119,7 @@ pub(super) fn run(args: &super::Args, words: &[&str]) -> anyhow::Result<Outcome>
 }
 
 /// Replaces this process by one that has the password in its environment, because every user can read a process's arguments.
-fn restart_without_password(url: &str, address: &Address) -> anyhow::Error {
+pub(super) fn restart_without_password(url: &str, address: &Address) -> anyhow::Error {
     let hidden = address.with_user();
     let args = std::env::args_os().skip(1).map(|arg| if arg == url { OsString::from(&hidden) } else { arg });
     let error = std::env::current_exe().map(|program| {
@@ -126,10 +140,10 @@ impl fmt::Display for Lost {
 }
 
 /// Returns the error with advice for a connection to the proxy `to` that could not be opened.
-fn unreached(to: &str, step: &str, has_answered: bool, error: &anyhow::Error) -> anyhow::Error {
+pub(super) fn unreached(to: &str, step: &str, has_answered: bool, error: &anyhow::Error) -> anyhow::Error {
     if has_answered {
         let state = match step {
-            "cutover" | "revert" => ", and both sides may refuse writes",
+            "cutover" | "revert" | "switch" => ", and both sides may refuse writes",
             "follow" | "scan" => ", and the import may have stalled",
             _ => "",
         };
@@ -161,9 +175,10 @@ fn cluster_at(to: String, login: Login, step: String) -> Cluster {
 }
 
 async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> anyhow::Result<Outcome> {
-    let (to, live) = (args.address()?, &args.live);
-    let mut cluster = cluster_at(to.clone(), args.login.clone(), step.to_owned());
+    let (to, live) = (args.proxy.address()?, &args.live);
+    let mut cluster = cluster_at(to.clone(), args.proxy.login.clone(), step.to_owned());
     let status = if step == "status" { cluster.settled_status().await? } else { cluster.status().await? };
+    ensure!(!status.is_standby(), live::machine::Refusal::IsStandby);
     // These two steps also work if the origin is gone, or if its password is not given.
     let known_origin = || Origin::new(Env::real(), plan(args, step, None, &status)?, Vec::new());
     match step {
@@ -212,7 +227,7 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
         "cutover" | "back" => {
             let settings = Cutover {
                 back_to: live.back_to.clone().unwrap_or(to),
-                uses_tls: args.login.tls,
+                uses_tls: args.proxy.login.tls,
                 has_no_writers: live.writers_stopped,
                 is_forced: live.yes,
                 keeps_file: live.no_config_rewrite,
@@ -287,10 +302,6 @@ fn plan(
             Address { user: status.notes.user.clone(), ..Address::parse(&status.notes.origin)? }
         }
     };
-    let read = |path: &Option<PathBuf>| match path {
-        Some(path) => std::fs::read(path).with_context(|| format!("cannot read {}", path.display())),
-        None => Ok(Vec::new()),
-    };
     let (skipped, skipped_keys) = if is_first {
         (args.skip.clone(), args.live.skip_keys.clone())
     } else {
@@ -306,9 +317,9 @@ fn plan(
         origin: address.to_string(),
         user: address.user,
         password: std::env::var_os(PASSWORD).unwrap_or_default().into_vec().into(),
-        authorities: read(&args.live.origin_cacert)?.into(),
-        certificate: read(&args.live.origin_cert)?.into(),
-        key: read(&args.live.origin_key)?.into(),
+        authorities: read(args.live.tls.origin_cacert.as_ref())?.into(),
+        certificate: read(args.live.tls.origin_cert.as_ref())?.into(),
+        key: read(args.live.tls.origin_key.as_ref())?.into(),
         skipped,
         skipped_keys: skipped_keys.into_iter().map(Into::into).collect(),
         accepts_empty: args.replace,

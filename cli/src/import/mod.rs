@@ -2,6 +2,7 @@
 
 mod live;
 mod report;
+pub(crate) mod standby;
 
 use std::path::PathBuf;
 
@@ -27,14 +28,8 @@ pub(crate) struct Args {
     /// cluster then follows. Or a step of such an import: check URL, scan URL, status, compare, cutover, back, revert, close.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
-    #[arg(long, value_parser = parse_address)]
-    to: Option<String>,
-    /// The directory of a running `miraft dev` [default: miraft-data].
-    #[arg(long, conflicts_with = "to")]
-    dir: Option<PathBuf>,
     #[command(flatten)]
-    login: Login,
+    proxy: Proxy,
     /// Check the files or the server, and write nothing.
     #[arg(long)]
     check: bool,
@@ -52,7 +47,20 @@ pub(crate) struct Args {
     live: live::Args,
 }
 
-impl Args {
+/// The proxy that a command talks to, and the login there.
+#[derive(Debug, clap::Args)]
+struct Proxy {
+    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
+    #[arg(long, value_parser = parse_address)]
+    to: Option<String>,
+    /// The directory of a running `miraft dev` [default: miraft-data].
+    #[arg(long, conflicts_with = "to")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    login: Login,
+}
+
+impl Proxy {
     fn address(&self) -> anyhow::Result<String> {
         if let Some(address) = &self.to {
             return Ok(address.clone());
@@ -67,9 +75,11 @@ impl Args {
             )
         })
     }
+}
 
+impl Args {
     fn connect(&self) -> anyhow::Result<Destination> {
-        self.login.connect(&self.address()?, self.replace, None, None)
+        self.proxy.login.connect(&self.proxy.address()?, self.replace, None, None)
     }
 }
 

@@ -78,9 +78,9 @@ impl Admin {
             }
         }
         if settled.values().any(|settled| settled.has_journal) {
-            erasure
-                .remaining
-                .push("the journal of the change stream, replicas or way back, and its readers".to_owned());
+            erasure.remaining.push(
+                "the journal of the change stream, replicas, standby or way back, and its readers".to_owned(),
+            );
         }
         match self.snapshot().await {
             Ok(after) => {

@@ -31,5 +31,5 @@ pub use self::{
         ProxyHealth, ReplicaReport, RunningCopy, StoreHealth, best_view,
     },
 };
-pub use proto::v1::ImportPhase;
 pub use proto::v1::place_leaders_request::Place;
+pub use proto::v1::{ImportPhase, ImportReport};

@@ -91,6 +91,15 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
+/// Formats the lag of a standby, rounded up: `0.4 s`, `75 s` or `12 min`.
+pub fn lag(ms: u64) -> String {
+    match ms {
+        0..10_000 => format!("{:.1} s", ms.div_ceil(100) as f64 / 10.0),
+        10_000..600_000 => format!("{} s", ms.div_ceil(1000)),
+        _ => format!("{} min", ms.div_ceil(60_000)),
+    }
+}
+
 /// Formats Unix milliseconds in a form that the command line reads back exactly: `2026-12-25 21:57:03.118 UTC`.
 pub fn time(time_ms: u64) -> String {
     let time = DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default();

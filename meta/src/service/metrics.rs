@@ -133,7 +133,18 @@ impl ClusterMetrics {
             "Entries that the slowest running replica has not applied",
             lags,
         )?;
-        let import = health.import(state).map(|report| {
+        let (standby, import): (Vec<_>, Vec<_>) =
+            health.import(state).into_iter().partition(|it| it.is_standby);
+        let lag = standby.iter().map(|report| {
+            labelled("origin", &report.origin, report.lag_ms.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0))
+        });
+        gauge(
+            encoder,
+            "standby_lag_seconds",
+            "Age of the copy that this standby has of its origin; infinite while it has no complete one",
+            lag,
+        )?;
+        let import = import.iter().map(|report| {
             let direction = if report.phase().is_unfinished() { "in" } else { "back" };
             labelled("direction", direction, f64::from(report.has_problem()))
         });

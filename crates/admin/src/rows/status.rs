@@ -42,8 +42,19 @@ pub struct Summary {
     pub size: Size,
     /// The number of groups that each storage node leads, by node name.
     pub leads: BTreeMap<String, usize>,
+    /// The cluster's place as a standby; left out if it is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Standby>,
     /// An obsolete list that is always empty, kept so that the JSON does not change.
     pub moving: [(); 0],
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Standby {
+    pub origin: String,
+    /// The age of its copy; null while it has no complete one.
+    pub lag_ms: Option<u64>,
+    pub follows: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -149,9 +160,15 @@ impl Summary {
             proxies,
             size: size(seen),
             leads: leads(&seen.snapshot),
+            standby: standby(seen),
             moving: [],
         }
     }
+}
+
+fn standby(seen: &Overview) -> Option<Standby> {
+    let report = seen.health.as_ref()?.import(&seen.snapshot.state).filter(|report| report.is_standby)?;
+    Some(Standby { origin: report.origin.clone(), lag_ms: report.lag_ms, follows: !report.has_problem() })
 }
 
 fn size(seen: &Overview) -> Size {
