@@ -95,7 +95,7 @@ fn list<'a>(f: &mut fmt::Formatter<'_>, items: impl Iterator<Item = &'a Value>) 
 
 /// Sends a command given as space-separated words and returns the reply as text. Panics if no reply arrives.
 pub async fn run(client: &mut Connection, command: &str) -> String {
-    client.run(command).await.unwrap().to_string()
+    client.run(command).await.unwrap_or_else(|error| panic!("{command}: {error}")).to_string()
 }
 
 /// Sends commands given as space-separated words, and panics if one of them fails.

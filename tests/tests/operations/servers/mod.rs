@@ -24,6 +24,7 @@ mod resources;
 mod retire;
 mod sentinel;
 mod slowness;
+mod standby;
 mod support;
 mod threads;
 
