@@ -55,6 +55,7 @@ pub mod random;
 pub mod rdb;
 mod rdb_codec;
 pub mod record;
+pub mod renewal;
 pub mod separation;
 pub mod size;
 pub mod slots;

@@ -112,7 +112,7 @@ impl VectorSetEdit<'_, '_> {
         change: impl FnOnce(&mut Editor<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let (set, partitions) = (self.set, self.set.partitions());
-        let fetch = |kv: &mut dyn Kv, id: &[u8]| Ok(set.shape.direction(&set.by_id(kv, id)?.vector));
+        let fetch = |kv: &mut dyn Kv, id: &[u8]| set.direction(kv, id);
         let mut editor = partitions.edit(self.keyspace.kv, &fetch)?;
         self.unplaced.drain(..).try_for_each(|id| editor.insert(&id))?;
         change(&mut editor)?;

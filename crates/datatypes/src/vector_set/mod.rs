@@ -147,6 +147,11 @@ impl VectorSet {
         Partitions { prefix, dimensions, metric: Metric::Cosine, id_bytes: size_of::<u32>() }
     }
 
+    /// Returns the vector by which the partitions place the element with this encoded number.
+    pub(crate) fn direction(&self, kv: &mut dyn Kv, id: &[u8]) -> Result<Vec<f32>, StoreError> {
+        Ok(self.shape.direction(&self.by_id(kv, id)?.vector))
+    }
+
     /// Returns the encoded number of the element with this name.
     fn id_of(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         kv.get(&self.key(NAMES, name))

@@ -39,6 +39,42 @@ impl Index {
         })
     }
 
+    /// Returns the vector with this id in the partitions.
+    fn vector(
+        &self,
+        kv: &mut dyn Kv,
+        field: &Field,
+        kind: &VectorKind,
+        id: &[u8],
+    ) -> Result<Vec<f32>, StoreError> {
+        let ((id, ordinal), mut vector) = (parse_vector_id(id)?, Vec::new());
+        let all = kv.get(&self.keys().vectors(field.number, id))?.ok_or(CORRUPT)?;
+        kind.element.decode(all.chunks_exact(kind.bytes()).nth(ordinal).ok_or(CORRUPT)?, &mut vector);
+        Ok(vector)
+    }
+
+    /// [Renews the centre](datatypes::vectors::Editor::renew_centre) of the next page of vectors. `last` and the result are the
+    /// position of a field and the name of a page.
+    pub fn renew_centre(
+        &self,
+        kv: &mut dyn KvMut,
+        (first, mut last): (usize, Vec<u8>),
+    ) -> Result<Option<(usize, Vec<u8>)>, StoreError> {
+        for (at, field) in self.definition.fields.iter().enumerate().skip(first) {
+            let last = std::mem::take(&mut last);
+            let (Kind::Vector(kind), Some(partitions)) = (&field.kind, self.partitions(field)) else {
+                continue;
+            };
+            let fetch = |kv: &mut dyn Kv, id: &[u8]| self.vector(kv, field, kind, id);
+            let mut editor = partitions.edit(kv, &fetch)?;
+            if let Some(page) = editor.renew_centre(&last)? {
+                editor.finish().save(kv);
+                return Ok(Some((at, page)));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) fn write_vectors(
         &self,
         kv: &mut dyn KvMut,
@@ -58,12 +94,7 @@ impl Index {
             {
                 continue;
             }
-            let fetch = |kv: &mut dyn Kv, id: &[u8]| {
-                let ((id, ordinal), mut vector) = (parse_vector_id(id)?, Vec::new());
-                let all = kv.get(&self.keys().vectors(field.number, id))?.ok_or(CORRUPT)?;
-                kind.element.decode(all.chunks_exact(kind.bytes()).nth(ordinal).ok_or(CORRUPT)?, &mut vector);
-                Ok(vector)
-            };
+            let fetch = |kv: &mut dyn Kv, id: &[u8]| self.vector(kv, field, kind, id);
             // Each edit reads the record with the vectors that it adds or removes.
             let edit = |kv: &mut dyn KvMut, bytes: Option<usize>, adds: bool| {
                 let Some((partitions, bytes)) = self.partitions(field).zip(bytes) else { return Ok(0) };

@@ -10,6 +10,7 @@
 //! `count` is the number of leaf entries below, or 0 in a tree that does not count. A page keeps its id, so that a change is
 //! logged as a patch. Only a root can be empty.
 
+mod bounds;
 mod edit;
 mod page;
 
@@ -18,6 +19,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+pub use self::bounds::Bound;
 pub use self::edit::{Change, Edit};
 use self::page::{HEADER_BYTES, child_for, corrupt, entries, entries_from, level};
 pub use self::page::{Key, NUMBER_BYTES};

@@ -27,7 +27,7 @@ impl Key<'_> {
     }
 
     /// Returns the shortest key that is above `below` and not above this one.
-    fn shortest_above(self, below: Key<'_>) -> Self {
+    pub(super) fn shortest_above(self, below: Key<'_>) -> Self {
         let common = || self.name.iter().zip(below.name).take_while(|(a, b)| a == b).count();
         let len = if self.number == below.number { common() + 1 } else { 0 };
         Self { name: &self.name[..len.min(self.name.len())], ..self }

@@ -1,10 +1,14 @@
 //! Adds and removes vectors. A full page is [split](super::split), and the vectors of a nearly empty one go to other pages.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::{
-    CENTRE, CORRUPT, Changes, HEADER, Header, LOCATION, PAGE, Partitions, Records, Shape, nearest::Probe,
+    CENTRE, CORRUPT, Changes, HEADER, Header, LOCATION, PAGE, Partitions, Records, Shape,
+    nearest::Probe,
     number,
+    split::{Member, mean},
 };
 use crate::{
     Kv, StoreError,
@@ -74,6 +78,36 @@ impl Editor<'_> {
         self.remove_at(0, id)
     }
 
+    /// Gives the page after `last` the mean of its present members as its centre, which may have been made from removed vectors.
+    /// Returns that page's name. The pages come level by level, so an empty `last` begins with the lowest.
+    pub fn renew_centre(&mut self, last: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let (partitions, mut found) = (self.records.partitions, None);
+        let (from, to) = (partitions.key(&[PAGE], &[last, &[0]].concat()), partitions.key(&[CENTRE], &[]));
+        self.records.kv.scan(&from, &to, &mut |stored, _| {
+            found = Some(stored[to.len()..].to_vec());
+            ControlFlow::Break(())
+        })?;
+        let Some((&level, name)) = found.as_ref().and_then(|found| found.split_first()) else {
+            return Ok(None);
+        };
+        let mut page = self.open(level, number(name)?, Vec::new())?;
+        let members = Some(self.members(&page)?).filter(|members| !members.is_empty()).ok_or(CORRUPT)?;
+        let centre = mean(&members);
+        self.set_centre(page.number, &centre, false);
+        page.entries.clear();
+        for (id, vector) in &members {
+            page.entries.extend(id);
+            code::encode(vector, &centre, &mut page.entries);
+        }
+        self.save(page);
+        if !self.records.header.is_top(level) {
+            let mut above = self.take(level + 1, name)?;
+            self.add(&mut above, name, &centre, true);
+            self.save(above);
+        }
+        Ok(found)
+    }
+
     pub fn finish(mut self) -> Changes {
         let header = self.records.header.encode();
         if header != self.stored_header {
@@ -104,12 +138,18 @@ impl Editor<'_> {
         Ok(())
     }
 
-    pub(super) fn remove_at(&mut self, level: u8, id: &[u8]) -> Result<(), StoreError> {
+    /// Returns the page of an id, without that id's entry.
+    fn take(&mut self, level: u8, id: &[u8]) -> Result<Page, StoreError> {
         let location = number(&self.records.get(&[LOCATION, level], id)?)?;
         let centre = self.records.centre(location)?;
         let mut page = self.open(level, location, centre)?;
         let at = page.shape.ids(&page.entries).position(|other| other == id).ok_or(CORRUPT)?;
         page.entries.drain(at * page.shape.entry_bytes..(at + 1) * page.shape.entry_bytes);
+        Ok(page)
+    }
+
+    pub(super) fn remove_at(&mut self, level: u8, id: &[u8]) -> Result<(), StoreError> {
+        let page = self.take(level, id)?;
         self.forget(level, id);
         let is_root = self.records.header.is_top(level);
         let least = if is_root { 1 + usize::from(level > 0) } else { page.shape.capacity() / SPARSE };
@@ -134,8 +174,12 @@ impl Editor<'_> {
         Ok(())
     }
 
+    pub(super) fn members(&mut self, page: &Page) -> Result<Vec<Member>, StoreError> {
+        page.ids().into_iter().map(|id| self.vector(page.level, &id).map(|vector| (id, vector))).collect()
+    }
+
     /// Returns the rotated vector of an id.
-    pub(super) fn vector(&mut self, level: u8, id: &[u8]) -> Result<Vec<f32>, StoreError> {
+    fn vector(&mut self, level: u8, id: &[u8]) -> Result<Vec<f32>, StoreError> {
         match level {
             0 => Ok(self.records.partitions.prepare(&(self.fetch)(self.records.kv, id)?)),
             _ => self.records.centre(number(id)?),
@@ -155,9 +199,18 @@ impl Editor<'_> {
         let (number, shape) = (self.records.header.next_page, self.records.partitions.shape(level));
         self.records.header.next_page += 1;
         self.records.header.pages[usize::from(level)] += 1;
-        let encoded = centre.iter().flat_map(|number| number.to_le_bytes()).collect();
-        self.records.set(&[CENTRE], &number.to_be_bytes(), None, Some(encoded));
+        self.set_centre(number, &centre, true);
         Page { level, number, centre, entries: Vec::new(), shape, stored_bytes: None }
+    }
+
+    fn set_centre(&mut self, page: u64, centre: &[f32], is_new: bool) {
+        let encoded = centre.iter().flat_map(|number| number.to_le_bytes()).collect();
+        self.records.set(
+            &[CENTRE],
+            &page.to_be_bytes(),
+            (!is_new).then_some(size_of_val(centre)),
+            Some(encoded),
+        );
     }
 
     /// Adds an entry to a page. It `moves` if it has had another page.

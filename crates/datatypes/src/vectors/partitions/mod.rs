@@ -10,7 +10,7 @@
 //! An id of level 0 is the caller's, and one of a higher level is the number of a page of the level below.
 //!
 //! Invariants: each id is in exactly one page, which its location names. The root is the only page of the highest level. The
-//! centre of a page never changes, so codes stay valid. No vector means no record.
+//! centre of a page changes only together with its codes. No vector means no record.
 
 mod edit;
 mod nearest;

@@ -11,9 +11,9 @@ const ROUNDS: usize = 6;
 const SMALLEST: usize = 4;
 
 /// An id and its rotated vector.
-type Member = (Vec<u8>, Vec<f32>);
+pub(super) type Member = (Vec<u8>, Vec<f32>);
 
-fn mean(members: &[Member]) -> Vec<f32> {
+pub(super) fn mean(members: &[Member]) -> Vec<f32> {
     let mut mean = vec![0.0; members[0].1.len()];
     for (_, vector) in members {
         mean.iter_mut().zip(vector).for_each(|(sum, number)| *sum += number);
@@ -47,8 +47,7 @@ fn bisect(mut members: Vec<Member>, least: usize) -> [Vec<Member>; 2] {
 impl Editor<'_> {
     pub(super) fn split(&mut self, old: &Page) -> Result<(), StoreError> {
         let (level, was_root) = (old.level, self.records.header.is_top(old.level));
-        let members = old.ids().into_iter().map(|id| self.vector(level, &id).map(|vector| (id, vector)));
-        for members in bisect(members.collect::<Result<_, _>>()?, old.shape.capacity() / SMALLEST) {
+        for members in bisect(self.members(old)?, old.shape.capacity() / SMALLEST) {
             let mut page = self.create(level, mean(&members));
             members.iter().for_each(|(id, vector)| self.add(&mut page, id, vector, true));
             let id = page.number.to_be_bytes();

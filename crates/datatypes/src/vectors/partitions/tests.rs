@@ -137,3 +137,29 @@ fn equal_and_odd_vectors_fill_pages_evenly() {
         }
     }
 }
+
+#[test]
+fn renewed_centres_have_no_share_of_removed_vectors() {
+    let (mut fixture, mut random) = (Fixture::new(Metric::L2, 4), Random::new(1));
+    // Only the vectors that will be removed have a first number.
+    for id in 0..3000 {
+        let mut vector = Vec::from_iter((0..4).map(|_| (random.next_u64() % 1000) as f32));
+        vector[0] = if id % 3 == 0 { 100.0 } else { 0.0 };
+        fixture.set(id, Some(vector));
+    }
+    (0..3000).step_by(3).for_each(|id| fixture.set(id, None));
+    let largest_share = |fixture: &Fixture| {
+        let (centres, axis) = (fixture.partitions.key(&[CENTRE], &[]), fixture.partitions.prepare(&[1.0]));
+        let stored = fixture.kv.pairs().filter(|(key, _)| key.starts_with(&centres));
+        stored.map(|(_, centre)| product(&Vec::from_iter(floats(centre)), &axis).abs()).fold(0.0, f32::max)
+    };
+    assert!(largest_share(&fixture) > 10.0);
+    let mut page = Some(Vec::new());
+    while let Some(last) = page {
+        let fetch = |_: &mut dyn Kv, id: &[u8]| Ok(fixture.vectors[id].clone());
+        let mut editor = fixture.partitions.edit(&mut fixture.kv, &fetch).unwrap();
+        page = editor.renew_centre(&last).unwrap();
+        assert_eq!(editor.finish().save(&mut fixture.kv), 0);
+    }
+    assert!(fixture.check() > 2 && largest_share(&fixture) < 0.01);
+}
