@@ -51,8 +51,8 @@ impl Admin {
             );
         }
         begin("waiting until no group needs deleted data any more".to_owned());
-        let settle_all = |forgets_replies| {
-            try_join_all(state.groups.keys().map(move |group| self.settle(*group, forgets_replies, patience)))
+        let settle_all = |is_final| {
+            try_join_all(state.groups.keys().map(move |group| self.settle(*group, is_final, patience)))
         };
         // A key that one group has deleted for another is gone there only after the first round.
         settle_all(false).await?;
@@ -100,16 +100,9 @@ impl Admin {
     }
 
     /// Lets a group settle at whichever node leads it.
-    async fn settle(
-        &self,
-        group: GroupId,
-        forgets_replies: bool,
-        patience: Duration,
-    ) -> Result<Settled, String> {
-        let (begun, request) = (
-            Instant::now(),
-            SettleRequest { group: group.0, patience_s: patience.as_secs(), forgets_replies },
-        );
+    async fn settle(&self, group: GroupId, is_final: bool, patience: Duration) -> Result<Settled, String> {
+        let (begun, request) =
+            (Instant::now(), SettleRequest { group: group.0, patience_s: patience.as_secs(), is_final });
         loop {
             let Snapshot { state, leaders } = self.snapshot().await.map_err(|error| error.to_string())?;
             let outcome = match leaders.get(&group).and_then(|store| self.erase_client(&state, *store)) {

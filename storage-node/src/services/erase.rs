@@ -81,12 +81,12 @@ impl EraseService {
 impl Erase for EraseService {
     async fn settle(&self, request: Request<SettleRequest>) -> Result<Response<Settled>, Status> {
         self.cluster.admit(&request)?;
-        let SettleRequest { group, patience_s, forgets_replies } = request.into_inner();
+        let SettleRequest { group, patience_s, is_final } = request.into_inner();
         let replica = self
             .replicas
             .get(GroupId(group))
             .ok_or_else(|| Status::unavailable("the node lacks the group"))?;
-        replica.settle(forgets_replies, Patience(Duration::from_secs(patience_s))).await.map(Response::new)
+        replica.settle(is_final, Patience(Duration::from_secs(patience_s))).await.map(Response::new)
     }
 
     async fn rewrite(&self, request: Request<RewriteRequest>) -> Result<Response<Rewritten>, Status> {

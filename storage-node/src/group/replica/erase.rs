@@ -2,8 +2,9 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
-use datatypes::{Kv, StoreError, System};
+use datatypes::{Kv, StoreError, System, renewal::Cursor};
 use proto::v1::Settled;
+use search::Catalog;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use topology::Feature;
@@ -12,6 +13,8 @@ use super::Replica;
 use crate::group::{LoadTarget, journal};
 
 const POLL: Duration = Duration::from_millis(100);
+/// The interval at which a renewal looks whether the lent keys are back. Lending is paused for only a little longer.
+const LOAN_POLL: Duration = Duration::from_millis(2);
 /// The time for which a stored reply is kept. By default, a proxy no longer waits for it then.
 const REPLIES_KEPT: Duration = Duration::from_secs(10);
 /// The most sessions whose replies one entry drops.
@@ -22,6 +25,10 @@ const SESSIONS_PER_ENTRY: usize = 10_000;
 pub struct Patience(pub Duration);
 
 impl Patience {
+    fn exceeded(self, what: &str) -> Status {
+        Status::deadline_exceeded(format!("it has waited {} s for {what}", self.0.as_secs()))
+    }
+
     /// Waits until `awaited` returns `None`. Otherwise that is the end of the sentence "it still waits for".
     async fn until<F>(self, mut awaited: impl FnMut() -> F) -> Result<(), Status>
     where
@@ -30,10 +37,7 @@ impl Patience {
         let begun = Instant::now();
         while let Some(what) = awaited().await? {
             if begun.elapsed() >= self.0 {
-                return Err(Status::deadline_exceeded(format!(
-                    "it has waited {} s for {what}",
-                    self.0.as_secs()
-                )));
+                return Err(self.exceeded(what));
             }
             sleep(POLL).await;
         }
@@ -94,8 +98,46 @@ impl Replica {
         outcome.unwrap_or_else(|| Err(Status::unavailable("its replica has stopped")))
     }
 
-    /// Waits until no live record of the group has data that was deleted before the call, except in the journal.
-    pub async fn settle(&self, forgets_replies: bool, patience: Patience) -> Result<Settled, Status> {
+    /// Renews what large sorted sets and vector sets have derived from their removed elements.
+    async fn renew_values(&self, patience: Patience) -> Result<(), Status> {
+        let (mut cursor, mut advanced_at) = (Cursor::default(), Instant::now());
+        while !cursor.is_at_end() {
+            let from = cursor.clone();
+            // The changes of a borrower, and the copy of a move, are relative to the records as they are.
+            let slice = self.step(|group| {
+                let next = from.advance(group.kv, !group.loans.has_lent && group.listed.is_none())?;
+                group.loans.ends_lending = next.is_none() && group.loans.has_lent;
+                Ok(next)
+            });
+            match slice.await? {
+                Some(next) => (cursor, advanced_at) = (next, Instant::now()),
+                None if advanced_at.elapsed() < patience.0 => sleep(LOAN_POLL).await,
+                None => return Err(patience.exceeded("the return of its lent keys, or the end of a move")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews what search indexes have derived from their removed vectors.
+    async fn renew_indexes(&self) -> Result<(), Status> {
+        let catalog = self.step(|group| Catalog::read(group.kv)).await?;
+        for index in catalog.indexes() {
+            let mut page = Some(Default::default());
+            while let Some(last) = page {
+                let name = index.definition.name.clone();
+                let renew = move |group: &mut LoadTarget<'_>| match Catalog::read(group.kv)?.index(&name) {
+                    Ok(index) => index.renew_centre(group.kv, last),
+                    Err(_it_is_dropped) => Ok(None),
+                };
+                page = self.step(renew).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until no live record of the group has data that was deleted before the call, except in the journal. Unless it
+    /// `is_final`, stored replies and derived records are left as they are.
+    pub async fn settle(&self, is_final: bool, patience: Patience) -> Result<Settled, Status> {
         self.unless_stopped(async {
             let begin = |group: &mut LoadTarget<'_>| {
                 Ok((group.format, group.time_ms, keys_for_other_groups(group.kv)?))
@@ -105,7 +147,7 @@ impl Replica {
                 return Err(Status::unavailable("its leader has not taken up the cluster's format yet"));
             }
             let sessions = self.shared.with_state(|state| state.sessions.with_replies());
-            if forgets_replies && !sessions.is_empty() {
+            if is_final && !sessions.is_empty() {
                 sleep(REPLIES_KEPT).await;
                 for some in sessions.chunks(SESSIONS_PER_ENTRY).map(<[_]>::to_vec) {
                     self.step(|group| {
@@ -120,6 +162,10 @@ impl Replica {
                 self.step(move |group| unsettled(group.kv, time_ms, &kept))
             };
             patience.until(look).await?;
+            if is_final {
+                self.renew_values(patience).await?;
+                self.renew_indexes().await?;
+            }
             let has_journal = self.shared.with_state(journal::Head::applied).map_err(failed)?.is_on();
             Ok(Settled { index: self.summary().applied_index.unwrap_or(0), has_journal })
         })

@@ -65,10 +65,26 @@ async fn deleted_data_leaves_all_files_while_clients_write() {
         ]
     };
     send_all(&mut client, (0..300).flat_map(writes)).await;
+    // The bounds between members of one score have their first bytes, and the first centre of vectors is the first vector.
+    let members =
+        |at| [format!("{at:03}{}", "a".repeat(40)), format!("{at:03}zzhush1"), format!("{at:03}zzhush2")];
+    send_all(&mut client, (0..600).flat_map(members).map(|member| format!("ZADD names 0 {member}"))).await;
+    play(
+        &mut client,
+        "FT.CREATE near PREFIX 1 near: SCHEMA v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 => OK",
+    )
+    .await;
+    let vectors = |at| {
+        [format!("VADD points VALUES 2 {at} 100 p{at} NOQUANT"), format!("HSET near:{at} v {at:03}A{at:03}A")]
+    };
+    send_all(&mut client, (0..400).flat_map(vectors)).await;
     // A copy puts the data into tables.
     ask(&hosts, 1, "backup now --name before").unwrap();
     let deletions = |at| [format!("DEL zzhush{at} doc:{at}"), format!("SET overwritten{at} plain")];
     send_all(&mut client, (0..300).flat_map(deletions)).await;
+    send_all(&mut client, (0..600).map(|at| format!("ZREM names {at:03}zzhush1 {at:03}zzhush2"))).await;
+    send_all(&mut client, (0..100).flat_map(|at| [format!("VREM points p{at}"), format!("DEL near:{at}")]))
+        .await;
     play(&mut client, "DEL ranks => 1\nXTRIM events MAXLEN 0 => 300\nSET brief zzhush PX 1 => OK").await;
     // The reply to a proxy's last write stays stored.
     assert!(run(&mut hosts.client(2).await, "LPOP queue 300").await.contains("zzhush"));
@@ -107,6 +123,21 @@ async fn deleted_data_leaves_all_files_while_clients_write() {
     until_healthy(&hosts, 1).await;
     play(&mut hosts.client(3).await, "GET kept => value\nGET overwritten7 => plain\nGET after => erasure")
         .await;
+    let reads = "ZLEXCOUNT names [300 + => 300\nVSIM points VALUES 2 0 100 COUNT 1 => [p100]";
+    play(&mut hosts.client(3).await, reads).await;
+    let nearest = [
+        "FT.SEARCH",
+        "near",
+        "*=>[KNN 1 @v $v]",
+        "PARAMS",
+        "2",
+        "v",
+        "222A222A",
+        "NOCONTENT",
+        "DIALECT",
+        "2",
+    ];
+    assert_eq!(hosts.client(3).await.call(nearest).await.unwrap().to_string(), "[1 near:222]");
     assert_eq!(ask(&hosts, 1, "cluster verify").unwrap()["ok"], true);
 }
 
