@@ -7,7 +7,7 @@ use daemon::{
     grpc,
     meta_client::{MetaChannel, MetaClient},
 };
-use futures::future::join_all;
+use futures::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use proto::v1::{AuditPositions, AuditRecords, audit_client::AuditClient};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -16,8 +16,10 @@ use tonic::{Code, Response, Status};
 use crate::{Positions, Query, Record, query::keep_newest};
 
 /// The time that one meta node gets to store records, and to read them.
-const APPEND_TIMEOUT: Duration = Duration::from_millis(1500);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which records also go to the next meta node.
+const NEXT_AFTER: Duration = Duration::from_millis(300);
 
 /// The result of a search on all meta nodes.
 #[derive(Debug, Default, Serialize)]
@@ -65,26 +67,35 @@ pub async fn append(env: &Env, meta: &MetaClient, record: Record) -> Result<(), 
     append_from(meta, &mut 0, &records).await
 }
 
-/// Tries each meta node once, from the one at position `first` on. Leaves there the position of the one that has the records.
+/// Tries each meta node once, from the one at position `first` on, until a majority has the records. A silent node holds up the
+/// next only briefly. Succeeds if any node has them in the end, and leaves its position in `first`.
 pub(crate) async fn append_from(
     meta: &MetaClient,
     first: &mut usize,
     records: &[Record],
 ) -> Result<(), String> {
     let (addresses, lines) = (meta.addresses(), Vec::from_iter(records.iter().map(Record::line)));
-    let mut causes = Vec::new();
-    for at in (*first..*first + addresses.len()).map(|at| at % addresses.len()) {
+    let append_at = |at: usize| {
         let request = AuditRecords { lines: lines.clone() };
         let append = |mut client: AuditClient<_>| async move { client.append(request).await };
-        match call(meta, &addresses[at], APPEND_TIMEOUT, append).await {
-            Ok(_) => {
-                *first = at;
-                return Ok(());
+        call(meta, &addresses[at], APPEND_TIMEOUT, append).map(move |receipt| (at, receipt))
+    };
+    let mut untried = (*first..*first + addresses.len()).map(|at| at % addresses.len());
+    let (mut calls, mut causes, mut is_stored) = (FuturesUnordered::new(), Vec::new(), false);
+    loop {
+        calls.extend(untried.next().map(append_at));
+        match timeout(NEXT_AFTER, calls.next()).await {
+            Err(_) => {}
+            Ok(None) => return if is_stored { Ok(()) } else { Err(causes.join("; ")) },
+            Ok(Some((at, Err(cause)))) => causes.push(format!("{}: {cause}", addresses[at])),
+            Ok(Some((at, Ok(receipt)))) => {
+                (*first, is_stored) = (at, true);
+                if !receipt.lacks_majority {
+                    return Ok(());
+                }
             }
-            Err(cause) => causes.push(format!("{}: {cause}", addresses[at])),
         }
     }
-    Err(causes.join("; "))
 }
 
 /// Returns some of the records that one meta node has after these positions.

@@ -10,15 +10,20 @@ use proto::v1::{
     AuditMatches, AuditPositions, AuditQuery, AuditReceipt, AuditRecords, audit_client::AuditClient,
     audit_server::Audit,
 };
-use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
-use tonic::{Request, Response, Status};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Request, Response, Status};
 
 use crate::{core::Core, options::Options};
 
 /// The directory of the trail within a meta node's.
 const DIRECTORY: &str = "audit";
-/// The longest wait for the copies of new records.
-const COPY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest wait for the copies of new records, and the pause before a node that lacked earlier ones is sent them again.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+const GAP_PAUSE: Duration = Duration::from_millis(20);
 /// The time between two looks at the other nodes' trails.
 const CATCH_UP_EVERY: Duration = Duration::from_secs(10);
 
@@ -74,17 +79,26 @@ impl AuditService {
         others.map(|member| member.addr).collect()
     }
 
-    /// Sends records to the other nodes, and waits until a majority has them or the rest has failed.
-    async fn spread(&self, records: &[Record]) {
+    /// Sends records to the other nodes. Returns true as soon as a majority has them, and false once the rest has failed.
+    async fn spread(&self, records: &[Record]) -> bool {
         let (others, lines) = (self.others(), Vec::from_iter(records.iter().map(Record::line)));
         let channels = others.iter().filter_map(|address| self.0.meta.channel_to(address).ok());
         let copies = FuturesUnordered::from_iter(channels.map(|channel| {
-            let request = AuditRecords { lines: lines.clone() };
+            let (request, mut client) = (AuditRecords { lines: lines.clone() }, AuditClient::new(channel));
+            let copy = async move {
+                loop {
+                    match client.copy(request.clone()).await {
+                        Err(status) if status.code() == Code::OutOfRange => sleep(GAP_PAUSE).await,
+                        copied => return copied.is_ok(),
+                    }
+                }
+            };
             // The slower copies go on after the reply.
-            tokio::spawn(timeout(10 * COPY_TIMEOUT, async { AuditClient::new(channel).copy(request).await }))
+            tokio::spawn(timeout(COPY_TIMEOUT, copy))
         }));
-        let stored = copies.filter(|copied| std::future::ready(matches!(copied, Ok(Ok(Ok(_))))));
-        let _ = timeout(COPY_TIMEOUT, stored.take(others.len().div_ceil(2)).count()).await;
+        let stored = copies.filter(|copied| std::future::ready(matches!(copied, Ok(Ok(true)))));
+        let needed = others.len().div_ceil(2);
+        stored.take(needed).count().await == needed
     }
 
     /// Fetches the records that the other nodes have and this one lacks, again and again. Never returns.
@@ -140,14 +154,14 @@ impl Audit for AuditService {
         for record in records.iter_mut().filter(|record| record.via == ::audit::Via::CommandLine) {
             record.address = address.clone().unwrap_or_default();
         }
-        self.spread(&self.with_trail(|trail, now_ms| trail.append(records, now_ms)).await?).await;
-        Ok(Response::new(AuditReceipt {}))
+        let stored = self.with_trail(|trail, now_ms| trail.append(records, now_ms)).await?;
+        Ok(Response::new(AuditReceipt { lacks_majority: !self.spread(&stored).await }))
     }
 
     async fn copy(&self, request: Request<AuditRecords>) -> Result<Response<AuditReceipt>, Status> {
         let records = records_of(request)?;
         if self.with_trail(|trail, now_ms| trail.copy(records, Gaps::Refused, now_ms)).await? {
-            return Ok(Response::new(AuditReceipt {}));
+            return Ok(Response::new(AuditReceipt::default()));
         }
         self.0.is_behind.notify_one();
         Err(Status::out_of_range("this node lacks earlier records, and now fetches them"))
