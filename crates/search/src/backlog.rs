@@ -17,7 +17,7 @@ use topology::SlotSet;
 use crate::{
     codec::{Decoder, Encoder, Wire, wire},
     error::Error,
-    index::{Index, keys::after},
+    index::{Index, first_number, keys::after},
 };
 
 const FORMAT: u64 = 1;
@@ -180,7 +180,7 @@ impl Slice<'_> {
 
     fn refresh(&mut self, index: &Index, key: &[u8]) -> Result<(), Error> {
         let db = self.kv.databases().stored(0);
-        match index.refresh(self.kv, db, key, self.now_ms) {
+        match index.refresh(self.kv, db, key, first_number(self.now_ms)) {
             // A move has brought only some records of the value. It marks the key again with the last one.
             Err(Error::Store(StoreError::Corrupt(_))) if self.is_hidden(slot_of(key)) => Ok(()),
             refreshed => refreshed,

@@ -212,7 +212,7 @@ impl Inquiry {
         budget: Budget<'_>,
     ) -> Result<Answer, Error> {
         let (scratch, db) = (Index { id: u32::MAX, ..index.clone() }, kv.databases().stored(0));
-        keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, now_ms))?;
+        keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, crate::index::first_number(now_ms)))?;
         let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, budget };
         self.answer_with(&mut cx, &Catalog::default(), &scratch, 0)
     }

@@ -43,6 +43,6 @@ pub use catalog::Catalog;
 pub use definition::Definition;
 pub use error::{Error, progress};
 pub use find::{Basis, Context};
-pub use index::{Index, Totals, keys::is_posting};
+pub use index::{Index, Totals, first_number, keys::is_posting};
 pub use inquiry::{Answer, Finished, Inquiry, Round, Share};
 pub use request::Search;

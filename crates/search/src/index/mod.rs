@@ -33,6 +33,11 @@ use crate::{
 
 /// The bits of a document's number that tell apart the documents of one millisecond.
 const NUMBER_SHIFT: u32 = 16;
+
+/// Returns the first number for the documents of a millisecond.
+pub fn first_number(now_ms: u64) -> u64 {
+    now_ms << NUMBER_SHIFT
+}
 /// The most bytes of the last failed key that the totals keep.
 const FAILED_KEY_BYTES_MAX: usize = 256;
 
@@ -149,9 +154,9 @@ impl Index {
         kv.get(&self.keys().document(id))?.ok_or(CORRUPT)
     }
 
-    /// Makes the records of a key follow its value in the stored database `db`, and writes only what differs. A new document is
-    /// numbered by `now_ms`.
-    pub fn refresh(&self, kv: &mut dyn WriteView, db: u8, key: &[u8], now_ms: u64) -> Result<(), Error> {
+    /// Makes the records of a key follow its value in the stored database `db`, and writes only what differs. A new document gets
+    /// this `number`, unless the index has already reached it.
+    pub fn refresh(&self, kv: &mut dyn WriteView, db: u8, key: &[u8], number: u64) -> Result<(), Error> {
         if !self.definition.covers(key) {
             return Ok(());
         }
@@ -159,7 +164,7 @@ impl Index {
         let source = Source::open(kv, &self.definition, (db, Bytes::copy_from_slice(key)), 0)?;
         let old = stored.as_ref().map(|stored| &stored.document);
         let new = source.map(|mut source| derive(kv, &mut source, old)).transpose()?;
-        Ok(self.write(kv, key, stored, new, now_ms)?)
+        Ok(self.write(kv, key, stored, new, number)?)
     }
 
     /// Returns the store keys and values of the postings that a document must have.
@@ -186,7 +191,7 @@ impl Index {
         key: &[u8],
         stored: Option<Stored>,
         derived: Option<Derived>,
-        now_ms: u64,
+        number: u64,
     ) -> Result<(), StoreError> {
         let old = stored.as_ref().map(|stored| &stored.document);
         let new = derived.as_ref().map(|derived| &derived.document);
@@ -195,7 +200,7 @@ impl Index {
         }
         let mut totals = self.totals(kv)?;
         let id = stored.as_ref().map(|stored| stored.id).unwrap_or_else(|| {
-            totals.last_number = (totals.last_number + 1).max(now_ms << NUMBER_SHIFT);
+            totals.last_number = (totals.last_number + 1).max(number);
             DocumentId { number: totals.last_number, slot: slot_of(key) }
         });
         self.write_postings(kv, id, [old, new], &mut totals);

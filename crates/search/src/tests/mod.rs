@@ -97,7 +97,7 @@ impl Store {
 
     fn refresh(&mut self, key: &str) {
         for index in self.catalog.indexes() {
-            index.refresh(&mut self.kv, 0, key.as_bytes(), self.now_ms).unwrap();
+            index.refresh(&mut self.kv, 0, key.as_bytes(), crate::first_number(self.now_ms)).unwrap();
         }
     }
 

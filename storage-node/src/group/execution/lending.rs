@@ -18,7 +18,7 @@ use topology::moves::MoveStage;
 use super::{Execution, SLICE};
 use crate::group::{
     loans::{
-        changes::{ReturnedChanges, bit_of},
+        changes::{ReturnedChanges, ReturnedRecord, bit_of},
         group_named_by, request_in,
     },
     move_record::MoveRecord,
@@ -200,13 +200,15 @@ fn apply(view: &mut View<'_>, changes: ReturnedChanges) -> Result<(), StoreError
     }
     changes.ranges.into_iter().for_each(|(from, to)| view.delete_range(inward.key(from), inward.key(to)));
     let mut catalog = None;
-    for (name, value) in changes.records {
+    for ReturnedRecord { name, value, number } in changes.records {
         if name == Catalog::KEY {
             catalog = value;
             continue;
         }
         let value = value.map(|value| inward.value(&name, value)).transpose()?;
-        moving::write(view, inward.key(name), value, false)?;
+        let stored = inward.key(name);
+        moving::write(view, stored.clone(), value, false)?;
+        number.into_iter().for_each(|number| view.renumber_document(&stored, number));
     }
     changes.swaps.into_iter().try_for_each(|(a, b)| swap_anyhow(view, a, b))?;
     catalog.map_or(Ok(()), |record| Catalog::adopt(view, &record))

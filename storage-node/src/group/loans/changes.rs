@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! changes := flushed:varint  len:varint (db:u8 db:u8)*  n:varint n × (len:varint from  len:varint to)  record*
-//! record  := len:varint key  ( 00 | 01 len:varint value )
+//! record  := len:varint key  ( 00 | 01 len:varint value | 02 number:varint len:varint value )
 //! ```
 //!
 //! Databases have the numbers that clients selected when the keys were lent, and `flushed` has a bit for each. The lender
 //! flushes, deletes the ranges, writes the records, and then swaps. It derives its counts and indexes from the head records. One
-//! record may be the catalog of the search indexes, which it adopts last.
+//! record may be the catalog of the search indexes, which it adopts last. A key that an index covers has the number that the home
+//! would have given its document, so that matches which rank equally keep the order of their writes.
 
 use bytes::Bytes;
 use commands::wire::{Malformed, put_bytes, put_varint, take_bytes, take_varint};
@@ -20,8 +21,16 @@ use crate::group::store::memory::{Hidden, Key, Layer, Value};
 pub struct ReturnedChanges {
     pub flushed: u64,
     pub ranges: Vec<(Bytes, Bytes)>,
-    pub records: Vec<(Bytes, Option<Bytes>)>,
+    pub records: Vec<ReturnedRecord>,
     pub swaps: Vec<(u8, u8)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct ReturnedRecord {
+    pub name: Bytes,
+    pub value: Option<Bytes>,
+    /// The number for a new document of the key. A deletion has none.
+    pub number: Option<u64>,
 }
 
 impl ReturnedChanges {
@@ -31,9 +40,10 @@ impl ReturnedChanges {
         put_bytes(&mut out, &Vec::from_iter(self.swaps.iter().flat_map(|&(a, b)| [a, b])));
         put_varint(&mut out, self.ranges.len());
         self.ranges.iter().flat_map(|(from, to)| [from, to]).for_each(|bound| put_bytes(&mut out, bound));
-        for (key, value) in &self.records {
-            put_bytes(&mut out, key);
-            out.push(value.is_some().into());
+        for ReturnedRecord { name, value, number } in &self.records {
+            put_bytes(&mut out, name);
+            out.push(u8::from(value.is_some()) + u8::from(number.is_some()));
+            number.iter().for_each(|&number| varint::put(&mut out, number));
             value.iter().for_each(|value| put_bytes(&mut out, value));
         }
         out.into()
@@ -48,9 +58,10 @@ impl ReturnedChanges {
             changes.ranges.push((take(rest)?, take(rest)?));
         }
         while !rest.is_empty() {
-            let key = take(rest)?;
-            let value = if take_varint(rest)? == 0 { None } else { Some(take(rest)?) };
-            changes.records.push((key, value));
+            let (name, kind) = (take(rest)?, take_varint(rest)?);
+            let number = if kind == 2 { Some(varint::take(rest).ok_or(Malformed)?) } else { None };
+            let value = if kind == 0 { None } else { Some(take(rest)?) };
+            changes.records.push(ReturnedRecord { name, value, number });
         }
         let is_valid = changes.swaps.iter().all(|&(a, b)| a.max(b) < DATABASES_MAX);
         is_valid.then_some(changes).ok_or(Malformed)
@@ -67,6 +78,8 @@ pub fn bit_of(db: u8) -> u64 {
 pub struct Written {
     /// The head records and parts, each with the number of its write.
     pub layer: Layer<u64>,
+    /// The numbers for the documents of the head records that an index covers.
+    pub numbers: hashbrown::HashMap<Bytes, u64>,
     pub flushed: u64,
     pub swaps: Vec<(u8, u8)>,
     /// The new catalog of the search indexes.
@@ -161,7 +174,7 @@ impl Written {
         }
         if self.layer.is_empty() {
             // A layer does not take removed points out of its size.
-            self.layer = Layer::default();
+            (self.layer, self.numbers) = Default::default();
         }
     }
 }
@@ -174,10 +187,15 @@ mod tests {
 
     #[test]
     fn fuzz_changes() {
+        let record = |value: Option<&'static str>, number| ReturnedRecord {
+            name: "k".into(),
+            value: value.map(Bytes::from),
+            number,
+        };
         let changes = ReturnedChanges {
             flushed: 5,
             ranges: vec![("a".into(), "b".into())],
-            records: vec![("k".into(), Some("".into())), ("l".into(), None)],
+            records: vec![record(Some(""), None), record(None, None), record(Some("v"), Some(300))],
             swaps: vec![(0, 3)],
         };
         assert_eq!(ReturnedChanges::decode(&changes.encode()).as_ref(), Ok(&changes));

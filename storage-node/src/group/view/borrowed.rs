@@ -110,6 +110,9 @@ impl View<'_> {
         let name = self.borrowed_name(stored);
         if key::parse_head(&name).is_some() {
             _ = self.overlay.loans.admit(&name);
+            if self.overlay.indexing.may_have_indexes && value.is_some() {
+                self.number_borrowed(stored, &name);
+            }
             if self.changes.is_observed {
                 self.overlay.loans.reserved.note_written(&name);
             }

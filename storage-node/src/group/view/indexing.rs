@@ -15,7 +15,7 @@ use search::{
     Catalog, Error, Totals,
     backlog::{self, Slice},
 };
-use topology::{SLOT_COUNT, SlotSet, slot_of};
+use topology::{Feature, SLOT_COUNT, SlotSet, slot_of};
 
 use super::{Pending, View};
 use crate::group::{
@@ -48,10 +48,17 @@ pub struct Indexing {
     pub written_by: EntrySeq,
     /// A log index that has the changes up to a settled entry, and the slots that the group then served.
     needed: Option<(u64, EntrySeq, SlotSet)>,
+    /// The number that the last write of a covered key has got for its document.
+    last_number: u64,
     pub planted: Planted,
 }
 
 impl Indexing {
+    fn next_number(&mut self, now_ms: u64) -> u64 {
+        self.last_number = (self.last_number + 1).max(search::first_number(now_ms));
+        self.last_number
+    }
+
     /// Returns an early log index from which on a snapshot answers queries as the `applied` state does.
     pub fn needed_index(&mut self, settled: EntrySeq, applied: &Applied) -> u64 {
         self.needed.take_if(|(_, covered, slots)| self.written_by > *covered || *slots != applied.slots);
@@ -77,7 +84,8 @@ pub(super) fn is_of_search(stored: &[u8]) -> bool {
 /// The changes of one view that concern indexes.
 #[derive(Default)]
 pub(super) struct Notes {
-    keys: Vec<Bytes>,
+    /// The changed keys, each with the number for a new document.
+    keys: Vec<(Bytes, u64)>,
     /// The inclusive ranges of the slots in which any key may have changed.
     slots: Vec<(u16, u16)>,
     has_new_catalog: bool,
@@ -87,7 +95,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    fn unhandled_keys(&self) -> &[Bytes] {
+    fn unhandled_keys(&self) -> &[(Bytes, u64)] {
         &self.keys[self.handled.0..]
     }
 
@@ -124,13 +132,37 @@ impl View<'_> {
             if stored == Catalog::KEY {
                 self.notes().has_new_catalog = true;
             }
-        } else if let Some(head) = key::parse_head(stored)
-            && self.progress.rules.is_indexed
-            && self.overlay.indexing.catalog.as_ref().is_none_or(|catalog| catalog.covers(head.key))
-            && head.db == self.indexed_database()
-            && self.notes().unhandled_keys().last().is_none_or(|last| last != head.key)
+        } else if let Some(key) = self.covered_key(stored)
+            && self.notes().unhandled_keys().last().is_none_or(|(last, _)| last != key)
         {
-            self.notes().keys.push(Bytes::copy_from_slice(head.key));
+            let number = self.overlay.indexing.next_number(self.overlay.facts.time_ms);
+            self.notes().keys.push((Bytes::copy_from_slice(key), number));
+        }
+    }
+
+    /// Returns the key of a head record that an index may cover.
+    fn covered_key<'k>(&self, stored: &'k [u8]) -> Option<&'k [u8]> {
+        let head = key::parse_head(stored)?;
+        let is_covered = self.progress.rules.is_indexed
+            && self.overlay.indexing.catalog.as_ref().is_none_or(|catalog| catalog.covers(head.key))
+            && head.db == self.indexed_database();
+        is_covered.then_some(head.key)
+    }
+
+    /// Numbers the document of a borrowed key, which its lender knows by `name`, in one sequence with the group's own.
+    pub(super) fn number_borrowed(&mut self, stored: &[u8], name: &Bytes) {
+        if self.covered_key(stored).is_some() && self.format().allows(Feature::Search) {
+            let number = self.overlay.indexing.next_number(self.overlay.facts.time_ms);
+            self.overlay.loans.home.written.numbers.entry(name.clone()).or_insert(number);
+        }
+    }
+
+    /// Gives the head record that was written last the number that another group has chosen for its document.
+    pub fn renumber_document(&mut self, stored: &[u8], number: u64) {
+        if let Some((key, own)) = self.progress.notes.as_mut().and_then(|notes| notes.keys.last_mut())
+            && key::parse_head(stored).is_some_and(|head| head.key == &key[..])
+        {
+            *own = number;
         }
     }
 
@@ -211,28 +243,30 @@ impl View<'_> {
     }
 
     fn handle(&mut self, notes: &Notes, effort: Effort) -> Result<(), Error> {
-        let (catalog, db, now_ms) = (self.catalog()?, self.indexed_database(), self.overlay.facts.time_ms);
+        let (catalog, db) = (self.catalog()?, self.indexed_database());
         let mut seen = hashbrown::HashSet::new();
-        let new_keys = notes.unhandled_keys().iter().map(|key| &key[..]);
-        let keys = Vec::from_iter(
-            new_keys.filter(|key| catalog.covers(key) && (notes.keys.len() == 1 || seen.insert(*key))),
+        let new_keys = notes.unhandled_keys().iter().map(|(key, number)| (&key[..], *number));
+        let mut keys = Vec::from_iter(
+            new_keys.filter(|(key, _)| catalog.covers(key) && (notes.keys.len() == 1 || seen.insert(*key))),
         );
-        keys.iter().try_for_each(|key| self.repeat_head(key::head(db, key)))?;
+        // A return has its keys in the order of their slots.
+        keys.sort_by_key(|&(_, number)| number);
+        keys.iter().try_for_each(|(key, _)| self.repeat_head(key::head(db, key)))?;
         let mut rest = &keys[..];
-        while let [key, later @ ..] = rest
+        while let [(key, number), later @ ..] = rest
             && (effort == Effort::All
                 || effort == Effort::Bounded
                     && keys.len() - rest.len() < KEYS_MAX
                     && self.has_room_for_indexing())
         {
-            catalog.indexes().iter().try_for_each(|index| index.refresh(self, db, key, now_ms))?;
+            catalog.indexes().iter().try_for_each(|index| index.refresh(self, db, key, *number))?;
             rest = later;
         }
         let mut slots = SlotSet::from_ranges(notes.slots[notes.handled.1..].iter().copied());
         if effort == Effort::SlotsOnly {
-            slots = slots.union(&SlotSet::from_slots(rest.iter().map(|key| slot_of(key))));
+            slots = slots.union(&SlotSet::from_slots(rest.iter().map(|(key, _)| slot_of(key))));
         } else if !rest.is_empty() {
-            backlog::mark(self, rest.iter().copied())?;
+            backlog::mark(self, rest.iter().map(|&(key, _)| key))?;
             self.overlay.indexing.has_marks = true;
         }
         catalog.make_stale(self, &slots)?;

@@ -126,6 +126,24 @@ async fn text_has_the_same_scores_on_one_group_and_on_three() {
 }
 
 #[tokio::test]
+async fn equal_matches_keep_the_order_of_a_transaction_or_script_over_groups() {
+    let script = "for at = 60, 119 do redis.call('hset', 'doc:' .. at, 'kind', 'same') end";
+    for cluster in both_layouts().await {
+        let mut client = cluster.connect().await;
+        play(&mut client, &format!("{CREATE} => OK\n MULTI => OK")).await;
+        send_all(&mut client, (0..60).map(|at| format!("HSET doc:{at} kind same"))).await;
+        let mut expect_in_order = async |command: &[&str], count: usize| {
+            assert!(client.call(command).await.unwrap().error().is_none());
+            let keys = Vec::from_iter((0..count).map(|at| format!("doc:{at}"))).join(" ");
+            let found = run(&mut client, "FT.SEARCH idx @kind:{same} NOCONTENT LIMIT 0 200").await;
+            assert_eq!(found, format!("[{count} {keys}]"));
+        };
+        expect_in_order(&["EXEC"], 60).await;
+        expect_in_order(&["EVAL", script, "0"], 120).await;
+    }
+}
+
+#[tokio::test]
 async fn a_cursor_returns_each_row_once_and_can_be_closed() {
     let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
     let (mut client, mut other) = (cluster.connect().await, cluster.connect().await);

@@ -20,7 +20,11 @@ use super::{Home, held::repeat_after};
 use crate::{
     engine::EngineError,
     group::{
-        loans::{Directory, Ids, Outbox, Timeouts, changes::ReturnedChanges, handling_time},
+        loans::{
+            Directory, Ids, Outbox, Timeouts,
+            changes::{ReturnedChanges, ReturnedRecord},
+            handling_time,
+        },
         store::{Span, effects::EffectsBuilder, memory::Layer, state::GroupState},
     },
 };
@@ -134,18 +138,20 @@ impl Home {
             changes_of(from, &|changes| changes.ranges.push((from.clone(), to.clone())));
         }
         for (name, value) in self.written.layer.sorted() {
-            let owned = Bytes::copy_from_slice;
-            changes_of(name, &|changes| changes.records.push((owned(name), value.map(owned))));
+            let (owned, number) =
+                (Bytes::copy_from_slice, value.and(self.written.numbers.get(&name[..]).copied()));
+            let record = || ReturnedRecord { name: owned(name), value: value.map(owned), number };
+            changes_of(name, &|changes| changes.records.push(record()));
         }
         for (name, _) in self.held_slots().filter(|_| self.written.is_wide()) {
             let (loans, changes) =
                 by_lender.entry(self.requests[name].lender.expect("the key is held")).or_default();
             loans.insert(name.clone());
             (changes.flushed, changes.swaps) = (self.written.flushed, self.written.swaps.clone());
-            let catalog = self.written.catalog.clone();
-            changes
-                .records
-                .extend(catalog.map(|record| (Bytes::from_static(search::Catalog::KEY), Some(record))));
+            if let value @ Some(_) = self.written.catalog.clone() {
+                let name = Bytes::from_static(search::Catalog::KEY);
+                changes.records.push(ReturnedRecord { name, value, number: None });
+            }
         }
         self.written = Default::default();
         for (lender, (names, changes)) in by_lender {
