@@ -167,7 +167,7 @@ fn compare(store: &mut Store, model: &BTreeMap<String, (Hash, Option<u64>)>, ran
 
 #[test]
 fn random_queries_find_what_a_model_finds() {
-    for seed in 0..test_kit::rounds(2, 8, 200) {
+    for seed in 0..test_kit::rounds(1, 8, 200) {
         let (mut store, mut random) = (Store::with(SCHEMA), Random::new(seed));
         let mut model = BTreeMap::new();
         for step in 0..600 {

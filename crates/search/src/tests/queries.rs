@@ -132,6 +132,11 @@ fn an_error_names_its_place_or_its_option() {
         SEARCH idx * RETURN 2 a ==> Bad arguments for RETURN: expected as many arguments as its count says
         SEARCH idx * SORTBY other ==> Property `other` not loaded nor in schema",
     );
+}
+
+#[test]
+#[ignore = "full: it compiles many fuzzy words"]
+fn a_query_past_a_limit_names_it() {
     for (query, limit) in [
         ("(".repeat(300), "levels of nesting"),
         ("%word% ".repeat(33), "patterns"),
