@@ -1,15 +1,17 @@
 //! Direct reads: the task that receives a short read executes it, instead of waking the evaluator's task and being
 //! woken by it. For a proxy in this process, that saves two hand-overs between threads (ADR 41).
 //!
-//! An idle evaluator lends itself to such callers, and takes itself back when it has work. A direct read therefore
-//! runs the same code on the same state as any other. Invariants:
+//! An evaluator that is idle, or only awaits a commit, lends itself to such callers, and takes itself back when it has work. A
+//! direct read therefore runs the same code on the same state as any other. Invariants:
 //!
-//! - A direct read never overtakes a batch in the inbox, and needs the lease.
+//! - A direct read needs the lease, and sees no uncommitted write. It may overtake the batches in the inbox, because none of
+//!   them is of its own connections (ADR 65).
 //! - It never waits for a quorum or a log entry, and for the disk only on the node's thread, while it is not in use. A batch that would have
 //!   to wait is declined without a trace, and goes to the inbox.
-//! - It leaves the evaluator idle, or else is declined, so the evaluator's task misses no work.
+//! - It leaves the evaluator without new work, or else is declined, so the evaluator's task misses none.
 
 use std::{
+    mem::{replace, take},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Weak},
 };
@@ -17,12 +19,12 @@ use std::{
 use commands::{Handler, flags::flag, wire};
 use parking_lot::Mutex;
 use proto::v1::Batch;
+use topology::Format;
 
 use super::{Evaluator, wait::Event};
 use crate::{
     group::{
         execution::Executed,
-        observers::Notifications,
         queues::Incoming,
         shared::{DirectReads, Shared, Thread},
         view::DiskReads,
@@ -35,10 +37,12 @@ use crate::{
 const COMMANDS_MAX: usize = 4;
 /// The most bytes of commands in a direct read, which limits the keys of a command like MGET.
 const BYTES_MAX: usize = 1 << 10;
+/// The first format in which no proxy sends a read behind an unanswered write of the same connection.
+const OVERTAKING_SINCE: Format = Format(9);
 
-/// The place in which an idle evaluator waits. It is empty while the evaluator's task has the evaluator.
+/// The place in which a lent evaluator waits. It is empty while the evaluator's task has the evaluator.
 #[derive(Default)]
-pub(super) struct EvaluatorCell(Mutex<Option<Evaluator>>);
+pub(super) struct EvaluatorCell(Mutex<Option<Box<Evaluator>>>);
 
 impl EvaluatorCell {
     /// Creates the cell of a replica. Direct reads end when it is dropped.
@@ -48,11 +52,15 @@ impl EvaluatorCell {
         cell
     }
 
-    /// Lends an idle evaluator until `event` resolves.
+    /// Lends an evaluator until `event` resolves.
     ///
     /// # Panics
     /// Panics after a direct read has panicked, so that the node restarts the replica.
-    pub async fn lend(&self, evaluator: Evaluator, event: impl Future<Output = Event>) -> (Evaluator, Event) {
+    pub async fn lend(
+        &self,
+        evaluator: Box<Evaluator>,
+        event: impl Future<Output = Event>,
+    ) -> (Box<Evaluator>, Event) {
         *self.0.lock() = Some(evaluator);
         let event = event.await;
         (self.0.lock().take().expect("no direct read has panicked"), event)
@@ -98,14 +106,13 @@ fn is_short_read(batch: &Batch) -> bool {
 }
 
 impl Evaluator {
-    /// Returns true if this replica serves, and has no batch, no uncommitted write, no hold and nothing to index.
-    pub(super) fn is_idle(&self) -> bool {
+    /// Returns true if this replica serves, and has nothing to do until a batch arrives or the entry in flight is committed.
+    pub(super) fn may_be_lent(&self) -> bool {
         self.is_serving()
             && self.backlog.is_empty()
             && self.parked.is_empty()
             && self.suspended.is_none()
-            && self.pending.is_empty()
-            && self.proposals.is_empty()
+            && (self.pending.is_empty() || !self.proposals.is_empty())
             && self.hold.is_none()
             && !self.is_indexing()
     }
@@ -113,27 +120,32 @@ impl Evaluator {
     /// Executes a read batch. Returns `None` if it has to go to the inbox instead.
     fn execute_directly(&mut self, incoming: &Incoming, thread: Thread) -> Option<Executed> {
         let shared = self.shared.clone();
-        if shared.settings.reads != Reads::Lease || !shared.inbox.is_empty() || incoming.sink.is_backlogged()
-        {
+        if shared.settings.reads != Reads::Lease || incoming.sink.is_backlogged() {
             return None;
         }
         // Read the clock before checking the lease, as for any other batch.
         self.advance_time();
-        if !self.is_idle() || !self.holds_lease() {
+        if !self.may_be_lent() || !self.holds_lease() {
+            return None;
+        }
+        if self.format() < OVERTAKING_SINCE && !shared.inbox.is_empty() {
             return None;
         }
         let state = shared.state.try_lock()?;
-        let lookups = self.pending.lookups();
+        let (lookups, earlier) = (self.pending.lookups(), take(self.pending.notifications()));
         // Without a fetcher, as in the simulation, no result may depend on what RocksDB happens to have in memory.
         let may_wait = shared.node.fetcher.is_none() || thread == Thread::Node && !self.uses_disk();
         self.pending.replace_disk_reads(if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden });
         let executed = self.execution(&state, incoming).run();
         let disk = self.pending.replace_disk_reads(DiskReads::Allowed);
+        let own = replace(self.pending.notifications(), earlier);
         if disk != DiskReads::Missed && matches!(executed, Executed::Done { seen: 0, more: false, .. }) {
+            let all = self.pending.notifications();
+            all.events.extend(own.events);
+            all.invalidations.extend(own.invalidations);
             return Some(executed);
         }
         self.pending.restore_lookups(lookups);
-        *self.pending.notifications() = Notifications::default();
         None
     }
 

@@ -175,7 +175,7 @@ impl Evaluator {
     }
 
     /// Runs the evaluator until `stop` is cancelled or the group's Raft has shut down.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub async fn run(mut self: Box<Self>, stop: CancellationToken) {
         let mut sources =
             Sources::new(self.shared.clone(), stop.clone(), raft_rocks::RoleWatch::new(&self.raft));
         let mut delay_timer = std::pin::pin!(tokio::time::sleep(TICK));
@@ -185,8 +185,11 @@ impl Evaluator {
         loop {
             let room = Room { batches: self.backlog.is_empty() && self.has_room(), loads: self.has_room() };
             let event;
-            if self.is_idle() {
-                (self, event) = cell.lend(self, sources.next(room, std::future::pending())).await;
+            if self.may_be_lent() {
+                let mut proposal = self.proposals.take_first();
+                let outcome = async { Event::Proposal(proposal.as_mut().await) };
+                (self, event) = cell.lend(self, sources.next(room, outcome)).await;
+                self.proposals.put_first(proposal);
             } else {
                 event = sources.next(room, self.progress(delay_timer.as_mut())).await;
             }
@@ -227,7 +230,7 @@ impl Evaluator {
         }
     }
 
-    /// Resolves when the work in progress can go on. An idle evaluator has none.
+    /// Resolves when the work in progress can go on.
     async fn progress(&mut self, mut delay_timer: Pin<&mut Sleep>) -> Event {
         let (lingers_until, commit_delay) = (self.lingers_until(), &self.shared.node.commit_delay);
         let may_propose = async {

@@ -237,6 +237,22 @@ impl Proposals {
         }
     }
 
+    /// Takes the future of [`Self::first_outcome`] out, so that it can be awaited while the evaluator is lent.
+    pub fn take_first(&mut self) -> BoxFuture<'static, Outcome> {
+        let never: BoxFuture<'static, Outcome> = Box::pin(std::future::pending());
+        match self.in_flight.front_mut() {
+            Some(entry) => std::mem::replace(&mut entry.proposal, never),
+            None => never,
+        }
+    }
+
+    /// Puts the result of [`Self::take_first`] back. No entry may have been added or settled meanwhile.
+    pub fn put_first(&mut self, proposal: BoxFuture<'static, Outcome>) {
+        if let Some(entry) = self.in_flight.front_mut() {
+            entry.proposal = proposal;
+        }
+    }
+
     /// Removes and returns the oldest entry in flight, which Raft has applied.
     pub fn settle_first(&mut self) -> Option<InFlight> {
         let entry = self.in_flight.pop_front()?;

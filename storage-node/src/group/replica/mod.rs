@@ -172,7 +172,8 @@ impl Replica {
         let early = raft_rocks::elect_early(raft.clone(), config.registry.clone(), group);
         let elections = elections.then(|()| early);
         tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
-        let evaluator = Evaluator::new(shared.clone(), raft.clone(), machine.clone()).run(stop.clone());
+        let evaluator =
+            Box::new(Evaluator::new(shared.clone(), raft.clone(), machine.clone())).run(stop.clone());
         tokio::spawn(shared.place.clone().run(Box::pin(evaluator)));
         let checkpoints = Checkpoints::new(config, shared.clone(), machine.clone(), raft.clone());
         tokio::spawn(checkpoints.run(stop.clone()));

@@ -253,7 +253,7 @@ impl Shared {
         self.state.lock().applied.clone()
     }
 
-    /// Executes and answers a short read on the calling thread if the evaluator is idle. Returns any other batch.
+    /// Executes and answers a short read on the calling thread if the evaluator is lent. Returns any other batch.
     pub fn read_directly(&self, incoming: Incoming, thread: Thread) -> Option<Incoming> {
         match self.direct_reads.get().and_then(Weak::upgrade) {
             Some(evaluator) => evaluator.read(incoming, thread),

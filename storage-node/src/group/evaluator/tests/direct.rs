@@ -7,7 +7,10 @@ use proto::v1::Batch;
 use tokio::{task::yield_now, time::timeout};
 
 use super::{Command, Leader, TIMEOUT, encoded, reply, text, until};
-use crate::group::{Incoming, ReplyQueue, Thread};
+use crate::{
+    group::{Incoming, ReplyQueue, Thread},
+    options::Options,
+};
 
 const GET: Command<'static> = (Id::Get, 0, &["k"]);
 
@@ -30,22 +33,38 @@ impl Leader {
 }
 
 #[tokio::test]
-async fn a_direct_read_sees_acknowledged_writes_and_overtakes_no_batch() {
+async fn a_direct_read_waits_for_no_write_of_another_key_and_sees_none_before_its_commit() {
     let leader = Leader::start().await;
-    leader.write(1, Id::Set, &["k", "1"]).await;
+    leader.write(1, Id::Mset, &["k", "1", "other", "1"]).await;
     leader.lent().await;
-    assert_eq!(leader.read_directly(&[GET]).unwrap(), "$1\r\n1\r\n");
     let write = leader.send(2, 1, &[(Id::Set, 0, &["k", "2"])]);
     // The write passes through the inbox, the pending entry and the log. A pause between two reads would skip stages.
-    let first_answer = async {
+    let stages = async {
+        let mut stages = Vec::new();
         loop {
-            match leader.read_directly(&[GET]) {
-                Some(value) => return value,
-                None => yield_now().await,
+            let read =
+                |key| leader.read_directly(&[(Id::Get, 0, &[key])]).map(|reply| reply[4..5].to_owned());
+            let is_answered = !write.take().is_empty();
+            stages.push((read("k"), read("other"), is_answered));
+            if is_answered {
+                return stages;
             }
+            yield_now().await;
         }
     };
-    assert_eq!(timeout(TIMEOUT, first_answer).await.unwrap(), "$1\r\n2\r\n");
+    let mut stages = timeout(TIMEOUT, stages).await.unwrap();
+    stages.retain(|(_, other, _)| other.is_some());
+    stages.dedup();
+    let stage = |k: Option<&str>, is_answered| (k.map(str::to_owned), Some("1".to_owned()), is_answered);
+    assert_eq!(stages, [stage(Some("1"), false), stage(None, false), stage(Some("2"), true)]);
+}
+
+#[tokio::test]
+async fn a_direct_read_overtakes_no_batch_while_proxies_of_an_early_format_may_run() {
+    let leader = Leader::start_in(8, Options::default()).await;
+    leader.lent().await;
+    let write = leader.send(2, 1, &[(Id::Set, 0, &["k", "2"])]);
+    assert_eq!(leader.read_directly(&[GET]), None);
     assert_eq!(text(reply(&write).await), "+OK\r\n");
 }
 
