@@ -24,15 +24,17 @@ pub fn summary<T: Options>(options: &T) -> String {
     let (values, defaults) = (flags::object(options), flags::defaults::<T>());
     let changed = T::FIELDS.iter().filter(|field| values[field.name] != defaults[field.name]);
     let line = |field: &Field| match toml_text(&values[field.name]) {
-        text if field.is_secret()
-            || field.name == "config_set"
-            || text.contains("://") && text.contains(['@', '?']) =>
-        {
+        text if field.is_secret() || field.name == "config_set" || may_have_login(&text) => {
             format!("# {} is set, and not shown\n", field.name)
         }
         text => format!("{} = {text}\n", field.name),
     };
     changed.map(line).collect()
+}
+
+/// Returns true if the text has a URL with a login or a query, either of which may be a secret.
+pub fn may_have_login(text: &str) -> bool {
+    text.contains("://") && text.contains(['@', '?'])
 }
 
 fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
@@ -44,8 +46,18 @@ fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
         {
             format!("{comment}# {} is set, and not shown\n", field.name)
         }
+        Value::Array(lines) if field.name == "config_set" && lines.iter().any(sets_password) => {
+            let shown = Value::from_iter(lines.iter().filter(|line| !sets_password(line)).cloned());
+            format!("{comment}# Passwords are not shown.\n{} = {}\n", field.name, toml_text(&shown))
+        }
         value => format!("{comment}{} = {}\n", field.name, toml_text(value)),
     }
+}
+
+fn sets_password(line: &Value) -> bool {
+    let name =
+        line.as_str().and_then(|line| line.split_whitespace().next()).unwrap_or_default().to_lowercase();
+    name.ends_with("pass") || name.ends_with("auth")
 }
 
 fn toml_text(value: &Value) -> String {

@@ -121,6 +121,9 @@ fn the_password_is_never_printed() {
             let (status, said) = miraft(dir.path(), &format!("{program} --dump-config"), &config);
             assert!(status == Some(expected) && !said.contains("86753091"), "{config}: {said}");
         }
+        let config = format!("{table}config_set = ['masterauth 86753091', 'hz 20']");
+        let (_, said) = miraft(dir.path(), &format!("{program} --dump-config"), &config);
+        assert!(said.contains(r#"["hz 20"]"#) && !said.contains("86753091"), "{said}");
     }
 }
 
