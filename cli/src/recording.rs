@@ -2,7 +2,7 @@
 
 use audit::{Class, Record, Via};
 use clap::{ArgMatches, Args as _, FromArgMatches as _, parser::ValueSource};
-use daemon::{env::Env, process};
+use daemon::{config::may_have_login, env::Env, process};
 
 use crate::{Outcome, cluster, target::Target};
 
@@ -20,6 +20,16 @@ const SECRET: [&str; 3] = ["pass", "secret", "token"];
 
 fn is_among(action: &str, list: &str) -> bool {
     list.split(", ").any(|known| format!("{action} ").starts_with(&format!("{known} ")))
+}
+
+/// Returns the record of a command of this program.
+pub(crate) fn record_of(action: &str, details: String) -> Record {
+    let user = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    Record {
+        user: user.unwrap_or_else(|| format!("uid {}", process::user_id())),
+        details,
+        ..Record::new(Env::real().clock.now_ms(), Class::Admin, Via::CommandLine, format!("miraft {action}"))
+    }
 }
 
 /// A command line that gets a record.
@@ -45,17 +55,7 @@ impl Recording {
         if !is_changing || words.iter().any(|word| word == "--dry-run") {
             return None;
         }
-        let user = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
-        let record = Record {
-            user: user.unwrap_or_else(|| format!("uid {}", process::user_id())),
-            details: words.join(" "),
-            ..Record::new(
-                Env::real().clock.now_ms(),
-                Class::Admin,
-                Via::CommandLine,
-                format!("miraft {action}"),
-            )
-        };
+        let record = record_of(&action, words.join(" "));
         let recording = Self { target: Target::from_arg_matches(target?).ok()?, record };
         if is_among(&action, LONG) {
             let _ = recording.store(Record { outcome: audit::Outcome::Begun, ..recording.record.clone() });
@@ -97,8 +97,7 @@ fn own_words(command: &clap::Command, matches: &ArgMatches) -> Vec<String> {
             matches.get_raw(id).into_iter().flatten().filter(|_| argument.get_action().takes_values())
         {
             let value = value.to_string_lossy();
-            let is_secret = SECRET.iter().any(|part| id.contains(part))
-                || value.contains("://") && value.contains(['@', '?']);
+            let is_secret = SECRET.iter().any(|part| id.contains(part)) || may_have_login(&value);
             words.push(if is_secret { "(redacted)".to_owned() } else { value.into_owned() });
         }
     }

@@ -16,7 +16,7 @@ use std::{
 
 use admin::{Admin, Members, names};
 use anyhow::{Context as _, bail, ensure};
-use daemon::process;
+use daemon::{env::Env, meta_client::MetaClient, process};
 use serde::Serialize;
 use topology::{GroupId, host_of};
 
@@ -138,6 +138,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
             return Ok(Outcome::Findings);
         }
         write(&found, &chosen, new_meta.as_ref())?;
+        if let Err(cause) = record(&chosen, new_meta.as_ref(), &running) {
+            eprintln!("note: the audit trail has no record of this command: {cause}");
+        }
         report.written(&chosen, new_meta.as_ref());
     }
     report.next.extend(lacks_meta.then(|| running.meta_advice()));
@@ -161,13 +164,35 @@ fn write(found: &Found, chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMet
     new_meta.map_or(Ok(()), |new| new.write(found))
 }
 
+/// Records a recovery in the trail of the recovered meta node, or else in that of the running ones.
+fn record(
+    chosen: &[(Part, &StoredCopy)],
+    new_meta: Option<&NewMeta>,
+    running: &Running,
+) -> anyhow::Result<()> {
+    let parts = chosen.iter().map(|(part, copy)| format!("{} from {}", part.name(), copy.dir.display()));
+    let record = crate::recording::record_of("recover", Vec::from_iter(parts).join(", "));
+    let recovered = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| &copy.dir);
+    if let Some(dir) = new_meta.map(|new| &new.dir).or(recovered) {
+        return Ok(audit::append_offline(&Env::real(), dir, record)?);
+    }
+    let (env, address) =
+        running.env.clone().zip(running.meta_node.clone()).context("no meta node answers")?;
+    process::block_on(async {
+        audit::append(&env, &MetaClient::new(env.clone(), vec![address]), record).await
+    })?
+    .map_err(anyhow::Error::msg)
+}
+
 /// The parts of the cluster that still run, according to the reachable meta nodes.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Running {
     /// The groups, and meta, that have a working leader.
     serving: BTreeSet<Part>,
     /// The address of a meta node of this cluster that answers, with or without a leader.
     meta_node: Option<String>,
+    /// The environment with the credentials for that node.
+    env: Option<Env>,
 }
 
 impl Running {
@@ -212,9 +237,10 @@ async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
     let is_own = |view: &Members| view.are_of_cluster(&found.cluster_id);
     let meta_node = replies.iter().find(|node| node.answer.as_ref().is_ok_and(is_own));
     let meta_node = meta_node.map(|node| node.address.clone());
+    let env = Some(admin.env.clone());
     let snapshot = if has_leader { admin.settled().await.ok() } else { None };
     let Some(snapshot) = snapshot.filter(|snapshot| snapshot.state.cluster_id == found.cluster_id) else {
-        return Ok(Running { serving: BTreeSet::new(), meta_node });
+        return Ok(Running { serving: BTreeSet::new(), meta_node, env });
     };
     let health = admin.health().await.ok().flatten();
     let is_served = |group: &GroupId| match &health {
@@ -222,7 +248,7 @@ async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
         None => snapshot.leaders.contains_key(group),
     };
     let groups = snapshot.state.groups.keys().copied().filter(is_served);
-    Ok(Running { serving: groups.map(Part::Group).chain([Part::Meta]).collect(), meta_node })
+    Ok(Running { serving: groups.map(Part::Group).chain([Part::Meta]).collect(), meta_node, env })
 }
 
 /// Returns the best copy of each group, or meta, that needs recovery.

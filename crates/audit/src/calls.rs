@@ -1,6 +1,6 @@
 //! The calls to meta nodes that store, follow and search the trail.
 
-use std::time::Duration;
+use std::{io, path::Path, time::Duration};
 
 use daemon::{
     env::Env,
@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
-use crate::{Positions, Query, Record, query::keep_newest};
+use crate::{DIRECTORY, Positions, Query, Record, Trail, query::keep_newest};
 
 /// The time that one meta node gets to store records, and to read them.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,6 +65,14 @@ pub async fn append(env: &Env, meta: &MetaClient, record: Record) -> Result<(), 
     let mut records = [record.bounded()];
     give_ids(env, &mut records);
     append_from(meta, &mut 0, &records).await
+}
+
+/// Stores one record in the directory of a stopped meta node, which applies its limit of size later.
+pub fn append_offline(env: &Env, data_dir: &Path, record: Record) -> io::Result<()> {
+    let mut records = vec![record.bounded()];
+    give_ids(env, &mut records);
+    let mut trail = Trail::open(data_dir.join(DIRECTORY), u64::MAX, env.entropy.next_u64())?;
+    trail.append(records, env.clock.now_ms()).map(drop)
 }
 
 /// Tries each meta node once, from the one at position `first` on, until a majority has the records. A silent node holds up the

@@ -17,9 +17,12 @@ mod record;
 mod recorder;
 mod trail;
 
-pub use calls::{Found, append, read, search};
+pub use calls::{Found, append, append_offline, read, search};
 pub use proto::v1::{AuditMatches, AuditQuery as Query};
 pub use query::{LIMIT_MAX, matches};
 pub use record::{Class, Outcome, Record, Via, text_of};
 pub use recorder::Recorder;
 pub use trail::{Gaps, Positions, Segments, Trail};
+
+/// The directory of the trail within a meta node's.
+pub const DIRECTORY: &str = "audit";

@@ -149,6 +149,7 @@ fn record_of(
     now_ms: u64,
 ) -> Record {
     let (class, outcome) = match verdict {
+        Verdict::Login => (Class::Login, Outcome::Ok),
         Verdict::FailedLogin => (Class::FailedLogin, Outcome::Failed),
         Verdict::Denied => (Class::Denied, Outcome::Failed),
         Verdict::Failed => (Class::Admin, Outcome::Failed),

@@ -20,6 +20,7 @@ pub struct Attempt {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
+    Login,
     FailedLogin,
     Denied,
     Failed,

@@ -15,6 +15,7 @@ mod chart;
 mod findings;
 mod format;
 mod log_level;
+mod logins;
 mod source;
 mod trail;
 mod views;
@@ -112,6 +113,12 @@ async fn answer(
         let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
     }
     let viewer = viewer?;
+    let records_logins = observation.overview.snapshot.state.parameters.get("audit-logins");
+    if let Some((name, _)) = viewer.login().filter(|_| records_logins.is_some_and(|value| value == "yes"))
+        && source.logins.lock().await.is_new(name, peer)
+    {
+        trail::record(&source.env, peer, name, ("login", ""), Verdict::Login);
+    }
     let is_allowed = view.is_open_to(&viewer);
     if !is_allowed && form == Form::Json {
         return Err(Refusal::Forbidden(view.command()));

@@ -14,6 +14,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use crate::logins::Logins;
+
 /// The time limit of a call to meta.
 const META_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an observation serves further requests. A change of the users takes this long to apply.
@@ -35,6 +37,7 @@ pub struct Source {
     /// The last outcome with its time. Requests wait here while one of them asks meta.
     last: Mutex<Option<(Instant, Observed)>>,
     searching: Mutex<()>,
+    pub logins: Mutex<Logins>,
 }
 
 impl Source {
@@ -46,6 +49,7 @@ impl Source {
             admin,
             last: Mutex::default(),
             searching: Mutex::default(),
+            logins: Mutex::default(),
         }
     }
 

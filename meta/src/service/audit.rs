@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use ::audit::{Gaps, Positions, Record, Trail};
+use ::audit::{DIRECTORY, Gaps, Positions, Record, Trail};
 use daemon::{grpc, meta_client::MetaClient, periodic::next_tick};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -19,8 +19,6 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::{core::Core, options::Options};
 
-/// The directory of the trail within a meta node's.
-const DIRECTORY: &str = "audit";
 /// The longest wait for the copies of new records, and the pause before a node that lacked earlier ones is sent them again.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 const GAP_PAUSE: Duration = Duration::from_millis(20);

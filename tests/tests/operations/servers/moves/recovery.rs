@@ -27,6 +27,7 @@ async fn meta_is_rebuilt_in_the_middle_of_a_move_and_slots_move_again() {
     start(&mut hosts, 1, 0);
     let mut client = plain(&hosts, 1).await;
     play(&mut client, "DBSIZE => 2000").await;
+    assert!(miraft(["audit", "recover", "--meta", &hosts.meta(1)]).unwrap().contains("miraft recover group"));
     cluster(&hosts, 1, &format!("merge {} {} --yes", ids[0], ids[1])).await;
     assert_eq!(group_ids(&hosts, 1).await, ids[..1]);
     assert_eq!(client.run("KEYS *").await.unwrap().items().len(), 2000);
