@@ -239,9 +239,9 @@ pub trait ScriptEvents {
         false
     }
 
-    /// Returns true if storage nodes should report each write of scripts (for the audit trail).
-    fn wants_writes(&self) -> bool {
-        false
+    /// Returns the patterns of the keys whose writes by scripts the storage nodes should report (for the audit trail).
+    fn audited_keys(&self) -> Bytes {
+        Bytes::new()
     }
 
     /// Reports an administrative call or a write in a script that `client` ran.

@@ -43,9 +43,11 @@ pub trait Rights {
         Ok(())
     }
 
-    /// Reports that the script called a command that `check` denied, so that it can be logged.
-    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
+    /// Reports that the script called a command that `check` denied, so that it can be logged. Returns true if the user lacks a
+    /// permission.
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> bool {
         let _ = (db, spec, args);
+        false
     }
 }
 

@@ -214,7 +214,7 @@ impl<'a> TableHost<'a> {
         self
     }
 
-    /// Passes each executed administrative command to `audit`, and `with_writes` also each write.
+    /// Passes each executed or denied administrative command to `audit`, and `with_writes` also each write.
     pub fn audited_by(mut self, audit: &'a mut Audit<'a>, with_writes: bool) -> Self {
         self.audit = Some((audit, with_writes));
         self
@@ -334,7 +334,9 @@ impl<'a> TableHost<'a> {
             return Err(Rejection::NotAllowed.into());
         }
         if let Err(refusal) = self.check_rights(spec, args) {
-            self.rights.iter().for_each(|rights| rights.refused(self.cx.db, spec, args));
+            if self.rights.is_some_and(|rights| rights.refused(self.cx.db, spec, args)) {
+                self.audit_call(spec, args, &Reply::error("NOPERM"));
+            }
             return Err(refusal);
         }
         if let Some(Err(error)) = self.rights.map(|rights| rights.check_available(spec)) {
@@ -505,12 +507,17 @@ impl<'a> TableHost<'a> {
         self.cx.protocol = call.protocol;
         let reply = self.execute(spec, args, may_wait)?;
         self.call_stats.executed(spec, &reply);
+        self.audit_call(spec, args, &reply);
+        Some(reply)
+    }
+
+    #[inline]
+    fn audit_call(&mut self, spec: &Spec, args: &[&[u8]], reply: &Reply) {
         if let Some((audit, with_writes)) = &mut self.audit
             && (spec.is_administrative() || *with_writes && spec.is_write())
         {
-            audit(self.cx.db, spec, args, &reply);
+            audit(self.cx.db, spec, args, reply);
         }
-        Some(reply)
     }
 }
 

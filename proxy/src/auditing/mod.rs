@@ -71,21 +71,25 @@ pub fn script_call(shared: &Shared, client: Option<&Arc<ClientInfo>>, call: &Aud
     if let Some(record) = record_of_command(shared, client.map(|it| &**it), command, || words.iter().copied())
     {
         let error = Some(&call.error[..]).filter(|error| !error.is_empty());
-        let record = with_error(Record { via: Via::Script, ..record }, error);
+        let class = if error == Some(b"NOPERM") { Class::Denied } else { record.class };
+        let record = with_error(Record { class, via: Via::Script, ..record }, error);
         match client {
             Some(client) => submit(shared, client, record),
             None => shared.audit.record(record),
         }
     }
     if call.omitted > 0 {
-        let details = "one script has made more calls than its group reports, on any keys".to_owned();
-        shared.audit.record(Record::dropped(shared.env.clock.now_ms(), Class::Write, call.omitted, details));
+        let by = record_of(shared, client.map(|it| &**it), Class::Write, String::new());
+        let details =
+            format!("a script of {} at {} has made more calls than its group reports", by.user, by.address);
+        shared.audit.record(Record::dropped(by.time_ms, Class::Write, call.omitted, details));
     }
 }
 
-/// Records a command that its user may not run, if it would have had a record otherwise.
+/// Records a command that its user may not run, if it is administrative or could write a chosen key.
 pub fn denied(shared: &Shared, client: &ClientInfo, spec: &Spec, args: &[&[u8]]) {
-    if let Some(record) = of_command(shared, client, client.selected_db(), spec, args) {
+    let keys = || spec.key_positions(args).map(|at| args[at]);
+    if let Some(record) = record_of_command(shared, Some(client), (client.selected_db(), spec, args), keys) {
         shared.audit.record(Record { class: Class::Denied, ..record.failed("NOPERM") });
     }
 }

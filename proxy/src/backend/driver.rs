@@ -161,11 +161,11 @@ impl Driver {
             return None;
         }
         let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.script_events.wants_calls());
-        let audits_writes = self.hooks.script_events.wants_writes();
+        let audited_keys = self.hooks.script_events.audited_keys();
         for batch in &mut batches {
             batch.limits.clone_from(&limits);
             batch.shows_calls = shows_calls;
-            batch.audits_writes = audits_writes;
+            batch.audited_keys.clone_from(&audited_keys);
         }
         if self.router.borrow().routes().shared_maxmemory().is_some() {
             self.hooks.allowances.attach(&mut batches);

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use bytes::Bytes;
 use commands::Spec;
 use proto::v1::{
     Aside, AuditedCall, CalledCommand, CalledError, DeniedCall, Publication, RunningScript, ShownCall,
@@ -65,8 +66,9 @@ impl ScriptEvents for ScriptReports {
         authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);
     }
 
-    fn wants_writes(&self) -> bool {
-        self.shared.settings.audited_keys.is_any()
+    fn audited_keys(&self) -> Bytes {
+        let keys = &self.shared.settings.audited_keys;
+        if keys.is_any() { keys.text().into() } else { Bytes::new() }
     }
 
     fn audited(&self, client: u64, call: &AuditedCall) {

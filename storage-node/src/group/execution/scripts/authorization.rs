@@ -84,14 +84,14 @@ impl Rights for ScriptUser {
         })
     }
 
-    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
-        let Err(denial) = self.user.check_atomic(db, spec, args) else { return };
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> bool {
+        let Err(denial) = self.user.check_atomic(db, spec, args) else { return false };
         let reason = match denial {
             Denial::Command => Reason::Command,
             Denial::Key(_) => Reason::Key,
             Denial::Channel(_) => Reason::Channel,
             Denial::Database(_) => Reason::Database,
-            Denial::SortOption(_) => return,
+            Denial::SortOption(_) => return true,
         };
         let mut denied = self.denied.borrow_mut();
         if denied.len() < DENIED_MAX {
@@ -99,6 +99,7 @@ impl Rights for ScriptUser {
             let object = Bytes::copy_from_slice(&object[..object.len().min(OBJECT_BYTES_MAX)]);
             denied.push(DeniedCall { command: 0, reason: reason.into(), object });
         }
+        true
     }
 }
 
@@ -128,8 +129,8 @@ impl Rights for Restrictions<'_> {
         if disturbs_change(self.namespaces, spec.id) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
     }
 
-    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) {
-        self.user.iter().for_each(|user| user.refused(db, spec, args));
+    fn refused(&self, db: u8, spec: &Spec, args: &[&[u8]]) -> bool {
+        self.user.is_some_and(|user| user.refused(db, spec, args))
     }
 }
 

@@ -258,7 +258,7 @@ impl<'e> Execution<'e> {
             allowed_bytes: self.allowance.map_or(0, |allowance| allowance.evicts_above),
             group,
             shows_calls,
-            audits_writes: self.incoming.batch.audits_writes,
+            audited_keys: &self.incoming.batch.audited_keys,
             is_full,
             kept_time: self.kept_time,
             is_guessed: command.flags & FLAG_TRY != 0,
@@ -295,8 +295,8 @@ struct Environment<'a> {
     group: GroupId,
     /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
-    /// True if the writes of the script are to be reported for the audit trail.
-    audits_writes: bool,
+    /// The patterns of the keys whose writes are to be reported for the audit trail.
+    audited_keys: &'a [u8],
     /// True if the disk is full, so that commands that need more space fail.
     is_full: bool,
     /// The reply to TIME, if it must be that of an earlier attempt.
@@ -433,7 +433,7 @@ impl ActiveScript {
         };
         let mut show = |db: u8, argv: &[&[u8]]| side_effects.borrow_mut().show(db, argv);
         let mut audit = |db: u8, spec: &commands::Spec, args: &[&[u8]], reply: &Reply| {
-            side_effects.borrow_mut().audit(db, spec, args, reply)
+            side_effects.borrow_mut().audit((db, spec, args), reply, env.audited_keys)
         };
         let (ran, info) = (self.lua.deadline.ran(), || env.info());
         let mut host = TableHost::resuming(view, self.context, env.serves, &mut log)
@@ -451,7 +451,7 @@ impl ActiveScript {
             .with_replication(env.progress)
             .with_info(&info)
             .publishing(&mut publish)
-            .audited_by(&mut audit as &mut scripting::Audit<'_>, env.audits_writes)
+            .audited_by(&mut audit as &mut scripting::Audit<'_>, !env.audited_keys.is_empty())
             .monitored_by(env.shows_calls.then_some(&mut show as &mut scripting::Monitor<'_>));
         let result = self.lua.engine.resume(&mut self.lua.run, &mut host);
         self.context = host.context();

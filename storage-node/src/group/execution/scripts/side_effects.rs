@@ -14,7 +14,7 @@ const PUBLISHED_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of one script's calls that are reported for MONITOR.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
-/// The most bytes of one script's writes that are reported for the audit trail, and separately of its administrative calls.
+/// The most bytes of one script's writes and denied calls that are reported for the audit trail, and separately of its other calls.
 const AUDITED_BYTES_MAX: usize = 256 << 10;
 
 /// The side effects of a script other than writes: published messages, call statistics, calls for MONITOR and
@@ -28,7 +28,7 @@ pub struct SideEffects {
     shown_bytes: usize,
     denied: Vec<DeniedCall>,
     audited: Vec<AuditedCall>,
-    /// The bytes of the writes in `audited`, and those of the administrative calls.
+    /// The bytes of the writes and denied calls in `audited`, and those of the other calls.
     audited_bytes: [usize; 2],
 }
 
@@ -59,13 +59,22 @@ impl SideEffects {
         }
     }
 
-    /// Records a call of the script for the audit trail, or counts it if the script has exceeded its limit of such bytes.
-    pub fn audit(&mut self, db: u8, spec: &Spec, args: &[&[u8]], reply: &Reply) {
+    /// Records a call of the script for the audit trail, or counts it if the script has exceeded its limit of such bytes. A write
+    /// is left out unless a key matches one of the `patterns`.
+    pub fn audit(&mut self, (db, spec, args): (u8, &Spec, &[&[u8]]), reply: &Reply, patterns: &[u8]) {
+        let is_chosen =
+            |key: &&[u8]| patterns.split(|byte| *byte == b' ').any(|it| commands::glob::matches(it, key));
         let words = match spec.is_administrative() {
             true => args.to_vec(),
-            false => spec.key_positions(args).map(|at| args[at]).collect(),
+            false => spec.key_positions(args).map(|at| args[at]).filter(is_chosen).collect(),
         };
-        let bytes = &mut self.audited_bytes[usize::from(spec.is_administrative())];
+        if words.is_empty() && !spec.is_administrative() {
+            return;
+        }
+        let error =
+            if let Reply::Error(text) = reply { text.split(|byte| *byte == b' ').next() } else { None };
+        let bytes =
+            &mut self.audited_bytes[usize::from(spec.is_administrative() && error != Some(b"NOPERM"))];
         let is_full = *bytes > AUDITED_BYTES_MAX;
         *bytes += size_of::<AuditedCall>()
             + words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
@@ -73,8 +82,6 @@ impl SideEffects {
             last.omitted += 1;
             return;
         }
-        let error =
-            if let Reply::Error(text) = reply { text.split(|byte| *byte == b' ').next() } else { None };
         self.audited.push(AuditedCall {
             db: db.into(),
             id: spec.id as u32,
