@@ -101,6 +101,12 @@ fn shown(text: &str) -> String {
     names::printable(text.as_bytes())
 }
 
+/// Cuts off a user's name, which anyone who fails to log in can choose, so that it does not widen all rows.
+fn shortened(name: String) -> String {
+    const CHARS_MAX: usize = 40;
+    name.char_indices().nth(CHARS_MAX).map(|(end, _)| format!("{}…", &name[..end])).unwrap_or(name)
+}
+
 fn table(records: &[Record]) -> String {
     let mut table = Table::new(["TIME", "USER", "ADDRESS", "VIA", "OUTCOME", "ACTION"]);
     for record in records {
@@ -111,7 +117,7 @@ fn table(records: &[Record]) -> String {
         let action = Vec::from_iter(action.into_iter().flatten().filter(|part| !part.is_empty())).join(" ");
         table.row([
             Cell::of(names::time(record.time_ms)),
-            Cell::of(shown(&record.user)),
+            Cell::of(shortened(shown(&record.user))),
             Cell::of(shown(&record.address)),
             Cell::of(record.via.name()),
             Cell::styled(style, format!("{} {}", record.outcome.name(), shown(&record.error)).trim_end()),

@@ -17,7 +17,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 use topology::{ClusterState, Command, GroupId, StoreId};
 
 use crate::reports::{
@@ -322,7 +322,9 @@ async fn access_to_each(env: &Env, addresses: &[String], time_limit: Duration) -
 
 async fn access(env: &Env, address: &str, time_limit: Duration) -> Access {
     let Ok(channel) = grpc::meta_channel(env, address) else { return Access::NoAnswer };
-    match timeout(time_limit, MetaAdminClient::new(channel).members(MembersRequest {})).await {
+    let mut request = Request::new(MembersRequest {});
+    request.metadata_mut().insert(daemon::security::PROBE, MetadataValue::from_static("1"));
+    match timeout(time_limit, MetaAdminClient::new(channel).members(request)).await {
         Ok(Ok(_)) => Access::Granted,
         // A storage node lacks the method, and says so only to callers that it accepts.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Access::Granted,

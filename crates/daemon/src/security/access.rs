@@ -211,10 +211,17 @@ impl Connected {
     }
 
     fn report(&self, request: &http::Request<Body>, refusal: &Status) {
+        let headers = request.headers();
+        if request.uri().path().ends_with("/Members")
+            && headers.contains_key(PROBE)
+            && !headers.contains_key(AUTHORIZATION)
+        {
+            return;
+        }
         self.attempts.report(Attempt {
             is_of_console: false,
             address: self.address,
-            user: self.user(request.headers().contains_key(AUTHORIZATION)),
+            user: self.user(headers.contains_key(AUTHORIZATION)),
             action: request.uri().path().rsplit('/').next().unwrap_or_default().to_owned(),
             details: refusal.message().split(':').next().unwrap_or_default().to_owned(),
             verdict: if refusal.code() == Code::PermissionDenied {
@@ -225,6 +232,9 @@ impl Connected {
         });
     }
 }
+
+/// The header of a call of Members that only tries whether a node is open to strangers. Its refusal gets no audit record.
+pub const PROBE: &str = "miraft-probe";
 
 /// A service that passes on only the calls that their [`Caller`] may make.
 #[derive(Debug, Clone)]

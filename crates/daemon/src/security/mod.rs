@@ -12,7 +12,7 @@ mod token;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-pub use access::{Caller, Connected, Gate};
+pub use access::{Caller, Connected, Gate, PROBE};
 pub use options::{Options, TlsMode};
 use parking_lot::Mutex;
 pub use secret::Secret;

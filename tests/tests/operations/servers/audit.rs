@@ -164,7 +164,30 @@ async fn each_act_is_recorded_with_its_user_and_outcome_and_without_secrets() {
         let answer = get(path, "bob").await;
         assert!(answer.status == 403 && !answer.body.contains("alice"), "{answer:?}");
     }
+    let at_console = ["login console alice ok login", "login console bob ok login"];
+    until_found(&hosts, 1, "--class login console", &at_console).await;
     assert!((1..=3).all(|host| !files(&hosts, host).contains("hush")));
+}
+
+#[tokio::test]
+async fn a_script_hides_neither_a_denied_call_nor_a_write_behind_many_others() {
+    let hosts = start(1).await;
+    let setup = format!(
+        "ACL SETUSER bob on >{SECRET} ~x* ~pay:own +@all -flushall => OK\nCONFIG SET audit-keys pay:* => OK"
+    );
+    play(&mut hosts.client(1).await, &setup).await;
+    let mut bob = log_in(&hosts, 1, "bob").await;
+    let script = "redis.pcall('flushall') redis.pcall('set', 'pay:other', 1) redis.pcall('set', 'other', 1) \
+                  for at = 1, 5000 do redis.call('set', 'x' .. at, 1) end return redis.call('set', 'pay:own', 1)";
+    assert_eq!(bob.call(["EVAL", script, "0"]).await.unwrap().to_string(), "OK");
+    expect(&mut bob, &[("EVAL return 1 pay:declared", "NOPERM")]).await;
+    let denied = [
+        "denied script bob failed FLUSHALL",
+        "denied script bob failed SET pay:other",
+        "denied resp bob failed EVAL pay:declared",
+    ];
+    until_found(&hosts, 1, "--class denied", &denied).await;
+    until_found(&hosts, 1, "--class write", &["write script bob ok SET pay:own"]).await;
 }
 
 // covers: O11
@@ -208,12 +231,17 @@ async fn an_act_outlasts_its_machine_and_a_flood_of_failed_logins() {
 }
 
 #[tokio::test]
-async fn a_call_without_the_secret_is_recorded() {
+async fn a_call_without_the_secret_is_recorded_and_the_probe_of_the_doctor_is_not() {
     let mut hosts = Hosts::new(1);
     let mut command = hosts.server(1);
     command.env("MIRAFT_SERVER_CLUSTER_SECRET", SECRET);
     hosts.spawn(1, command);
     hosts.client(1).await;
+    let _it_may_have_findings = ask(&hosts, 1, &format!("doctor --cluster-secret {SECRET}"));
+    // Records of one class are stored in their order.
+    expect(&mut hosts.client(1).await, &[("AUTH later wrong", "WRONGPASS")]).await;
+    let failed = format!("--class failed-login --cluster-secret {SECRET}");
+    until_found(&hosts, 1, &failed, &["failed-login resp later failed AUTH"]).await;
     assert!(search(&hosts, 1, "").is_err());
     assert!(ask(&hosts, 1, "status --cluster-secret another-secret-of-some-length").is_err());
     wait::until("both are recorded", TIMEOUT, async || {
