@@ -79,7 +79,10 @@ fn totals(shared: &Shared) -> Figures {
         .filter(|(_, total)| total.calls > total.failed);
     let errors = shared.stats.errors();
     let commands = shared.stats.total(|counters| &counters.commands);
+    let (pause, now_ms) = (&shared.clients.pause, shared.now_ms());
     Figures {
+        paused_ms: pause.holds(|| true, || now_ms).map_or(0, |until_ms| until_ms - now_ms),
+        pauses_only_writes: !pause.holds_all(),
         by_command: calls
             .map(|(spec, total)| (spec.full_name.to_owned(), total.calls - total.failed))
             .collect(),

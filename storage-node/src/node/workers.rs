@@ -101,11 +101,12 @@ fn send(replica: &Replica, worker: usize) {
     }
 }
 
-/// Returns the load of each thread. That of the node's own includes Raft and the network, and so is given.
+/// Returns the load of each thread. That of the node's own includes Raft and the network, and so is given. It is processor
+/// time, which is less than the time of its groups if other programs take the core from a full thread.
 fn thread_loads(own_percent: u32, usages: &[Usage], threads: usize) -> Vec<u32> {
     let of_groups =
         |worker| usages.iter().filter(|it| it.worker == worker).map(|it| it.percent).sum::<u32>().min(100);
-    std::iter::once(own_percent).chain((1..threads).map(of_groups)).collect()
+    std::iter::once(own_percent.max(of_groups(0))).chain((1..threads).map(of_groups)).collect()
 }
 
 /// Returns the position of the replica that relieves a busy thread most by going to the idlest one, and that thread.
@@ -142,6 +143,11 @@ mod tests {
         assert_eq!(settled(40, &[15; 4], false, 2), [55, 45]);
         assert_eq!(settled(40, &[15; 4], false, 3), [40, 30, 30]);
         assert_eq!(settled(10, &[60, 20], false, 4), [30, 60, 0, 0]);
+    }
+
+    #[test]
+    fn a_thread_that_never_rests_is_full_even_with_half_a_core() {
+        assert_eq!(thread_loads(50, &[Usage { worker: 0, percent: 98, is_light: false }], 2), [98, 0]);
     }
 
     #[test]

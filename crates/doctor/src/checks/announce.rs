@@ -27,9 +27,17 @@ pub(super) fn reachable(seen: &Collected) -> CheckResult {
     Ok(seen.probes.iter().filter_map(|probe| unreached(seen, probe)).chain(refusals).collect())
 }
 
+fn is_paused(seen: &Collected, probe: &Probe) -> bool {
+    let figures =
+        seen.recent.as_ref().zip(probe.proxy.as_ref()).and_then(|(recent, id)| recent.proxies.get(id));
+    figures.is_some_and(|it| it.paused_ms > 0 && !it.pauses_only_writes)
+}
+
 fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
     let address = &probe.address;
     let what = match &probe.reached {
+        // The check `pauses` reports this.
+        ProbeResult::Unreachable(_) if is_paused(seen, probe) => return None,
         ProbeResult::Unreachable(_) if announces_loopback_only(seen) => return Some(elsewhere(address)),
         ProbeResult::Unreachable(why) => {
             format!("{address} is announced, but cannot be reached from here: {why}")
@@ -188,6 +196,15 @@ mod tests {
             assert!(faults.len() == 1 && faults[0].what.contains(expected), "{faults:?}");
             assert!(faults[0].what.starts_with(&seen.probes[1].address));
         }
+    }
+
+    #[test]
+    fn a_paused_proxy_does_not_count_as_unreachable() {
+        let mut seen = sample::healthy();
+        seen.probes[1].reached = ProbeResult::Unreachable("no answer".to_owned());
+        let paused = admin::activity::Figures { paused_ms: 9000, ..Default::default() };
+        seen.recent.as_mut().unwrap().proxies.insert(seen.probes[1].proxy.clone().unwrap(), paused);
+        assert_eq!(reachable(&seen), Ok(Vec::new()));
     }
 
     #[test]

@@ -71,6 +71,7 @@ const CHECKS: &[Check] = &[
     check("compaction", "no compaction is known to hold writes back", slowness::compaction),
     check("cold-reads", "no server is known to read much from its disk", slowness::cold_reads),
     check("groups-waits", "no command is known to wait long for other groups", slowness::loan_waits),
+    check("pauses", "no pause of clients is known", slowness::pauses),
     check("proxies-load", "no proxy's thread is known to be nearly full", slowness::proxy_threads),
     check("leaders-load", "no leader's thread is nearly full", moves::load),
     check("across-groups", "nothing is known that would make commands over groups faster", loans::suited),

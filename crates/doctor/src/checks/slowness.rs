@@ -122,6 +122,18 @@ pub(super) fn proxy_threads(seen: &Collected) -> CheckResult {
     Ok(busy.map(fault).collect())
 }
 
+pub(super) fn pauses(seen: &Collected) -> CheckResult {
+    let state = seen.state()?;
+    let fault = |(id, figures): (_, &Figures)| {
+        let (name, rest) = (names::proxy(state, id), names::lag(figures.paused_ms));
+        let held = if figures.pauses_only_writes { "writes" } else { "commands" };
+        Fault::warning(format!("the proxy {name} holds back all {held} for another {rest}"))
+            .because("its clients were paused, and `miraft audit pause` shows by whom")
+            .next("end the pause with `miraft clients unpause`")
+    };
+    Ok(recent(seen)?.proxies.iter().filter(|(_, figures)| figures.paused_ms > 0).map(fault).collect())
+}
+
 pub(super) fn cold_reads(seen: &Collected) -> CheckResult {
     of_stores(seen, |name, figures| {
         let (lookups, blocks) = (figures.key_hits + figures.key_misses, figures.block_misses);

@@ -9,7 +9,7 @@ use miraft_tests::{
 };
 use tokio::time::timeout;
 
-use super::support::{TIMEOUT, ask, expect, flat};
+use super::support::{TIMEOUT, ask, expect, flat, until_doctor_says};
 
 async fn start(flags: &[&str]) -> Hosts {
     let mut hosts = Hosts::new(3);
@@ -58,6 +58,7 @@ async fn the_command_line_reaches_all_clients_and_names_a_server_that_does_not_a
 
     ask(&hosts, 1, "clients pause 10m --writes").unwrap();
     expect_held(&mut clients[2]).await;
+    until_doctor_says(&hosts, 1, &["holds back all writes", "miraft clients unpause"]).await;
     ask(&hosts, 1, "clients unpause").unwrap();
     assert_eq!(clients[2].read().await.unwrap().to_string(), "OK");
 
