@@ -128,6 +128,12 @@ def control_group(bench: Bench, controller: str, first: Mapping[str, object], se
     return group
 
 
+def within_memory(bench: Bench, limit_bytes: int, command: Sequence[str]) -> list[str]:
+    """Returns a command line that runs `command` with a memory limit."""
+    group = control_group(bench, "memory", {"memory.limit_in_bytes": limit_bytes}, {"memory.max": limit_bytes})
+    return ["/bin/sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(group), *command]
+
+
 def random_network() -> str:
     """Returns the first three bytes of some loopback addresses."""
     return f"127.{random.randint(1, 250)}.{random.randint(0, 249)}"
@@ -156,9 +162,7 @@ def cluster(
                 variables[f"MIRAFT_{name.upper()}"] = str(value).replace("{host}", host)
             command = [bench.miraft, "server", "--join", ",".join(hosts[:3]), "--advertise", host]
             if memory_bytes:
-                limits = {"memory.limit_in_bytes": memory_bytes}, {"memory.max": memory_bytes}
-                group = control_group(bench, "memory", *limits)
-                command = ["/bin/sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(group), *command]
+                command = within_memory(bench, memory_bytes, command)
             servers.append(bench.start((host, 6379), command, variables))
         for server in servers:
             server.wait_for("DBSIZE", "0")
