@@ -1,4 +1,4 @@
-//! The operator's work that runs into the faults: moves of slots and leaders, settings, and backups.
+//! The operator's work that runs into the faults: moves of slots and leaders, settings, backups, and an erasure.
 
 use miraft_tests::rng::Rng;
 use topology::slot_of;
@@ -50,12 +50,15 @@ pub async fn begin(machines: &Machines, rng: &mut Rng) {
     }
 }
 
-/// Checks that the moves end, that the replicas are equal, and that the backups can be read.
+/// Checks that the moves and an erasure end, that the replicas are equal, that the backups can be read, and that the audit trail
+/// still has the act from before the faults.
 pub async fn finish(machines: &Machines) {
     machines.operate("cluster moves --wait").await;
     let moves = machines.operate("cluster moves").await;
     assert!(moves["moves"].as_array().unwrap().iter().any(|it| it["phase"] == "done"), "{moves}");
+    machines.operate("cluster erase").await;
     machines.operate("cluster verify").await;
     machines.operate("backup now").await;
     try_to_operate("backup verify --read").await.unwrap();
+    assert_eq!(machines.operate("audit moment-every --limit 1").await["action"], "miraft backup policy");
 }
