@@ -14,7 +14,7 @@ impl ImportReport {
 
     /// The problem of a cluster whose writes `miraft standby switch` has stopped.
     pub const IN_SWITCH: &str = "neither cluster takes writes, because a switch has begun and not ended: unless \
-                                 `miraft standby switch` is still running, repeat it";
+                                 `miraft standby switch` is still running, repeat it with the other cluster in --to";
 
     /// Returns true if one side should follow the other and does not, or if the wrong side has taken writes.
     pub fn has_problem(&self) -> bool {

@@ -1,7 +1,7 @@
 //! `miraft cluster reset-password`: replaces a lost password through meta, which asks for no login.
 
 use acl::{DEFAULT, User};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use daemon::env::Env;
 use serde::Serialize;
 use topology::{Command, UsersChange};
@@ -48,7 +48,12 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         "the password is empty; give one, or leave --password out for a random one"
     );
 
-    let users = admin.snapshot().await?.state.users;
+    let (state, health) = (admin.snapshot().await?.state, admin.health().await.ok().flatten());
+    let import = health.as_ref().and_then(|health| health.import(&state));
+    if let Some(standby) = import.filter(|it| it.is_standby && !it.has_problem()) {
+        bail!("the cluster is a standby, and has the users of {}: reset the password there", standby.origin);
+    }
+    let users = state.users;
     let stored = users.by_name.get(&name);
     ensure!(
         stored.is_some() || name.as_bytes() == DEFAULT,

@@ -143,7 +143,7 @@ impl fmt::Display for Lost {
 pub(super) fn unreached(to: &str, step: &str, has_answered: bool, error: &anyhow::Error) -> anyhow::Error {
     if has_answered {
         let state = match step {
-            "cutover" | "revert" | "switch" => ", and both sides may refuse writes",
+            "cutover" | "revert" => ", and both sides may refuse writes",
             "follow" | "scan" => ", and the import may have stalled",
             _ => "",
         };

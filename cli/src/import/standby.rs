@@ -93,9 +93,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<Outcome> {
     process::block_on(Box::pin(async {
         match command {
             Command::Follow(args) => follow(args).await,
-            Command::Status(args) => {
-                Ok(show(&client(&args.proxy, "status", None)?.status().await?, args.json))
-            }
+            Command::Status(args) => status(args).await,
             Command::Switch(args) => switch(args).await,
             Command::Promote(args) => promote(args).await,
         }
@@ -130,13 +128,13 @@ fn plan(address: &Address, proxy: &Proxy, tls: &OriginTls) -> anyhow::Result<Imp
 }
 
 /// Returns a client of the cluster of --to. It also tries the login of the `origin`, whose users a standby has.
-fn client(proxy: &Proxy, step: &'static str, origin: Option<&ImportPlan>) -> anyhow::Result<Cluster> {
+fn client(proxy: &Proxy, command: &'static str, origin: Option<&ImportPlan>) -> anyhow::Result<Cluster> {
     let second = origin.filter(|plan| !plan.password.is_empty()).map(|plan| {
         let user = Some(plan.user.clone()).filter(|user| !user.is_empty());
         proxy.login.as_user(user, String::from_utf8_lossy(&plan.password).into())
     });
     let shared = Rc::new((proxy.address()?, proxy.login.clone(), second, Cell::new(false)));
-    Ok(Cluster::new(move || {
+    let cluster = Cluster::new(move || {
         let shared = shared.clone();
         Box::pin(async move {
             let (to, login, second, has_answered) = &*shared;
@@ -146,9 +144,10 @@ fn client(proxy: &Proxy, step: &'static str, origin: Option<&ImportPlan>) -> any
             }
             opened
                 .inspect(|_| has_answered.set(true))
-                .map_err(|error| unreached(to, step, has_answered.get(), &error))
+                .map_err(|error| unreached(to, "standby", has_answered.get(), &error))
         })
-    }))
+    });
+    Ok(cluster.for_standby(command))
 }
 
 fn pem_text(pem: &[u8]) -> anyhow::Result<String> {
@@ -157,7 +156,7 @@ fn pem_text(pem: &[u8]) -> anyhow::Result<String> {
 
 async fn follow(args: &FollowArgs) -> anyhow::Result<Outcome> {
     let (env, plan) = (Env::real(), plan(&address(&args.url)?, &args.proxy, &args.tls)?);
-    let mut cluster = client(&args.proxy, "standby", Some(&plan))?;
+    let mut cluster = client(&args.proxy, "follow", Some(&plan))?;
     let route = Route {
         url: plan.origin.clone(),
         authorities: pem_text(&plan.authorities)?,
@@ -223,6 +222,18 @@ fn age(status: &Status) -> String {
     }
 }
 
+async fn status(args: &StatusArgs) -> anyhow::Result<Outcome> {
+    let mut cluster = client(&args.proxy, "status", None)?;
+    let outcome = show(&cluster.status().await?, args.json);
+    if let Some(ms) = cluster.standby_unseen_ms().await.filter(|_| !args.json) {
+        println!(
+            "it takes writes, and a standby has last followed it at most {} ago: ask that for its lag",
+            names::lag(ms)
+        );
+    }
+    Ok(outcome)
+}
+
 fn show(status: &Status, as_json: bool) -> Outcome {
     let (origin, problem) = (&status.notes.origin, status.problem().filter(|_| status.is_standby()));
     let (copied, expected) = (status.notes.copied, status.notes.expected);
@@ -264,6 +275,10 @@ async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
     let named = args.url.as_deref().map(address).transpose()?;
     let mut cluster = client(&args.proxy, "switch", None)?;
     let status = cluster.status().await?;
+    if !status.is_standby() && cluster.standby_unseen_ms().await.is_some() {
+        println!("nothing has changed, because the cluster takes the writes already");
+        return Ok(Outcome::Fine);
+    }
     ensure!(status.is_standby(), NO_STANDBY);
     let address = named.map_or_else(|| Address::parse(&status.notes.origin), Ok)?;
     let mut plan = plan(&address, &args.proxy, &args.tls)?;
@@ -273,7 +288,8 @@ async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
     if plan.certificate.is_empty() && status.notes.needs_certificate {
         (plan.certificate, plan.key) = (read(login.cert.as_ref())?.into(), read(login.key.as_ref())?.into());
     }
-    let mut origin = standby::client_of(Origin::new(env.clone(), plan, Vec::new())?, status.notes);
+    let mut origin =
+        standby::client_of(Origin::new(env.clone(), plan, Vec::new())?, status.notes).for_standby("switch");
     let back_to = args.back_to.clone().map_or_else(|| args.proxy.address(), Ok)?;
     let back = Route {
         url: format!("redis{}://{back_to}", if login.tls { "s" } else { "" }),

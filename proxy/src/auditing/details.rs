@@ -74,6 +74,11 @@ pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Op
 /// Returns the details of a step of an import that begins or ends something.
 fn of_import(args: &[&[u8]]) -> Option<String> {
     match args {
+        [word, request, command] if is_any(word, "MARK") => {
+            let step = of_import(&[word, request]).unwrap_or_else(|| "claim".to_owned());
+            let is_known = is_any(command, "follow switch promote");
+            Some(if is_known { format!("{step}, for miraft standby {}", text_of(command)) } else { step })
+        }
         [word, request] if is_any(word, "MARK") => match MarkerRequest::decode(*request).ok()?.step? {
             Step::Begin(_) => Some("begin".to_owned()),
             Step::Fence(_) => Some("fence".to_owned()),

@@ -135,8 +135,8 @@ pub fn paused_until(
 ) -> Option<u64> {
     let shared = &ctx.worker.shared;
     let pause = &shared.clients.pause;
-    // A pause never holds back CLIENT UNPAUSE, nor the commands needed to log in before it.
-    if spec.id == Id::ClientUnpause || spec.flags.has(flag::NO_AUTH) {
+    // A pause never holds back CLIENT UNPAUSE, nor the commands needed to log in before it, nor a standby.
+    if matches!(spec.id, Id::ClientUnpause | Id::MiraftStandby) || spec.flags.has(flag::NO_AUTH) {
         return None;
     }
     let writes = || match (&ctx.session.transaction, spec.id) {

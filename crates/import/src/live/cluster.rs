@@ -35,18 +35,24 @@ type Open = dyn Fn() -> LocalBoxFuture<'static, anyhow::Result<Connection>>;
 pub struct Cluster {
     open: Rc<Open>,
     link: Option<Link>,
+    /// The subcommand of `miraft standby` that this client serves, which the audit trail names.
+    command: Option<&'static str>,
 }
 
 impl Clone for Cluster {
     fn clone(&self) -> Self {
-        Self { open: self.open.clone(), link: None }
+        Self { open: self.open.clone(), link: None, command: self.command }
     }
 }
 
 impl Cluster {
     /// Creates a client whose connections `open` makes, logged in as an administrator.
     pub fn new(open: impl Fn() -> LocalBoxFuture<'static, anyhow::Result<Connection>> + 'static) -> Self {
-        Self { open: Rc::new(open), link: None }
+        Self { open: Rc::new(open), link: None, command: None }
+    }
+
+    pub fn for_standby(self, command: &'static str) -> Self {
+        Self { command: Some(command), ..self }
     }
 
     pub(super) async fn open(&self) -> anyhow::Result<Link> {
@@ -87,7 +93,10 @@ impl Cluster {
     }
 
     pub(super) async fn mark(&mut self, request: MarkerRequest) -> anyhow::Result<Status> {
-        let reply = self.call(&[IMPORT, b"MARK", &request.encode_to_vec()]).await?;
+        let (encoded, command) = (request.encode_to_vec(), self.command.filter(|_| request.step.is_some()));
+        let mut words = vec![IMPORT, b"MARK", &encoded];
+        words.extend(command.map(str::as_bytes));
+        let reply = self.call(&words).await?;
         Ok(MarkerState::decode(bytes(&reply))?.into())
     }
 

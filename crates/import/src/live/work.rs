@@ -73,6 +73,10 @@ impl Progress {
         self.hindrance.replace(Some((cause, since)));
     }
 
+    pub fn is_hindered(&self) -> bool {
+        self.hindrance.borrow().is_some()
+    }
+
     pub fn go_on(&self) {
         self.hindrance.take();
     }

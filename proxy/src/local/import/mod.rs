@@ -48,7 +48,8 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         [word] if is(word, "INDEXES") => {
             reply_with(ctx, call, async move { groups.rewrite_indexes().await.map(|()| Reply::OK) })
         }
-        [word, request] if is(word, "MARK") => {
+        // The last word is only for the audit trail.
+        [word, request] | [word, request, _] if is(word, "MARK") => {
             let request = MarkerRequest::decode(*request).map_err(|_| syntax_error())?;
             reply_with(ctx, call, mark(groups, request, standby::admit(ctx)));
         }

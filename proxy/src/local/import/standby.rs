@@ -31,13 +31,22 @@ pub async fn attend(worker: Rc<Worker>) {
         return;
     }
     let (groups, mut looks, mut last_failure) = (Groups::of_proxy(worker.clone()), 0, String::new());
+    let mut took_writes = false;
     loop {
         sleep(POLL).await;
         if worker.cluster.require(Feature::Standby).is_err() {
             continue;
         }
+        let status = status(&groups).await;
+        if let Some(status) = &status {
+            let follows = status.is_standby() && !status.notes.stopped;
+            if follows && took_writes {
+                close_subscribers(&worker);
+            }
+            took_writes = !status.is_standby() || took_writes && !follows;
+        }
         let is_orphan = |it: &Status| it.is_standby() && !it.notes.stopped && it.silent_ms >= SILENT_MS;
-        let Some(status) = status(&groups).await.filter(is_orphan) else {
+        let Some(status) = status.filter(is_orphan) else {
             looks = 0;
             continue;
         };
@@ -63,6 +72,17 @@ pub async fn attend(worker: Rc<Worker>) {
             Err(_) => {}
         }
     }
+}
+
+/// Closes the connections of subscribers, as a Sentinel does at a failover. Messages are now published in the other cluster.
+fn close_subscribers(worker: &Worker) {
+    worker
+        .shared
+        .clients
+        .all()
+        .into_iter()
+        .filter(|client| client.is_subscribed())
+        .for_each(|client| client.kill());
 }
 
 /// Returns this proxy's certificate, if the origin demands one.

@@ -7,7 +7,7 @@ use planted::Bug;
 use prost::Message as _;
 use proto::v1::{
     ImportPhase::{self, ImportFinished, ImportFollowing, ImportLoading, ImportReturning, NoImport},
-    ImportStep, JournalRequest, JournalState, MarkerRequest, PhaseChange, journal_request,
+    ImportStep, JournalRequest, JournalState, MarkerRequest, PhaseChange, Refusal, journal_request,
     marker_request::Step,
 };
 use resp::Reply;
@@ -156,6 +156,10 @@ impl Execution<'_> {
     /// Makes the following commands and the journal follow a new phase.
     fn enter(&mut self, phase: ImportPhase, earlier: ImportPhase, step: Option<Step>) {
         self.pending.change_import(phase);
+        if matches!(phase, ImportFollowing | ImportReturning) && !earlier.is_read_only() {
+            // Blocked commands are sent again, so that a worker learns that the writes now go elsewhere.
+            self.observers.waiting.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
+        }
         let (seed, (journal, effects)) = (self.random.next_u64(), self.pending.journal_and_effects());
         if phase == ImportLoading {
             journal.shut_out_standbys(effects);

@@ -65,6 +65,7 @@ impl Head {
             has_witness: witness.map_or(Ok(false), |witness| self.has_witness(state, own, witness))?,
             reached: self.witness_at(state, own, reached)?,
             is_keep_due: time_ms.abs_diff(self.standby_seen_ms) > KEEP_INTERVAL_MS,
+            unseen_ms: (self.standby_seen_ms > 0).then(|| time_ms.saturating_sub(self.standby_seen_ms)),
         })
     }
 }

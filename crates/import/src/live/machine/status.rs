@@ -150,7 +150,7 @@ impl Status {
             }
             Some(Way::Client) => "no proxy works on the way back: run `miraft import back`",
             None if self.is_standby() => {
-                "no server works on the copy: start one that has the option `spool_dir`, and see its log"
+                "no server works on the copy: if that lasts, start one that has the option `spool_dir`, and see its log"
             }
             None if self.is_unfinished() => "no proxy works on the import: repeat `miraft import URL`",
             None => return None,

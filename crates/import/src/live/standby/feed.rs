@@ -38,6 +38,12 @@ impl Cluster {
     pub(super) async fn describe(&mut self, read: StandbyRead) -> anyhow::Result<StandbyPage> {
         Ok(decode(self.call(&[STANDBY, &read.encode_to_vec()]).await)?.0)
     }
+
+    /// Returns a bound of the time since a standby has last followed this cluster, if that takes writes and has had one.
+    pub async fn standby_unseen_ms(&mut self) -> Option<u64> {
+        let page = self.describe(StandbyRead::default()).await.ok();
+        page.filter(|page| !page.phase().is_read_only())?.proof?.unseen_ms
+    }
 }
 
 /// The connection to one of the origin's proxies. After a failure the next proxy is tried.
@@ -91,7 +97,11 @@ impl<'a> Feed<'a> {
         let mut link = match self.link.take() {
             Some(link) => link,
             None => self.origin.connect(&server).await.map_err(|error| match error.is::<Refused>() {
-                true => anyhow!("{server} refuses the login of the user \"{}\"", self.user()),
+                true => anyhow!(
+                    "{server} refuses the login of the user \"{}\"{}",
+                    self.user(),
+                    self.login_advice()
+                ),
                 false => error,
             })?,
         };
@@ -110,6 +120,11 @@ impl<'a> Feed<'a> {
         );
         self.link = Some(link);
         Ok((page, pieces))
+    }
+
+    fn login_advice(&self) -> &'static str {
+        let is_own = self.user().starts_with(super::USER_PREFIX);
+        if is_own { "; if that user was deleted, repeat `miraft standby follow URL`" } else { "" }
     }
 
     fn user(&self) -> &str {

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use daemon::env::Env;
 use proto::v1::{
     ImportPhase::{ImportFollowing, NoImport},
@@ -20,13 +20,15 @@ use tokio::time::{Instant, sleep};
 
 use super::{Route, has_same_users, promote::end};
 use crate::live::{
-    Cluster, Phase, Status, indexes, job::next_attempt, libraries, machine::Note, sides::APPROACH,
+    Cluster, Phase, Status, indexes, job::next_attempt, libraries, link::Refused, machine::Note,
+    sides::APPROACH,
 };
 
 /// The time for which the standby may catch up while neither cluster takes writes.
 const PAUSE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
-const UNCHANGED: &str = "the origin goes on taking writes";
+const UNCHANGED: &str = "this command has switched nothing";
+const NO_ORIGIN: &str = "a switch needs the origin, so use `miraft standby promote` if that is lost";
 const UNDECIDED: &str = "neither cluster may take writes now, until you repeat `miraft standby switch`";
 
 /// Returns the time for which neither cluster took writes. The origin reaches the standby by the route `back`.
@@ -37,7 +39,7 @@ pub async fn switch(
     back: Route,
 ) -> anyhow::Result<Duration> {
     let (status, own) = (standby.status().await?, standby.describe(back.read()).await?);
-    let mut theirs = origin.status().await?;
+    let mut theirs = origin.status().await.context(NO_ORIGIN)?;
     let mut began = Instant::now();
     if theirs.phase() == Phase::None {
         let notes = back.notes(&own, status.notes.user.clone(), status.notes.password.clone())?;
@@ -52,8 +54,9 @@ pub async fn switch(
         let attempt = next_attempt(env, &theirs);
         let held =
             [Note::HandsOver(true), Note::Stopped(true), Note::Problem(ImportReport::IN_SWITCH.to_owned())];
-        let notes = notes.way_to_origin().into_iter().chain(held).chain([Note::FirstAttempt(attempt)]);
-        theirs = origin.mark(request(attempt, Step::Fence(true), notes)).await.context(UNDECIDED)?;
+        let begun = [Note::FirstAttempt(attempt), Note::CurrentAt(Some(theirs.time_ms))];
+        let notes = notes.way_to_origin().into_iter().chain(held).chain(begun);
+        theirs = origin.mark(request(attempt, Step::Fence(true), notes)).await.map_err(undecided)?;
     }
     ensure!(
         !status.notes.hands_over || !standby.status().await?.notes.hands_over,
@@ -67,8 +70,21 @@ pub async fn switch(
     if theirs.notes.witness.is_none() {
         hand_over(standby, origin, &theirs).await?;
     }
-    end(standby, &status).await.context(UNDECIDED)?;
+    if let Err(error) = end(standby, &status).await {
+        // Another command may have ended the same switch.
+        ensure!(standby.status().await.is_ok_and(|now| now.phase() == Phase::None), undecided(error));
+    }
     Ok(began.elapsed())
+}
+
+/// Adds to the error of a step what is known about the side that takes writes.
+fn undecided(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref().is_some_and(|it: &Refused| it.code() == "REPLACED") {
+        true => anyhow!(
+            "another command is switching, or has switched: see `miraft standby status` at both clusters"
+        ),
+        false => error.context(UNDECIDED),
+    }
 }
 
 fn request(attempt: u64, step: Step, notes: impl IntoIterator<Item = Note>) -> MarkerRequest {
@@ -104,8 +120,8 @@ async fn hand_over(standby: &mut Cluster, origin: &mut Cluster, fenced: &Status)
             Ok(())
         }
         Err(error) => {
-            let undone = origin.change_phase(fenced.attempt, ImportFollowing, NoImport).await;
-            Err(error.context(if undone.is_ok() { UNCHANGED } else { UNDECIDED }))
+            origin.change_phase(fenced.attempt, ImportFollowing, NoImport).await.map_err(undecided)?;
+            Err(error.context(UNCHANGED))
         }
     }
 }

@@ -19,6 +19,10 @@ pub(super) async fn mirror(
     let (mut cluster, mut equal_at, mut has_failed) = (work.cluster.clone(), None, false);
     loop {
         let copy = async {
+            // Without its origin, a standby keeps a password that was reset in order to promote it.
+            if equal_at.is_some() && work.progress.is_hindered() {
+                return Ok(());
+            }
             let read = StandbyRead { users_revision: equal_at, ..StandbyRead::default() };
             let Some(own) = cluster.describe(read).await?.users else { return Ok(()) };
             let Some(wanted) = theirs.borrow().clone() else { return Ok(()) };

@@ -83,13 +83,11 @@ async fn an_interrupted_switch_never_leaves_two_writers_and_can_be_repeated() {
                 interrupted += 1;
                 let refusal = from.standby("switch").await.unwrap_err();
                 assert!(refusal.contains("has begun to hand its writes"), "{refusal}");
-                // A request of the dead command may still have taken effect.
-                let repeated = to.standby("switch").await;
-                assert!(
-                    repeated.as_ref().err().is_none_or(|said| said.contains("is no standby")),
-                    "{repeated:?}"
-                );
+                if interrupted == 1 {
+                    tokio::join!(from.until_problem("standby switch`"), to.until_problem("standby switch`"));
+                }
             }
+            to.standby("switch").await.unwrap();
             expect(&mut at_from, &[("INCR probe", "READONLY")]).await;
             until_followed(from, 1, &writer).await;
         }
@@ -123,7 +121,7 @@ async fn an_origin_on_older_disks_and_a_new_cluster_at_its_address_are_not_follo
     play(&mut east.hosts.client(1).await, "INCR count => 6\nACL SETUSER stale => OK").await;
     west.start_all();
     west.until_problem("may lack writes").await;
-    assert!(west.standby("switch").await.unwrap_err().contains("the origin goes on taking writes"));
+    assert!(west.standby("switch").await.unwrap_err().contains("has switched nothing"));
     assert!(west.standby(&format!("follow {}", east.url())).await.unwrap_err().contains("--replace"));
     play(&mut west.hosts.client(1).await, "GET count => 5\nACL GETUSER stale => nil").await;
     west.standby(&format!("follow {} --replace --yes", east.url())).await.unwrap();

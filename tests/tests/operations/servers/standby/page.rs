@@ -4,7 +4,7 @@ use miraft_tests::{
     cluster::metrics::http_get,
     hosts::Hosts,
     miraft,
-    resp::{Connection, play, run, send_all},
+    resp::{Connection, encode, play, run, send_all},
     wait,
 };
 
@@ -116,7 +116,12 @@ async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
         )
         .await;
         write_all_types(&mut at_east, 2).await;
+        let (mut subscriber, mut worker) = (client(&east, "east").await, client(&east, "east").await);
+        run(&mut subscriber, "SUBSCRIBE news").await;
+        worker.write(&encode(["BLPOP", "jobs", "0"])).await.unwrap();
         run_line(&lines.next().unwrap(), "east").await.unwrap();
+        subscriber.closed().await.unwrap();
+        assert!(worker.read().await.unwrap().error().is_some_and(|error| error.starts_with("READONLY")));
         expect(&mut at_east, &[("SET a 1", "READONLY")]).await;
         until_equal(&mut at_east, &mut at_west, 2).await;
         play(&mut at_west, "ACL DELUSER late => 1\nFT.DROPINDEX late => OK").await;
@@ -165,7 +170,9 @@ async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
     assert_eq!((count_whole(&mut at_east).await, lines.next()), (count, None));
 
     let trail = miraft(["audit", "--json", "--meta", &east.hosts.meta(1)]).unwrap();
-    assert!(trail.contains("fence") && trail.contains("miraft-standby-"), "{trail}");
+    let acts = ["fence, for miraft standby switch", "for miraft standby follow", "miraft-standby-"];
+    assert!(acts.iter().all(|act| trail.contains(act)), "{trail}");
+    assert!(miraft(["audit", "promote", "--meta", &west.hosts.meta(1)]).unwrap().contains("standby promote"));
 }
 
 #[tokio::test]

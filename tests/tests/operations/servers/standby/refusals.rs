@@ -74,6 +74,9 @@ async fn a_standby_is_steered_only_by_administrators_and_not_cut_off_unasked() {
     .await;
     expect(&mut east.hosts.client(1).await, &[("AUTH weak any", "OK"), ("MIRAFT.STANDBY x", "NOPERM")]).await;
 
+    until_doctor_says(&west.hosts, 1, &["is the standby of", "clients can only read"]).await;
+    assert!(ask(&west.hosts, 1, "cluster reset-password").unwrap_err().contains("reset the password there"));
+
     // A new file of users keeps the user of the standby.
     play(&mut at_east, "ACL LOAD => OK\nSET after 1 => OK").await;
     west.until_reply(1, "GET after", "1").await;
@@ -85,7 +88,13 @@ async fn a_standby_is_steered_only_by_administrators_and_not_cut_off_unasked() {
     )
     .await;
     west.until_problem("refuses the login").await;
-    until_doctor_says(&west.hosts, 1, &["is the standby of", "refuses the login"]).await;
+    until_doctor_says(
+        &west.hosts,
+        1,
+        &["is the standby of", "refuses the login", "repeat `miraft standby follow"],
+    )
+    .await;
+    ask(&west.hosts, 1, "cluster reset-password --user weak --password new").unwrap();
     west.follow(&east).await;
     assert_eq!(
         (east.copies_sent(), &json(west.standby("status --json").await)["phase"]),
