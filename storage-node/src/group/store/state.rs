@@ -478,7 +478,9 @@ impl GroupState {
         for (key, page) in self.sizes.take_changes(self.applied.index()) {
             self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
         }
-        let layer = std::mem::take(&mut self.delta);
+        // The next delta is likely to get as many keys.
+        let next = Layer::with_capacity(self.delta.len());
+        let layer = std::mem::replace(&mut self.delta, next);
         let (db, records, applied) = (self.db.clone(), self.records.clone(), self.applied.clone());
         self.frozen
             .insert(Arc::new(FlushJob { db, records, layer, applied, is_done: Mutex::default() }))
@@ -518,7 +520,7 @@ impl FlushJob {
         if *is_done {
             return Ok(());
         }
-        let mut batch = WriteBatch::default();
+        let mut batch = WriteBatch::with_capacity_bytes(self.layer.bytes());
         for (from, to) in self.layer.cleared() {
             batch.delete_range(from, to);
         }

@@ -8,7 +8,10 @@
 //! FF 04 03                         →  scripts:u64be  bytes:u64be  next number:u64be
 //! ```
 
-use std::{collections::HashSet, ops::ControlFlow};
+use std::{
+    collections::{HashSet, VecDeque},
+    ops::ControlFlow,
+};
 
 use bytes::Bytes;
 use datatypes::{
@@ -35,6 +38,27 @@ const SCRIPTS_BYTES_MAX: u64 = 32 << 20;
 /// The digests of scripts that are known to be stored, or that an entry of this leader will store.
 #[derive(Default)]
 pub struct StoredDigests(HashSet<String>);
+
+/// The last scripts of EVAL with their digests, which cost more to compute than to look up.
+#[derive(Default)]
+pub struct RecentDigests(VecDeque<(Box<[u8]>, String)>);
+
+impl RecentDigests {
+    const SCRIPTS_MAX: usize = 8;
+    const SCRIPT_BYTES_MAX: usize = 16 << 10;
+
+    pub fn of(&mut self, body: &[u8]) -> String {
+        if let Some((_, digest)) = self.0.iter().find(|(known, _)| **known == *body) {
+            return digest.clone();
+        }
+        let digest = scripting::sha1_hex(body);
+        if body.len() <= Self::SCRIPT_BYTES_MAX {
+            self.0.truncate(Self::SCRIPTS_MAX - 1);
+            self.0.push_front((body.into(), digest.clone()));
+        }
+        digest
+    }
+}
 
 /// The number and the bytes of the stored scripts, and the number that the next script gets.
 #[derive(Default)]

@@ -52,6 +52,7 @@ const CLOCK_FROZEN_FOR: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Scripts {
     digests: cache::StoredDigests,
+    recent: cache::RecentDigests,
     libraries: libraries::LibraryCache,
     /// The group time at which the last script began, and the number of earlier scripts in the same
     /// millisecond.

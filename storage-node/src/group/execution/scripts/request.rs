@@ -6,7 +6,7 @@ use std::rc::Rc;
 use commands::{CommandError, Cx, ScriptCommand, Spec, flags::flag, functions};
 use datatypes::kv::StoreError;
 use resp::Reply;
-use scripting::{Engine, Libraries, LibraryError, Request, ScriptContext, ScriptError, sha1_hex};
+use scripting::{Engine, Libraries, LibraryError, Request, ScriptContext, ScriptError};
 use topology::{Slot, slot_of};
 
 use super::{
@@ -94,9 +94,9 @@ impl ScriptRequest<'_> {
         scripts: &mut Scripts,
         view: &mut View<'_>,
     ) -> Option<Result<ActiveScript, Failure>> {
-        let Scripts { digests, libraries, .. } = scripts;
+        let Scripts { digests, recent, libraries, .. } = scripts;
         Some(match what {
-            ScriptCommand::Eval => self.eval(digests, view),
+            ScriptCommand::Eval => self.eval(recent.of(self.args[0]), digests, view),
             ScriptCommand::EvalSha => self.eval_sha(digests, view),
             ScriptCommand::Call => {
                 let libraries = libraries.of(view).map_err(Failure::from);
@@ -146,10 +146,14 @@ impl ScriptRequest<'_> {
         }
     }
 
-    fn eval(&self, digests: &mut cache::StoredDigests, view: &mut View<'_>) -> Result<ActiveScript, Failure> {
+    fn eval(
+        &self,
+        digest: String,
+        digests: &mut cache::StoredDigests,
+        view: &mut View<'_>,
+    ) -> Result<ActiveScript, Failure> {
         let body = self.args[0];
         let request = self.request(Request::split(&self.args[1..])?);
-        let digest = sha1_hex(body);
         if self.stores_script {
             digests.store(view, &digest, body)?;
         }

@@ -155,6 +155,10 @@ pub enum Found<T> {
 }
 
 impl<T: Copy> Layer<T> {
+    pub fn with_capacity(points: usize) -> Self {
+        Self { points: HashMap::with_capacity_and_hasher(points, RandomState::default()), ..Self::default() }
+    }
+
     pub fn get(&self, key: &[u8]) -> Found<T> {
         if let Some((value, tag)) = self.points.get(key) {
             return Found::Here(value.to_bytes(), *tag);
