@@ -113,8 +113,8 @@ async fn answer(
         let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
     }
     let viewer = viewer?;
-    let records_logins = observation.overview.snapshot.state.parameters.get("audit-logins");
-    if let Some((name, _)) = viewer.login().filter(|_| records_logins.is_some_and(|value| value == "yes"))
+    if let Some((name, _)) = viewer.login()
+        && logins::are_recorded(&observation.overview.snapshot.state)
         && source.logins.lock().await.is_new(name, peer)
     {
         trail::record(&source.env, peer, name, ("login", ""), Verdict::Login);

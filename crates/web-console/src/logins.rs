@@ -4,10 +4,20 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use daemon::http::Peer;
 use tokio::time::Instant;
+use topology::ClusterState;
 
 /// The time after which a request counts as a new login, and the most logins that are remembered.
 const SESSION: Duration = Duration::from_secs(3600);
 const LOGINS_MAX: usize = 1024;
+
+/// Returns true if CONFIG SET, or else the configuration of any proxy, has turned the records of logins on.
+pub fn are_recorded(state: &ClusterState) -> bool {
+    const NAME: &str = "audit-logins";
+    let of_proxies = state.live_proxies().filter_map(|(_, proxy)| proxy.configuration.as_ref());
+    let mut configured =
+        of_proxies.chain(&state.shared_configuration).filter_map(|it| it.parameters.as_ref()?.get(NAME));
+    state.parameters.get(NAME).or_else(|| configured.next()).is_some_and(|value| value == "yes")
+}
 
 /// The time of the last login of each user from each host.
 #[derive(Default)]

@@ -165,7 +165,7 @@ async fn each_act_is_recorded_with_its_user_and_outcome_and_without_secrets() {
         assert!(answer.status == 403 && !answer.body.contains("alice"), "{answer:?}");
     }
     let at_console = ["login console alice ok login", "login console bob ok login"];
-    until_found(&hosts, 1, "--class login console", &at_console).await;
+    until_found(&hosts, 1, "--class login login", &at_console).await;
     assert!((1..=3).all(|host| !files(&hosts, host).contains("hush")));
 }
 
