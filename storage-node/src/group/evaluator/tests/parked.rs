@@ -52,8 +52,9 @@ impl Leader {
 #[tokio::test]
 async fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
     let leader = Leader::start().await;
-    // The long value ends the block, which a scan for expired keys would otherwise bring into the cache.
-    leader.write(1, Id::Mset, &["cold", "old", "{cold}", &"x".repeat(20_000)]).await;
+    // The leader's own scans would bring the key's block into the cache.
+    leader.config.engine.resize_cache(0);
+    leader.write(1, Id::Set, &["cold", "old"]).await;
     leader.write_out();
     leader.write(2, Id::Set, &["hot", "1"]).await;
     let release = leader.replica.shared().node.fetcher.as_ref().unwrap().occupy();
