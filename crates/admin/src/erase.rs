@@ -105,6 +105,11 @@ impl Admin {
             (Instant::now(), SettleRequest { group: group.0, patience_s: patience.as_secs(), is_final });
         loop {
             let Snapshot { state, leaders } = self.snapshot().await.map_err(|error| error.to_string())?;
+            if !state.groups.contains_key(&group) {
+                return Err(format!(
+                    "nothing is erased, because a merge has removed group {group} meanwhile: try again"
+                ));
+            }
             let outcome = match leaders.get(&group).and_then(|store| self.erase_client(&state, *store)) {
                 Some(mut client) => {
                     client.settle(OwnCluster::of(&state.cluster_id).signed(Request::new(request))).await
