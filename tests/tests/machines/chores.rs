@@ -56,7 +56,10 @@ pub async fn finish(machines: &Machines) {
     machines.operate("cluster moves --wait").await;
     let moves = machines.operate("cluster moves").await;
     assert!(moves["moves"].as_array().unwrap().iter().any(|it| it["phase"] == "done"), "{moves}");
-    machines.operate("cluster erase").await;
+    // An erasure takes half a minute, and must be repeated if hot slots gather meanwhile.
+    if test_kit::by_tier(false, true) {
+        machines.operate("cluster erase").await;
+    }
     machines.operate("cluster verify").await;
     machines.operate("backup now").await;
     try_to_operate("backup verify --read").await.unwrap();
