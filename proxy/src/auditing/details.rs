@@ -75,6 +75,7 @@ pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Op
 fn of_import(args: &[&[u8]]) -> Option<String> {
     match args {
         [word, request, command] if is_any(word, "MARK") => {
+            MarkerRequest::decode(*request).ok()?;
             let step = of_import(&[word, request]).unwrap_or_else(|| "claim".to_owned());
             let is_known = is_any(command, "follow switch promote");
             Some(if is_known { format!("{step}, for miraft standby {}", text_of(command)) } else { step })

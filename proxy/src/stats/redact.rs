@@ -1,11 +1,9 @@
 //! Hides passwords in commands before MONITOR or SLOWLOG shows them.
 
+use daemon::config::SECRET_PARAMETERS;
+
 /// The text that replaces a secret argument.
 pub const REDACTED: &[u8] = b"(redacted)";
-
-/// The CONFIG SET parameters whose values are secret.
-const SECRET_PARAMETERS: [&str; 5] =
-    ["requirepass", "masterauth", "masteruser", "primaryauth", "primaryuser"];
 
 /// Returns true if the value of the parameter with this lower-case name is secret.
 pub fn is_secret_parameter(name: &str) -> bool {

@@ -25,7 +25,7 @@ pub use foreign::own_name;
 pub use inspection::{Inspection, inspect, overlap};
 pub use load::{Action, LoadError, Loaded, Sources, load, load_matched, load_table};
 pub use problem::{ConfigError, Origin, Problem};
-pub use render::{dump, may_have_login, reference, summary};
+pub use render::{SECRET_PARAMETERS, dump, may_have_login, reference, summary};
 pub use text::read as read_text;
 pub use units::Quantity;
 

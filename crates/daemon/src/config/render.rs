@@ -54,10 +54,14 @@ fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
     }
 }
 
+/// The parameters of CONFIG SET whose values are secret.
+pub const SECRET_PARAMETERS: [&str; 5] =
+    ["requirepass", "masterauth", "masteruser", "primaryauth", "primaryuser"];
+
 fn sets_password(line: &Value) -> bool {
     let name =
         line.as_str().and_then(|line| line.split_whitespace().next()).unwrap_or_default().to_lowercase();
-    name.ends_with("pass") || name.ends_with("auth")
+    SECRET_PARAMETERS.contains(&name.as_str())
 }
 
 fn toml_text(value: &Value) -> String {
