@@ -32,6 +32,7 @@ pub mod process;
 pub mod reminder;
 pub mod security;
 pub mod service;
+pub mod streak;
 pub mod tls;
 pub mod unix_socket;
 pub mod usage;

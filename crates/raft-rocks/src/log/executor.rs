@@ -64,7 +64,7 @@ struct SharedWriter {
 }
 
 impl SharedWriter {
-    /// Runs one write round: writes, syncs and acknowledges the queued operations. Returns false if there were none.
+    /// Runs one write round: writes, syncs and acknowledges the queued operations. Returns true if more are queued.
     fn run_round(&self) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return false };
@@ -79,7 +79,7 @@ impl SharedWriter {
         let limit = if self.is_slow() { SLOW_SYNC / 2 } else { SLOW_SYNC };
         self.slow.store(*average > limit, Ordering::Relaxed);
         writer.complete();
-        true
+        !writer.rest()
     }
 
     /// Returns true if the next round could block its thread for long.
@@ -141,15 +141,13 @@ fn wait_for_room(stop: &AtomicBool) -> bool {
 fn run_in_thread(shared: &Arc<SharedWriter>, runtime: Option<&Handle>) {
     let thread = std::thread::current();
     loop {
-        let took = shared.run_round();
+        let has_more = shared.run_round();
         if shared.stop.load(Ordering::Acquire) {
             // Write out the remaining queue before the thread exits.
-            if took {
-                continue;
-            }
+            while shared.run_round() {}
             return;
         }
-        if took {
+        if has_more {
             let Some(runtime) = runtime else { continue };
             // Let the runtime start the next round, after its other ready tasks.
             runtime.spawn(run_on_runtime(shared.clone(), thread.clone()));

@@ -83,6 +83,14 @@ impl Queue {
         if state.asleep { Duration::ZERO } else { state.seen_busy.get_or_insert_with(Instant::now).elapsed() }
     }
 
+    /// Marks the writer idle and returns true, unless an operation is queued.
+    pub fn rest(&self) -> bool {
+        let mut state = self.0.lock();
+        state.seen_busy = None;
+        state.asleep = state.ops.is_empty();
+        state.asleep
+    }
+
     /// Moves all queued work into the two empty vectors. Returns false and marks the writer idle if no
     /// operation is queued.
     pub fn drain(&self, ops: &mut Vec<Op>, committed: &mut Vec<Arc<GroupShared>>) -> bool {

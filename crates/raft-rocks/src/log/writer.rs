@@ -185,6 +185,11 @@ impl LogWriter {
         any
     }
 
+    /// Returns true if no operation is queued. The next one then wakes the writer.
+    pub fn rest(&self) -> bool {
+        self.shared.queue.rest()
+    }
+
     /// Syncs the written records to disk, unless durability is `os` or the store has failed.
     pub fn sync(&mut self) {
         let failed = self.failure.is_some() || self.shared.is_failed();
