@@ -53,7 +53,7 @@ impl DbBuilder {
         let path = staging(&self.dir, self.generation).join(format!("{:06}.sst", self.files.len()));
         // Use the database's own options (compression, filters), because these files may not be compacted for
         // a long time.
-        let options = self.engine.options().map_err(io::Error::other)?;
+        let options = self.engine.bulk_options().map_err(io::Error::other)?;
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(io::Error::other)?;
         for page in self.gathered.drain(..) {

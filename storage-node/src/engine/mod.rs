@@ -14,22 +14,21 @@ mod reader;
 mod rewriting;
 #[cfg(test)]
 mod tests;
+mod tuning;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    thread,
 };
 
 use bytes::Bytes;
 use daemon::{checked_file, files};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, ReadTier,
-    WriteBufferManager, WriteOptions,
+    Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteBufferManager, WriteOptions,
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
 pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
@@ -41,6 +40,7 @@ pub use damage::{Damage, is_damage};
 pub use fetch::{Fetch, Fetcher, Keep, Miss, has_read_disk};
 pub use pages::Pages;
 pub use reader::Reader;
+use tuning::{Fit, MEMTABLES};
 
 const CURRENT: &str = "CURRENT";
 const REPLICA: &str = "REPLICA";
@@ -50,8 +50,6 @@ const REPLICA_CHECKED: &str = "replica.json";
 const DAMAGED: &str = ".damaged";
 /// The suffix of a group's directory name once the directory is marked for deletion.
 const RETIRED: &str = ".retired";
-/// The most memtables of one database.
-const MEMTABLES: usize = 3;
 
 thread_local! {
     static COUNTERS: PerfContext = {
@@ -83,6 +81,7 @@ struct StoredReplica {
 pub struct Engine {
     root: PathBuf,
     cache: Cache,
+    has_room_for_filters: Arc<AtomicBool>,
     memtable_bytes: usize,
     /// The limit of the memtables of all databases together.
     memtables: Option<WriteBufferManager>,
@@ -110,7 +109,8 @@ impl Engine {
         fs::create_dir_all(&root)?;
         Ok(Self {
             root,
-            cache: Cache::new_lru_cache(cache_bytes),
+            cache: tuning::block_cache(cache_bytes),
+            has_room_for_filters: Arc::default(),
             memtable_bytes,
             memtables: None,
             opened: Arc::default(),
@@ -131,7 +131,7 @@ impl Engine {
 
     /// Returns an engine whose checkpoints read every block from the files, because they share no cache.
     pub fn uncached(&self) -> Self {
-        Self { cache: Cache::new_lru_cache(4 << 20), ..self.clone() }
+        Self { cache: tuning::block_cache(4 << 20), ..self.clone() }
     }
 
     /// Makes databases flush early once all their memtables together take `bytes`, or those of one full database.
@@ -264,18 +264,11 @@ impl Engine {
     pub fn open_to_read(&self, group: GroupId) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         let generation = current_generation(&dir)?;
-        let options = self.options().map_err(io::Error::other)?;
+        let options = self.bulk_options().map_err(io::Error::other)?;
         damage::check_manifest(&dir.join(generation.to_string()))?;
         let db = DB::open_for_read_only(&options, dir.join(generation.to_string()), false)
             .map_err(io::Error::other)?;
-        Ok(GroupDb {
-            db: Arc::new(db),
-            read_options: Arc::default(),
-            fitted_to: Arc::default(),
-            write_delay_ns: self.write_delay_ns.clone(),
-            dir,
-            generation,
-        })
+        Ok(self.handle(Arc::new(db), self.fit(None), dir, generation))
     }
 
     pub fn group_dir(&self, group: GroupId) -> PathBuf {
@@ -288,68 +281,18 @@ impl Engine {
 
     fn open_generation(&self, dir: &Path, generation: u64) -> io::Result<GroupDb> {
         let path = dir.join(generation.to_string());
-        let options = self.options().map_err(io::Error::other)?;
+        let fit = self.fit(None);
+        let options = self.options(fit).map_err(io::Error::other)?;
         damage::check_manifest(&path)?;
         let db = Arc::new(DB::open(&options, &path).map_err(io::Error::other)?);
         self.opened.lock().insert(dir.to_owned(), Arc::downgrade(&db));
-        Ok(GroupDb {
-            db,
-            read_options: Arc::default(),
-            fitted_to: Arc::default(),
-            write_delay_ns: self.write_delay_ns.clone(),
-            dir: dir.to_owned(),
-            generation,
-        })
+        Ok(self.handle(db, fit, dir.to_owned(), generation))
     }
 
-    fn options(&self) -> Result<rocksdb::Options, rocksdb::Error> {
-        let mut table = BlockBasedOptions::default();
-        table.set_block_cache(&self.cache);
-        table.set_block_size(8 << 10);
-        table.set_bloom_filter(10.0, false);
-        table.set_cache_index_and_filter_blocks(true);
-        table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        // In partitions, only the used parts of a file's filter and index take room in the cache.
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_partition_filters(true);
-        table.set_format_version(5);
-        // The node flushes explicitly when it needs durability. Dropping a database keeps no more data than a
-        // crash would. The blocks of a file that a compaction has replaced leave the cache, or they would fill it.
-        let mut options = rocksdb::Options::default()
-            .get_options_from_string("avoid_flush_during_shutdown=true;uncache_aggressiveness=300")?;
-        options.create_if_missing(true);
-        options.set_block_based_table_factory(&table);
-        options.set_write_buffer_size(self.memtable_bytes);
-        options.set_max_write_buffer_number(MEMTABLES as i32);
-        self.memtables.iter().for_each(|limit| options.set_write_buffer_manager(limit));
-        // There is one writer and its batches are sorted, so each memtable insert can start where the last
-        // one ended.
-        options.set_allow_concurrent_memtable_write(false);
-        // A Bloom filter lets lookups skip memtables that do not contain the key.
-        options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(0.02);
-        options.set_compression_type(self.compression);
-        options.set_level_compaction_dynamic_level_bytes(true);
-        options.set_max_background_jobs(background_jobs());
-        options.set_max_open_files(512);
-        options.set_keep_log_file_num(2);
-        options.set_max_log_file_size(4 << 20);
-        options.set_stats_dump_period_sec(0);
-        options.set_avoid_unnecessary_blocking_io(true);
-        Ok(options)
+    fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
+        let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
+        GroupDb { db, read_options: Arc::default(), fitted, write_delay_ns, dir, generation }
     }
-}
-
-/// Returns the number of flushes and compactions that RocksDB may run at once: one per core, and at least
-/// two.
-///
-/// All databases of a process share one thread pool, sized by the largest request. Each database uses one
-/// thread for compactions, and more only when it falls behind, so groups compact in parallel if there are
-/// enough cores.
-fn background_jobs() -> i32 {
-    const JOBS_MIN: i32 = 2;
-    let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
-    i32::try_from(cores).unwrap_or(i32::MAX).max(JOBS_MIN)
 }
 
 /// The RocksDB database of one group.
@@ -358,8 +301,7 @@ pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
-    /// The argument of the last [`fit_files_to`](Self::fit_files_to).
-    fitted_to: Arc<parking_lot::Mutex<Option<u64>>>,
+    fitted: Arc<parking_lot::Mutex<Fit>>,
     write_delay_ns: Arc<AtomicU64>,
     dir: PathBuf,
     generation: u64,
@@ -368,6 +310,20 @@ pub struct GroupDb {
 impl GroupDb {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
         Ok(self.db.get_pinned_opt(key, &self.read_options)?.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// Looks up a key without adding to the block cache, and passes its value to `take`.
+    pub fn get_once<T>(
+        &self,
+        key: &[u8],
+        take: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, rocksdb::Error> {
+        static WITHOUT_FILLING: LazyLock<ReadOptions> = LazyLock::new(|| {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            options
+        });
+        Ok(self.db.get_pinned_opt(key, &WITHOUT_FILLING)?.map(|value| take(&value)))
     }
 
     /// Looks up a key in the memtables and the block cache. Returns `None` if they cannot answer, or if the
@@ -421,28 +377,6 @@ impl GroupDb {
         self.db.property_int_value("rocksdb.estimate-pending-compaction-bytes").ok().flatten().unwrap_or(0)
     }
 
-    /// Keeps files and levels small beside data of `bytes`, so that no compaction rewrites most of it at once and
-    /// thereby doubles it on the disk. `None` restores RocksDB's sizes.
-    pub fn fit_files_to(&self, bytes: Option<u64>) -> Result<(), EngineError> {
-        let mut fitted_to = self.fitted_to.lock();
-        if *fitted_to != bytes {
-            let file_bytes = (bytes.unwrap_or(u64::MAX) / 32).clamp(1 << 19, 64 << 20);
-            // This limit also keeps a flushed file, which spans all keys, from moving down a level uncut.
-            let compaction_bytes = (bytes.unwrap_or(u64::MAX) / 4).clamp(4 << 20, 1600 << 20);
-            self.db.set_options(&[
-                ("target_file_size_base", &file_bytes.to_string()),
-                ("max_bytes_for_level_base", &(4 * file_bytes).to_string()),
-                ("max_compaction_bytes", &compaction_bytes.to_string()),
-            ])?;
-            *fitted_to = bytes;
-        }
-        Ok(())
-    }
-
-    pub fn is_fitted_to(&self, bytes: Option<u64>) -> bool {
-        *self.fitted_to.lock() == bytes
-    }
-
     /// Compacts the files with keys from `from` to `to`, and blocks until that is done.
     pub fn compact(&self, from: &[u8], to: &[u8]) {
         self.db.compact_range(Some(from), Some(to));
@@ -466,7 +400,7 @@ impl GroupDb {
     pub fn checkpoint(&self, engine: &Engine, name: &str) -> io::Result<Checkpoint> {
         Checkpoint::create(
             &self.db,
-            &engine.options().map_err(io::Error::other)?,
+            &engine.bulk_options().map_err(io::Error::other)?,
             self.dir.join(format!("snapshot-{name}")),
         )
     }

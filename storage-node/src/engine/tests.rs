@@ -67,3 +67,50 @@ fn replaced_files_leave_the_block_cache() {
     let used: Vec<usize> = (0..20).map(rewrite).collect();
     assert!(used[19] < 5 * used[0], "{used:?}");
 }
+
+/// Writes a file with every second of these keys.
+fn flush_even(db: &GroupDb, keys: std::ops::Range<u32>) {
+    let mut batch = WriteBatch::default();
+    keys.step_by(2).for_each(|key| batch.put(key.to_be_bytes(), &VALUE[..100]));
+    db.write(batch).unwrap();
+    db.flush().unwrap();
+}
+
+#[test]
+fn filters_are_whole_only_while_they_have_room_and_both_kinds_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap();
+    engine.set_room_for_filters(true);
+    let db = engine.open(GroupId(1)).unwrap();
+    let partitions = |db: &GroupDb| {
+        let properties = db.db.property_value("rocksdb.aggregated-table-properties").unwrap().unwrap();
+        let count = properties.split_once("# index partitions=").and_then(|(_, rest)| rest.split(';').next());
+        count.map_or(0, |count| count.parse().unwrap())
+    };
+    flush_even(&db, 0..KEYS);
+    assert_eq!(partitions(&db), 0);
+
+    engine.set_room_for_filters(false);
+    assert!(!db.is_fitted_to(&engine, None));
+    db.fit_to(&engine, None).unwrap();
+    flush_even(&db, KEYS..2 * KEYS);
+    let partitioned = partitions(&db);
+    assert!(partitioned > 0);
+    assert!((10_000..20_000).contains(&db.filter_bytes()), "{} bytes", db.filter_bytes());
+
+    drop(db);
+    engine.set_room_for_filters(true);
+    let db = engine.open(GroupId(1)).unwrap();
+    flush_even(&db, 2 * KEYS..3 * KEYS);
+    assert_eq!(partitions(&db), partitioned);
+    assert!((0..3 * KEYS).all(|key| db.get(&key.to_be_bytes()).unwrap().is_some() == key.is_multiple_of(2)));
+}
+
+#[test]
+fn a_lookup_before_a_write_leaves_the_block_cache_as_it_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap().open(GroupId(1)).unwrap();
+    flush_even(&db, 0..KEYS);
+    assert_eq!(db.get_once(&[0; 4], <[u8]>::len).unwrap(), Some(100));
+    assert_eq!(db.get_cached(&[0; 4], 100), None);
+}

@@ -378,13 +378,14 @@ impl StateMachine {
         self.blocking
     }
 
-    /// Sizes RocksDB's files for data of this many bytes, or for any amount.
+    /// Fits RocksDB's files to the node's memory, and to data of this many bytes or of any amount.
     pub async fn fit_files_to(&self, bytes: Option<u64>) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();
-        if db.is_fitted_to(bytes) {
+        if db.is_fitted_to(&self.engine, bytes) {
             return Ok(());
         }
-        self.blocking.run(move || db.fit_files_to(bytes)).await?.map_err(io::Error::other)
+        let engine = self.engine.clone();
+        self.blocking.run(move || db.fit_to(&engine, bytes)).await?.map_err(io::Error::other)
     }
 
     /// Rewrites the files that hold a range of keys, which drops what was deleted or overwritten.

@@ -1,4 +1,4 @@
-//! Makes the allocator hold no unused memory in a process with a small budget (ADR 56).
+//! Makes the allocator hold little unused memory in a process with a small budget (ADR 56).
 //!
 //! By default jemalloc keeps freed pages for ten seconds and uses huge pages. Both save time, but under load they take
 //! a few hundred megabytes more than is in use.
@@ -8,8 +8,10 @@ use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
 
 /// The smallest budget, in bytes, that has room for unused memory.
 const ROOMY_BYTES: usize = 1536 << 20;
+/// The time for which freed pages are kept within a small budget. The buffers of one command then serve the next.
+const KEPT_MS: usize = 20;
 
-/// Returns freed pages at once, and turns off huge pages, if the budget is small. Holds for the whole process.
+/// Returns freed pages soon, and turns off huge pages, if the budget is small. Holds for the whole process.
 pub fn fit_to(budget: &Budget) {
     if budget.total >= ROOMY_BYTES {
         return;
@@ -24,6 +26,6 @@ pub fn fit_to(budget: &Budget) {
     // The first name is for the arenas to come. Those that do not exist yet refuse the others.
     let existing = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
     for arena in ["arenas".to_owned()].into_iter().chain(existing) {
-        let _ = format!("{arena}.dirty_decay_ms\0").name().write(0usize);
+        let _ = format!("{arena}.dirty_decay_ms\0").name().write(KEPT_MS);
     }
 }

@@ -70,7 +70,8 @@ impl NodeState {
         tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
         let engine =
             Engine::new(options.data_dir.join(GROUPS), caches.blocks, memtable_bytes, &options.compression)
-                .map(|engine| engine.with_memtables_within(memory.memtables));
+                .map(|engine| engine.with_memtables_within(memory.memtables))
+                .inspect(|engine| engine.set_room_for_filters(caches.has_room_for_filters));
         let registry = self.registry.clone();
         registry.set_log_room(log.room());
         registry.watch_log(log.progress());

@@ -95,9 +95,7 @@ pub fn scan(
 ) -> Option<Bytes> {
     let known = fetched.map_or(span, |fetched| fetched.complete_part(span));
     if !known.is_empty() {
-        let order = written.order(known.from, known.to);
-        let above =
-            written.scan(&order, known.from, known.to).filter_map(|(key, value)| Some((&key[..], value?)));
+        let above = written.scan(known.from, known.to).filter_map(|(key, value)| Some((&key[..], value?)));
         let below = fetched
             .into_iter()
             .flat_map(|it| it.pairs.range::<[u8], _>((Included(known.from), Excluded(known.to))));

@@ -319,6 +319,11 @@ impl Replica {
         self.shared.stats.file_bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Returns the estimated bytes of the filters and indexes of the replica's files.
+    pub fn filter_bytes(&self) -> u64 {
+        self.shared.stats.filter_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Writes the applied changes to RocksDB, so that a reader of the database sees them.
     pub async fn store_changes(&self) -> io::Result<()> {
         self.machine.store_changes().await

@@ -72,6 +72,7 @@ fn publish_sizes(shared: &Shared) {
     if shared.node.fetcher.is_some() {
         let db = shared.state.lock().db().clone();
         shared.stats.file_bytes.store(db.file_bytes(), Relaxed);
+        shared.stats.filter_bytes.store(db.filter_bytes(), Relaxed);
         shared.stats.compaction_bytes.store(db.compaction_bytes(), Relaxed);
     }
 }

@@ -54,6 +54,8 @@ pub struct GroupStats {
     pub key_misses: AtomicU64,
     /// The recent size of RocksDB's files, and the bytes that its compactions are behind. Both stay 0 in the simulation.
     pub file_bytes: AtomicU64,
+    /// The estimated bytes of the filters and indexes of these files.
+    pub filter_bytes: AtomicU64,
     pub compaction_bytes: AtomicU64,
     /// The keys that were lent to other groups, and the runs that are now in the wait queue.
     pub lent_keys: AtomicU64,

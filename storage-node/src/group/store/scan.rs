@@ -2,7 +2,7 @@
 
 use datatypes::kv::Visit;
 
-use super::memory::{Layer, Point, SortedIndex};
+use super::memory::{Layer, Point};
 use crate::engine::{self, EngineError, Reader, StoredPairs};
 
 /// The number of consecutive keys under a deleted range after which a scan seeks to the end of that range.
@@ -61,12 +61,10 @@ impl<T: Copy> Layers<'_, T> {
     /// that it passed.
     pub fn scan(self, db: Reader<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Result<u64, EngineError> {
         let Self { upper, delta, frozen } = self;
-        let Span { from, to, .. } = span;
-        let orders = [upper.order(from, to), delta.order(from, to), frozen.order(from, to)];
-        let open = |layer: usize, span: Span<'_>| match layer {
-            0 => LayerCursor::new(upper, &orders[0], span),
-            1 => LayerCursor::new(delta, &orders[1], span),
-            _ => LayerCursor::new(frozen, &orders[2], span),
+        let open = |layer: usize, span| match layer {
+            0 => LayerCursor::new(upper, span),
+            1 => LayerCursor::new(delta, span),
+            _ => LayerCursor::new(frozen, span),
         };
         let deleted_range = |layer: usize, key: &[u8]| match layer {
             0 => upper.cleared_around(key),
@@ -127,8 +125,8 @@ struct LayerCursor<'a> {
 }
 
 impl<'a> LayerCursor<'a> {
-    fn new<T: Copy>(layer: &'a Layer<T>, order: &'a SortedIndex, span: Span<'_>) -> Self {
-        let points = layer.scan(order, span.from, span.to);
+    fn new<T: Copy>(layer: &'a Layer<T>, span: Span<'a>) -> Self {
+        let points = layer.scan(span.from, span.to);
         let mut rest: Box<dyn Iterator<Item = Point<'a>> + 'a> = match span.direction {
             Direction::Forward => Box::new(points),
             Direction::Backward => Box::new(points.rev()),

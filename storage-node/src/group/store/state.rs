@@ -10,7 +10,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
 use bytes::Bytes;
@@ -38,9 +38,13 @@ pub const CHECK_KEY: &[u8] = &System::Check.prefix();
 const SESSION_PREFIX: [u8; 2] = System::Session.prefix();
 const SESSION_END: [u8; 2] = System::Session.range().to;
 
-/// The number of keys at which the delta is flushed to RocksDB regardless of its size. It is below 7/8 of
-/// 2^18, where the delta's hash table would double.
-const DELTA_KEYS: usize = 216 << 10;
+/// The number of keys in one table of the delta at which it is flushed regardless of its size, because growing or sorting
+/// a larger table would stall the group. It is below 7/8 of 2^18, where the table would double.
+const TABLE_KEYS: usize = 216 << 10;
+
+/// One in so many reads before a write fills the caches nevertheless. That brings in the filters and indexes, and the records
+/// that many writes only read.
+const CACHED_ONE_IN: u32 = 16;
 
 /// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
 /// same RocksDB batch as the data.
@@ -104,6 +108,8 @@ pub struct GroupState {
     frozen: Option<Arc<FlushJob>>,
     /// The cache of RocksDB's records; `None` outside a running node.
     pub records: Option<Arc<CachedRecords>>,
+    /// The number of reads from RocksDB that have preceded a write.
+    reads_once: AtomicU32,
     /// The index of the last entry whose effects RocksDB holds.
     stored_index: u64,
     /// The flag that is set when a RocksDB read or write fails.
@@ -135,6 +141,7 @@ impl GroupState {
             delta,
             frozen,
             records: None,
+            reads_once: AtomicU32::new(0),
             stored_index: applied.index(),
             has_disk_failed,
             damage: Default::default(),
@@ -166,6 +173,32 @@ impl GroupState {
             return Ok(found);
         }
         Ok(self.cache(key, self.db.get(key).inspect_err(|error| self.damage.note(error))?))
+    }
+
+    /// Looks up a key that is likely to be replaced, and so is not worth a place in the caches.
+    pub fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.read_once(key, |value| value, Bytes::copy_from_slice)
+    }
+
+    /// Returns the length of a value that is about to be replaced.
+    pub fn length_of(&self, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        self.read_once(key, |value| value.len(), <[u8]>::len)
+    }
+
+    fn read_once<T>(
+        &self,
+        key: &[u8],
+        of_shared: impl FnOnce(Bytes) -> T,
+        of_borrowed: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, EngineError> {
+        if let Some(found) = self.get_above(key).or_else(|| self.records.as_ref()?.take_fetched(key)) {
+            return Ok(found.map(of_shared));
+        }
+        let read = match self.reads_once.fetch_add(1, Ordering::Relaxed) % CACHED_ONE_IN {
+            0 => self.db.get(key).map(|value| self.cache(key, value).map(of_shared)),
+            _ => self.db.get_once(key, of_borrowed),
+        };
+        read.inspect_err(|error| self.damage.note(error))
     }
 
     /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk, or if the value is longer than
@@ -447,7 +480,7 @@ impl GroupState {
     /// Returns true if the delta should be flushed to RocksDB now. `bytes` is the group's share of the
     /// memory.
     pub fn wants_flush(&self, bytes: usize) -> bool {
-        !self.is_flushing() && (self.delta.bytes() >= bytes || self.delta.len() >= DELTA_KEYS)
+        !self.is_flushing() && (self.delta.bytes() >= bytes || self.delta.table_len_max() >= TABLE_KEYS)
     }
 
     /// Returns true if the delta has reached twice its share of `bytes`, so that applying must wait for a
@@ -479,7 +512,7 @@ impl GroupState {
             self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
         }
         // The next delta is likely to get as many keys.
-        let next = Layer::with_capacity(self.delta.len());
+        let next = self.delta.successor();
         let layer = std::mem::replace(&mut self.delta, next);
         let (db, records, applied) = (self.db.clone(), self.records.clone(), self.applied.clone());
         self.frozen

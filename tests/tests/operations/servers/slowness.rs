@@ -136,6 +136,40 @@ async fn cold_reads_and_a_late_compaction_are_named() {
 }
 
 #[tokio::test]
+async fn a_load_that_is_faster_than_compaction_meets_no_error_and_causes_no_election() {
+    let mut hosts = Hosts::new(3);
+    let disk = SlowDisk::new(hosts.dir());
+    for host in 1..=3 {
+        let mut command = hosts.server(host);
+        command.envs(["MEMTABLE", "DELTA"].map(|name| (format!("MIRAFT_STORAGE_{name}_BYTES"), "1MiB")));
+        disk.attach(&mut command);
+        hosts.spawn(host, command);
+    }
+    for host in 1..=3 {
+        hosts.wait_for_vote(host).await;
+    }
+    let mut client = hosts.client(1).await;
+    assert_eq!(run(&mut client, "SET k0 first").await, "OK");
+    let elections = || {
+        let count =
+            |host| std::fs::read_to_string(hosts.log(host)).unwrap().matches("now leads its group").count();
+        [1, 2, 3].map(count)
+    };
+    let (before, mut rng) = (elections(), Rng::new(1, "load"));
+    disk.delay(1000, 0);
+    let load = async {
+        for first in (0..).step_by(50) {
+            let sets =
+                (first..first + 50).map(|at: u64| encode(["SET", &format!("k{at}"), &value(&mut rng, 512)]));
+            let replies = client.pipeline(&Vec::from_iter(sets)).await.unwrap();
+            assert_eq!(replies.iter().find_map(|reply| reply.error()), None);
+        }
+    };
+    until_named(&hosts, "compaction", &[1, 2, 3], load).await;
+    assert_eq!(elections(), before);
+}
+
+#[tokio::test]
 async fn waits_for_another_group_are_named() {
     let (hosts, _) = start(3, &[("MIRAFT_META_GROUPS", "3")]).await;
     let sleeper = "EVAL local\tt=os.clock()while(os.clock()-t<0.15)do\tend 1 a";

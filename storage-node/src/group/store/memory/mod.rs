@@ -1,50 +1,51 @@
 //! An in-memory layer of key-value changes that are not in RocksDB yet: single keys (points) and deleted
 //! ranges.
 //!
-//! A layer hides the lower layers for every key that it contains. Points are in a hash map, so a lookup
-//! touches one key. A sorted index for scans is updated only when a scan needs it, so writes that are never
-//! scanned cost no sorting.
+//! A layer hides the lower layers for every key that it contains. Its points are divided among [tables](Table) by ranges
+//! of slots. Each grows and is sorted by itself, so neither stalls the group for longer in a large layer.
 
 mod budget;
 mod cleared;
 mod key;
+mod table;
 mod value;
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::ops::{Bound, Range};
 
 pub use budget::{Budget, Share};
 use bytes::Bytes;
 pub use cleared::Ranges as ClearedRanges;
 use datatypes::System;
-use foldhash::quality::RandomState;
-use hashbrown::{HashMap, hash_map::EntryRef};
 pub use key::Key;
-use parking_lot::{Mutex, MutexGuard};
 use topology::SLOT_COUNT;
 pub use value::Value;
 
+use self::table::{Table, Tagged};
 use super::patch::Patch;
 
-/// The first byte of internal keys. They are indexed apart, because the expiry index among them is scanned ten times a second.
-const SYSTEM_KEYS: u8 = System::MARK;
-/// The records of search indexes, which are too many to be sorted for each such scan.
+/// The number of tables for the keys of slots, one for each first byte.
+const SLOT_TABLES: usize = SLOT_COUNT as usize >> 8;
+/// The internal keys have three more tables: before, among and after the records of search indexes. Those are too many
+/// to be sorted for each scan of the expiry index, which comes ten times a second.
+const TABLES: usize = SLOT_TABLES + 3;
 const SEARCH_KEYS: datatypes::key::Range<2> = System::Index.range();
 /// The estimated memory, in bytes, that a point takes in addition to its key and value.
 const POINT_BYTES: usize = 64;
-/// The number of removed keys that may stay in the sorted index, beyond twice the number of live keys.
-const STALE_MAX: usize = 1024;
 
 /// A layer of changes, each with a tag: the entry that wrote it, or `()`.
 pub struct Layer<T> {
-    points: HashMap<Key, (Value, T), RandomState>,
-    order: Mutex<SortedIndex>,
+    /// The tables in the order of their keys. There are none before the first point.
+    tables: Vec<Table<T>>,
+    len: usize,
+    /// The most points that one table has had.
+    table_len_max: usize,
     cleared: ClearedRanges<T>,
     bytes: usize,
 }
 
 /// The points and ranges that a range deletion removed from a layer, kept for undoing it.
 pub struct Hidden<T> {
-    points: Vec<(Key, (Value, T))>,
+    points: Vec<Tagged<T>>,
     ranges: Vec<(Bytes, Bytes, T)>,
 }
 
@@ -56,83 +57,26 @@ impl<T: Copy> Hidden<T> {
     }
 }
 
-/// The sorted index of a layer's keys, which may also contain keys that were removed. User keys are indexed
-/// only from the first scan over them on.
-#[derive(Default)]
-pub struct SortedIndex {
-    sorted: BTreeSet<Key>,
-    /// The user keys, the records of search indexes and the other internal keys that were added since their last scan, unsorted.
-    recent: Vec<Key>,
-    recent_search: Vec<Key>,
-    recent_internal: Vec<Key>,
-    indexes_user_keys: bool,
-}
-
-impl SortedIndex {
-    fn add(&mut self, key: &Key) {
-        match key.first() {
-            Some(&SYSTEM_KEYS) if key.starts_with(&SEARCH_KEYS.from) => self.recent_search.push(key.clone()),
-            Some(&SYSTEM_KEYS) => self.recent_internal.push(key.clone()),
-            _ if self.indexes_user_keys => self.recent.push(key.clone()),
-            _ => {}
-        }
-    }
-
-    /// Adds each of the keys to the index.
-    fn add_all<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
-        keys.for_each(|key| self.add(key));
-    }
-
-    /// Prepares the index for a scan of `from <= key < to`. The first scan of user keys adds all of `points`.
-    fn complete<V>(&mut self, from: &[u8], to: &[u8], points: &HashMap<Key, V, RandomState>) {
-        self.sorted.extend(self.recent_internal.drain(..).filter(|key| points.contains_key(&key[..])));
-        if from < &SEARCH_KEYS.to[..] && &SEARCH_KEYS.from[..] < to {
-            self.sorted.extend(self.recent_search.drain(..).filter(|key| points.contains_key(&key[..])));
-        }
-        if from.first() == Some(&SYSTEM_KEYS) {
-            return;
-        }
-        if std::mem::replace(&mut self.indexes_user_keys, true) {
-            self.sorted.extend(self.recent.drain(..).filter(|key| points.contains_key(&key[..])));
-        } else {
-            // Building a set from sorted keys is much faster than inserting each key.
-            self.sorted = key::sorted(points.iter()).map(|(key, _)| key.clone()).collect();
-        }
-    }
-
-    fn clear(&mut self) {
-        self.sorted.clear();
-        self.recent.clear();
-        self.recent_search.clear();
-        self.recent_internal.clear();
-    }
-
-    fn len(&self) -> usize {
-        self.sorted.len() + self.recent.len() + self.recent_search.len() + self.recent_internal.len()
-    }
-
-    fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = &'a Key> + use<'a> {
-        self.sorted.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
-    }
-}
-
 impl<T> Default for Layer<T> {
     fn default() -> Self {
-        Self {
-            points: HashMap::default(),
-            order: Mutex::default(),
-            cleared: ClearedRanges::default(),
-            bytes: 0,
-        }
+        Self { tables: Vec::new(), len: 0, table_len_max: 0, cleared: ClearedRanges::default(), bytes: 0 }
     }
 }
 
 impl<T: Copy> Clone for Layer<T> {
     fn clone(&self) -> Self {
-        let (points, cleared) = (self.points.clone(), self.cleared.clone());
-        let mut order = SortedIndex::default();
-        order.add_all(points.keys());
-        Self { points, cleared, order: Mutex::new(order), bytes: self.bytes }
+        Self { tables: self.tables.clone(), cleared: self.cleared.clone(), ..*self }
+    }
+}
+
+/// Returns the index of the table for a key. A higher key has no lower index.
+#[inline]
+fn table_of(key: &[u8]) -> usize {
+    match key.first().map_or(0, |&first| usize::from(first)) {
+        first @ ..SLOT_TABLES => first,
+        _ => {
+            SLOT_TABLES + usize::from(key >= &SEARCH_KEYS.from[..]) + usize::from(key >= &SEARCH_KEYS.to[..])
+        }
     }
 }
 
@@ -155,12 +99,20 @@ pub enum Found<T> {
 }
 
 impl<T: Copy> Layer<T> {
-    pub fn with_capacity(points: usize) -> Self {
-        Self { points: HashMap::with_capacity_and_hasher(points, RandomState::default()), ..Self::default() }
+    /// Returns an empty layer with room for as many points as this one has.
+    pub fn successor(&self) -> Self {
+        let tables = self.tables.iter().map(|table| Table::with_capacity(table.points().len())).collect();
+        Self { tables, ..Self::default() }
+    }
+
+    /// Returns the indexes of the tables that may have keys `from <= key < to`.
+    fn tables_of(&self, from: &[u8], to: &[u8]) -> Range<usize> {
+        let last = table_of(to) - usize::from(to == SEARCH_KEYS.from || to == SEARCH_KEYS.to);
+        if self.tables.is_empty() { 0..0 } else { table_of(from).min(last)..last + 1 }
     }
 
     pub fn get(&self, key: &[u8]) -> Found<T> {
-        if let Some((value, tag)) = self.points.get(key) {
+        if let Some((value, tag)) = self.peek(key) {
             return Found::Here(value.to_bytes(), *tag);
         }
         match self.clearing(key) {
@@ -172,7 +124,7 @@ impl<T: Copy> Layer<T> {
     /// Prefetches a key's hash table entry into the CPU cache. The cache misses of many prefetches overlap,
     /// unlike those of dependent lookups.
     pub fn prefetch(&self, key: &[u8]) {
-        std::hint::black_box(self.points.get(key).map(|(value, _)| value.len()));
+        std::hint::black_box(self.peek(key).map(|(value, _)| value.len()));
     }
 
     /// Sets or deletes a key. Returns the key's previous value and tag in this layer.
@@ -193,49 +145,38 @@ impl<T: Copy> Layer<T> {
         value: Value,
         tag: T,
     ) -> Option<(Value, T)> {
+        if self.tables.is_empty() {
+            self.tables.resize_with(TABLES, || Table::with_capacity(0));
+        }
         self.bytes += value.len();
-        match self.points.entry_ref(key) {
-            EntryRef::Occupied(mut point) => {
-                let old = point.insert((value, tag));
-                self.bytes = self.bytes.saturating_sub(old.0.len());
-                Some(old)
-            }
-            EntryRef::Vacant(vacant) => {
-                self.bytes += key.len() + POINT_BYTES;
-                let key = owned();
-                self.order.get_mut().add(&key);
-                vacant.insert_with_key(key, (value, tag));
-                self.trim_order();
-                None
+        let table = &mut self.tables[table_of(key)];
+        let old = table.set(key, owned, (value, tag));
+        match &old {
+            Some((old, _)) => self.bytes = self.bytes.saturating_sub(old.len()),
+            None => {
+                (self.len, self.bytes) = (self.len + 1, self.bytes + key.len() + POINT_BYTES);
+                self.table_len_max = self.table_len_max.max(table.points().len());
             }
         }
+        old
     }
 
     /// Applies a patch to a value in this layer. Does nothing if the value is missing or has the wrong
     /// length.
     pub fn patch(&mut self, key: &[u8], patch: &Patch<'_>) {
-        let known = self.points.get_mut(key).filter(|(value, _)| value.len() == patch.before);
-        let Some((value, _)) = known else { return };
+        let known = self.tables.get_mut(table_of(key)).and_then(|table| table.get_mut(key));
+        let Some((value, _)) = known.filter(|(value, _)| value.len() == patch.before) else { return };
         let before = std::mem::replace(value, Value::DELETED).into_bytes().unwrap_or_default();
         self.bytes = self.bytes.saturating_sub(before.len());
         *value = patch.apply(before).into();
         self.bytes += value.len();
     }
 
-    /// Rebuilds the sorted index if it contains too many removed keys.
-    fn trim_order(&mut self) {
-        let order = self.order.get_mut();
-        if order.len() > 2 * self.points.len() + STALE_MAX {
-            order.clear();
-            order.add_all(self.points.keys());
-        }
-    }
-
     /// Undoes a [`set`](Self::set), given the previous value that it returned.
     pub fn restore(&mut self, key: &[u8], previous: Option<(Value, T)>) {
         match previous {
             Some((value, tag)) => drop(self.set(key, value, tag)),
-            None => drop(self.points.remove(key)),
+            None => self.forget(key, |_| true),
         }
     }
 
@@ -245,27 +186,18 @@ impl<T: Copy> Layer<T> {
         if from >= to {
             return Hidden { points: Vec::new(), ranges: Vec::new() };
         }
-        let order = self.order.get_mut();
-        let points: Vec<_> = if from[..] <= [0, 0][..] || spans_many_slots(&from, &to) {
-            // A flush or a move removes many points, which is not worth sorting them for.
-            let points = self.points.extract_if(|key, _| from[..] <= key[..] && key[..] < to[..]).collect();
-            *order = SortedIndex::default();
-            order.add_all(self.points.keys());
-            points
-        } else {
-            order.complete(&from, &to, &self.points);
-            let range = Key::from(&from[..])..Key::from(&to[..]);
-            order
-                .sorted
-                .extract_if(range, |_| true)
-                .filter_map(|key| self.points.remove_entry(&key[..]))
-                .collect()
-        };
-        for (key, (value, _)) in &points {
-            self.bytes = self.bytes.saturating_sub(key.len() + value.len() + POINT_BYTES);
+        let (mut points, are_many) = (Vec::new(), from[..] <= [0, 0][..] || spans_many_slots(&from, &to));
+        for at in self.tables_of(&from, &to) {
+            self.tables[at].remove_range(&from, &to, are_many, &mut points);
         }
+        points.iter().for_each(|(key, (value, _))| self.count_removed(key, value));
         self.bytes += from.len() + to.len() + POINT_BYTES;
         Hidden { points, ranges: self.cleared.insert(from, to, tag) }
+    }
+
+    fn count_removed(&mut self, key: &[u8], value: &Value) {
+        self.len -= 1;
+        self.bytes = self.bytes.saturating_sub(key.len() + value.len() + POINT_BYTES);
     }
 
     /// Undoes a [`clear_range`](Self::clear_range), given the contents that it returned. All later changes
@@ -282,23 +214,15 @@ impl<T: Copy> Layer<T> {
 
     /// Removes a point, so that the lower layers decide again.
     pub fn remove(&mut self, key: &[u8]) {
-        if let Some((value, _)) = self.points.remove(key) {
-            self.bytes = self.bytes.saturating_sub(key.len() + value.len() + POINT_BYTES);
-            self.order.get_mut().sorted.remove(key);
+        if let Some(value) = self.tables.get_mut(table_of(key)).and_then(|table| table.remove(key)) {
+            self.count_removed(key, &value);
         }
     }
 
     /// Removes `key` from the layer if its tag matches the predicate.
     pub fn forget(&mut self, key: &[u8], forget: impl Fn(T) -> bool) {
-        if let EntryRef::Occupied(point) = self.points.entry_ref(key)
-            && forget(point.get().1)
-        {
-            point.remove();
-        }
-        if self.points.is_empty() {
-            let order = self.order.get_mut();
-            order.clear();
-            order.indexes_user_keys = false;
+        if let Some(value) = self.tables.get_mut(table_of(key)).and_then(|table| table.forget(key, forget)) {
+            self.count_removed(key, &value);
         }
     }
 
@@ -321,46 +245,52 @@ impl<T: Copy> Layer<T> {
         self.cleared.iter()
     }
 
-    /// Locks the sorted index, which [`scan`](Self::scan) needs for a scan of `from <= key < to`.
-    pub fn order(&self, from: &[u8], to: &[u8]) -> MutexGuard<'_, SortedIndex> {
-        let mut order = self.order.lock();
-        order.complete(from, to, &self.points);
-        order
-    }
-
-    /// Returns the points in `from <= key < to`, in key order.
-    pub fn scan<'a>(
+    /// Returns the points in `from <= key < to`, in key order. A table is sorted only when the scan reaches it.
+    pub fn scan<'a, 'k>(
         &'a self,
-        order: &'a SortedIndex,
-        from: &[u8],
-        to: &[u8],
-    ) -> impl DoubleEndedIterator<Item = Point<'a>> + use<'a, T> {
-        let live =
-            |key: &Key| self.points.get_key_value(&key[..]).map(|(key, (value, _))| (key, value.get()));
-        order.range(from, to).filter_map(live)
+        from: &'k [u8],
+        to: &'k [u8],
+    ) -> impl DoubleEndedIterator<Item = Point<'a>> + use<'a, 'k, T> {
+        let tables = self.tables[self.tables_of(from, to)].iter();
+        tables.filter(|table| !table.points().is_empty()).flat_map(move |table| {
+            let keys = table.sorted().range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
+            keys.filter_map(|key| Some((key, table.points().get(&key[..])?.0.get())))
+        })
     }
 
     /// Returns all points in any order.
     pub fn points(&self) -> impl Iterator<Item = (&Key, &Value)> {
-        self.points.iter().map(|(key, (value, _))| (key, value))
+        self.tables.iter().flat_map(Table::points).map(|(key, (value, _))| (key, value))
     }
 
     /// Returns the value of a point without copying it.
+    #[inline]
     pub fn peek(&self, key: &[u8]) -> Option<&(Value, T)> {
-        self.points.get(key)
+        self.tables.get(table_of(key))?.points().get(key)
+    }
+
+    /// Returns a long value with its tag, for an edit that keeps its length.
+    pub fn long_mut(&mut self, key: &[u8]) -> Option<(&mut Bytes, T)> {
+        match self.tables.get_mut(table_of(key))?.get_mut(key)? {
+            (Value::Long(value), tag) => Some((value, *tag)),
+            _ => None,
+        }
     }
 
     /// Returns all points in key order.
     pub fn sorted(&self) -> impl Iterator<Item = Point<'_>> {
-        key::sorted(self.points.iter().map(|(key, (value, _))| (key, value.get())))
+        self.tables
+            .iter()
+            .flat_map(|table| key::sorted(table.points().iter().map(|(key, (value, _))| (key, value.get()))))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.cleared.is_empty()
+        self.len == 0 && self.cleared.is_empty()
     }
 
-    pub fn len(&self) -> usize {
-        self.points.len()
+    /// Returns the most points that one table has had.
+    pub fn table_len_max(&self) -> usize {
+        self.table_len_max
     }
 
     /// Returns an upper estimate of the layer's memory, in bytes.
@@ -371,6 +301,8 @@ impl<T: Copy> Layer<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn b(text: &'static str) -> Bytes {
@@ -392,8 +324,7 @@ mod tests {
         assert_eq!(layer.get(b"c"), Found::Below);
         assert_eq!(layer.clearing(b"aa"), Some(2));
         assert_eq!(layer.clearing(b"z"), None);
-        let order = layer.order(b"a", b"zz");
-        let scanned: Vec<_> = layer.scan(&order, b"a", b"zz").collect();
+        let scanned: Vec<_> = layer.scan(b"a", b"zz").collect();
         assert_eq!(scanned, [(&Key::from(&b"bb"[..]), Some(&b"2"[..]))]);
     }
 
@@ -401,7 +332,7 @@ mod tests {
     fn scans_see_exactly_the_points_however_writes_and_scans_alternate() {
         let key = |n: u32| Bytes::from(n.wrapping_mul(2_654_435_761).to_be_bytes().to_vec());
         let scan = |layer: &Layer<u64>, from: &[u8], to: &[u8]| {
-            layer.scan(&layer.order(from, to), from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
+            layer.scan(from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
         };
         let (mut layer, mut model) = (Layer::default(), BTreeSet::new());
         for n in 0..20_000u32 {
@@ -415,12 +346,41 @@ mod tests {
                 let (from, to) = (&[0x20][..], &[0xFE][..]);
                 let inside = model.iter().filter(|key| key[..] >= *from && key[..] < *to);
                 assert_eq!(scan(&layer, from, to), inside.cloned().collect::<Vec<_>>());
-                let system = model.iter().filter(|key| key[0] == SYSTEM_KEYS);
+                let system = model.iter().filter(|key| key[0] == System::MARK);
                 assert_eq!(scan(&layer, &[0xFF], &[0xFF; 5]), system.cloned().collect::<Vec<_>>());
             }
         }
-        assert!(layer.order.get_mut().len() <= 2 * layer.len() + STALE_MAX);
+        assert_eq!(layer.len, model.len());
         assert_eq!(scan(&layer.clone(), &[], &[0xFF; 5]), model.into_iter().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_scan_crosses_the_tables_in_both_directions() {
+        let (from, to) = (SEARCH_KEYS.from, SEARCH_KEYS.to);
+        let keys: [&[u8]; 11] = [
+            &[],
+            &[0],
+            &[0, 9],
+            &[1],
+            &[63, 255],
+            &[64],
+            &[from[0]],
+            &from,
+            &[from[0], from[1], 0],
+            &to,
+            &[255; 3],
+        ];
+        let mut layer = Layer::default();
+        keys.iter().for_each(|key| _ = layer.set(key, v("v"), ()));
+        assert!(layer.sorted().map(|(key, _)| &key[..]).eq(keys));
+        for (first, end) in (0..keys.len()).flat_map(|end| (0..=end).map(move |first| (first, end))) {
+            let scan = || layer.scan(keys[first], keys[end]).map(|(key, _)| &key[..]);
+            assert!(scan().eq(keys[first..end].iter().copied()), "{first} to {end}");
+            assert!(scan().rev().eq(keys[first..end].iter().rev().copied()), "{end} to {first}");
+            let mut cleared = layer.clone();
+            cleared.clear_range(Bytes::copy_from_slice(keys[first]), Bytes::copy_from_slice(keys[end]), ());
+            assert_eq!(cleared.points().count(), keys.len() - (end - first));
+        }
     }
 
     #[test]
