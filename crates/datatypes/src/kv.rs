@@ -97,6 +97,16 @@ pub enum WideChange {
     Catalog(Bytes),
 }
 
+/// An offset in a value, and the bytes that replace those from there on.
+pub type Overwrite<'a> = (usize, &'a [u8]);
+
+/// Returns `value` with these edits. It is copied only if it is shared.
+pub fn overwritten(value: Bytes, edits: &[Overwrite<'_>]) -> Bytes {
+    let mut value = Vec::from(value);
+    edits.iter().for_each(|&(at, bytes)| value[at..at + bytes.len()].copy_from_slice(bytes));
+    value.into()
+}
+
 /// Read and write access to an ordered key-value store. Later reads see the writes.
 pub trait KvMut: Kv {
     /// Stores `value` under `key`.
@@ -105,6 +115,17 @@ pub trait KvMut: Kv {
     /// Stores a value that was made by editing the one under `key`. A replicated store then logs only the difference.
     fn amend(&mut self, key: Bytes, value: Bytes) {
         self.put(key, value);
+    }
+
+    /// Overwrites bytes of `old`, which is the value under `key`, at each of these offsets. A store that has an uncommitted
+    /// copy of the value does that in place.
+    fn overwrite(&mut self, key: Bytes, old: Bytes, edits: &[Overwrite<'_>]) {
+        self.amend(key, overwritten(old, edits));
+    }
+
+    /// Returns `bytes` as a value to store. A store that has them in the buffer of a request shares that buffer.
+    fn share(&self, bytes: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(bytes)
     }
 
     /// Deletes `key`. Deleting a missing key is not an error.

@@ -68,6 +68,23 @@ impl Text {
         }
     }
 
+    /// Returns the bytes in `range`, as far as the string has them, in the buffers of the store.
+    pub fn pieces(&self, kv: &mut dyn Kv, range: Range<usize>) -> Result<Vec<Bytes>, StoreError> {
+        let (range, mut pieces) = (self.clamp(range), Vec::new());
+        match self {
+            Self::Whole(bytes) => pieces.push(bytes.slice(range)),
+            Self::Chunked(chunks) => {
+                // The caller will copy them.
+                crate::memory::check(range.len())?;
+                chunks.each(kv, range, |_, piece| {
+                    pieces.push(piece);
+                    ControlFlow::Continue(())
+                })?;
+            }
+        }
+        Ok(pieces)
+    }
+
     /// Returns the bytes in `range`, as far as the string has them.
     pub fn read(&self, kv: &mut dyn Kv, range: Range<usize>) -> Result<Bytes, StoreError> {
         let range = self.clamp(range);
@@ -92,7 +109,7 @@ impl Text {
     ) -> Result<(), StoreError> {
         let range = self.clamp(range);
         match self {
-            Self::Chunked(chunks) => return chunks.each(kv, range, visit),
+            Self::Chunked(chunks) => return chunks.each(kv, range, |at, piece| visit(at, &piece)),
             Self::Whole(_) if range.is_empty() => {}
             Self::Whole(bytes) => _ = visit(range.start, &bytes[range]),
         }
@@ -199,10 +216,7 @@ impl TextEdit<'_, '_> {
                 *whole = edited.into();
                 Ok(())
             }
-            Text::Chunked(chunks) => {
-                chunks.len = len;
-                chunks.write(self.keyspace.kv, offset, bytes)
-            }
+            Text::Chunked(chunks) => chunks.write(self.keyspace.kv, offset, bytes),
         }
     }
 

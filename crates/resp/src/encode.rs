@@ -1,5 +1,7 @@
 //! Encodes replies as RESP2 or RESP3.
 
+use bytes::Bytes;
+
 use crate::{Aggregate, Bulks, Protocol, Reply, number::put_double};
 
 /// Appends the encoding of `reply` in the given protocol version to `out`.
@@ -11,6 +13,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Error(text) => put_line(out, b'-', trimmed(text)),
         Reply::Int(value) => put_int(out, *value),
         Reply::Bulk(bytes) => put_bulk(out, bytes),
+        Reply::Pieces(pieces) => put_pieces(out, pieces),
         Reply::Null => put_null(out, protocol),
         Reply::NullArray => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
         Reply::Array(items) => put_items(out, b'*', items, protocol),
@@ -41,6 +44,14 @@ pub fn put_head(out: &mut Vec<u8>, kind: u8, number: usize) {
 pub fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     put_head(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn put_pieces(out: &mut Vec<u8>, pieces: &[Bytes]) {
+    let len = pieces.iter().map(Bytes::len).sum();
+    put_head(out, b'$', len);
+    out.reserve(len + 2);
+    pieces.iter().for_each(|piece| out.extend_from_slice(piece));
     out.extend_from_slice(b"\r\n");
 }
 

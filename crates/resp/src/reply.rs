@@ -27,6 +27,8 @@ pub enum Reply {
     Error(Bytes),
     Int(i64),
     Bulk(Bytes),
+    /// A long bulk string in the pieces in which it is stored, so that only its encoding copies it.
+    Pieces(Vec<Bytes>),
     /// A null, encoded as `$-1` in RESP2 and `_` in RESP3.
     Null,
     /// A null array, encoded as `*-1` in RESP2 and `_` in RESP3.
@@ -65,6 +67,7 @@ impl Reply {
             Reply::Simple(text) => text.len(),
             Reply::Status(bytes) | Reply::Error(bytes) | Reply::Bulk(bytes) => bytes.len(),
             Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) | Reply::Raw(bytes) => bytes.len(),
+            Reply::Pieces(pieces) => pieces.iter().map(Bytes::len).sum(),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => all(replies),
             Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
             Reply::Bulks(_, bulks) => bulks.encoded().len(),

@@ -101,6 +101,9 @@ fn local(spec: &Spec, args: &[&[u8]]) -> Result<Reply, CommandError> {
 /// Expands a reply of pre-encoded bulk strings into a reply with one value for each item, as a client would
 /// parse it.
 pub fn expand_bulks(reply: Reply) -> Reply {
+    if let Reply::Pieces(pieces) = reply {
+        return Reply::Bulk(pieces.concat().into());
+    }
     let Reply::Bulks(aggregate, bulks) = reply else { return reply };
     let mut items = bulks.iter().map(Reply::bulk);
     match aggregate {

@@ -86,12 +86,27 @@ fn strings_in_chunks_behave_as_whole_ones() {
                 17 => format!("COPY {key} {other} REPLACE"),
                 18 => format!("GETEX {key} PXAT {}", pair.pick(&["1", "9999999999999"])),
                 19 => format!("SET {key} {text} PXAT 1"),
+                20 => format!("GET {key}"),
                 _ => format!("MGET {key} {other}"),
             };
             pair.run(&line);
             pair.0[0].check_invariants();
         }
     }
+}
+
+#[test]
+fn get_replies_with_the_stored_chunks_themselves() {
+    let mut shard = Shard::default();
+    run(&mut shard, &format!("SET k {}", "x".repeat(100_000)));
+    let commands::Handler::Read(get) = commands::Id::Get.spec().handler().unwrap() else {
+        panic!("GET reads")
+    };
+    let Ok(Reply::Pieces(pieces)) = get(&mut shard.kv, &commands::Args::new(&[b"k"]), &shard.cx) else {
+        panic!("a long string comes in pieces")
+    };
+    assert_eq!(pieces.concat(), [b'x'; 100_000]);
+    assert!(pieces.iter().all(|piece| shard.kv.pairs().any(|(_, stored)| stored.as_ptr() == piece.as_ptr())));
 }
 
 fn document(items: usize) -> String {

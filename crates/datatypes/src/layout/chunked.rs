@@ -6,15 +6,17 @@
 //! ```
 //!
 //! Bytes that no chunk has are zero, so a sparse bitmap stores only the chunks with set bits. Chunk 0 is always
-//! stored, and no chunk reaches beyond `len`.
+//! stored, and no chunk reaches beyond `len`. The head record may have the mark [`DENSE`], which says that every byte is
+//! stored. The lengths of the chunks then follow from `len`, so a write need not read the chunks that it replaces. Builds
+//! that do not know the mark drop it whenever they change `len`.
 
 use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 use crate::key::{self, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::{Record, Type};
+use crate::record::{Record, StringForm, Type};
 
 /// The length of a chunk in bytes. It is part of the stored format.
 pub const CHUNK_BYTES: usize = 8 << 10;
@@ -22,6 +24,8 @@ pub const CHUNK_BYTES: usize = 8 << 10;
 const SHORT_CHUNKS_MAX: usize = 128;
 /// The length that no valid string reaches, in bytes.
 const BYTES_MAX: u64 = 1 << 32;
+/// The form of a large string without holes.
+const DENSE: StringForm = StringForm::Text;
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
@@ -33,25 +37,28 @@ pub type VisitChunk<'a> = dyn FnMut(usize, &[u8]) -> ControlFlow<()> + 'a;
 pub struct Chunked {
     prefix: [u8; PART_PREFIX],
     pub len: usize,
+    is_dense: bool,
 }
 
 impl Chunked {
     /// Creates a handle to a new, empty string `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
-        Self { prefix: key::parts(head, id).from, len: 0 }
+        Self { prefix: key::parts(head, id).from, len: 0, is_dense: false }
     }
 
     /// Decodes the handle from `record`, stored under `head`. Returns `None` unless that is a valid large string.
     pub fn of(record: &Record, head: &[u8]) -> Option<Self> {
         let parts = record.parts(head).filter(|_| record.kind == Type::String)?;
         let len = u64::from_be_bytes(record.payload[8..].try_into().ok()?);
-        (len < BYTES_MAX).then_some(Self { prefix: parts.from, len: len as usize })
+        let is_dense = record.form == DENSE;
+        (len < BYTES_MAX).then_some(Self { prefix: parts.from, len: len as usize, is_dense })
     }
 
     /// Returns the head record of the string.
     pub fn record(&self, expiry_ms: Option<u64>) -> Record {
         let payload = [&self.prefix[PART_PREFIX - 8..], &(self.len as u64).to_be_bytes()].concat();
-        Record { large: true, expiry_ms, ..Record::string(payload.into()) }
+        let form = if self.is_dense { DENSE } else { StringForm::Natural };
+        Record { large: true, form, expiry_ms, ..Record::string(payload.into()) }
     }
 
     /// Returns true if the string has few enough chunks to delete or overwrite each.
@@ -59,18 +66,20 @@ impl Chunked {
         self.len <= SHORT_CHUNKS_MAX * CHUNK_BYTES
     }
 
-    /// Visits the bytes in `range` in pieces of at most one chunk.
+    /// Visits the bytes in `range` in pieces of at most one chunk, each with its offset.
     pub fn each(
         &self,
         kv: &mut dyn Kv,
         range: Range<usize>,
-        visit: &mut VisitChunk<'_>,
+        mut visit: impl FnMut(usize, Bytes) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         for (index, within) in pieces(range) {
-            let chunk = kv.get(&self.key(index))?.unwrap_or_default();
-            let stored_end = chunk.len().clamp(within.start, within.end);
-            let stored = chunk.get(within.start..stored_end).unwrap_or_default();
-            for (at, bytes) in [(within.start, stored), (stored_end, &ZEROS[stored_end..within.end])] {
+            let mut stored = kv.get(&self.key(index))?.unwrap_or_default();
+            stored.truncate(within.end);
+            stored.advance(within.start.min(stored.len()));
+            let stored_end = within.start + stored.len();
+            let zeros = Bytes::from_static(&ZEROS[stored_end..within.end]);
+            for (at, bytes) in [(within.start, stored), (stored_end, zeros)] {
                 if !bytes.is_empty() && visit(index * CHUNK_BYTES + at, bytes).is_break() {
                     return Ok(());
                 }
@@ -79,20 +88,26 @@ impl Chunked {
         Ok(())
     }
 
-    /// Overwrites the string from `offset` on. The bytes must end within `len`.
-    pub fn write(&self, kv: &mut dyn KvMut, offset: usize, bytes: &[u8]) -> Result<(), StoreError> {
+    /// Overwrites the string from `offset` on, and lengthens it as far as needed.
+    pub fn write(&mut self, kv: &mut dyn KvMut, offset: usize, bytes: &[u8]) -> Result<(), StoreError> {
         let mut rest = bytes;
         for (index, within) in pieces(offset..offset + bytes.len()) {
-            let (key, piece);
-            (key, (piece, rest)) = (self.key(index), rest.split_at(within.len()));
-            let old =
-                if piece.len() < CHUNK_BYTES { kv.get(&key)?.unwrap_or_default() } else { Bytes::new() };
+            let piece;
+            (piece, rest) = rest.split_at(within.len());
+            if piece.len() == CHUNK_BYTES {
+                self.put(kv, index, piece);
+                continue;
+            }
+            let key = self.key(index);
+            let old = kv.get(&key)?.unwrap_or_default();
             let mut chunk = Vec::with_capacity(old.len().max(within.end));
             chunk.extend_from_slice(&old);
             chunk.resize(old.len().max(within.end), 0);
             chunk[within].copy_from_slice(piece);
             kv.put(Bytes::copy_from_slice(&key), chunk.into());
         }
+        self.is_dense &= offset <= self.len;
+        self.len = self.len.max(offset + bytes.len());
         Ok(())
     }
 
@@ -101,16 +116,33 @@ impl Chunked {
         let count = value.len().div_ceil(CHUNK_BYTES).max(1);
         self.truncate(kv, count);
         for index in 0..count {
-            let chunk = &value[index * CHUNK_BYTES..value.len().min((index + 1) * CHUNK_BYTES)];
-            kv.put(Bytes::copy_from_slice(&self.key(index)), Bytes::copy_from_slice(chunk));
+            self.put(kv, index, &value[index * CHUNK_BYTES..value.len().min((index + 1) * CHUNK_BYTES)]);
         }
-        self.len = value.len();
+        (self.len, self.is_dense) = (value.len(), true);
     }
 
     /// Deletes all chunks but the first `kept`.
     pub(super) fn truncate(&self, kv: &mut dyn KvMut, kept: usize) {
-        (kept..self.len.div_ceil(CHUNK_BYTES))
-            .for_each(|index| kv.delete(Bytes::copy_from_slice(&self.key(index))));
+        for index in kept..self.len.div_ceil(CHUNK_BYTES) {
+            let key = self.key_to_replace(kv, index);
+            kv.delete(key);
+        }
+    }
+
+    fn put(&self, kv: &mut dyn KvMut, index: usize, chunk: &[u8]) {
+        let (key, chunk) = (self.key_to_replace(kv, index), kv.share(chunk));
+        kv.put(key, chunk);
+    }
+
+    /// Returns the key of a chunk that is about to be replaced, and tells the store its length if that is known.
+    fn key_to_replace(&self, kv: &mut dyn KvMut, index: usize) -> Bytes {
+        let key = self.key(index);
+        match self.len.saturating_sub(index * CHUNK_BYTES) {
+            0 if index > 0 => kv.note_length(&key, None),
+            len @ 1.. if self.is_dense => kv.note_length(&key, Some(len.min(CHUNK_BYTES))),
+            _ => {}
+        }
+        Bytes::copy_from_slice(&key)
     }
 
     /// Panics unless the stored chunks are valid. Returns their number.
@@ -119,6 +151,8 @@ impl Chunked {
         for (index, within) in pieces(0..self.len) {
             let chunk = kv.get(&self.key(index)).expect("a readable chunk");
             assert!(chunk.as_ref().map_or(index > 0, |chunk| chunk.len() <= within.end), "chunk {index}");
+            let is_full = chunk.as_ref().is_some_and(|chunk| chunk.len() == within.end);
+            assert!(is_full || !self.is_dense, "chunk {index} has a hole");
             count += u64::from(chunk.is_some());
         }
         count

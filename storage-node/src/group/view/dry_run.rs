@@ -30,6 +30,8 @@ pub struct DryRun<'a> {
     state: &'a GroupState,
     overlay: &'a mut Overlay,
     pairs_left: usize,
+    /// True if the next write has announced the length of the record that it replaces.
+    knows_length: bool,
     pub misses: Vec<Miss>,
     _quota_guard: QuotaGuard,
 }
@@ -37,7 +39,7 @@ pub struct DryRun<'a> {
 impl<'a> DryRun<'a> {
     pub(super) fn new(state: &'a GroupState, overlay: &'a mut Overlay, command_bytes: u64) -> Self {
         let _quota_guard = QuotaGuard::begin(MemoryQuota::new(command_bytes));
-        Self { state, overlay, pairs_left: 0, misses: Vec::new(), _quota_guard }
+        Self { state, overlay, pairs_left: 0, knows_length: false, misses: Vec::new(), _quota_guard }
     }
 
     /// Begins the dry run of a command with this many arguments.
@@ -118,16 +120,24 @@ impl Kv for DryRun<'_> {
     }
 }
 
-/// A real write reads the old record, to learn its size.
+/// A real write reads the old record, to learn its size, unless it is told.
 impl KvMut for DryRun<'_> {
     fn put(&mut self, key: Bytes, _: Bytes) {
         self.delete(key);
     }
 
     fn delete(&mut self, key: Bytes) {
-        if datatypes::key::parse_part(&key).is_some() {
+        if !std::mem::take(&mut self.knows_length) && datatypes::key::parse_part(&key).is_some() {
             let _ = self.get(&key);
         }
+    }
+
+    fn note_length(&mut self, _: &[u8], _: Option<usize>) {
+        self.knows_length = true;
+    }
+
+    fn share(&self, _: &[u8]) -> Bytes {
+        Bytes::new()
     }
 
     fn delete_range(&mut self, _: Bytes, _: Bytes) {}

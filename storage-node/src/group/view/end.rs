@@ -161,6 +161,7 @@ impl View<'_> {
                     }
                     self.overlay.layer.restore(&key, previous);
                 }
+                Undo::Bytes(replaced) => replaced.restore(self.overlay, self.effects),
                 Undo::Range(from, to, hidden) => {
                     self.overlay.scan_cache.forget(&from, &to);
                     self.overlay.layer.restore_range(&from, &to, hidden);

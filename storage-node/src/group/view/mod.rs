@@ -14,6 +14,7 @@ mod journaling;
 mod key_counts;
 mod memory_quota;
 mod overlay;
+mod overwrites;
 mod patches;
 mod pending;
 mod read_stamps;
@@ -29,7 +30,7 @@ mod usage;
 use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
-use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
+use datatypes::kv::{Kv, KvMut, Overwrite, Savepoints, StoreError, Visit};
 use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView};
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
@@ -93,6 +94,8 @@ pub struct View<'a> {
     /// The bytes that may still be read while disk reads are forbidden.
     memory_bytes_left: usize,
     scope: Scope<'a>,
+    /// The buffer with the arguments of a command that writes.
+    request: Option<&'a Bytes>,
     /// True if the command has changed the databases of other groups, and now changes the group's own.
     sees_only_own: bool,
 }
@@ -127,7 +130,7 @@ impl Progress {
                 {
                     *previous = None;
                 }
-                Undo::Point(..) | Undo::Borrowed(_) => {}
+                Undo::Point(..) | Undo::Bytes(_) | Undo::Borrowed(_) => {}
                 Undo::Range(_, _, hidden) => hidden.forget(|tag| tag.entry_seq <= entry_seq),
             }
         }
@@ -189,6 +192,7 @@ impl<'a> View<'a> {
             measured_pairs: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
+            request: None,
             sees_only_own: false,
             state,
             overlay,
@@ -200,6 +204,12 @@ impl<'a> View<'a> {
     /// Sets the slots that whole-database commands cover in this view.
     pub fn set_scope(&mut self, scope: Scope<'a>) {
         self.scope = scope;
+    }
+
+    /// Announces a command that writes. The overlay keeps its long arguments in `request` instead of copying them, and the
+    /// head records that it reads are not cached.
+    pub fn begin_write(&mut self, request: &'a Bytes) {
+        self.request = Some(request);
     }
 
     /// Saves the view's state between two commands of a script.
@@ -334,6 +344,9 @@ impl Kv for View<'_> {
                 self.memory_bytes_left -= value.as_ref().map_or(0, Bytes::len);
                 value
             }
+            Found::Below if self.request.is_some() && datatypes::key::parse_head(key).is_some() => {
+                self.state.get_once(key).map_err(|error| self.unreadable(error))?
+            }
             Found::Below => self.state.get(key).map_err(|error| self.unreadable(error))?,
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
@@ -398,6 +411,17 @@ impl KvMut for View<'_> {
 
     fn amend(&mut self, key: Bytes, value: Bytes) {
         self.store(key, value, true);
+    }
+
+    fn overwrite(&mut self, key: Bytes, old: Bytes, edits: &[Overwrite<'_>]) {
+        self.overwrite_part(key, old, edits);
+    }
+
+    fn share(&self, bytes: &[u8]) -> Bytes {
+        match self.request {
+            Some(request) if request.as_ptr_range().contains(&bytes.as_ptr()) => request.slice_ref(bytes),
+            _ => Bytes::copy_from_slice(bytes),
+        }
     }
 
     fn delete(&mut self, key: Bytes) {

@@ -60,7 +60,7 @@ impl View<'_> {
             Some(known) => Ok(known),
             None => match self.overlay.layer.get(stored) {
                 Found::Here(value, _) => Ok(value.map(|value| value.len())),
-                Found::Below => self.state.get(stored).map(|value| value.map(|value| value.len())),
+                Found::Below => self.state.length_of(stored),
             },
         };
         let bytes = |length: Option<usize>| length.map_or(0, |length| pair_bytes(stored, length));

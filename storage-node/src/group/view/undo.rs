@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{
     change_set::{ChangeMark, ChangeSet},
     overlay::{Overlay, Tag},
+    overwrites::Replaced,
 };
 use crate::group::{
     loans::changes,
@@ -42,6 +43,7 @@ impl RollbackPoint {
 pub(super) enum Undo {
     /// A written key, with its previous value in the overlay.
     Point(Key, Option<(Value, Tag)>),
+    Bytes(Replaced),
     /// A deleted range, with the overlay contents that the deletion removed.
     Range(Bytes, Bytes, Hidden<Tag>),
     Borrowed(Box<changes::Undo>),
@@ -53,6 +55,7 @@ impl Undo {
     pub fn is_obsolete(&self, from: u64, borrowed: u64) -> bool {
         match self {
             Self::Point(_, Some((_, tag))) => tag.position >= from,
+            Self::Bytes(replaced) => replaced.position >= from,
             Self::Borrowed(undo) => undo.restores_from(borrowed),
             _ => false,
         }

@@ -1,14 +1,18 @@
 //! Edits a tree, visiting each affected page once.
 
+use bytes::Bytes;
+
 use super::page::{
-    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, child_for, entries, entries_from, entry_at,
-    level,
+    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, NUMBER_BYTES, child_for, entries,
+    entries_from, entry_at, level,
 };
-use super::{Pages, Tree};
-use crate::kv::{Kv, StoreError};
+use super::{Counts, Pages, Tree, as_edits};
+use crate::kv::{Kv, StoreError, overwritten};
 
 /// The size in bytes below which a shrinking page joins its left neighbour.
 const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
+/// The most pages that are recounted without a copy. Each read looks through them.
+const RECOUNTED_MAX: usize = 8;
 
 /// A key with its new value, or with `None` if it is deleted.
 pub type Change<'a> = (Key<'a>, Option<&'a [u8]>);
@@ -52,14 +56,22 @@ impl Edit<'_> {
     }
 }
 
-/// A changed page, which may be empty or overfull, and the number of leaf entries that it has gained.
-type Edited = (Vec<u8>, i64);
+/// The change of a page.
+enum Changed {
+    /// The new page, which may be empty or overfull.
+    Whole(Vec<u8>),
+    Counts(Counts),
+}
+
+/// The change of a page, and the number of leaf entries that it has gained.
+type Edited = (Changed, i64);
 
 impl Pages {
     pub fn apply(&mut self, kv: &mut dyn Kv, tree: Tree, edit: Edit<'_>) -> Result<(), StoreError> {
         crate::memory::check(BYTES_MAX)?;
         let root = self.read(kv, tree as u64)?;
-        let Some((mut root, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
+        let Some((changed, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
+        let Some(mut root) = self.keep_counts(tree as u64, root, changed) else { return Ok(()) };
         while page::middle(&root).is_some() {
             let (mut above, id) =
                 (page::inner_header(level(&root).saturating_add(1)).to_vec(), self.new_id());
@@ -96,10 +108,12 @@ impl Pages {
             });
         }
         let (mut new, mut copied, mut searched, mut growth) = (Vec::new(), 0, HEADER_BYTES, 0);
+        // These are the new counts in `old[copied..]`.
+        let mut counts = Counts::new();
         while let Some((entry, own)) = edit.take_child(old, searched)? {
             searched = entry.end;
             if level(old) == 1 && matches!(own, Edit::DeleteRanks(0, end) if end == entry.count()) {
-                new.extend_from_slice(&old[copied..entry.start]);
+                copy_recounted(&mut new, &old[copied..entry.start], copied, &mut counts);
                 (copied, growth) = (entry.end, growth - entry.count() as i64);
                 self.changed.insert(entry.child(), None);
                 continue;
@@ -107,34 +121,49 @@ impl Pages {
             let before = self.below(kv, old, entry.child())?;
             let Some((child, gained)) = self.edit(kv, tree, &before, own)? else { continue };
             let gained = if tree == Tree::Order { gained } else { 0 };
-            let is_underfull = child.len() < BYTES_MIN.min(before.len());
-            let stays = !is_underfull && page::middle(&child).is_none();
-            if stays && gained == 0 {
-                self.write(entry.child(), child);
-                continue;
+            let underfull_below = BYTES_MIN.min(before.len());
+            growth += gained;
+            match self.keep_counts(entry.child(), before, child) {
+                Some(child) if child.len() < underfull_below || page::middle(&child).is_some() => {
+                    new.reserve_exact(old.len() - copied);
+                    copy_recounted(&mut new, &old[copied..entry.start], copied, &mut counts);
+                    copied = entry.end;
+                    if child.len() < underfull_below {
+                        self.attach_underfull(kv, tree, &mut new, entry, child)?;
+                    } else {
+                        self.attach(tree, &mut new, entry.key, entry.child(), child);
+                    }
+                    continue;
+                }
+                Some(child) => self.write(entry.child(), child),
+                None => {}
             }
-            new.reserve_exact(old.len() - copied);
-            new.extend_from_slice(&old[copied..entry.start]);
-            (copied, growth) = (entry.end, growth + gained);
-            if stays {
-                page::push_child(
-                    &mut new,
-                    entry.key,
-                    entry.child(),
-                    entry.count().saturating_add_signed(gained),
-                );
-                self.write(entry.child(), child);
-            } else if is_underfull {
-                self.attach_underfull(kv, tree, &mut new, entry, child)?;
-            } else {
-                self.attach(tree, &mut new, entry.key, entry.child(), child);
+            if gained != 0 {
+                let count = entry.count().saturating_add_signed(gained);
+                counts.push((entry.end - NUMBER_BYTES, page::encode_number(count)));
             }
         }
         if copied == 0 {
-            return Ok(None);
+            return Ok((!counts.is_empty()).then_some((Changed::Counts(counts), growth)));
         }
-        new.extend_from_slice(&old[copied..]);
-        Ok(Some((new, growth)))
+        copy_recounted(&mut new, &old[copied..], copied, &mut counts);
+        Ok(Some((Changed::Whole(new), growth)))
+    }
+
+    /// Keeps a change of the page `old` if it is only one of counts. Otherwise returns the new page.
+    fn keep_counts(&mut self, id: u64, old: Bytes, changed: Changed) -> Option<Vec<u8>> {
+        match changed {
+            Changed::Whole(page) => return Some(page),
+            Changed::Counts(counts)
+                if self.recounted.len() >= RECOUNTED_MAX
+                    || self.changed.contains_key(&id)
+                    || self.recounted.iter().any(|(recounted, ..)| *recounted == id) =>
+            {
+                self.changed.insert(id, Some(overwritten(old, &as_edits(&counts))));
+            }
+            Changed::Counts(counts) => self.recounted.push((id, old, counts)),
+        }
+        None
     }
 
     /// Stores a page, in pieces if it is overfull, and appends their entries to `parent`.
@@ -189,6 +218,15 @@ impl Pages {
     }
 }
 
+/// Appends a piece of a page, which begins at the offset `start`, and writes the `counts` into it.
+fn copy_recounted(new: &mut Vec<u8>, piece: &[u8], start: usize, counts: &mut Counts) {
+    let end = new.len();
+    new.extend_from_slice(piece);
+    for (at, count) in counts.drain(..) {
+        new[end + at - start..][..NUMBER_BYTES].copy_from_slice(&count);
+    }
+}
+
 fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
     const LENGTHS_BYTES: usize = 12;
     let added: usize = changes
@@ -205,7 +243,7 @@ fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
         growth += i64::from(value.is_some()) - i64::from(same.is_some());
     }
     new.extend_from_slice(&old[copied..]);
-    (new, growth)
+    (Changed::Whole(new), growth)
 }
 
 /// Deletes the entries of a leaf with whose index `is_deleted` returns true. Returns `None` if there are none.
@@ -215,5 +253,5 @@ fn thin_leaf(old: &[u8], is_deleted: impl Fn(u64, Entry<'_>) -> bool) -> Option<
         new.extend_from_slice(&old[copied..entry.start]);
         (copied, growth) = (entry.end, growth - 1);
     }
-    (growth < 0).then(|| ([&new, &old[copied..]].concat(), growth))
+    (growth < 0).then(|| (Changed::Whole([&new, &old[copied..]].concat()), growth))
 }

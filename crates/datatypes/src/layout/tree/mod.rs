@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub use self::bounds::Bound;
 pub use self::edit::{Change, Edit};
@@ -25,7 +26,7 @@ use self::page::{HEADER_BYTES, child_for, corrupt, entries, entries_from, level}
 pub use self::page::{Key, NUMBER_BYTES};
 use super::OTHER_PARTS;
 use crate::key::{PART_PREFIX, Parts};
-use crate::kv::{Kv, KvMut, StoreError};
+use crate::kv::{Kv, KvMut, Overwrite, StoreError, overwritten};
 
 /// The key byte that distinguishes pages from a collection's other parts.
 const KIND: u8 = 0x03;
@@ -67,19 +68,30 @@ pub struct Pages {
     next_id: u64,
     /// The changed pages; `None` marks a deleted one.
     changed: BTreeMap<u64, Option<Bytes>>,
+    /// The stored pages in which only counts have changed, unless they are in `changed` too. They are not copied.
+    recounted: Vec<(u64, Bytes, Counts)>,
+}
+
+/// New counts of an inner page, with their offsets.
+type Counts = SmallVec<[(usize, [u8; NUMBER_BYTES]); 2]>;
+
+fn as_edits(counts: &Counts) -> SmallVec<[Overwrite<'_>; 2]> {
+    counts.iter().map(|(at, count)| (*at, &count[..])).collect()
 }
 
 impl Pages {
     /// Creates empty trees.
     pub fn new(parts: &Parts) -> Self {
         let roots = Tree::ALL.map(|tree| (tree as u64, Some(Bytes::from_static(tree.empty_leaf()))));
-        Self { prefix: Self::prefix(parts), first_new: 0, next_id: roots.len() as u64, changed: roots.into() }
+        let (prefix, next_id) = (Self::prefix(parts), roots.len() as u64);
+        Self { prefix, first_new: 0, next_id, changed: roots.into(), recounted: Vec::new() }
     }
 
     /// Opens the trees whose [`Self::save`] has returned `state`.
     pub fn open(parts: &Parts, state: &[u8; NUMBER_BYTES]) -> Self {
         let next_id = page::decode_number(state);
-        Self { prefix: Self::prefix(parts), first_new: next_id, next_id, changed: BTreeMap::new() }
+        let (changed, recounted) = Default::default();
+        Self { prefix: Self::prefix(parts), first_new: next_id, next_id, changed, recounted }
     }
 
     /// Returns the common beginning of the pages' keys.
@@ -92,6 +104,11 @@ impl Pages {
 
     /// Writes the changed pages. Returns the state, which the caller must store.
     pub fn save(mut self, kv: &mut dyn KvMut) -> [u8; NUMBER_BYTES] {
+        for (id, old, counts) in std::mem::take(&mut self.recounted) {
+            if !self.changed.contains_key(&id) {
+                kv.overwrite(Bytes::copy_from_slice(&self.stored(id)), old, &as_edits(&counts));
+            }
+        }
         while let Some((id, page)) = self.changed.pop_first() {
             let stored = Bytes::copy_from_slice(&self.stored(id));
             match page {
@@ -173,7 +190,10 @@ impl Pages {
     fn read(&self, kv: &mut dyn Kv, id: u64) -> Result<Bytes, StoreError> {
         let page = match self.changed.get(&id) {
             Some(page) => page.clone(),
-            None => kv.get(&self.stored(id))?,
+            None => match self.recounted.iter().find(|(recounted, ..)| *recounted == id) {
+                Some((_, old, counts)) => Some(overwritten(old.clone(), &as_edits(counts))),
+                None => kv.get(&self.stored(id))?,
+            },
         };
         let has_header = |page: &Bytes| {
             page.len() >= HEADER_BYTES

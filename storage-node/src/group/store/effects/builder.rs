@@ -182,6 +182,12 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, key);
     }
 
+    /// Returns the long value of the put at `position`, if this entry holds it by reference.
+    pub fn shared_mut(&mut self, position: u64) -> Option<&mut Bytes> {
+        let at = self.shared.binary_search_by_key(&position, |shared| shared.position).ok()?;
+        Some(&mut self.shared[at].value)
+    }
+
     /// Returns true if a patch may follow the operation at `position` on the same key. It may not if that
     /// operation puts or deletes the key in this entry.
     pub fn takes_patch(&self, position: u64) -> bool {

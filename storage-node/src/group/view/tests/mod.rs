@@ -1,8 +1,10 @@
 //! Model tests: overlay, in-memory layers and RocksDB together behave like one map, also across crashes.
 
+mod caching;
 mod causes;
 mod counts;
 mod history;
+mod overwrites;
 mod time;
 
 use std::{collections::BTreeMap, ops::ControlFlow, os::unix::fs::FileExt as _, sync::Arc};
