@@ -219,22 +219,35 @@ impl<S: Recipient> Backlog<S> {
         }
     }
 
-    /// Cuts the next read batch into at most `parts_max` batches, between the commands of different clients.
+    /// Cuts the next read batch into at most `parts_max` batches, between the commands of different clients. Its
+    /// [single](super::batch::Commands::singles) commands stay together, in the first.
     pub fn divide_reads(&mut self, parts_max: usize) {
         let Some(pair) = self.pairs.front_mut().filter(|pair| parts_max > 1 && pair.reads.entries.len() > 1)
         else {
             return;
         };
-        let (mut parts, mut last_client) = (Vec::new(), None);
+        let singles = pair.reads.singles();
+        if singles.iter().all(|&is_single| is_single) {
+            return;
+        }
+        let others_max = parts_max - usize::from(singles.contains(&true));
+        let (mut shared, mut parts, mut last_client) = (OpenBatch::default(), Vec::new(), None);
+        let mut singles = singles.into_iter();
         std::mem::take(&mut pair.reads).each(|entry, encoded| {
+            if singles.next() == Some(true) {
+                shared.push(entry, &Payload::Encoded(encoded));
+                return;
+            }
             let client = entry.sink.as_ref().map(Recipient::client);
-            if parts.len() + 1 < parts_max && client != last_client && !pair.reads.is_empty() {
-                parts.push(Pair { reads: std::mem::take(&mut pair.reads), writes: OpenBatch::default() });
+            if parts.len() + 1 < others_max && client != last_client && !pair.reads.is_empty() {
+                parts.push(std::mem::take(&mut pair.reads));
             }
             last_client = client;
             pair.reads.push(entry, &Payload::Encoded(encoded));
         });
-        parts.into_iter().rev().for_each(|part| self.pairs.push_front(part));
+        for reads in parts.into_iter().rev().chain([shared]).filter(|reads| !reads.is_empty()) {
+            self.pairs.push_front(Pair { reads, writes: OpenBatch::default() });
+        }
     }
 
     /// Returns the kind of the batch that `pop` would return.

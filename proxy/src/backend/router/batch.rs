@@ -12,6 +12,8 @@ use crate::{
 
 /// The approximate memory, in bytes, that a queued command uses in addition to its encoding.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
+/// The longest read, in bytes, that names too few keys to keep other clients waiting for the disk.
+const SINGLE_BYTES_MAX: usize = 256;
 
 /// The place of a command in its run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +150,22 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         S: Recipient,
     {
         self.entries.get(at)?.sink.as_ref().map(Recipient::client)
+    }
+
+    /// Returns for each command whether it is short, and the only one of its client. Such reads share a batch even while the
+    /// group uses its disk.
+    pub fn singles(&self) -> Vec<bool>
+    where
+        S: Recipient,
+    {
+        let mut counts = foldhash::HashMap::default();
+        (0..self.entries.len()).for_each(|at| *counts.entry(self.client_of(at)).or_insert(0) += 1);
+        let is_single = |at| {
+            self.encoded(at).len() <= SINGLE_BYTES_MAX
+                && !self.is_tracked(at)
+                && counts[&self.client_of(at)] == 1
+        };
+        (0..self.entries.len()).map(|at| !self.has_runs() && is_single(at)).collect()
     }
 
     /// Extends the deadline of every unanswered command to at least `deadline_ms`.

@@ -366,6 +366,8 @@ impl<S: Recipient> Queue<S> {
             }
             false => Bytes::new(),
         };
+        let is_shared_read = self.uses_disk && batch.seq == 0 && batch.commands.entries.len() > 1;
+        let are_independent = is_shared_read && !batch.commands.singles().contains(&false);
         let margin_ms = message.limits.deadline_ms / WAIT_QUEUE_MARGIN_DIVISOR;
         let wait_ms = batch.commands.deadline_min_ms.saturating_sub(message.now_ms + margin_ms).max(1);
         message.bytes += commands.len();
@@ -383,6 +385,7 @@ impl<S: Recipient> Queue<S> {
             is_only_attempt: !is_in_doubt,
             follows,
             takes_early_replies: true,
+            are_independent,
             share: self.share.clone(),
             queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,

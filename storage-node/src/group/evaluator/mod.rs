@@ -283,12 +283,14 @@ impl Evaluator {
             && (self.is_awaited_by_others()
                 || self.lingers_until().is_none() && self.shared.node.commit_delay.is_open(Instant::now()))
         {
-            // Yield first, so that batches about to arrive join this entry and replies are sent before the
-            // disk gets busy.
-            tokio::task::yield_now().await;
-            self.evaluate_backlog().await;
-            self.advance_wait_queue().await;
-            self.send_loan_messages();
+            if !self.proposals.is_lone() {
+                // Yield first, so that batches about to arrive join this entry and replies are sent before the
+                // disk gets busy.
+                tokio::task::yield_now().await;
+                self.evaluate_backlog().await;
+                self.advance_wait_queue().await;
+                self.send_loan_messages();
+            }
             self.propose();
         }
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });

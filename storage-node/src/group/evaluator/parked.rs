@@ -2,7 +2,8 @@
 //!
 //! While the disk is in use, each batch first has a dry run. One that misses records is *parked* until other threads
 //! have read them, and later batches go on meanwhile. Invariant: a batch is executed before an earlier one only if
-//! their [footprints](Footprint) do not conflict, so the replies are those of the order of arrival.
+//! their [footprints](Footprint) do not conflict, so the replies are those of the order of arrival. In a batch of
+//! independent reads, only those that miss records wait.
 
 use std::{
     collections::VecDeque,
@@ -10,14 +11,16 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use commands::wire;
+use proto::v1::EarlyReplies;
 use tokio::{sync::Notify, time::Instant};
 
-use super::Evaluator;
+use super::{Evaluator, proposals::HeldReply};
 use crate::{
     engine::{self, Fetch},
     group::{
-        execution::Footprint,
+        execution::{Executed, Footprint},
         queues::{Incoming, Lap},
         store::state::GroupState,
     },
@@ -105,7 +108,7 @@ impl Evaluator {
                         self.parked.note_disk_read();
                     }
                     if batch.fetches < FETCHES_MAX {
-                        batch.fetch = self.fetch(state, &batch.incoming);
+                        batch.fetch = self.fetch(state, &batch.incoming).map(|(fetch, _)| fetch);
                         batch.fetches += 1;
                     }
                 }
@@ -126,19 +129,56 @@ impl Evaluator {
                 return None;
             }
             let mut incoming = self.backlog.pop_front()?;
-            let fetch = if self.needs_dry_run(&incoming) { self.fetch(state, &incoming) } else { None };
+            let (fetch, are_warm) =
+                self.needs_dry_run(&incoming).then(|| self.fetch(state, &incoming)).flatten().unzip();
             // The rest of a partly executed batch has no earlier batch to wait for.
             if fetch.is_none() && (self.parked.is_empty() || is_partial || incoming.is_urgent()) {
                 return Some(incoming);
             }
-            let footprint = Footprint::of(&incoming.batch, &self.observers);
+            let mut footprint = Footprint::of(&incoming.batch, &incoming.ahead, &self.observers);
             let at = if is_partial { 0 } else { self.parked.batches.len() };
             if fetch.is_none() && !self.parked.holds_back(at, &footprint) {
                 return Some(incoming);
             }
             incoming.stopwatch.lap(Lap::Queue);
+            if let Some(are_warm) = are_warm.filter(|are_warm| are_warm.contains(&true))
+                && incoming.batch.are_independent
+                && !is_partial
+                && !self.parked.holds_back(at, &footprint)
+            {
+                self.answer_ahead(state, &mut incoming, &are_warm);
+                footprint = Footprint::of(&incoming.batch, &incoming.ahead, &self.observers);
+            }
             self.parked.batches.insert(at, ParkedBatch { incoming, footprint, fetch, fetches: 1 });
         }
+    }
+
+    /// Executes the reads of a batch that miss nothing, and sends those replies that depend on no entry in flight.
+    fn answer_ahead(&mut self, state: &GroupState, incoming: &mut Incoming, are_warm: &[bool]) {
+        let batch = &incoming.batch;
+        if batch.seq > 0 || !batch.follows.is_empty() || incoming.sink.is_backlogged() {
+            return;
+        }
+        // An empty reply makes the execution pass over a command.
+        incoming.ahead = are_warm.iter().map(|is_warm| (!is_warm).then(Bytes::new)).collect();
+        let executed = self.execution(state, incoming).run();
+        incoming.ahead.fill(None);
+        let (Executed::Done { replies, waits, .. }, false) = (executed, self.shared.must_stop()) else {
+            return;
+        };
+        let (all, mut replies, mut commands) = (Bytes::from(replies), Vec::new(), Vec::new());
+        let mut rest = &all[..];
+        for (at, reply) in std::iter::from_fn(|| wire::take_bytes(&mut rest).ok()).enumerate() {
+            let wait = waits.binary_search_by_key(&(at as u64), |&(at, _)| at);
+            if are_warm[at] && wait.ok().is_none_or(|found| self.proposals.is_settled(waits[found].1)) {
+                incoming.ahead[at] = Some(all.slice_ref(reply));
+                wire::put_bytes(&mut replies, reply);
+                commands.push(at as u32);
+            }
+        }
+        let (sink, early) = (Some(incoming.sink.clone()), Some(EarlyReplies { commands }));
+        let (id, replies, stopwatch) = (incoming.batch.id, replies.into(), Some(incoming.stopwatch));
+        HeldReply { sink, id, replies, early, stopwatch, more: true, ..HeldReply::default() }.send();
     }
 
     /// Returns true, and remembers it, if the given read batch must wait until its stream has taken earlier replies.
@@ -163,11 +203,13 @@ impl Evaluator {
         self.parked.is_disk_used()
     }
 
-    /// Begins to read what a batch misses in memory. Returns `None` if it misses nothing.
-    fn fetch(&mut self, state: &GroupState, incoming: &Incoming) -> Option<Arc<Fetch>> {
+    /// Begins to read what a batch misses in memory, and says which of its commands are reads that miss nothing. Returns
+    /// `None` if the batch misses nothing.
+    fn fetch(&mut self, state: &GroupState, incoming: &Incoming) -> Option<(Arc<Fetch>, Vec<bool>)> {
         let fetcher = self.shared.node.fetcher.clone()?;
-        let misses = Some(self.execution(state, incoming).misses()).filter(|misses| !misses.is_empty())?;
+        let (misses, are_warm) =
+            Some(self.execution(state, incoming).misses()).filter(|it| !it.0.is_empty())?;
         self.shared.stats.fetches.fetch_add(misses.len() as u64, Relaxed);
-        state.fetch(&fetcher, misses, self.parked.fetched.clone())
+        Some((state.fetch(&fetcher, misses, self.parked.fetched.clone())?, are_warm))
     }
 }

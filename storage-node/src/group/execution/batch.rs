@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use commands::{
     CommandError,
     wire::{self, Outcome, WireCommand},
@@ -25,6 +26,9 @@ use crate::group::{
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
+/// The length from which on a string makes room in its batch's replies for `LONG_REPLIES` more like it.
+const LONG_BYTES: usize = 64 << 10;
+const LONG_REPLIES: usize = 3;
 
 /// Returns the number of commands that the scripts of a batch have called so far.
 fn script_calls(side_effects: &Aside) -> u64 {
@@ -96,18 +100,28 @@ impl Progress {
     #[inline]
     fn put(&mut self, command: &WireCommand<'_>, result: Result<Reply, Outcome>, scratch: &mut Vec<u8>) {
         match result {
-            Ok(Reply::Bulk(text)) => {
-                resp::encode::put_head(scratch, b'$', text.len());
-                let parts = [&scratch[..], &text, b"\r\n"];
-                let bytes = parts.iter().map(|part| part.len()).sum();
-                wire::put_varint(&mut self.replies, bytes);
-                self.replies.reserve(bytes);
-                return parts.iter().for_each(|part| self.replies.extend_from_slice(part));
-            }
+            Ok(Reply::Bulk(text)) => return self.put_string(&[text], scratch),
+            Ok(Reply::Pieces(pieces)) => return self.put_string(&pieces, scratch),
             Ok(reply) => resp::encode(&reply, protocol(command), scratch),
             Err(outcome) => outcome.encode(command.flags, scratch),
         }
         wire::put_bytes(&mut self.replies, scratch);
+    }
+
+    #[inline]
+    fn put_string(&mut self, pieces: &[Bytes], scratch: &mut Vec<u8>) {
+        let len = pieces.iter().map(Bytes::len).sum();
+        resp::encode::put_head(scratch, b'$', len);
+        let bytes = scratch.len() + len + 2;
+        wire::put_varint(&mut self.replies, bytes);
+        if len >= LONG_BYTES && self.replies.capacity() < self.replies.len() + bytes {
+            // More long replies may follow, and a buffer that grows would copy the earlier ones.
+            self.replies.reserve_exact(bytes + SLICE_BYTES.min(LONG_REPLIES * bytes));
+        }
+        self.replies.reserve(bytes);
+        self.replies.extend_from_slice(scratch);
+        pieces.iter().for_each(|piece| self.replies.extend_from_slice(piece));
+        self.replies.extend_from_slice(b"\r\n");
     }
 
     fn defer(&mut self) {
@@ -241,6 +255,11 @@ impl Execution<'_> {
         let is_backlogged = batch.seq == 0 && self.incoming.sink.is_backlogged();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
             let Ok(command) = command else { break };
+            if let Some(reply) = self.incoming.reply_ahead(done.commands as usize) {
+                wire::put_bytes(&mut done.replies, reply);
+                done.commands += 1;
+                continue;
+            }
             let follows = || batch.follows.get(done.commands as usize) == Some(&1);
             if done.is_deferred && follows() && !self.shared.settings.planted.has(Bug::FollowerNotDeferred) {
                 done.defer();

@@ -2,6 +2,7 @@
 
 use std::hash::BuildHasher;
 
+use bytes::Bytes;
 use commands::{GroupCommand, Handler, Id, wire};
 use datatypes::key;
 use foldhash::fast::FixedState;
@@ -40,22 +41,24 @@ impl Keys {
 }
 
 impl Footprint {
-    pub fn of(batch: &Batch, observers: &Observers) -> Self {
+    /// Returns the accesses of a batch, without those of the commands that have a reply in `ahead`.
+    pub fn of(batch: &Batch, ahead: &[Option<Bytes>], observers: &Observers) -> Self {
         let mut footprint = Self { session: (batch.seq > 0).then_some(batch.session), ..Self::default() };
-        footprint.add(&batch.commands, observers, false);
+        footprint.add(&batch.commands, ahead, observers, false);
         footprint.reads.named.sort_unstable();
         footprint.writes.named.sort_unstable();
         footprint
     }
 
-    fn add(&mut self, commands: &[u8], observers: &Observers, is_queued: bool) {
-        for command in wire::commands(commands).map_while(Result::ok) {
-            let Some(spec) = commands::by_id(command.id) else { continue };
+    fn add(&mut self, commands: &[u8], ahead: &[Option<Bytes>], observers: &Observers, is_queued: bool) {
+        for (at, command) in wire::commands(commands).map_while(Result::ok).enumerate() {
+            let waits = ahead.get(at).is_none_or(Option::is_none);
+            let Some(spec) = commands::by_id(command.id).filter(|_| waits) else { continue };
             let (keys, writes) = match (spec.handler(), spec.group_command(), &*command.args) {
                 (Some(Handler::Read(_)), ..) if !command.blocks() => (&mut self.reads, false),
                 (Some(_), ..) if !command.blocks() => (&mut self.writes, true),
                 (_, Some(GroupCommand::Transaction), [b"", queued]) if !is_queued => {
-                    self.add(queued, observers, true);
+                    self.add(queued, &[], observers, true);
                     continue;
                 }
                 // Scripts, watched keys and blocked commands keep their place among all others.

@@ -370,7 +370,10 @@ impl Execution<'_> {
         let result = match spec.handler() {
             _ if is_imported => commands::replicated::execute(spec, &mut view, &command.args, &cx),
             Some(Handler::Read(run)) => run(&mut view, &args, &cx),
-            Some(Handler::Write(run)) => commands::journal::write(spec, run, &mut view, &args, &cx),
+            Some(Handler::Write(run)) => {
+                view.begin_write(&self.incoming.batch.commands);
+                commands::journal::write(spec, run, &mut view, &args, &cx)
+            }
             None => Ok(Reply::error("ERR the command is not for storage nodes")),
         };
         match result {

@@ -12,22 +12,27 @@ use crate::engine::Miss;
 impl Execution<'_> {
     /// Returns what the batch's remaining commands miss in memory, as far as that can be known before it is read.
     /// For a script, these are only the head records of its declared keys.
-    pub fn misses(mut self) -> Vec<Miss> {
-        let mut misses = Vec::new();
-        let commands = wire::commands(&self.incoming.batch.commands).skip(self.incoming.done as usize);
-        for command in commands.map_while(Result::ok) {
-            let is_transaction = commands::by_id(command.id)
-                .is_some_and(|spec| matches!(spec.group_command(), Some(GroupCommand::Transaction)));
+    /// Also returns, for each of these commands, whether it is a plain read that misses nothing.
+    pub fn misses(mut self) -> (Vec<Miss>, Vec<bool>) {
+        let (mut misses, mut are_warm, incoming) = (Vec::new(), Vec::new(), self.incoming);
+        let commands = wire::commands(&incoming.batch.commands).map_while(Result::ok);
+        for (at, command) in commands.enumerate().skip(incoming.done as usize) {
+            let (spec, before) = (commands::by_id(command.id), misses.len());
+            let group_command = spec.and_then(|spec| spec.group_command());
             match &*command.args {
-                [_, queued] if is_transaction => {
+                _ if incoming.reply_ahead(at).is_some() => {}
+                [_, queued] if matches!(group_command, Some(GroupCommand::Transaction)) => {
                     wire::commands(queued)
                         .map_while(Result::ok)
                         .for_each(|inner| self.dry_run(&inner, &mut misses));
                 }
                 _ => self.dry_run(&command, &mut misses),
             }
+            let reads = spec
+                .is_some_and(|spec| matches!(spec.handler(), Some(Handler::Read(_))) && !spec.is_search());
+            are_warm.push(reads && group_command.is_none() && !command.blocks() && misses.len() == before);
         }
-        misses
+        (misses, are_warm)
     }
 
     fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {

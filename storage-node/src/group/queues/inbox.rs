@@ -21,12 +21,19 @@ pub struct Incoming {
     pub done: u64,
     /// The entry that the replies to the executed commands wait for; 0 if there is none.
     pub due: EntrySeq,
+    /// The replies of the commands that were executed while the others waited for the disk, by their index.
+    pub ahead: Vec<Option<bytes::Bytes>>,
     pub stopwatch: Stopwatch,
 }
 
 impl Incoming {
     pub fn new(batch: Batch, sink: Arc<ReplyQueue>) -> Self {
-        Self { batch, sink, done: 0, due: 0, stopwatch: Stopwatch::start() }
+        Self { batch, sink, done: 0, due: 0, ahead: Vec::new(), stopwatch: Stopwatch::start() }
+    }
+
+    /// Returns the reply of the command at this index, if it was executed ahead of the batch.
+    pub fn reply_ahead(&self, at: usize) -> Option<&[u8]> {
+        self.ahead.get(at)?.as_deref()
     }
 
     /// Returns true if the batch kills or inspects a running script, and so must not wait behind that script.

@@ -67,19 +67,21 @@ fn queued_commands_are_sent_in_one_batch() {
 }
 
 #[test]
-fn clients_share_no_read_batch_while_the_group_uses_its_disk() {
+fn only_single_reads_share_a_batch_while_the_group_uses_its_disk() {
     let mut router = with_limits(Limits { disk_batches_in_flight_max: 3, ..Limits::default() });
     let mut sizes = |uses_disk| {
-        for (number, origin) in (0..).zip([1, 1, 2, 3, 4]) {
+        for (number, origin) in (0..).zip([1, 2, 3, 3, 4, 4, 5, 5]) {
             submit(&mut router, 0, 0, Tag { origin, number }, false);
         }
         let batches = router.collect(0, A);
         batches.iter().for_each(|batch| router.reply(0, BatchReply { uses_disk, ..ok(batch) }));
-        assert_eq!(numbers(&answers(&mut router)), [0, 1, 2, 3, 4].map(|number| (number, true)));
+        assert_eq!(numbers(&answers(&mut router)), [0, 1, 2, 3, 4, 5, 6, 7].map(|number| (number, true)));
         assert_eq!(router.queued_bytes(), 0);
-        batches.iter().map(commands_in).collect::<Vec<_>>()
+        batches.iter().map(|batch| (commands_in(batch), batch.are_independent)).collect::<Vec<_>>()
     };
-    assert_eq!([sizes(true), sizes(false), sizes(false)], [vec![5], vec![2, 1, 2], vec![5]]);
+    assert_eq!(sizes(true), [(8, false)]);
+    assert_eq!(sizes(false), [(2, true), (2, false), (4, false)]);
+    assert_eq!(sizes(false), [(8, false)]);
 }
 
 /// Builds a successful reply to `batch`, split into chunks with the given numbers of replies.

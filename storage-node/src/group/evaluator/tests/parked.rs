@@ -16,7 +16,7 @@ fn conflict(first: (u64, &[Command<'_>]), second: (u64, &[Command<'_>])) -> bool
     let [first, second] = [first, second].map(|(session, commands)| {
         let batch =
             Batch { session, seq: session.min(1), commands: encoded(commands).into(), ..Batch::default() };
-        Footprint::of(&batch, &Observers::new(1))
+        Footprint::of(&batch, &[], &Observers::new(1))
     });
     assert_eq!(first.conflicts_with(&second), second.conflicts_with(&first));
     first.conflicts_with(&second)
@@ -69,6 +69,25 @@ async fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
     assert_eq!(text(reply(&cold).await), format!("*600\r\n{}", "$3\r\nold\r\n".repeat(600)));
     assert_eq!(text(reply(&write).await), "+OK\r\n");
     assert_eq!(text(reply(&after_write).await), "$3\r\nnew\r\n");
+}
+
+#[tokio::test]
+async fn independent_reads_of_cached_keys_neither_wait_for_the_disk_nor_hold_writes_back() {
+    let leader = Leader::start().await;
+    leader.config.engine.resize_cache(0);
+    leader.write(1, Id::Set, &["cold", "old"]).await;
+    leader.write_out();
+    leader.write(2, Id::Set, &["hot", "1"]).await;
+    let release = leader.replica.shared().node.fetcher.as_ref().unwrap().occupy();
+    let commands = encoded(&[(Id::Mget, 0, &["cold"; 600]), (Id::Get, 0, &["hot"])]).into();
+    let sink = leader.submit_batch(Batch { group: 1, commands, are_independent: true, ..Batch::default() });
+    let early = reply(&sink).await;
+    assert_eq!(early.early.as_ref().unwrap().commands, [1]);
+    assert_eq!(text(early), "$1\r\n1\r\n");
+    assert_eq!(leader.write(3, Id::Incr, &["hot"]).await, ":2\r\n");
+    release();
+    let whole = reply(&sink).await;
+    assert!(whole.early.is_none() && whole.replies.ends_with(b"old\r\n\x07$1\r\n1\r\n"));
 }
 
 #[tokio::test]
