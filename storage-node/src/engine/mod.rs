@@ -377,6 +377,11 @@ impl GroupDb {
         self.db.property_int_value("rocksdb.estimate-pending-compaction-bytes").ok().flatten().unwrap_or(0)
     }
 
+    /// Returns the estimated bytes that the keys from `from` to `to` have in files, including deleted ones.
+    pub fn file_bytes_between(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.db.get_approximate_sizes(&[rocksdb::Range::new(from, to)]).iter().sum()
+    }
+
     /// Compacts the files with keys from `from` to `to`, and blocks until that is done.
     pub fn compact(&self, from: &[u8], to: &[u8]) {
         self.db.compact_range(Some(from), Some(to));

@@ -176,6 +176,8 @@ async fn compact_indexes(shared: &Shared, machine: &StateMachine) -> io::Result<
 struct IndexSpace {
     live: BTreeMap<u32, u64>,
     garbage: u64,
+    /// The bytes that the indexes had in files after that compaction.
+    compacted: u64,
 }
 
 impl IndexSpace {
@@ -190,10 +192,17 @@ impl IndexSpace {
 
     /// Compacts the indexes if a quarter or more was deleted.
     async fn reclaim(&mut self, shared: &Shared, machine: &StateMachine) -> io::Result<()> {
-        if self.garbage > GARBAGE_BYTES_MIN.max(self.live.values().sum::<u64>() / LIVE_PER_GARBAGE) {
+        let file_bytes = || {
+            let (db, keys) = (shared.state.lock().db().clone(), System::Index.range());
+            db.file_bytes_between(&keys.from, &keys.to)
+        };
+        let live = self.live.values().sum::<u64>();
+        // The sizes do not show what was deleted before a restart, or within a second of its writing.
+        let unseen = file_bytes().saturating_sub(2 * live.max(self.compacted));
+        if self.garbage.max(unseen) > GARBAGE_BYTES_MIN.max(live / LIVE_PER_GARBAGE) {
             machine.checkpoint().await?;
             compact_indexes(shared, machine).await?;
-            self.garbage = 0;
+            (self.garbage, self.compacted) = (0, file_bytes());
         }
         Ok(())
     }

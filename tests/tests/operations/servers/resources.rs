@@ -18,14 +18,18 @@ use super::TIMEOUT;
 /// Starts a lone server with caches of a few megabytes.
 async fn small_server() -> (Hosts, Connection) {
     let mut hosts = Hosts::new(1);
+    let client = start_small(&mut hosts).await;
+    (hosts, client)
+}
+
+async fn start_small(hosts: &mut Hosts) -> Connection {
     let mut command = hosts.server(1);
     for option in ["BLOCK_CACHE", "DELTA", "MEMTABLE"] {
         command.env(format!("MIRAFT_STORAGE_{option}_BYTES"), "2MiB");
     }
     command.env("MIRAFT_STORAGE_HTTP_LISTEN", format!("{}:9400", hosts.address(1)));
     hosts.spawn(1, command);
-    let client = hosts.client(1).await;
-    (hosts, client)
+    hosts.client(1).await
 }
 
 /// Returns 1000 bytes that depend on `number` and do not compress.
@@ -73,14 +77,23 @@ async fn the_space_of_deleted_data_returns_on_an_idle_server() {
 
 #[tokio::test]
 async fn the_space_of_a_dropped_index_returns() {
-    let (hosts, mut client) = small_server().await;
+    let (mut hosts, mut client) = small_server().await;
     let create = "FT.CREATE idx SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 1000 DISTANCE_METRIC L2";
     run(&mut client, create).await;
     let write = |at| encode([b"HSET".to_vec(), format!("n:{at}").into_bytes(), b"v".to_vec(), value(at)]);
     client.pipeline(&Vec::from_iter((0..15_000).map(write))).await.unwrap();
-    wait::until_true("the index is in files", TIMEOUT, async || table_bytes(&hosts) > 25 << 20).await;
-    run(&mut client, "FT.DROPINDEX idx").await;
-    wait::until_true("the files shrink", TIMEOUT, async || table_bytes(&hosts) < 20 << 20).await;
+    for is_restarted in [false, true] {
+        if is_restarted {
+            run(&mut client, create).await;
+        }
+        wait::until_true("the index is in files", TIMEOUT, async || table_bytes(&hosts) > 25 << 20).await;
+        run(&mut client, "FT.DROPINDEX idx").await;
+        if is_restarted {
+            hosts.kill(1);
+            client = start_small(&mut hosts).await;
+        }
+        wait::until_true("the files shrink", TIMEOUT, async || table_bytes(&hosts) < 20 << 20).await;
+    }
     play(&mut client, "DBSIZE => 15000").await;
 }
 
