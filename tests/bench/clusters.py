@@ -22,7 +22,7 @@ SECONDS = 3
 # A key in the upper half of the slots, which a split moves.
 MOVING_KEY = "a"
 PLAIN_PORT = 6380
-# The number of keys of a load. With more, one group would keep flushing to RocksDB, while several would not.
+# The number of keys of a load. They fit into the delta of one group, so that no layout keeps flushing to RocksDB.
 KEYS = 100_000
 VALUE = "x" * 100
 SET, GET = f"SET key:__rand_int__ {VALUE}", "GET key:__rand_int__"
@@ -53,6 +53,10 @@ class Cluster:
         host = self.ask("cluster groups")["groups"][0]["leader"].split(":")[0]
         return next(server for server in self.servers if server.address[0] == host)
 
+    def leader_first(self) -> list[Server]:
+        leader = self.leader()
+        return sorted(self.servers, key=lambda server: server is not leader)
+
     def samples(self, name: str) -> Iterator[tuple[str, float]]:
         """Yields each series of a metric on each server, with its value."""
         for server in self.servers:
@@ -71,9 +75,7 @@ class Cluster:
         return sum(dict(sorted(self.samples("miraft_storage_group_applied_index"))).values())
 
     def cpu_us(self) -> list[float]:
-        """Returns the CPU time of each server, including that of its ended threads."""
-        # This is Linux's id of the CPU clock of a process.
-        return [time.clock_gettime(~server.process.pid << 3 | 2) * 1e6 for server in self.servers]
+        return [server.cpu_s() * 1e6 for server in self.servers]
 
     def fill(self, keys: int) -> None:
         """Sets the keys that redis-benchmark chooses from."""

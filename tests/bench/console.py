@@ -54,11 +54,6 @@ def repeating(work: Callable[[], object], pause_s: float) -> Iterator[None]:
         thread.join()
 
 
-def cpu_s(servers: Cluster) -> float:
-    # This is Linux's id of the CPU clock of a process.
-    return sum(time.clock_gettime(~server.process.pid << 3 | 2) for server in servers.servers)
-
-
 @contextlib.contextmanager
 def loaded(three: Cluster) -> Iterator[None]:
     """Sends SETs (50,16) to the leader's server."""
@@ -83,10 +78,10 @@ def cpu_per_set(args: argparse.Namespace) -> list[float]:
         loaded(on),
     ):
         time.sleep(WARM_UP_S)
-        before = [(cpu_s(side), side.commands()) for side in (off, on)]
+        before = [(sum(side.cpu_us()), side.commands()) for side in (off, on)]
         time.sleep(ROUND_S)
-        after = [(cpu_s(side), side.commands()) for side in (off, on)]
-    return [(end[0] - start[0]) / (end[1] - start[1]) * 1e6 for start, end in zip(before, after, strict=True)]
+        after = [(sum(side.cpu_us()), side.commands()) for side in (off, on)]
+    return [(end[0] - start[0]) / (end[1] - start[1]) for start, end in zip(before, after, strict=True)]
 
 
 def measure_cost(args: argparse.Namespace) -> None:

@@ -32,10 +32,6 @@ class Side:
     client: Client
     peak_bytes: int = 0
 
-    def cpu_s(self) -> float:
-        # This is Linux's id of the CPU clock of a process.
-        return time.clock_gettime(~self.server.process.pid << 3 | 2)
-
     def files(self) -> Iterator[Path]:
         return (Path(directory, name) for directory, _, names in os.walk(self.server.data) for name in names)
 
@@ -55,13 +51,13 @@ class Side:
 
     def cost_us(self, count: int, work: Callable[["Side"], None]) -> float:
         """Returns the CPU time for each of the `count` commands of `work`."""
-        before = self.cpu_s()
+        before = self.server.cpu_s()
         work(self)
         last = 0.0
-        while self.cpu_s() - last > IDLE_SHARE * 0.2:
-            last = self.cpu_s()
+        while self.server.cpu_s() - last > IDLE_SHARE * 0.2:
+            last = self.server.cpu_s()
             time.sleep(0.2)
-        return (self.cpu_s() - before) * 1e6 / count
+        return (self.server.cpu_s() - before) * 1e6 / count
 
 
 def sets(numbers: Sequence[int]) -> Callable[[Side], None]:

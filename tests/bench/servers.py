@@ -71,6 +71,11 @@ class Server:
     data: Path
     log: Path
 
+    def cpu_s(self) -> float:
+        """Returns the CPU time of the process, including that of its ended threads."""
+        # This is Linux's id of the CPU clock of a process.
+        return time.clock_gettime(~self.process.pid << 3 | 2)
+
     def wait_for(self, command: str, expected: str) -> None:
         """Repeats the command until its reply contains `expected`. Exits with the server's log if it never does."""
         deadline, reply = time.monotonic() + TIMEOUT_S, ""

@@ -38,6 +38,7 @@ def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--minutes", type=int, default=60)
     parser.add_argument("--backlog", type=int, default=1_000_000)
+    parser.add_argument("--every", type=int, default=1, help="print only the first minute and the multiples of this")
     args = parser.parse_args()
     with open_bench(args) as bench:
         servers, jobs = start_miraft(bench), cycle([job(args.backlog) for _ in range(KEYS)])
@@ -50,7 +51,8 @@ def main() -> None:
                 figures.append(measure(miraft_leader(bench, servers), "JOB", jobs, 50, 1, 60 / SAMPLES))
                 sizes.append([max(map(size, servers)) for size in (resident_mib, disk_mib)])
             means = (f"{statistics.mean(samples):,.0f}" for samples in zip(*sizes, strict=True))
-            print_row(str(minute), *median(figures).cells(), *means)
+            if minute == 1 or minute % args.every == 0:
+                print_row(str(minute), *median(figures).cells(), *means)
 
 
 if __name__ == "__main__":

@@ -243,10 +243,13 @@ async fn pauses_of_all_clients() {
             columns.push(scene.interrupt(host, signal).await);
         }
     }
-    println!("longest pause in seconds: four kills, then four planned restarts");
+    println!("| client | seconds after `kill -9` | after SIGTERM |\n|---|---|---|");
     for (at, writer) in scene.writers.iter().enumerate() {
-        let cells: String =
-            columns.iter().map(|column| format!("{:6.2}", column[at].as_secs_f64())).collect();
-        println!("{:32}{cells}", writer.name);
+        let cells = columns.chunks(4).map(|faults| {
+            let pauses = || faults.iter().map(|column| column[at]);
+            let (shortest, longest) = (pauses().min().unwrap(), pauses().max().unwrap());
+            format!("{:.2} to {:.2}", shortest.as_secs_f64(), longest.as_secs_f64())
+        });
+        println!("| {} | {} |", writer.name, cells.collect::<Vec<_>>().join(" | "));
     }
 }

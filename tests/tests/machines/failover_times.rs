@@ -24,7 +24,7 @@ async fn failover_times() {
     println!(
         "| fault at the leader | write, median | worst | BLPOP, median | worst |\n|---|---|---|---|---|"
     );
-    for (fault, kills) in [("kill -9", true), ("silent partition", false)] {
+    for (fault, kills) in [("`kill -9`", true), ("silent partition", false)] {
         let (mut writes, mut pops) = (Vec::new(), Vec::new());
         for round in 0..ROUNDS {
             tokio::time::sleep(Duration::from_millis(rng.range(CALM_MS.0, CALM_MS.1))).await;

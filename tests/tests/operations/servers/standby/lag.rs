@@ -75,6 +75,7 @@ async fn the_lag_of_a_standby_at_a_round_trip_of_100_ms() {
     back.lead_to(west.at(1));
     west.standby(&format!("follow redis://{}", there.address())).await.unwrap();
     println!("| SETs a second | found by a reader: median, s | largest | shown: median, s | largest |");
+    println!("|---|---|---|---|---|");
     for rate in [0, 5000, 20_000] {
         let (reached, found, shown) = measure(&east, &west, rate).await;
         println!("| {reached:.0} | {} | {} |", quantiles(found), quantiles(shown));

@@ -1,0 +1,85 @@
+"""Measures how the CPU time of SET and GET on three servers depends on the size of a value and the number of keys.
+
+The clients are at the leader's server. Redis is a single server without persistence. The sides take turns.
+"""
+
+import argparse
+import contextlib
+import itertools
+import random
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from across import print_pairs
+from clusters import KEYS, Cluster, cluster
+from servers import Client, Server, argument_parser, encode, print_header
+
+MANY_KEYS = 600_000
+# The bytes of all long values together, and of those that one round writes or reads.
+STORED_BYTES, ROUND_BYTES = 20_000_000, 400_000_000
+# The time in which followers apply what the leader has answered.
+APPLYING_S = 0.2
+
+
+def cpu_us(servers: Sequence[Server], count: int, work: Callable[[], object]) -> float:
+    """Returns the CPU time of all servers for each of the `count` commands of `work`."""
+    before = sum(server.cpu_s() for server in servers)
+    work()
+    time.sleep(APPLYING_S)
+    return (sum(server.cpu_s() for server in servers) - before) * 1e6 / count
+
+
+def lone_cost(servers: Sequence[Server], commands: Iterator[bytes], count: int) -> float:
+    with contextlib.closing(Client(servers[0].address)) as client:
+
+        def send() -> None:
+            for command in itertools.islice(commands, count):
+                client.socket.sendall(command)
+                client.read()
+
+        return cpu_us(servers, count, send)
+
+
+def measure_sizes(args: argparse.Namespace) -> None:
+    print_header("CPU µs of a lone client's command", "Miraft", "Redis", "ratio")
+    for name, size in (("100 KB", 100_000), ("1 MB", 1_000_000)):
+        keys = [f"key:{number}" for number in range(STORED_BYTES // size)]
+        # Each SET changes its key. For the same value again, as from redis-benchmark, Miraft would log nothing.
+        sets = [encode("SET", key, random.randbytes(size)) for key in 2 * keys]
+        with cluster(args, 3) as three:
+            sides = three.leader_first(), [three.bench.start_redis()]
+            for test, commands in (("SET", sets), ("GET", [encode("GET", key) for key in keys])):
+                ours, theirs = (partial(lone_cost, it, itertools.cycle(commands), ROUND_BYTES // size) for it in sides)
+                # The first round only warms up.
+                print_pairs(f"{test} of {name}", [(ours(), theirs()) for _ in range(args.rounds + 1)][1:])
+
+
+def set_cost(three: Cluster, keys: int) -> float:
+    # A round is long enough to have its share of flushes.
+    count = 2 * MANY_KEYS
+    command = three.load(three.leader(), f"-t set -c 50 -P 16 -r {keys} -n {count}")
+    return cpu_us(three.servers, count, partial(subprocess.check_output, command))
+
+
+def measure_keys(args: argparse.Namespace) -> None:
+    print_header("CPU µs of SET (50,16)", f"over {MANY_KEYS:,} keys", f"over {KEYS:,}", "ratio")
+    with cluster(args, 3) as many, cluster(args, 3) as few:
+        many.fill(MANY_KEYS)
+        few.fill(KEYS)
+        rounds = [(set_cost(many, MANY_KEYS), set_cost(few, KEYS)) for _ in range(args.rounds)]
+        print_pairs("values of 100 bytes", rounds, 1)
+
+
+def main() -> None:
+    parser = argument_parser(__doc__)
+    parser.add_argument("--rounds", type=int, default=3)
+    args = parser.parse_args()
+    measure_sizes(args)
+    print()
+    measure_keys(args)
+
+
+if __name__ == "__main__":
+    main()
