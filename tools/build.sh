@@ -41,7 +41,14 @@ is_outdated() {
 # Each of the following functions sets `programs` to the directory of what it has built.
 
 # build ARGUMENT…: builds the optimised program. `--workspace` selects the features of the tests, and not what is built.
+# If MIRAFT_PROGRAMS names the directory of a program, that is used instead.
 build() {
+    programs=${MIRAFT_PROGRAMS:-}
+    if [ -n "$programs" ]; then
+        [ -x "$programs/miraft" ] || die "MIRAFT_PROGRAMS must name a directory with the program miraft, and $programs has none"
+        programs=$(realpath "$programs")
+        return
+    fi
     programs="$target/release"
     prepare_cargo 4 release
     link_roles "$programs"
@@ -60,17 +67,19 @@ build_quick() {
     cargo build --workspace --bins "$@"
 }
 
-# Builds the program that ships: without the features of the tests, and with RocksDB from its source.
+# compile_product ARGUMENT…: compiles the program that ships: without the features of the tests, and with RocksDB from its source.
+compile_product() (
+    use_compiled_rocksdb "$target"
+    # A differing profile makes cargo keep the bindings of this RocksDB beside those of the prebuilt one.
+    cargo build --release --locked -p miraft-cli --bin miraft --config profile.release.package.librocksdb-sys.codegen-units=2 "$@"
+)
+
 build_product() {
-    local cargo=(cargo)
     programs="$target/product/release"
     prepare_cargo 6 release
     link_roles "$programs"
-    [ -e "$programs/miraft" ] || announce "the first build of the program that ships" 42
-    # A differing profile makes cargo keep this RocksDB beside the prebuilt one, instead of replacing it.
-    [[ $ROCKSDB_LIB_DIR == "$target"/rocksdb-* ]] ||
-        cargo=(env -u ROCKSDB_LIB_DIR cargo --config profile.release.package.librocksdb-sys.codegen-units=2)
-    "${cargo[@]}" build --release --locked -p miraft-cli --bin miraft --target-dir "$target/product"
+    [ -e "$programs/miraft" ] || announce "the first build of the program that ships" 28
+    compile_product --target-dir "$target/product"
 }
 
 # Builds the last commit of tests/formats/releases.txt, once. Fails if git does not have that commit.

@@ -40,10 +40,20 @@ compile_rocksdb() {
     ln "$out/librocksdb.a" "$1"
 }
 
+# use_compiled_rocksdb TARGET: exports ROCKSDB_LIB_DIR, the directory of a RocksDB that is compiled from the source in Cargo.lock.
+use_compiled_rocksdb() {
+    local compiled
+    compiled="$1/rocksdb-$({ locked_rocksdb && grep '^rocksdb = ' Cargo.toml; } | cksum | cut -d ' ' -f 1)"
+    unset ROCKSDB_LIB_DIR
+    [ -e "$compiled/librocksdb.a" ] || compile_rocksdb "$compiled"
+    unset ROCKSDB_COMPILE
+    export ROCKSDB_LIB_DIR="$compiled" ROCKSDB_STATIC=1
+}
+
 # choose_rocksdb TARGET: exports ROCKSDB_LIB_DIR, the directory of the library that is to be linked. A target directory that
 # has compiled RocksDB stays with it, because a change would compile the servers again.
 choose_rocksdb() {
-    local marker="$1/compiles-rocksdb" reason compiled
+    local marker="$1/compiles-rocksdb" reason
     [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
     if [ -z "${ROCKSDB_COMPILE:-}" ] && [ ! -e "$marker" ]; then
         if reason=$(install_rocksdb); then export ROCKSDB_LIB_DIR="$rocksdb_prefix/static" && return; fi
@@ -51,8 +61,5 @@ choose_rocksdb() {
             "Delete $marker to choose again."
         touch "$marker"
     fi
-    compiled="$1/rocksdb-$({ locked_rocksdb && grep '^rocksdb = ' Cargo.toml; } | cksum | cut -d ' ' -f 1)"
-    [ -e "$compiled/librocksdb.a" ] || compile_rocksdb "$compiled"
-    unset ROCKSDB_COMPILE
-    export ROCKSDB_LIB_DIR="$compiled" ROCKSDB_STATIC=1
+    use_compiled_rocksdb "$1"
 }

@@ -33,11 +33,15 @@ jobs:
   release:
     needs: test
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: ./run release --tag "$GITHUB_REF_NAME" --out "$RUNNER_TEMP/release"
       - uses: actions/upload-artifact@v4
         with:

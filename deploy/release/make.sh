@@ -111,6 +111,7 @@ describe_build() {
     echo "commit: $commit"
     echo "program: $("$scratch/bin/miraft" --version)"
     echo "build: $(build_kind "$scratch/bin/miraft")"
+    echo "optimisation: $(cat "$prebuilt/optimisation" 2>/dev/null || echo "not profile-guided")"
     echo "built on: $(os_release PRETTY_NAME), $(getconf GNU_LIBC_VERSION)"
     if [ -z "$modified" ]; then echo "checkout: clean"; else printf 'checkout: modified\n%s\n' "$modified"; fi
 }

@@ -4,4 +4,5 @@ mod architecture;
 mod builds;
 mod configuration;
 mod preflight;
+mod release;
 mod runner;

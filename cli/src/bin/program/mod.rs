@@ -2,6 +2,8 @@
 //!
 //! This module is not part of the library, which would then be compiled again after every commit.
 
+#![allow(unexpected_cfgs, reason = "only tools/release.sh sets `instrumented`")]
+
 use std::process::ExitCode;
 
 use daemon::build::{self, Build, Kind};
@@ -39,5 +41,19 @@ const KIND: Kind = if cfg!(debug_assertions) {
 pub fn run(main: impl FnOnce() -> ExitCode) -> ! {
     build::record(Build { commit: COMMIT, kind: KIND });
     daemon::console::install(&web_console::WebConsole);
-    daemon::process::exit(main())
+    let status = main();
+    #[cfg(instrumented)]
+    write_profile();
+    daemon::process::exit(status)
+}
+
+/// Writes the counts of a build with `-Cprofile-generate`. LLVM would do that in a handler of `exit`, which the programs skip.
+#[cfg(instrumented)]
+#[allow(unsafe_code)]
+fn write_profile() {
+    // SAFETY: LLVM's runtime declares the function as `int __llvm_profile_write_file(void)`, and it only reads the counters.
+    unsafe extern "C" {
+        safe fn __llvm_profile_write_file() -> std::ffi::c_int;
+    }
+    __llvm_profile_write_file();
 }

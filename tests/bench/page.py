@@ -1,0 +1,66 @@
+"""Measures the tables and charts of docs/PERFORMANCE.md with one program, and writes them into that page.
+
+The page itself lists the measurements: a block of code with one call of ./run, followed by the tables that it prints.
+The soak takes an hour more, and so runs only if --only names it. Nothing is written if a measurement fails.
+"""
+
+import argparse
+import os
+import re
+import shlex
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from servers import argument_parser
+
+ROOT = Path(__file__).absolute().parents[2]
+MEASUREMENT = re.compile(r"^```\n(?P<command>\./run .*)\n```\n(?:\n(?:\|.*\n)+)*", re.MULTILINE)
+TABLE = re.compile(r"^(?:\|.*\n)+", re.MULTILINE)
+ORIGIN = re.compile(r"^\*Measured with .*\*$", re.MULTILINE)
+
+
+def origin(programs: Path) -> str:
+    """Returns the line that names the program and the machine."""
+    version = subprocess.check_output([programs / "miraft", "--version"], text=True).strip()
+    note = programs / "optimisation"
+    optimisation = note.read_text().strip() if note.exists() else "not profile-guided"
+    processor = dict(re.findall(r"^(model name)\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE))
+    machine = f"{os.cpu_count()} cores of {processor.get('model name', os.uname().machine)}"
+    return f"*Measured with {version}, {optimisation}, on {machine}.*"
+
+
+def measure(command: str, programs: Path) -> str:
+    """Runs a command of the page, and returns it with its tables."""
+    print(command, flush=True)
+    begun, variables = time.monotonic(), {**os.environ, "MIRAFT_PROGRAMS": str(programs)}
+    done = subprocess.run(shlex.split(command), cwd=ROOT, env=variables, stdout=subprocess.PIPE, text=True, check=False)
+    tables = TABLE.findall(done.stdout)
+    print(done.stdout, f"It took {time.monotonic() - begun:.0f} s.\n", flush=True)
+    if done.returncode or not tables:
+        sys.exit(f"{command} has failed or printed no table, so the page is unchanged; see its output above")
+    return "\n".join([f"```\n{command}\n```\n", *tables])
+
+
+def is_chosen(args: argparse.Namespace, command: str) -> bool:
+    return bool(args.only.search(command)) if args.only else " soak" not in command
+
+
+def main() -> None:
+    parser = argument_parser(__doc__)
+    parser.add_argument("--only", type=re.compile, help="a pattern for the commands; the program must be the page's")
+    parser.add_argument("--page", type=Path, default=ROOT / "docs/PERFORMANCE.md")
+    args = parser.parse_args()
+    page, line = args.page.read_text(), origin(args.bin)
+    if args.only and line not in page:
+        sys.exit(f"the page is of another program or machine, so leave out --only; this one is: {line}")
+    if not any(is_chosen(args, found["command"]) for found in MEASUREMENT.finditer(page)):
+        sys.exit(f"{args.page} has no such measurement; --only takes a part of one of its commands")
+    page = MEASUREMENT.sub(lambda it: measure(it[1], args.bin) if is_chosen(args, it[1]) else it[0], page)
+    args.page.write_text(ORIGIN.sub(line, page))
+    print(f"{args.page} has the new tables. Check its sentences and the README's figures against them.")
+
+
+if __name__ == "__main__":
+    main()
