@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Builds the program of a release: the product, with profile-guided optimisation and thin link-time optimisation (ADR 6).
+# Builds the program of a release: the product, with profile-guided optimisation and thin link-time optimisation (ADR 100).
 : "${target:?build.sh must be loaded first}" "${cache:?install.sh must be loaded first}"
 
 # Prints the path of an llvm-profdata that reads the profiles of this compiler, and installs one if need be.

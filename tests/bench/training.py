@@ -1,4 +1,4 @@
-"""Runs the load from which the compiler learns which code of a release is hot (ADR 6).
+"""Runs the load from which the compiler learns which code of a release is hot (ADR 100).
 
 Its keys, sizes and scripts differ from those of the benchmarks, so that their figures say something about other loads. It has
 the common commands of every type: alone, from many clients and in pipelines, on one group and on three. Any error ends it.
