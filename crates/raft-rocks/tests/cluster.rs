@@ -458,6 +458,7 @@ fn malformed_items() -> Vec<RaftItem> {
         stream: 1,
         kind,
         payload: Bytes::from_static(payload),
+        remaining: 0,
     };
     vec![
         item(RaftKind::Append.into(), b""),
@@ -466,6 +467,7 @@ fn malformed_items() -> Vec<RaftItem> {
         item(RaftKind::PreVote.into(), &[7; 1000]),
         item(RaftKind::TransferLeader.into(), &[1]),
         item(RaftKind::AppendReply.into(), &[0, 0]),
+        RaftItem { remaining: u64::MAX, ..item(RaftKind::Append.into(), b"piece") },
         item(99, b""),
         item(-1, b""),
     ]

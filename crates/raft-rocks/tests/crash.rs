@@ -88,6 +88,19 @@ async fn damage_before_synced_records_is_reported_with_file_and_offset() {
 }
 
 #[tokio::test]
+async fn entries_that_exceed_the_write_buffer_are_recovered() {
+    let disk = SimDisk::default();
+    let options = || LogOptions { segment_bytes: 20 << 20, cache_bytes: 0, ..LogOptions::default() };
+    let lengths = [3, (8 << 20) + 1, 3, (8 << 20) + 8, (8 << 20) + 7];
+    let written: Vec<_> =
+        (0..).zip(lengths).map(|(at, len)| entry(1, at, &vec![at as u8 + 1; len])).collect();
+    append(&mut open_with(&disk, options()).expect("opened").group(GroupId(1)), written.clone())
+        .await
+        .expect("appended");
+    assert!(entries(&mut open_with(&disk, options()).expect("reopened").group(GroupId(1))).await == written);
+}
+
+#[tokio::test]
 async fn a_damaged_entry_is_not_served() {
     let disk = SimDisk::default();
     let store = open_with(&disk, LogOptions { cache_bytes: 0, ..small() }).expect("opened");

@@ -148,6 +148,13 @@ fn checksum(salt: u64, head: &[u8], payload: &[u8]) -> u32 {
 pub(super) fn encode(buf: &mut Vec<u8>, salt: u64, header: &Header, payload: &[u8]) {
     let start = buf.len();
     buf.reserve(padded(payload.len()));
+    buf.extend_from_slice(&head(salt, header, payload));
+    buf.extend_from_slice(payload);
+    buf.resize(start + padded(payload.len()), 0);
+}
+
+/// Returns the bytes of a record that precede its payload.
+pub(super) fn head(salt: u64, header: &Header, payload: &[u8]) -> [u8; HEADER_BYTES] {
     let mut head = [0u8; HEADER_BYTES];
     head[4..8].copy_from_slice(&(payload.len() as u32).to_le_bytes());
     head[8..12].copy_from_slice(&header.durable.to_le_bytes());
@@ -159,9 +166,7 @@ pub(super) fn encode(buf: &mut Vec<u8>, salt: u64, header: &Header, payload: &[u
     head[40..48].copy_from_slice(&header.index.to_le_bytes());
     let crc = checksum(salt, &head[4..], payload);
     head[..4].copy_from_slice(&crc.to_le_bytes());
-    buf.extend_from_slice(&head);
-    buf.extend_from_slice(payload);
-    buf.resize(start + padded(payload.len()), 0);
+    head
 }
 
 fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {

@@ -23,8 +23,7 @@ use super::{
 };
 use crate::types::{Entry, IOFlushed, LogId};
 
-/// The size in bytes at which the write buffer is written out. A buffer that has grown larger is shrunk
-/// afterwards.
+/// The size in bytes at which the write buffer is written out. A longer payload is written without a copy.
 const BUFFER_BYTES: usize = 8 << 20;
 /// The chunk size in bytes for rewriting the possibly unsynced end of the log when it is opened.
 const REWRITE_CHUNK_BYTES: u64 = 1 << 20;
@@ -354,7 +353,17 @@ impl LogWriter {
             offset: current.end as u32,
             bytes: (record::HEADER_BYTES + payload.len()) as u32,
         };
-        record::encode(&mut self.buffer, current.salt, &header, payload);
+        if payload.len() > BUFFER_BYTES {
+            assert!(self.buffer.is_empty(), "the buffer is written before a long record");
+            // The record's end passes through the buffer, whose write marks the record as written.
+            let (direct, end) = payload.split_at((payload.len() - 1) / record::ALIGN * record::ALIGN);
+            current.file.write_at(current.end, &record::head(current.salt, &header, payload))?;
+            current.file.write_at(current.end + record::HEADER_BYTES as u64, direct)?;
+            self.buffer.extend_from_slice(end);
+            self.buffer.resize(record::ALIGN, 0);
+        } else {
+            record::encode(&mut self.buffer, current.salt, &header, payload);
+        }
         current.end += record::padded(payload.len()) as u64;
         Ok(location)
     }

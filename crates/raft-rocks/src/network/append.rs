@@ -24,6 +24,7 @@ use super::{
     codec::{self, Append, AppendResult},
     lag_limit::LagLimit,
     mux::{Disconnected, Mux, Reply},
+    pieces,
     standby::Pace,
 };
 use crate::NodeId;
@@ -56,7 +57,14 @@ pub(super) struct Target {
 
 impl Target {
     pub fn item(&self, stream: u64, kind: RaftKind, payload: Bytes) -> RaftItem {
-        RaftItem { group: self.group.0, to_replica: self.replica, stream, kind: kind.into(), payload }
+        RaftItem {
+            group: self.group.0,
+            to_replica: self.replica,
+            stream,
+            kind: kind.into(),
+            payload,
+            remaining: 0,
+        }
     }
 }
 
@@ -144,14 +152,14 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     fn send(&mut self, mut request: Append) -> Result<(), Disconnected> {
         let committed = request.leader_commit;
         self.delay_commit(&mut request);
-        let payload = codec::put_append(&request);
-        let size = payload.len();
+        let (first, rest) = codec::put_append_parts(&request);
+        let item = self.target.item(self.slot.as_ref().map_or(0, |open| open.id), RaftKind::Append, first);
+        let size = pieces::length(&item, &rest);
         self.pace.sent(&Append { leader_commit: committed, ..request }, size);
         match self.slot {
-            Some(open) => self.target.mux.send(self.target.item(open.id, RaftKind::Append, payload))?,
+            Some(_) => self.target.mux.send(item, rest)?,
             None => {
-                let item = self.target.item(0, RaftKind::Append, payload);
-                let (id, replies) = self.target.mux.open_append(item)?;
+                let (id, replies) = self.target.mux.open_append(item, rest)?;
                 *self.slot = Some(OpenStream { target: self.target.clone(), id, replies });
             }
         }

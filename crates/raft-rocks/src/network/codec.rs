@@ -121,6 +121,7 @@ fn put_vote(buf: &mut BytesMut, vote: &Vote) {
     buf.put_u8(vote.committed.into());
 }
 
+/// Encodes an entry, but leaves out a [long payload](long_payload).
 fn put_entry(buf: &mut BytesMut, entry: &Entry) {
     let json;
     let (kind, bytes): (u8, &[u8]) = match &entry.payload {
@@ -134,25 +135,52 @@ fn put_entry(buf: &mut BytesMut, entry: &Entry) {
     buf.put_u8(kind);
     put_log_id(buf, &entry.log_id);
     buf.put_u32_le(bytes.len() as u32);
-    buf.put_slice(bytes);
+    if long_payload(entry).is_none() {
+        buf.put_slice(bytes);
+    }
 }
 
-pub(crate) fn put_append(request: &Append) -> Bytes {
+/// Returns the payload of an entry if it needs several frames.
+fn long_payload(entry: &Entry) -> Option<&Bytes> {
+    match &entry.payload {
+        EntryPayload::Normal(Payload(bytes)) if bytes.len() > FRAME_BYTES => Some(bytes),
+        _ => None,
+    }
+}
+
+/// Encodes a request as its first bytes and the parts that follow them. Long payloads are parts, and are not copied.
+pub(crate) fn put_append_parts(request: &Append) -> (Bytes, Vec<Bytes>) {
     let payloads: usize = request.entries.iter().map(entry_bytes).sum();
     let mut buf = BytesMut::with_capacity(80 + payloads);
     put_vote(&mut buf, &request.vote);
     put_option(&mut buf, request.prev_log_id.as_ref());
     put_option(&mut buf, request.leader_commit.as_ref());
     buf.put_u32_le(request.entries.len() as u32);
+    let mut parts = Vec::new();
     for entry in &request.entries {
         put_entry(&mut buf, entry);
+        if let Some(payload) = long_payload(entry) {
+            parts.extend([buf.split().freeze(), payload.clone()]);
+        }
     }
-    buf.freeze()
+    if parts.is_empty() {
+        return (buf.freeze(), parts);
+    }
+    parts.push(buf.freeze());
+    (parts.remove(0), parts)
 }
 
+#[cfg(test)]
+pub(crate) fn put_append(request: &Append) -> Bytes {
+    let (first, rest) = put_append_parts(request);
+    [vec![first], rest].concat().concat().into()
+}
+
+/// Returns about the number of bytes that [`put_entry`] writes.
 fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_HEAD_BYTES
         + match &entry.payload {
+            _ if long_payload(entry).is_some() => 0,
             EntryPayload::Normal(payload) => payload.0.len(),
             EntryPayload::Blank => 0,
             EntryPayload::Membership(_) => 256,

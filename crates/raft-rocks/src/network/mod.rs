@@ -34,6 +34,7 @@ mod mux;
 mod node_health;
 mod outbox;
 mod peer;
+mod pieces;
 mod registry;
 mod server;
 mod snapshot;

@@ -203,6 +203,7 @@ impl NodeHealth {
             disk_full: known.disk_full || is_recent(known.needed_last_room_at),
             room: if is_recent(known.refused_at) { Some(EntryRoom::default()) } else { known.room },
             unreachable: fresh.map(|(store, _)| *store).collect(),
+            joins_pieces: true,
         }
     }
 

@@ -8,11 +8,12 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use bytes::Bytes;
 use futures::Stream;
 use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 
-use super::node_health::NodeHealth;
+use super::{node_health::NodeHealth, pieces};
 
 /// The maximum size of a frame in bytes, unless a single item is larger.
 pub(super) const FRAME_BYTES: usize = 1 << 20;
@@ -21,6 +22,8 @@ pub(super) const FRAME_BYTES: usize = 1 << 20;
 struct State {
     items: VecDeque<RaftItem>,
     closed: bool,
+    /// True once the peer has said that it joins pieces.
+    sends_pieces: bool,
     waker: Option<Waker>,
 }
 
@@ -32,18 +35,33 @@ pub(super) struct Outbox(Arc<Mutex<State>>);
 impl Outbox {
     /// Queues an item for sending. Returns false if the connection is closed.
     pub fn push(&self, item: RaftItem) -> bool {
+        self.push_parts(item, Vec::new())
+    }
+
+    /// Queues an item like [`Self::push`], whose payload goes on in `rest`.
+    pub fn push_parts(&self, item: RaftItem, rest: Vec<Bytes>) -> bool {
         let waker = {
             let mut state = self.0.lock();
             if state.closed {
                 return false;
             }
-            state.items.push_back(item);
+            if rest.is_empty() {
+                state.items.push_back(item);
+            } else if state.sends_pieces {
+                state.items.extend(pieces::cut(item, rest));
+            } else {
+                state.items.push_back(pieces::whole(item, rest));
+            }
             state.waker.take()
         };
         if let Some(waker) = waker {
             waker.wake();
         }
         true
+    }
+
+    pub fn allow_pieces(&self) {
+        self.0.lock().sends_pieces = true;
     }
 
     /// Drops the queued items of one stream.

@@ -27,6 +27,7 @@ use super::{
     append::WINDOW,
     codec::{self, Append, Malformed},
     outbox::{Frames, Outbox},
+    pieces::Joiner,
     registry::{LocalReplica, Registry},
     snapshot, vote_gate,
 };
@@ -67,7 +68,14 @@ impl RaftPeer for PeerService {
         let caller = self.registry.cluster().admit(&request)?;
         let (registry, outbox) = (self.registry.clone(), Outbox::default());
         let frames = Frames { outbox: outbox.clone(), health: registry.health().clone() };
-        let connection = Connection { registry, caller, peer: None, outbox, streams: HashMap::new() };
+        let connection = Connection {
+            registry,
+            caller,
+            peer: None,
+            outbox,
+            streams: HashMap::new(),
+            joiner: Joiner::default(),
+        };
         tokio::spawn(connection.run(request.into_inner()));
         Ok(Response::new(Box::pin(frames.map(Ok))))
     }
@@ -97,6 +105,7 @@ struct Connection {
     peer: Option<u64>,
     outbox: Outbox,
     streams: HashMap<u64, AppendQueue>,
+    joiner: Joiner,
 }
 
 impl Connection {
@@ -150,6 +159,7 @@ impl Connection {
     }
 
     fn item(&mut self, item: RaftItem) -> Result<(), Malformed> {
+        let Some(item) = self.joiner.join(item)? else { return Ok(()) };
         match RaftKind::try_from(item.kind).map_err(|_| Malformed)? {
             RaftKind::Append => self.append(item),
             RaftKind::Closed => {
