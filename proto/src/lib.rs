@@ -4,6 +4,7 @@
 mod figures;
 mod import;
 mod own_cluster;
+pub mod pieces;
 
 pub use import::IMPORT_STALLED_AFTER_MS;
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};

@@ -100,6 +100,8 @@ pub enum Feature {
     ForgottenReplies,
     /// A group keeps its journal for a standby, and may be one.
     Standby,
+    /// A proxy sends the commands of a long batch in pieces.
+    BatchPieces,
 }
 
 impl Feature {
@@ -137,6 +139,7 @@ impl Feature {
             | Self::Search
             | Self::ForgottenReplies
             | Self::Standby
+            | Self::BatchPieces
             | Self::DividedRuns => 13,
         })
     }

@@ -170,7 +170,7 @@ impl Driver {
         if self.router.borrow().routes().shared_maxmemory().is_some() {
             self.hooks.allowances.attach(&mut batches);
         }
-        Some(DataRequest { batches })
+        Some(DataRequest { batches, ..DataRequest::default() })
     }
 
     /// Handles one message from a storage node, and delivers its replies.

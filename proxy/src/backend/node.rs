@@ -10,11 +10,11 @@ use std::{
 };
 
 use daemon::grpc;
-use proto::v1::data_client::DataClient;
+use proto::{pieces::Cutter, v1::data_client::DataClient};
 use send_wrapper::SendWrapper;
 use tokio::sync::Notify;
 use tonic::Request;
-use topology::StoreId;
+use topology::{Feature, StoreId};
 
 use super::Driver;
 use crate::transport::{Linger, Requests, SendSignal, StreamError, receive_all};
@@ -117,7 +117,11 @@ impl Node {
         // tonic requires a `Send` stream. A worker's runtime has a single thread, so tonic's tasks poll and
         // drop the stream on this one; on any other, the wrapper would panic.
         let source = SendWrapper::new(driver.clone());
-        let requests = Requests::new(signal, Linger::SocketPoll(is_single), move || source.collect(store));
+        let mut cutter = Cutter::default();
+        let requests = Requests::new(signal, Linger::SocketPoll(is_single), move || {
+            let may_cut = || source.router.borrow().routes().state.allows(Feature::BatchPieces);
+            cutter.next(|| source.collect(store), may_cut)
+        });
         receive_all(client.stream(cluster.signed(Request::new(requests))), on_reply).await
     }
 }

@@ -7,10 +7,14 @@ use std::{
     task::{Context, Poll},
 };
 
-use daemon::local::{DataStream, LocalData};
+use daemon::{
+    grpc,
+    local::{DataStream, LocalData},
+};
 
 use proto::{
     Caller, OwnCluster,
+    pieces::Joiner,
     v1::{DataReply, DataRequest, Refusal, data_server::Data},
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -90,11 +94,13 @@ pub struct DataHandler {
     replicas: Replicas,
     queue: Arc<ReplyQueue>,
     thread: Thread,
+    /// `None` once a message has not fitted the pieces before it.
+    joiner: Option<Joiner>,
 }
 
 impl DataHandler {
     fn new(replicas: &Replicas, thread: Thread) -> Self {
-        Self { replicas: replicas.clone(), queue: Arc::default(), thread }
+        Self { replicas: replicas.clone(), queue: Arc::default(), thread, joiner: Some(Joiner::default()) }
     }
 }
 
@@ -103,7 +109,12 @@ impl StreamHandler for DataHandler {
     type Reply = DataReply;
 
     fn handle(&mut self, message: DataRequest) {
-        for batch in message.batches {
+        let Some(batches) = self.joiner.as_mut().and_then(|it| it.join(message, grpc::MESSAGE_BYTES_MAX))
+        else {
+            self.joiner = None;
+            return;
+        };
+        for batch in batches {
             let incoming = Incoming::new(batch, self.queue.clone());
             let Some(replica) = self.replicas.get(GroupId(incoming.batch.group)) else {
                 incoming.refuse(Refusal::UnknownGroup, 0, 0);
@@ -117,6 +128,11 @@ impl StreamHandler for DataHandler {
     }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<DataReply, Status>> {
+        if self.joiner.is_none() {
+            return Poll::Ready(Err(Status::invalid_argument(
+                "the pieces of a batch do not have its length",
+            )));
+        }
         self.queue.poll_message(cx).map(Ok)
     }
 }
