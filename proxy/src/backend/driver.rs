@@ -255,7 +255,7 @@ impl Driver {
             }
         });
         self.spare_effects.replace(effects);
-        if flush && !self.router.borrow().is_congested(true) {
+        if flush && !self.router.borrow().is_congested(false) {
             self.uncongested.notify_waiters();
         }
     }

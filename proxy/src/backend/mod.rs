@@ -87,9 +87,9 @@ impl Backend {
         Self { driver: Driver::start(env, topologies, limits, hooks) }
     }
 
-    /// Waits until the backend is no longer congested, so that all clients may be read again.
-    pub async fn until_uncongested(&self) {
-        while self.is_congested(true) {
+    /// Waits until the backend is no longer congested, for a client that `waits` for replies or does not.
+    pub async fn until_uncongested(&self, waits: bool) {
+        while self.is_congested(waits) {
             self.driver.uncongested.notified().await;
         }
     }

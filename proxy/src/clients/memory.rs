@@ -1,6 +1,11 @@
 //! The limit on the requests, replies and messages that wait for all clients together.
 
-use std::{cmp::Reverse, sync::atomic::Ordering::Relaxed};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{ClientInfo, Clients, HeldBytes, subscriber::MessageQueue};
 
@@ -11,11 +16,22 @@ const UNIT_BYTES: usize = 4 << 10;
 pub struct ClientMemory {
     held: HeldBytes,
     limit: usize,
+    /// The units that are left for long requests to arrive in.
+    arriving: Arc<Semaphore>,
 }
 
 impl ClientMemory {
     pub fn new(limit: usize) -> Self {
-        Self { held: HeldBytes::default(), limit }
+        Self {
+            held: HeldBytes::default(),
+            limit,
+            arriving: Arc::new(Semaphore::new(Self::arriving_units(limit) as usize)),
+        }
+    }
+
+    /// Returns the part of a limit that is for long requests. The rest is for the other clients.
+    fn arriving_units(limit: usize) -> u32 {
+        u32::try_from(limit / UNIT_BYTES / 4 * 3).unwrap_or(u32::MAX)
     }
 
     /// Returns the bytes that all clients hold. Two threads that charge one client can make the count negative for a moment.
@@ -40,6 +56,18 @@ impl Clients {
         if bytes != client.buffers.charged_bytes.load(Relaxed) && self.memory.charge(client, bytes) {
             self.close_largest(now_ms());
         }
+    }
+
+    /// Waits in order until a request of this length fits beside the other long ones that are arriving, or is the only one.
+    pub fn room_for_request(
+        &self,
+        bytes: usize,
+    ) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
+        let units = u32::try_from(bytes / UNIT_BYTES)
+            .unwrap_or(u32::MAX)
+            .min(ClientMemory::arriving_units(self.memory.limit));
+        let arriving = self.memory.arriving.clone();
+        async move { arriving.acquire_many_owned(units).await.ok() }
     }
 
     /// Returns the count to which frames are charged.

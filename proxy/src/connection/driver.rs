@@ -19,7 +19,9 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{ClientContext, ClientSession, Connection, input::Input, turn::TaskTurn};
+use super::{
+    ClientContext, ClientSession, Connection, input::Input, long_request::LongRequest, turn::TaskTurn,
+};
 use crate::{
     backend_api::ReplyTarget,
     clients::{ClientInfo, ListenerKind, Subscriber},
@@ -99,6 +101,7 @@ pub async fn serve(
         decoder: Decoder::new(0, !session.access.needs_login()),
         ctx: ClientContext::new(Connection::new(worker, info, io), session),
         input: Input::default(),
+        long_request: LongRequest::None,
         turn: TaskTurn::default(),
         has_backlog: false,
         pause: None,
@@ -140,6 +143,7 @@ struct Driver<E> {
     decoder: Decoder,
     /// The unprocessed input, which always starts at the beginning of a request.
     input: Input,
+    long_request: LongRequest,
     /// The work done since the task was last woken.
     turn: TaskTurn,
     /// True if processing stopped early, so that `input` may still contain complete requests.
@@ -299,6 +303,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Returns true if no command may be executed now. The task is woken when that changes.
     fn must_wait(&mut self, cx: &mut Context<'_>) -> bool {
         let conn = &self.ctx.conn;
+        if self.long_request.must_wait(|| conn.worker.backend.is_congested(conn.has_pending_replies()), cx) {
+            return true;
+        }
         if self.ctx.session.closing || self.eof && !self.has_backlog || conn.is_busy() || self.is_full() {
             return true;
         }
@@ -458,7 +465,8 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     self.refuse_too_long();
                     at = buf.len();
                 }
-                Ok(Decoded::Incomplete { .. }) => {
+                Ok(Decoded::Incomplete { need_hint }) => {
+                    self.long_request.expect(buf.len() - at + need_hint, &shared.clients);
                     self.has_backlog = false;
                     break;
                 }
@@ -468,6 +476,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     break;
                 }
                 Ok(Decoded::Request { consumed }) => {
+                    self.long_request.end();
                     self.ctx.request_bytes = consumed;
                     self.ctx.is_lone_request = consumed == buf.len();
                     if let Execution::Paused { until_ms } = self.execute_request(&buf[at..], started_us) {
@@ -610,6 +619,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         conn.output.borrow_mut().close();
         conn.publish_sizes(&conn.output.borrow());
         self.input = Input::default();
+        self.long_request.end();
         conn.io.take()
     }
 }

@@ -17,6 +17,7 @@ mod context;
 mod deferred;
 mod driver;
 mod input;
+mod long_request;
 mod noted;
 mod output;
 mod permissions;

@@ -33,6 +33,12 @@ impl ReadBuffer {
 /// The connections that have stopped reading because the backend is congested.
 #[derive(Default)]
 pub struct Backpressure {
+    /// The clients without and with pending replies. The former may go on sooner, and others must not pass them for ever.
+    paused: [Paused; 2],
+}
+
+#[derive(Default)]
+struct Paused {
     wakers: RefCell<Vec<Waker>>,
     /// Notified when a waker is added.
     added: Notify,
@@ -45,17 +51,22 @@ impl Backpressure {
         if !backend.is_congested(has_pending_replies) {
             return false;
         }
-        self.wakers.borrow_mut().push(cx.waker().clone());
-        self.added.notify_one();
+        let paused = &self.paused[usize::from(has_pending_replies)];
+        paused.wakers.borrow_mut().push(cx.waker().clone());
+        paused.added.notify_one();
         true
     }
 
-    /// Wakes the waiting connections each time the backend's congestion ends. Never returns.
+    /// Wakes the waiting connections each time the backend's congestion ends for them. Never returns.
     pub async fn wake_on_relief(&self, backend: &Backend) {
-        loop {
-            self.added.notified().await;
-            backend.until_uncongested().await;
-            self.wakers.take().into_iter().for_each(Waker::wake);
-        }
+        let wake = async |has_pending_replies: bool| {
+            let paused = &self.paused[usize::from(has_pending_replies)];
+            loop {
+                paused.added.notified().await;
+                backend.until_uncongested(has_pending_replies).await;
+                paused.wakers.take().into_iter().for_each(Waker::wake);
+            }
+        };
+        tokio::join!(wake(false), wake(true));
     }
 }

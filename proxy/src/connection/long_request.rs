@@ -1,0 +1,96 @@
+//! Lets long requests take turns to arrive, so that their beginnings do not fill the memory of all clients (ADR 56).
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, Sleep, sleep},
+};
+
+use crate::clients::Clients;
+
+/// The length in bytes from which a request needs a turn.
+const LONG_BYTES: usize = 1 << 20;
+/// The time for which a slow sender keeps others waiting.
+const TURN: Duration = Duration::from_secs(1);
+
+/// The stage of the request that a client is sending.
+#[derive(Default)]
+pub enum LongRequest {
+    #[default]
+    None,
+    Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
+    Arriving {
+        _room: Option<OwnedSemaphorePermit>,
+        ends: Pin<Box<Sleep>>,
+        was_held_up: bool,
+    },
+    /// Its turn has ended, and the rest is read without one.
+    Late,
+}
+
+impl LongRequest {
+    /// Notes that the incomplete request has at least this many bytes.
+    pub fn expect(&mut self, bytes: usize, clients: &Clients) {
+        if bytes >= LONG_BYTES && matches!(self, Self::None) {
+            *self = Self::Waiting(Box::pin(clients.room_for_request(bytes)));
+        }
+    }
+
+    /// Notes that the request is complete, or will never be.
+    #[inline]
+    pub fn end(&mut self) {
+        if !matches!(self, Self::None) {
+            *self = Self::None;
+        }
+    }
+
+    /// Returns true if the request must wait for its turn. A turn does not run out while the proxy itself `is_held_up`.
+    #[inline]
+    pub fn must_wait(&mut self, is_held_up: impl FnOnce() -> bool, cx: &mut Context<'_>) -> bool {
+        if let Self::Waiting(room) = self {
+            let Poll::Ready(_room) = room.as_mut().poll(cx) else { return true };
+            *self = Self::Arriving { _room, ends: Box::pin(sleep(TURN)), was_held_up: false };
+        }
+        if let Self::Arriving { ends, was_held_up, .. } = self {
+            if std::mem::replace(was_held_up, is_held_up()) {
+                ends.as_mut().reset(Instant::now() + TURN);
+            }
+            if ends.as_mut().poll(cx).is_ready() {
+                *self = Self::Late;
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_in_order_but_not_long_for_a_slow_sender() {
+        let (clients, mut cx) = (Clients::new(0).within(8 << 20), Context::from_waker(Waker::noop()));
+        let mut requests = [4 << 20, 99 << 20, 1 << 20, 1000].map(|bytes| {
+            let mut request = LongRequest::None;
+            request.expect(bytes, &clients);
+            request
+        });
+        let mut waiting = |requests: &mut [LongRequest; 4], is_held_up| {
+            requests.each_mut().map(|request| request.must_wait(|| is_held_up, &mut cx))
+        };
+        assert_eq!(waiting(&mut requests, true), [false, true, true, false]);
+        sleep(5 * TURN).await;
+        assert_eq!(waiting(&mut requests, false), [false, true, true, false]);
+        sleep(2 * TURN).await;
+        assert_eq!(waiting(&mut requests, false), [false, false, true, false]);
+        requests[1].end();
+        assert_eq!(waiting(&mut requests, false), [false; 4]);
+    }
+}
