@@ -291,7 +291,8 @@ impl Engine {
 
     fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
         let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
-        GroupDb { db, read_options: Arc::default(), fitted, write_delay_ns, dir, generation }
+        let batch_bytes_max = self.memtables.as_ref().map_or(usize::MAX, WriteBufferManager::get_buffer_size);
+        GroupDb { db, read_options: Arc::default(), batch_bytes_max, fitted, write_delay_ns, dir, generation }
     }
 }
 
@@ -301,6 +302,8 @@ pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
+    /// The size of the largest batch that may stay in a memtable.
+    batch_bytes_max: usize,
     fitted: Arc<parking_lot::Mutex<Fit>>,
     write_delay_ns: Arc<AtomicU64>,
     dir: PathBuf,
@@ -341,7 +344,10 @@ impl GroupDb {
     }
 
     /// Writes a batch to the memtable. The batch is durable after the next [`flush`](Self::flush).
+    ///
+    /// A batch that exceeds the memory of all memtables is flushed at once. RocksDB would keep up to three of them.
     pub fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
+        let is_oversized = batch.size_in_bytes() > self.batch_bytes_max;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         COUNTERS.with(|counters| {
@@ -351,7 +357,8 @@ impl GroupDb {
             set_perf_stats(PerfStatsLevel::EnableCount);
             self.write_delay_ns.fetch_add(counters.metric(PerfMetric::WriteDelayTime) - before_ns, Relaxed);
             written
-        })
+        })?;
+        if is_oversized { self.flush() } else { Ok(()) }
     }
 
     /// Returns the approximate number of bytes in memtables, which are not on disk yet.

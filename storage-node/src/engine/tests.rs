@@ -114,3 +114,17 @@ fn a_lookup_before_a_write_leaves_the_block_cache_as_it_is() {
     assert_eq!(db.get_once(&[0; 4], <[u8]>::len).unwrap(), Some(100));
     assert_eq!(db.get_cached(&[0; 4], 100), None);
 }
+
+#[test]
+fn a_batch_that_exceeds_all_memtables_does_not_stay_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
+    let db = engine.with_memtables_within(4 << 20).open(GroupId(1)).unwrap();
+    for (bytes, is_in_a_file) in [(100_000, false), (5 << 20, true)] {
+        let mut batch = WriteBatch::default();
+        batch.put(b"k", vec![7; bytes]);
+        db.write(batch).unwrap();
+        assert_eq!(db.file_bytes() > 0, is_in_a_file);
+        assert!(db.memtable_bytes() < 1 << 20);
+    }
+}

@@ -269,6 +269,7 @@ impl StateMachine {
             };
             let has_threads = self.blocking == Blocking::Threads;
             if due
+                && !backlogged
                 && has_threads
                 && let Ok(one) = self.flushing.clone().try_lock_owned()
             {
@@ -573,6 +574,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             };
             if begins_check {
                 self.freeze_for_check().await;
+            }
+            // A follower that catches up gets any number of entries in one call.
+            if !is_finished && self.shared.state.lock().is_backlogged(self.shared.node.delta_share.bytes()) {
+                self.finish_applying().await?;
+                is_finished = true;
             }
         }
         if is_finished { Ok(()) } else { self.finish_applying().await }

@@ -3,7 +3,9 @@
 //! By default jemalloc keeps freed pages for ten seconds and uses huge pages. Both save time, but under load they take
 //! a few hundred megabytes more than is in use.
 
-use daemon::memory::Budget;
+use std::time::Duration;
+
+use daemon::{memory::Budget, periodic::next_tick};
 use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
 
 /// The smallest budget, in bytes, that has room for unused memory.
@@ -23,9 +25,26 @@ pub fn fit_to(budget: &Budget) {
         let [on, unused]: [libc::c_ulong; 2] = [1, 0];
         libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused);
     }
+    keep_pages_for(KEPT_MS);
+}
+
+/// Returns freed pages every second, if the budget is small. An arena does that itself only while its threads allocate.
+pub async fn purge_idle_arenas(budget: &Budget) {
+    if budget.total >= ROOMY_BYTES {
+        return;
+    }
+    loop {
+        next_tick(Duration::from_secs(1)).await;
+        // Only a time of 0 takes effect at once.
+        keep_pages_for(0);
+        keep_pages_for(KEPT_MS);
+    }
+}
+
+fn keep_pages_for(ms: usize) {
     // The first name is for the arenas to come. Those that do not exist yet refuse the others.
     let existing = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
     for arena in ["arenas".to_owned()].into_iter().chain(existing) {
-        let _ = format!("{arena}.dirty_decay_ms\0").name().write(KEPT_MS);
+        let _ = format!("{arena}.dirty_decay_ms\0").name().write(ms);
     }
 }

@@ -189,6 +189,8 @@ fn spawn_background_tasks(
     if config.blocking == Blocking::Threads {
         let resizing = caches::follow_files(config.clone(), replicas.clone());
         tokio::spawn(end.clone().run_until_cancelled_owned(resizing));
+        let purging = allocator::purge_idle_arenas(daemon::memory::Budget::of_process());
+        tokio::spawn(end.clone().run_until_cancelled_owned(purging));
         tokio::spawn(
             end.clone().run_until_cancelled_owned(workers::balance(config.clone(), replicas.clone())),
         );

@@ -33,6 +33,12 @@ impl Evaluator {
         self.suspended.is_none() && !self.proposals.has_queued() && !self.has_marks()
     }
 
+    /// Returns true if the next batch is long, and so is the entry in flight. Its entry could only wait, and take memory.
+    pub(super) fn awaits_long_entry(&self) -> bool {
+        let is_long = |next: &Incoming| next.batch.seq > 0 && next.batch.commands.len() >= ENTRY_BYTES_MAX;
+        self.backlog.front().is_some_and(is_long) && self.proposals.bytes() >= ENTRY_BYTES_MAX as u64
+    }
+
     /// Returns true if the next batch is partly executed. The node's other tasks run before it continues.
     pub(super) fn has_partial_read(&self) -> bool {
         self.backlog.front().is_some_and(|incoming| incoming.done > 0)

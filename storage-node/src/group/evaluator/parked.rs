@@ -124,6 +124,7 @@ impl Evaluator {
                 continue;
             }
             if !is_partial && self.parked.batches.len() >= PARKED_MAX
+                || self.awaits_long_entry()
                 || self.must_throttle(|evaluator| evaluator.backlog.front())
             {
                 return None;

@@ -108,6 +108,19 @@ async fn apply(machine: &mut StateMachine, keys: std::ops::RangeInclusive<u64>) 
     machine.apply(stream::iter(keys.map(item))).await.expect("applied");
 }
 
+#[tokio::test]
+async fn a_long_run_of_entries_is_flushed_while_it_is_applied() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let config = ReplicaConfig { delta: Budget::new(1 << 20), ..config(dir.path()) };
+    let replica = Replica::start(&config, GroupId(1), ReplicaId(1)).await.expect("started");
+    let item = |index| -> io::Result<ApplyItem> {
+        assert!(index - replica.shared.state.lock().stored_index() < 25, "entry {index} finds a backlog");
+        let payload = EntryPayload::Normal(effects(1, index, 100_000));
+        Ok((Entry { log_id: LogId::new(committed_leader_id(1, 1), index), payload }, None))
+    };
+    replica.machine.clone().apply(stream::iter((1..=100).map(item))).await.expect("applied");
+}
+
 async fn purgeable(machine: &mut StateMachine) -> Option<LogId> {
     machine.build_snapshot().await.expect("built").meta.last_log_id
 }

@@ -1,6 +1,7 @@
 //! Tests how a server uses its disk and memory: space that returns, reads that leave the evaluator, and a budget.
 
 use std::{
+    cell::Cell,
     fs::{self, File},
     path::{Path, PathBuf},
 };
@@ -167,4 +168,39 @@ async fn a_server_with_default_options_lives_in_512_megabytes() {
     play(&mut client, "SETRANGE sparse 400000000 x => 400000001\nSTRLEN value => 100000").await;
     assert!(run(&mut client, "GET sparse").await.contains("`command_memory_bytes`"));
     assert_eq!(client.run("GET n:7").await.unwrap().bytes(), Some(&value(7)[..]));
+}
+
+#[tokio::test]
+async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_in_turn() {
+    const WRITERS: u8 = 12;
+    let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {
+        return test_kit::skip("cannot create a control group");
+    };
+    let mut hosts = Hosts::new(3);
+    for (host, limit) in (1..).zip(&limits) {
+        let deadline_ms = TIMEOUT.as_millis().to_string();
+        hosts.spawn(host, limit.around(hosts.server(host).env("MIRAFT_PROXY_DEADLINE_MS", deadline_ms)));
+    }
+    let mut reader = hosts.client(1).await;
+    for (kilobytes, hosts_used) in [(36_000, 3), (7000, 1)] {
+        let (long, served) = (value(0).repeat(kilobytes), Cell::new(0));
+        // Each goes on until all have been served twice.
+        let write = async |number: u8| {
+            let mut client = hosts.client(number % hosts_used + 1).await;
+            for round in 1..30 {
+                let reply = client.call([&b"SET"[..], &[b'a' + number], &long[round..]]).await;
+                assert_eq!(reply.expect("the server keeps the connection").to_string(), "OK");
+                served.set(served.get() + u8::from(round == 2));
+                if served.get() == WRITERS {
+                    return round;
+                }
+            }
+            panic!("another writer starves")
+        };
+        let rounds = futures::future::join_all((0..WRITERS).map(write)).await;
+        assert!(reader.run("GET a").await.unwrap().bytes() == Some(&long[rounds[0]..]));
+    }
+    for host in 1..=3 {
+        play(&mut hosts.client(host).await, "DBSIZE => 12").await;
+    }
 }
