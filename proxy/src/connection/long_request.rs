@@ -29,7 +29,7 @@ pub enum LongRequest {
         ends: Pin<Box<Sleep>>,
         was_held_up: bool,
     },
-    /// Its turn has ended, and the rest is read without one.
+    /// The turn has ended, and the rest is read without one.
     Late,
 }
 
