@@ -212,8 +212,11 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             if self.has_messages() {
                 continue;
             }
+            let conn = &self.ctx.conn;
+            let is_held_up = || conn.worker.backend.is_congested(conn.has_pending_replies());
+            let awaits_turn = self.long_request.must_wait(is_held_up, cx);
             self.read_ahead(cx)?;
-            if self.must_wait(cx) {
+            if awaits_turn || self.must_wait(cx) {
                 self.ctx.conn.output.borrow_mut().set_wakes_on_reply(true);
                 self.publish_sizes();
                 return Ok(());
@@ -274,16 +277,22 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Reads ahead from a blocked client in order to notice a disconnect. Stops at [`INPUT_BYTES_AHEAD`];
     /// beyond that, a disconnect goes unnoticed.
     ///
-    /// Also reads from a stalled client, which may only begin to read once it has sent its whole pipeline.
+    /// Also reads from a stalled client, which may only begin to read once it has sent its whole pipeline, and the
+    /// rest of a long request, which faster senders would otherwise keep passing.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         let is_blocked = self.ctx.conn.info.activity.is_blocked();
-        if !is_blocked && !self.is_stalled() || self.eof {
+        let bytes_max = match is_blocked {
+            true => INPUT_BYTES_AHEAD,
+            false if self.is_stalled() => usize::MAX,
+            false => self.long_request.room(),
+        };
+        if self.input.len() >= bytes_max || self.eof {
             return Ok(());
         }
         let worker = self.ctx.worker.clone();
         let mut buffer = worker.read_buffer.take();
         let mut result = Ok(());
-        while result.is_ok() && !self.eof && (!is_blocked || self.input.len() < INPUT_BYTES_AHEAD) {
+        while result.is_ok() && !self.eof && self.input.len() < bytes_max {
             match self.poll_read(&mut buffer, cx) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(0)) if !is_blocked => self.eof = true,
@@ -303,9 +312,6 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Returns true if no command may be executed now. The task is woken when that changes.
     fn must_wait(&mut self, cx: &mut Context<'_>) -> bool {
         let conn = &self.ctx.conn;
-        if self.long_request.must_wait(|| conn.worker.backend.is_congested(conn.has_pending_replies()), cx) {
-            return true;
-        }
         if self.ctx.session.closing || self.eof && !self.has_backlog || conn.is_busy() || self.is_full() {
             return true;
         }

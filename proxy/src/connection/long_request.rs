@@ -23,8 +23,9 @@ const TURN: Duration = Duration::from_secs(1);
 pub enum LongRequest {
     #[default]
     None,
-    Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
+    Waiting(usize, Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
     Arriving {
+        bytes: usize,
         _room: Option<OwnedSemaphorePermit>,
         ends: Pin<Box<Sleep>>,
         was_held_up: bool,
@@ -37,7 +38,7 @@ impl LongRequest {
     /// Notes that the incomplete request has at least this many bytes.
     pub fn expect(&mut self, bytes: usize, clients: &Clients) {
         if bytes >= LONG_BYTES && matches!(self, Self::None) {
-            *self = Self::Waiting(Box::pin(clients.room_for_request(bytes)));
+            *self = Self::Waiting(bytes, Box::pin(clients.room_for_request(bytes)));
         }
     }
 
@@ -49,12 +50,17 @@ impl LongRequest {
         }
     }
 
+    /// Returns the bytes that there is room for, and that are therefore read even while no command may be executed.
+    pub fn room(&self) -> usize {
+        if let Self::Arriving { bytes, .. } = self { *bytes } else { 0 }
+    }
+
     /// Returns true if the request must wait for its turn. A turn does not run out while the proxy itself `is_held_up`.
     #[inline]
     pub fn must_wait(&mut self, is_held_up: impl FnOnce() -> bool, cx: &mut Context<'_>) -> bool {
-        if let Self::Waiting(room) = self {
+        if let Self::Waiting(bytes, room) = self {
             let Poll::Ready(_room) = room.as_mut().poll(cx) else { return true };
-            *self = Self::Arriving { _room, ends: Box::pin(sleep(TURN)), was_held_up: false };
+            *self = Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), was_held_up: false };
         }
         if let Self::Arriving { ends, was_held_up, .. } = self {
             if std::mem::replace(was_held_up, is_held_up()) {
@@ -90,6 +96,7 @@ mod tests {
         assert_eq!(waiting(&mut requests, false), [false, true, true, false]);
         sleep(2 * TURN).await;
         assert_eq!(waiting(&mut requests, false), [false, false, true, false]);
+        assert_eq!(requests.each_ref().map(LongRequest::room), [0, 99 << 20, 0, 0]);
         requests[1].end();
         assert_eq!(waiting(&mut requests, false), [false; 4]);
     }

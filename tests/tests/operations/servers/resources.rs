@@ -1,9 +1,12 @@
 //! Tests how a server uses its disk and memory: space that returns, reads that leave the evaluator, and a budget.
 
 use std::{
-    cell::Cell,
     fs::{self, File},
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
 };
 
 use miraft_tests::{
@@ -183,22 +186,28 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
     }
     let mut reader = hosts.client(1).await;
     for (kilobytes, hosts_used) in [(36_000, 3), (7000, 1)] {
-        let (long, served) = (value(0).repeat(kilobytes), Cell::new(0));
-        // Each goes on until all have been served twice.
-        let write = async |number: u8| {
+        let (long, served) = (Arc::new(value(0).repeat(kilobytes)), Arc::new(AtomicU8::new(0)));
+        let mut writers = Vec::new();
+        for number in 0..WRITERS {
             let mut client = hosts.client(number % hosts_used + 1).await;
-            for round in 1..30 {
-                let reply = client.call([&b"SET"[..], &[b'a' + number], &long[round..]]).await;
-                assert_eq!(reply.expect("the server keeps the connection").to_string(), "OK");
-                served.set(served.get() + u8::from(round == 2));
-                if served.get() == WRITERS {
-                    return round;
+            let (long, served) = (long.clone(), served.clone());
+            // Each goes on until all have been served twice.
+            writers.push(async move {
+                for round in 1..30 {
+                    let reply = client.call([&b"SET"[..], &[b'a' + number], &long[round..]]).await;
+                    assert_eq!(reply.expect("the server keeps the connection").to_string(), "OK");
+                    served.fetch_add(u8::from(round == 2), Relaxed);
+                    if served.load(Relaxed) == WRITERS {
+                        return round;
+                    }
                 }
-            }
-            panic!("another writer starves")
-        };
-        let rounds = futures::future::join_all((0..WRITERS).map(write)).await;
-        assert!(reader.run("GET a").await.unwrap().bytes() == Some(&long[rounds[0]..]));
+                panic!("another writer of {kilobytes} kB starves")
+            });
+        }
+        // Within one task, the first writers would use up its budget of operations.
+        let rounds = futures::future::try_join_all(writers.into_iter().map(tokio::spawn)).await.unwrap();
+        assert!(reader.run("GET a").await.unwrap().bytes() == Some(&long[rounds[0]..]), "{rounds:?}");
+        println!("rounds of {kilobytes} kB: {rounds:?}");
     }
     for host in 1..=3 {
         play(&mut hosts.client(host).await, "DBSIZE => 12").await;
