@@ -42,7 +42,7 @@ fn a_long_string_without_holes_is_replaced_and_deleted_unread() {
     assert_eq!(reads_chunks(&set(100_001)), (false, first + 1));
     assert!(!reads_chunks(&set(50_000)).0);
     assert_eq!(reads_chunks(&set(100_000)), (false, first));
-    assert_eq!(reads_chunks(&|keyspace, entry| _ = keyspace.remove(entry)), (false, 0));
+    assert_eq!(reads_chunks(&|keyspace, entry| keyspace.remove(entry)), (false, 0));
 }
 
 #[test]

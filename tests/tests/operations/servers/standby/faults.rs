@@ -130,8 +130,10 @@ async fn an_origin_on_older_disks_and_a_new_cluster_at_its_address_are_not_follo
     east.kill_all();
     std::fs::remove_dir_all(&disk).unwrap();
     east.start_all();
+    play(&mut east.hosts.client(1).await, "DBSIZE => 0").await;
     west.until_problem("refuses the login").await;
-    assert!(west.standby(&format!("follow {}", east.url())).await.unwrap_err().contains("--replace"));
+    let refusal = west.standby(&format!("follow {}", east.url())).await.unwrap_err();
+    assert!(refusal.contains("--replace"), "{refusal}");
     assert!(west.standby("promote --yes").await.unwrap().contains("had acknowledged by"));
     play(&mut west.hosts.client(1).await, "INCR count => 7").await;
 }
