@@ -212,8 +212,8 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             if self.has_messages() {
                 continue;
             }
-            let conn = &self.ctx.conn;
-            let is_held_up = || conn.worker.backend.is_congested(conn.has_pending_replies());
+            let (conn, has_arrived) = (&self.ctx.conn, self.input.len() >= self.long_request.room());
+            let is_held_up = || has_arrived && conn.worker.backend.is_congested(conn.has_pending_replies());
             let awaits_turn = self.long_request.must_wait(is_held_up, cx);
             self.read_ahead(cx)?;
             if awaits_turn || self.must_wait(cx) {

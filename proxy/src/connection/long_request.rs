@@ -19,9 +19,7 @@ const LONG_BYTES: usize = 1 << 20;
 const TURN: Duration = Duration::from_secs(1);
 
 /// The stage of the request that a client is sending.
-#[derive(Default)]
 pub enum LongRequest {
-    #[default]
     None,
     Waiting(usize, Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
     Arriving {

@@ -25,6 +25,8 @@ pub fn fit_to(budget: &Budget) {
         let [on, unused]: [libc::c_ulong; 2] = [1, 0];
         libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused);
     }
+    // This name is for the arenas to come.
+    let _ = "arenas.dirty_decay_ms\0".name().write(KEPT_MS);
     keep_pages_for(KEPT_MS);
 }
 
@@ -42,9 +44,8 @@ pub async fn purge_idle_arenas(budget: &Budget) {
 }
 
 fn keep_pages_for(ms: usize) {
-    // The first name is for the arenas to come. Those that do not exist yet refuse the others.
-    let existing = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
-    for arena in ["arenas".to_owned()].into_iter().chain(existing) {
-        let _ = format!("{arena}.dirty_decay_ms\0").name().write(ms);
+    for arena in 0..arenas::narenas::read().unwrap_or(0) {
+        // An arena that does not exist yet refuses this.
+        let _ = format!("arena.{arena}.dirty_decay_ms\0").name().write(ms);
     }
 }

@@ -15,7 +15,7 @@ use daemon::{
 use proto::{
     Caller, OwnCluster,
     pieces::Joiner,
-    v1::{DataReply, DataRequest, Refusal, data_server::Data},
+    v1::{Batch, DataReply, DataRequest, Refusal, data_server::Data},
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
@@ -78,7 +78,7 @@ struct LocalStream {
 
 impl DataStream for LocalStream {
     fn send(&mut self, request: DataRequest) {
-        self.handler.handle(request);
+        self.handler.submit(request.batches);
     }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<DataReply>> {
@@ -94,26 +94,15 @@ pub struct DataHandler {
     replicas: Replicas,
     queue: Arc<ReplyQueue>,
     thread: Thread,
-    /// `None` once a message has not fitted the pieces before it.
-    joiner: Option<Joiner>,
+    joiner: Joiner,
 }
 
 impl DataHandler {
     fn new(replicas: &Replicas, thread: Thread) -> Self {
-        Self { replicas: replicas.clone(), queue: Arc::default(), thread, joiner: Some(Joiner::default()) }
+        Self { replicas: replicas.clone(), queue: Arc::default(), thread, joiner: Joiner::default() }
     }
-}
 
-impl StreamHandler for DataHandler {
-    type Request = DataRequest;
-    type Reply = DataReply;
-
-    fn handle(&mut self, message: DataRequest) {
-        let Some(batches) = self.joiner.as_mut().and_then(|it| it.join(message, grpc::MESSAGE_BYTES_MAX))
-        else {
-            self.joiner = None;
-            return;
-        };
+    fn submit(&self, batches: Vec<Batch>) {
         for batch in batches {
             let incoming = Incoming::new(batch, self.queue.clone());
             let Some(replica) = self.replicas.get(GroupId(incoming.batch.group)) else {
@@ -126,13 +115,19 @@ impl StreamHandler for DataHandler {
             }
         }
     }
+}
+
+impl StreamHandler for DataHandler {
+    type Request = DataRequest;
+    type Reply = DataReply;
+
+    fn handle(&mut self, message: DataRequest) -> Result<(), Status> {
+        let batches = self.joiner.join_batches(message, grpc::MESSAGE_BYTES_MAX);
+        self.submit(batches.map_err(|_| Status::invalid_argument("the pieces of a batch do not have its length"))?);
+        Ok(())
+    }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<DataReply, Status>> {
-        if self.joiner.is_none() {
-            return Poll::Ready(Err(Status::invalid_argument(
-                "the pieces of a batch do not have its length",
-            )));
-        }
         self.queue.poll_message(cx).map(Ok)
     }
 }

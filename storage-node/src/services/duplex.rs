@@ -14,8 +14,8 @@ pub trait StreamHandler: Unpin {
     type Request;
     type Reply;
 
-    /// Handles one request message without waiting. Its replies are returned by `poll_reply`.
-    fn handle(&mut self, request: Self::Request);
+    /// Handles one request message without waiting. Its replies are returned by `poll_reply`. An error closes the stream.
+    fn handle(&mut self, request: Self::Request) -> Result<(), Status>;
 
     /// Polls for the next message of queued replies. An error closes the stream.
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Self::Reply, Status>>;
@@ -45,7 +45,12 @@ impl<H: StreamHandler> Stream for Duplex<H> {
         let this = self.get_mut();
         while !this.ended {
             match this.requests.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(request))) if !this.caller.is_foreign() => this.handler.handle(request),
+                Poll::Ready(Some(Ok(request))) if !this.caller.is_foreign() => {
+                    if let Err(status) = this.handler.handle(request) {
+                        this.ended = true;
+                        return Poll::Ready(Some(Err(status)));
+                    }
+                }
                 Poll::Ready(_) => this.ended = true,
                 Poll::Pending => break,
             }

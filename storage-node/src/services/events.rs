@@ -93,7 +93,7 @@ impl StreamHandler for EventsHandler {
     type Request = EventRequest;
     type Reply = EventReply;
 
-    fn handle(&mut self, message: EventRequest) {
+    fn handle(&mut self, message: EventRequest) -> Result<(), Status> {
         for item in message.items {
             let mut answer =
                 EventAnswer { id: item.id, group: item.group, attempt: item.attempt, ..Default::default() };
@@ -106,6 +106,7 @@ impl StreamHandler for EventsHandler {
             }
             self.outbox.push(event::Event::Answer(answer));
         }
+        Ok(())
     }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<EventReply, Status>> {

@@ -42,7 +42,7 @@ impl StreamHandler for Receiver {
     type Request = Mail;
     type Reply = Receipt;
 
-    fn handle(&mut self, Mail { group, messages, wants_receipt }: Mail) {
+    fn handle(&mut self, Mail { group, messages, wants_receipt }: Mail) -> Result<(), Status> {
         let receipt = match self.replicas.get(GroupId(group)) {
             Some(replica) if replica.is_serving() => {
                 replica.shared().receive(messages);
@@ -55,6 +55,7 @@ impl StreamHandler for Receiver {
         if wants_receipt {
             self.receipt = Some(receipt);
         }
+        Ok(())
     }
 
     fn poll_reply(&mut self, _: &mut Context<'_>) -> Poll<Result<Receipt, Status>> {

@@ -24,7 +24,7 @@ use super::{
     codec::{self, Append, AppendResult},
     lag_limit::LagLimit,
     mux::{Disconnected, Mux, Reply},
-    pieces,
+    pieces::Outgoing,
     standby::Pace,
 };
 use crate::NodeId;
@@ -154,12 +154,13 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         self.delay_commit(&mut request);
         let (first, rest) = codec::put_append_parts(&request);
         let item = self.target.item(self.slot.as_ref().map_or(0, |open| open.id), RaftKind::Append, first);
-        let size = pieces::length(&item, &rest);
+        let outgoing = Outgoing { item, rest };
+        let size = outgoing.payload_bytes();
         self.pace.sent(&Append { leader_commit: committed, ..request }, size);
         match self.slot {
-            Some(_) => self.target.mux.send(item, rest)?,
+            Some(_) => self.target.mux.send(outgoing)?,
             None => {
-                let (id, replies) = self.target.mux.open_append(item, rest)?;
+                let (id, replies) = self.target.mux.open_append(outgoing)?;
                 *self.slot = Some(OpenStream { target: self.target.clone(), id, replies });
             }
         }

@@ -29,6 +29,7 @@ use super::{
     node_health::NodeHealth,
     outbox::{Frames, Outbox},
     peer::GroupNetwork,
+    pieces::Outgoing,
     server::is_not_hosted,
 };
 use crate::types::Member;
@@ -111,32 +112,25 @@ impl Mux {
     /// connection breaks.
     pub fn call(self: &Arc<Self>, item: RaftItem) -> Result<(u64, oneshot::Receiver<Reply>), Disconnected> {
         let (tx, rx) = oneshot::channel();
-        self.open(item, Vec::new(), Route::Call(tx)).map(|stream| (stream, rx))
+        self.open(item.into(), Route::Call(tx)).map(|stream| (stream, rx))
     }
 
-    /// Opens an append stream by sending its first request, whose payload goes on in `rest`. Returns the stream's id and
-    /// the receiver of its replies.
+    /// Opens an append stream by sending its first request. Returns the stream's id and the receiver of its replies.
     pub fn open_append(
         self: &Arc<Self>,
-        item: RaftItem,
-        rest: Vec<Bytes>,
+        request: Outgoing,
     ) -> Result<(u64, mpsc::UnboundedReceiver<Reply>), Disconnected> {
         // The channel is unbounded, but the stream's window limits the number of pending replies.
         let (tx, rx) = mpsc::unbounded_channel();
-        self.open(item, rest, Route::Append(tx)).map(|stream| (stream, rx))
+        self.open(request, Route::Append(tx)).map(|stream| (stream, rx))
     }
 
-    fn open(
-        self: &Arc<Self>,
-        mut item: RaftItem,
-        rest: Vec<Bytes>,
-        route: Route,
-    ) -> Result<u64, Disconnected> {
+    fn open(self: &Arc<Self>, mut request: Outgoing, route: Route) -> Result<u64, Disconnected> {
         let mut state = self.state.lock();
         let connection = self.connected(&mut state)?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
-        item.stream = stream;
-        if !connection.outbox.push_parts(item, rest) {
+        request.item.stream = stream;
+        if !connection.outbox.push(request) {
             return Err(Disconnected);
         }
         connection.routes.insert(stream, route);
@@ -144,10 +138,10 @@ impl Mux {
     }
 
     /// Sends another request on an open append stream.
-    pub fn send(&self, item: RaftItem, rest: Vec<Bytes>) -> Result<(), Disconnected> {
+    pub fn send(&self, request: Outgoing) -> Result<(), Disconnected> {
         match &*self.state.lock() {
-            State::Open(connection) if connection.routes.contains_key(&item.stream) => {
-                connection.outbox.push_parts(item, rest).then_some(()).ok_or(Disconnected)
+            State::Open(connection) if connection.routes.contains_key(&request.item.stream) => {
+                connection.outbox.push(request).then_some(()).ok_or(Disconnected)
             }
             _ => Err(Disconnected),
         }
@@ -382,12 +376,12 @@ mod tests {
         let dial: Dial = Arc::new(|_: &str| Ok(Endpoint::from_static("http://nowhere").connect_lazy()));
         let member = Member { store: 1, addr: "nowhere".to_owned() };
         let mux = Peers::new(dial, OwnCluster::default()).mux(&member, ConnectionKind::Bulk);
-        let item = |stream| RaftItem { stream, ..RaftItem::default() };
+        let item = |stream| Outgoing::from(RaftItem { stream, ..RaftItem::default() });
         // The connection's task cannot send anything, because this test never yields to the runtime.
-        let (closed, _replies) = mux.open_append(item(0), Vec::new()).expect("queued");
-        let (open, _other_replies) = mux.open_append(item(0), Vec::new()).expect("queued");
-        mux.send(item(closed), Vec::new()).expect("queued");
-        mux.send(item(open), Vec::new()).expect("queued");
+        let (closed, _replies) = mux.open_append(item(0)).expect("queued");
+        let (open, _other_replies) = mux.open_append(item(0)).expect("queued");
+        mux.send(item(closed)).expect("queued");
+        mux.send(item(open)).expect("queued");
         mux.close(closed, None);
         let outbox = match &*mux.state.lock() {
             State::Open(connection) => connection.outbox.clone(),

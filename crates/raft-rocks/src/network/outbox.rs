@@ -8,15 +8,14 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use bytes::Bytes;
 use futures::Stream;
 use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 
-use super::{node_health::NodeHealth, pieces};
+use super::{node_health::NodeHealth, pieces::Outgoing};
 
 /// The maximum size of a frame in bytes, unless a single item is larger.
-pub(super) const FRAME_BYTES: usize = 1 << 20;
+pub(super) const FRAME_BYTES: usize = proto::pieces::PIECE_BYTES;
 
 #[derive(Default)]
 struct State {
@@ -34,23 +33,17 @@ pub(super) struct Outbox(Arc<Mutex<State>>);
 
 impl Outbox {
     /// Queues an item for sending. Returns false if the connection is closed.
-    pub fn push(&self, item: RaftItem) -> bool {
-        self.push_parts(item, Vec::new())
-    }
-
-    /// Queues an item like [`Self::push`], whose payload goes on in `rest`.
-    pub fn push_parts(&self, item: RaftItem, rest: Vec<Bytes>) -> bool {
+    pub fn push(&self, item: impl Into<Outgoing>) -> bool {
+        let outgoing = item.into();
         let waker = {
             let mut state = self.0.lock();
             if state.closed {
                 return false;
             }
-            if rest.is_empty() {
-                state.items.push_back(item);
-            } else if state.sends_pieces {
-                state.items.extend(pieces::cut(item, rest));
+            if state.sends_pieces && !outgoing.rest.is_empty() {
+                state.items.extend(outgoing.cut());
             } else {
-                state.items.push_back(pieces::whole(item, rest));
+                state.items.push_back(outgoing.whole());
             }
             state.waker.take()
         };
