@@ -8,9 +8,10 @@
 //! reports or asks for is in [`crate::view`].
 
 use std::error::Error;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use topology::{Format, Slot, SlotSet};
 
 use crate::DatabaseMap;
@@ -97,14 +98,37 @@ pub enum WideChange {
     Catalog(Bytes),
 }
 
-/// An offset in a value, and the bytes that replace those from there on.
-pub type Overwrite<'a> = (usize, &'a [u8]);
+/// A range of a value, and the bytes that replace it.
+#[derive(Debug, Clone)]
+pub struct Splice {
+    pub range: Range<usize>,
+    pub bytes: SmallVec<[u8; 16]>,
+}
 
-/// Returns `value` with these edits. It is copied only if it is shared.
-pub fn overwritten(value: Bytes, edits: &[Overwrite<'_>]) -> Bytes {
-    let mut value = Vec::from(value);
-    edits.iter().for_each(|&(at, bytes)| value[at..at + bytes.len()].copy_from_slice(bytes));
-    value.into()
+/// Returns the length that a value of `len` bytes has after these splices.
+pub fn spliced_len(len: usize, splices: &[Splice]) -> usize {
+    splices.iter().fold(len, |len, splice| len + splice.bytes.len() - splice.range.len())
+}
+
+/// Returns `value` with these splices, whose ranges are disjoint and ascending. It is copied only if it is shared.
+pub fn spliced(value: Bytes, splices: &[Splice]) -> Bytes {
+    let added: usize = splices.iter().map(|it| it.bytes.len().saturating_sub(it.range.len())).sum();
+    let mut new = Vec::new();
+    if value.is_unique() {
+        new = value.into();
+        new.reserve_exact(added);
+    } else {
+        new.reserve_exact(value.len() + added);
+        new.extend_from_slice(&value);
+    }
+    for Splice { range, bytes } in splices.iter().rev() {
+        if range.len() == bytes.len() {
+            new[range.clone()].copy_from_slice(bytes);
+        } else {
+            new.splice(range.clone(), bytes.iter().copied());
+        }
+    }
+    new.into()
 }
 
 /// Read and write access to an ordered key-value store. Later reads see the writes.
@@ -117,10 +141,9 @@ pub trait KvMut: Kv {
         self.put(key, value);
     }
 
-    /// Overwrites bytes of `old`, which is the value under `key`, at each of these offsets. A store that has an uncommitted
-    /// copy of the value does that in place.
-    fn overwrite(&mut self, key: Bytes, old: Bytes, edits: &[Overwrite<'_>]) {
-        self.amend(key, overwritten(old, edits));
+    /// Stores the result of [`spliced`] for `old`, which is the value under `key`. A replicated store avoids copying it.
+    fn splice(&mut self, key: Bytes, old: Bytes, splices: &[Splice]) {
+        self.amend(key, spliced(old, splices));
     }
 
     /// Returns `bytes` as a value to store. A store that has them in the buffer of a request shares that buffer.

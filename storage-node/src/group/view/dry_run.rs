@@ -12,7 +12,7 @@ use datatypes::{
 use topology::Slot;
 
 use super::memory_quota::{MemoryQuota, QuotaGuard};
-use super::{Overlay, scan_cache::Pair};
+use super::{Overlay, Tag, scan_cache::Pair};
 use crate::{
     engine::Miss,
     group::store::{Direction, Span, memory::Found, state::GroupState},
@@ -80,11 +80,11 @@ impl<'a> DryRun<'a> {
     }
 }
 
-/// Returns the value of a key for which the overlay has `above`, or records a miss.
-fn lookup<T>(above: Found<T>, state: &GroupState, key: &[u8], misses: &mut Vec<Miss>) -> Option<Bytes> {
+/// Returns the value of a key for which the overlay has `above`, or records a miss. A patch is ignored.
+fn lookup(above: Found<Tag>, state: &GroupState, key: &[u8], misses: &mut Vec<Miss>) -> Option<Bytes> {
     match above {
-        Found::Here(value, _) => value,
-        Found::Below => state.try_from_memory(key).unwrap_or_else(|| {
+        Found::Here(value, tag) if tag.kept.is_none() => value,
+        _ => state.try_from_memory(key).unwrap_or_else(|| {
             misses.push(Miss::Key(key.into()));
             None
         }),

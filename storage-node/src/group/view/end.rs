@@ -153,8 +153,10 @@ impl View<'_> {
             match undo {
                 Undo::Point(key, previous) => {
                     match &previous {
-                        Some((value, _)) => self.overlay.scan_cache.write(&key, value.get()),
-                        None => self.overlay.scan_cache.forget(&key, &scans::successor(&key)),
+                        Some((value, tag)) if tag.kept.is_none() => {
+                            self.overlay.scan_cache.write(&key, value.get())
+                        }
+                        _ => self.overlay.scan_cache.forget(&key, &scans::successor(&key)),
                     }
                     if is_of_search(&key) {
                         self.overlay.indexing.forget(&key);

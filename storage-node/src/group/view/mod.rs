@@ -14,7 +14,6 @@ mod journaling;
 mod key_counts;
 mod memory_quota;
 mod overlay;
-mod overwrites;
 mod patches;
 mod pending;
 mod read_stamps;
@@ -22,6 +21,7 @@ mod scan_cache;
 mod scans;
 mod scope;
 mod sizes;
+mod splices;
 #[cfg(test)]
 mod tests;
 mod undo;
@@ -30,7 +30,7 @@ mod usage;
 use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
-use datatypes::kv::{Kv, KvMut, Overwrite, Savepoints, StoreError, Visit};
+use datatypes::kv::{Kv, KvMut, Savepoints, Splice, StoreError, Visit};
 use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView};
 use smallvec::SmallVec;
 use topology::{Feature, Format, Slot, SlotSet};
@@ -254,7 +254,12 @@ impl<'a> View<'a> {
     }
 
     fn tag(&self) -> Tag {
-        Tag { entry_seq: self.progress.entry_seq, position: self.effects.position(), patch_cost: 0 }
+        Tag {
+            entry_seq: self.progress.entry_seq,
+            position: self.effects.position(),
+            patch_cost: 0,
+            kept: None,
+        }
     }
 
     fn depend_on(&self, entry_seq: EntrySeq) {
@@ -275,6 +280,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Returns true if the command may write `bytes` more, and otherwise marks it as overfull.
+    #[inline]
+    fn admit_write(&mut self, bytes: usize) -> bool {
+        let fits = self.effects.has_room(bytes) && self.batch_has_room(bytes) && !self.quota.is_used_up();
+        self.progress.overfull |= !fits;
+        fits
+    }
+
     /// Stores a value, which `is_edited` if it was made from the key's old one.
     fn store(&mut self, key: Bytes, value: Bytes, is_edited: bool) {
         if self.is_guarded() && self.write_guarded(&key, Some(&value)) {
@@ -282,8 +295,7 @@ impl<'a> View<'a> {
         }
         let patch = self.patch(&key, &value, is_edited);
         let bytes = key.len() + patch.map_or(value.len(), |(patch, _)| patch.middle.len());
-        if !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up() {
-            self.progress.overfull = true;
+        if !self.admit_write(bytes) {
             return;
         }
         self.resize(&key, Some(value.len()));
@@ -335,7 +347,10 @@ impl Kv for View<'_> {
                 // The command's own writes count as read too, which is harmless: they are in the entry that
                 // it waits for anyway.
                 self.depend_on(tag.entry_seq);
-                value
+                match value {
+                    Some(middle) if tag.kept.is_some() => Some(self.expand(key, &middle, tag)?),
+                    whole => whole,
+                }
             }
             Found::Below if self.overlay.disk != DiskReads::Allowed => {
                 let Some(value) = self.state.get_from_memory(key, self.memory_bytes_left) else {
@@ -413,8 +428,8 @@ impl KvMut for View<'_> {
         self.store(key, value, true);
     }
 
-    fn overwrite(&mut self, key: Bytes, old: Bytes, edits: &[Overwrite<'_>]) {
-        self.overwrite_part(key, old, edits);
+    fn splice(&mut self, key: Bytes, old: Bytes, splices: &[Splice]) {
+        self.splice_part(key, old, splices);
     }
 
     fn share(&self, bytes: &[u8]) -> Bytes {

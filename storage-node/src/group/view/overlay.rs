@@ -9,6 +9,7 @@ use super::{
     cursor_cache::CursorCache,
     facts::GroupFacts,
     indexing::{Indexing, is_of_search},
+    patches::Kept,
     read_stamps::ReadStamps,
     scan_cache::ScanCache,
     sizes::KnownLengths,
@@ -35,6 +36,8 @@ pub struct Tag {
     pub position: u64,
     /// The cost in bytes of the patches of the key within that entry.
     pub patch_cost: usize,
+    /// The rest of the value, if the overlay holds [only a patch](super::patches).
+    pub(super) kept: Option<Kept>,
 }
 
 /// The permission of commands to wait for the disk.
@@ -64,6 +67,8 @@ pub struct Overlay {
     pub counts: PendingCounts,
     /// The latest entry that wrote to the overlay.
     pub latest: EntrySeq,
+    /// The latest entry that wrote only a patch to the overlay.
+    pub(super) latest_patch: EntrySeq,
     /// The latest unsettled entry that wrote parts of each collection, by its id.
     pub collections: hashbrown::HashMap<u64, EntrySeq>,
     /// The latest entry that deleted a range wider than a collection.
@@ -186,6 +191,11 @@ impl PendingCounts {
     /// before it is settled.
     pub fn unapplied(&self, state: &GroupState) -> impl Iterator<Item = &[u8]> {
         self.unapplied_entries(state).map(|entry| &entry.encoded[..])
+    }
+
+    /// Returns true if `state` has applied the unsettled entry with the writes of `entry_seq`.
+    pub(super) fn is_applied(&self, state: &GroupState, entry_seq: EntrySeq) -> bool {
+        self.in_flight.iter().any(|entry| entry.entry_seq >= entry_seq && entry.number <= state.entries())
     }
 
     fn unapplied_entries(&self, state: &GroupState) -> impl Iterator<Item = &EntryCounts> {

@@ -69,7 +69,7 @@ impl View<'_> {
     /// sort its delta, and slow down RocksDB's reads until it is compacted.
     pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
         let mut found = Vec::new();
-        let scanned = self.state.scan(&self.overlay.layer, Span::forward(from, to), &mut |stored, value| {
+        let scanned = self.overlay.scan(self.state, Span::forward(from, to), &mut |stored, value| {
             found.push((Bytes::copy_from_slice(stored), value.len()));
             if found.len() > FEW_KEYS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
@@ -94,13 +94,14 @@ impl View<'_> {
         if span.is_empty() {
             return Ok(None);
         }
-        let (layer, state, mut failed) = (&self.overlay.layer, self.state, None);
+        let (layer, counts, state, mut failed) =
+            (&self.overlay.layer, &self.overlay.counts, self.state, None);
         let gap = self.overlay.scan_cache.scan(span, &mut |(key, value): Pair<'_>| {
             if let Some(value) = value {
                 return visit(key, value);
             }
             let found = match layer.get(key) {
-                Found::Here(value, _) => Ok(value),
+                Found::Here(held, tag) => held.map(|held| tag.value_of(key, held, counts, state)).transpose(),
                 Found::Below => state.get(key),
             };
             match found {
@@ -137,7 +138,7 @@ impl View<'_> {
         };
         let (mut pairs, mut has_all, mut is_over) = (Pairs::default(), true, false);
         let (mut ahead, mut ahead_bytes) = (if parts.is_some() { READ_AHEAD } else { 0 }, 0);
-        let scanned = self.state.scan(&self.overlay.layer, read, &mut |key, value| {
+        let scanned = self.overlay.scan(self.state, read, &mut |key, value| {
             is_over = is_over || !span.contains(key) || visit(key, value).is_break();
             if has_all {
                 pairs.push((key, Some(value)));

@@ -59,7 +59,7 @@ impl View<'_> {
         let before = match self.overlay.lengths.replace(stored, length) {
             Some(known) => Ok(known),
             None => match self.overlay.layer.get(stored) {
-                Found::Here(value, _) => Ok(value.map(|value| value.len())),
+                Found::Here(held, tag) => Ok(held.map(|held| tag.length_of(&held))),
                 Found::Below => self.state.length_of(stored),
             },
         };
@@ -97,7 +97,7 @@ impl View<'_> {
                 *measured += 1 + (stored.len() + value.len()) / BYTES_PER_PAIR;
                 if *measured < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
-            self.state.scan(&self.overlay.layer, Span::forward(from, to), &mut visit).ok()?;
+            self.overlay.scan(self.state, Span::forward(from, to), &mut visit).ok()?;
         }
         (*measured < most).then_some(bytes)
     }

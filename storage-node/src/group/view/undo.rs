@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     change_set::{ChangeMark, ChangeSet},
     overlay::{Overlay, Tag},
-    overwrites::Replaced,
+    splices::Replaced,
 };
 use crate::group::{
     loans::changes,

@@ -1,18 +1,19 @@
 //! Edits a tree, visiting each affected page once.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::page::{
-    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LONG_BYTES_MAX, NUMBER_BYTES, child_for, entries,
-    entries_from, entry_at, level,
+    self, BYTES_MAX, Entry, HEADER_BYTES, Key, LEAF_BYTES_MAX, LONG_BYTES_MAX, NUMBER_BYTES, child_for,
+    entries, entries_from, entry_at, level,
 };
-use super::{Counts, Pages, Tree, as_edits};
-use crate::kv::{Kv, StoreError, overwritten};
+use super::{Pages, Splices, Tree};
+use crate::kv::{Kv, Splice, StoreError, spliced, spliced_len};
 
 /// The size in bytes below which a shrinking page joins its left neighbour.
 const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
-/// The most pages that are recounted without a copy. Each read looks through them.
-const RECOUNTED_MAX: usize = 8;
+/// The most pages that are changed without a copy. Each read looks through them.
+const SPLICED_MAX: usize = 10;
 
 /// A key with its new value, or with `None` if it is deleted.
 pub type Change<'a> = (Key<'a>, Option<&'a [u8]>);
@@ -60,7 +61,8 @@ impl Edit<'_> {
 enum Changed {
     /// The new page, which may be empty or overfull.
     Whole(Vec<u8>),
-    Counts(Counts),
+    /// A change after which the page is neither split nor joined.
+    Spliced(Splices),
 }
 
 /// The change of a page, and the number of leaf entries that it has gained.
@@ -71,7 +73,7 @@ impl Pages {
         crate::memory::check(BYTES_MAX)?;
         let root = self.read(kv, tree as u64)?;
         let Some((changed, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
-        let Some(mut root) = self.keep_counts(tree as u64, root, changed) else { return Ok(()) };
+        let Some(mut root) = self.keep_splices(tree as u64, root, changed) else { return Ok(()) };
         while page::middle(&root).is_some() {
             let (mut above, id) =
                 (page::inner_header(level(&root).saturating_add(1)).to_vec(), self.new_id());
@@ -109,7 +111,7 @@ impl Pages {
         }
         let (mut new, mut copied, mut searched, mut growth) = (Vec::new(), 0, HEADER_BYTES, 0);
         // These are the new counts in `old[copied..]`.
-        let mut counts = Counts::new();
+        let mut counts = Splices::new();
         while let Some((entry, own)) = edit.take_child(old, searched)? {
             searched = entry.end;
             if level(old) == 1 && matches!(own, Edit::DeleteRanks(0, end) if end == entry.count()) {
@@ -123,7 +125,7 @@ impl Pages {
             let gained = if tree == Tree::Order { gained } else { 0 };
             let underfull_below = BYTES_MIN.min(before.len());
             growth += gained;
-            match self.keep_counts(entry.child(), before, child) {
+            match self.keep_splices(entry.child(), before, child) {
                 Some(child) if child.len() < underfull_below || page::middle(&child).is_some() => {
                     new.reserve_exact(old.len() - copied);
                     copy_recounted(&mut new, &old[copied..entry.start], copied, &mut counts);
@@ -140,28 +142,29 @@ impl Pages {
             }
             if gained != 0 {
                 let count = entry.count().saturating_add_signed(gained);
-                counts.push((entry.end - NUMBER_BYTES, page::encode_number(count)));
+                let bytes = SmallVec::from_slice(&page::encode_number(count));
+                counts.push(Splice { range: entry.end - NUMBER_BYTES..entry.end, bytes });
             }
         }
         if copied == 0 {
-            return Ok((!counts.is_empty()).then_some((Changed::Counts(counts), growth)));
+            return Ok((!counts.is_empty()).then_some((Changed::Spliced(counts), growth)));
         }
         copy_recounted(&mut new, &old[copied..], copied, &mut counts);
         Ok(Some((Changed::Whole(new), growth)))
     }
 
-    /// Keeps a change of the page `old` if it is only one of counts. Otherwise returns the new page.
-    fn keep_counts(&mut self, id: u64, old: Bytes, changed: Changed) -> Option<Vec<u8>> {
+    /// Keeps a change of the page `old` if it is small. Otherwise returns the new page.
+    fn keep_splices(&mut self, id: u64, old: Bytes, changed: Changed) -> Option<Vec<u8>> {
         match changed {
             Changed::Whole(page) => return Some(page),
-            Changed::Counts(counts)
-                if self.recounted.len() >= RECOUNTED_MAX
+            Changed::Spliced(splices)
+                if self.spliced.len() >= SPLICED_MAX
                     || self.changed.contains_key(&id)
-                    || self.recounted.iter().any(|(recounted, ..)| *recounted == id) =>
+                    || self.spliced.iter().any(|(other, ..)| *other == id) =>
             {
-                self.changed.insert(id, Some(overwritten(old, &as_edits(&counts))));
+                self.changed.insert(id, Some(spliced(old, &splices)));
             }
-            Changed::Counts(counts) => self.recounted.push((id, old, counts)),
+            Changed::Spliced(splices) => self.spliced.push((id, old, splices)),
         }
         None
     }
@@ -219,28 +222,42 @@ impl Pages {
 }
 
 /// Appends a piece of a page, which begins at the offset `start`, and writes the `counts` into it.
-fn copy_recounted(new: &mut Vec<u8>, piece: &[u8], start: usize, counts: &mut Counts) {
+fn copy_recounted(new: &mut Vec<u8>, piece: &[u8], start: usize, counts: &mut Splices) {
     let end = new.len();
     new.extend_from_slice(piece);
-    for (at, count) in counts.drain(..) {
-        new[end + at - start..][..NUMBER_BYTES].copy_from_slice(&count);
+    for Splice { range, bytes } in counts.drain(..) {
+        new[end + range.start - start..][..NUMBER_BYTES].copy_from_slice(&bytes);
     }
 }
 
 fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
     const LENGTHS_BYTES: usize = 12;
-    let added: usize = changes
-        .iter()
-        .filter_map(|(key, value)| Some(LENGTHS_BYTES + key.name.len() + (*value)?.len()))
-        .sum();
-    let (mut new, mut copied, mut growth) = (Vec::with_capacity(old.len() + added), 0, 0);
+    let (mut splices, mut searched, mut growth) = (Splices::new(), HEADER_BYTES, 0);
     for &(key, value) in changes {
-        let next = page::seek(old, copied.max(HEADER_BYTES), key);
+        let next = page::seek(old, searched, key);
         let (at, same) = (next.map_or(old.len(), |next| next.start), next.filter(|next| next.key == key));
-        new.extend_from_slice(&old[copied..at]);
-        value.into_iter().for_each(|value| page::push(&mut new, key, value));
-        copied = same.map_or(at, |same| same.end);
+        searched = same.map_or(at, |same| same.end);
         growth += i64::from(value.is_some()) - i64::from(same.is_some());
+        let (from, bytes) = match (same, value) {
+            (Some(same), Some(value)) => (same.end - same.value.len(), SmallVec::from_slice(value)),
+            (None, Some(value)) => {
+                let mut entry = Vec::with_capacity(LENGTHS_BYTES + key.name.len() + value.len());
+                page::push(&mut entry, key, value);
+                (at, entry.into())
+            }
+            (_, None) => (at, SmallVec::new()),
+        };
+        splices.push(Splice { range: from..searched, bytes });
+    }
+    let len = spliced_len(old.len(), &splices);
+    if !splices.spilled() && (BYTES_MIN..=LEAF_BYTES_MAX).contains(&len) {
+        return (Changed::Spliced(splices), growth);
+    }
+    let (mut new, mut copied) = (Vec::with_capacity(len), 0);
+    for Splice { range, bytes } in splices {
+        new.extend_from_slice(&old[copied..range.start]);
+        new.extend_from_slice(&bytes);
+        copied = range.end;
     }
     new.extend_from_slice(&old[copied..]);
     (Changed::Whole(new), growth)

@@ -26,7 +26,7 @@ use self::page::{HEADER_BYTES, child_for, corrupt, entries, entries_from, level}
 pub use self::page::{Key, NUMBER_BYTES};
 use super::OTHER_PARTS;
 use crate::key::{PART_PREFIX, Parts};
-use crate::kv::{Kv, KvMut, Overwrite, StoreError, overwritten};
+use crate::kv::{Kv, KvMut, Splice, StoreError, spliced};
 
 /// The key byte that distinguishes pages from a collection's other parts.
 const KIND: u8 = 0x03;
@@ -68,30 +68,26 @@ pub struct Pages {
     next_id: u64,
     /// The changed pages; `None` marks a deleted one.
     changed: BTreeMap<u64, Option<Bytes>>,
-    /// The stored pages in which only counts have changed, unless they are in `changed` too. They are not copied.
-    recounted: Vec<(u64, Bytes, Counts)>,
+    /// The stored pages with small changes, unless they are in `changed` too. They are not copied.
+    spliced: Vec<(u64, Bytes, Splices)>,
 }
 
-/// New counts of an inner page, with their offsets.
-type Counts = SmallVec<[(usize, [u8; NUMBER_BYTES]); 2]>;
-
-fn as_edits(counts: &Counts) -> SmallVec<[Overwrite<'_>; 2]> {
-    counts.iter().map(|(at, count)| (*at, &count[..])).collect()
-}
+/// The new counts of an inner page, or the changed entries of a leaf.
+type Splices = SmallVec<[Splice; 2]>;
 
 impl Pages {
     /// Creates empty trees.
     pub fn new(parts: &Parts) -> Self {
         let roots = Tree::ALL.map(|tree| (tree as u64, Some(Bytes::from_static(tree.empty_leaf()))));
         let (prefix, next_id) = (Self::prefix(parts), roots.len() as u64);
-        Self { prefix, first_new: 0, next_id, changed: roots.into(), recounted: Vec::new() }
+        Self { prefix, first_new: 0, next_id, changed: roots.into(), spliced: Vec::new() }
     }
 
     /// Opens the trees whose [`Self::save`] has returned `state`.
     pub fn open(parts: &Parts, state: &[u8; NUMBER_BYTES]) -> Self {
         let next_id = page::decode_number(state);
-        let (changed, recounted) = Default::default();
-        Self { prefix: Self::prefix(parts), first_new: next_id, next_id, changed, recounted }
+        let (changed, spliced) = Default::default();
+        Self { prefix: Self::prefix(parts), first_new: next_id, next_id, changed, spliced }
     }
 
     /// Returns the common beginning of the pages' keys.
@@ -104,9 +100,9 @@ impl Pages {
 
     /// Writes the changed pages. Returns the state, which the caller must store.
     pub fn save(mut self, kv: &mut dyn KvMut) -> [u8; NUMBER_BYTES] {
-        for (id, old, counts) in std::mem::take(&mut self.recounted) {
+        for (id, old, splices) in std::mem::take(&mut self.spliced) {
             if !self.changed.contains_key(&id) {
-                kv.overwrite(Bytes::copy_from_slice(&self.stored(id)), old, &as_edits(&counts));
+                kv.splice(Bytes::copy_from_slice(&self.stored(id)), old, &splices);
             }
         }
         while let Some((id, page)) = self.changed.pop_first() {
@@ -190,8 +186,8 @@ impl Pages {
     fn read(&self, kv: &mut dyn Kv, id: u64) -> Result<Bytes, StoreError> {
         let page = match self.changed.get(&id) {
             Some(page) => page.clone(),
-            None => match self.recounted.iter().find(|(recounted, ..)| *recounted == id) {
-                Some((_, old, counts)) => Some(overwritten(old.clone(), &as_edits(counts))),
+            None => match self.spliced.iter().find(|(other, ..)| *other == id) {
+                Some((_, old, splices)) => Some(spliced(old.clone(), splices)),
                 None => kv.get(&self.stored(id))?,
             },
         };

@@ -3,8 +3,10 @@
 use crate::kv::StoreError;
 use crate::varint;
 
-/// The size in bytes above which an inner page is split, and twice that of a leaf.
+/// The size in bytes above which an inner page is split.
 pub const BYTES_MAX: usize = if cfg!(test) { 96 } else { 2 << 10 };
+/// The size in bytes above which a leaf is split.
+pub const LEAF_BYTES_MAX: usize = BYTES_MAX / 2;
 /// The size in bytes above which even a page with fewer than `ENTRIES_MIN` entries is split.
 pub const LONG_BYTES_MAX: usize = 4 * BYTES_MAX;
 const ENTRIES_MIN: usize = 8;
@@ -145,7 +147,7 @@ pub fn push_child(page: &mut Vec<u8>, key: Key<'_>, id: u64, count: u64) {
 
 /// Returns the offset at which an overfull page is split, and the key that separates the halves.
 pub fn middle(page: &[u8]) -> Option<(usize, Key<'_>)> {
-    if page.len() <= if level(page) == 0 { BYTES_MAX / 2 } else { BYTES_MAX } {
+    if page.len() <= if level(page) == 0 { LEAF_BYTES_MAX } else { BYTES_MAX } {
         return None;
     }
     // Each half of an inner page has two entries, or the tree would grow without end.

@@ -182,10 +182,19 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, key);
     }
 
-    /// Returns the long value of the put at `position`, if this entry holds it by reference.
-    pub fn shared_mut(&mut self, position: u64) -> Option<&mut Bytes> {
-        let at = self.shared.binary_search_by_key(&position, |shared| shared.position).ok()?;
-        Some(&mut self.shared[at].value)
+    /// Returns true if this entry holds the value of the put at `position` by reference.
+    pub fn is_shared(&self, position: u64) -> bool {
+        self.shared.binary_search_by_key(&position, |shared| shared.position).is_ok()
+    }
+
+    /// Edits the value of the put at `position`, if that [is shared](Self::is_shared).
+    pub fn edit_shared(&mut self, position: u64, edit: impl FnOnce(&mut Bytes)) {
+        if let Ok(at) = self.shared.binary_search_by_key(&position, |shared| shared.position) {
+            let value = &mut self.shared[at].value;
+            self.shared_bytes -= value.len();
+            edit(value);
+            self.shared_bytes += value.len();
+        }
     }
 
     /// Returns true if a patch may follow the operation at `position` on the same key. It may not if that

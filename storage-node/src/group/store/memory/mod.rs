@@ -269,11 +269,13 @@ impl<T: Copy> Layer<T> {
         self.tables.get(table_of(key))?.points().get(key)
     }
 
-    /// Returns a long value with its tag, for an edit that keeps its length.
-    pub fn long_mut(&mut self, key: &[u8]) -> Option<(&mut Bytes, T)> {
-        match self.tables.get_mut(table_of(key))?.get_mut(key)? {
-            (Value::Long(value), tag) => Some((value, *tag)),
-            _ => None,
+    /// Edits a value with its tag, if it is a long one.
+    pub fn edit_long(&mut self, key: &[u8], edit: impl FnOnce(&mut Bytes, T)) {
+        let point = self.tables.get_mut(table_of(key)).and_then(|table| table.get_mut(key));
+        if let Some((Value::Long(value), tag)) = point {
+            self.bytes = self.bytes.saturating_sub(value.len());
+            edit(value, *tag);
+            self.bytes += value.len();
         }
     }
 

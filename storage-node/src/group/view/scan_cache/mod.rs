@@ -148,10 +148,20 @@ impl ScanCache {
         self.evict();
     }
 
+    #[inline]
+    fn may_cover(&self, key: &[u8]) -> bool {
+        self.classes[ANY] > 0 || self.classes[class_of(key, &[])] > 0
+    }
+
+    /// Returns true if a page has the key in its range.
+    pub fn covers(&mut self, key: &[u8]) -> bool {
+        self.may_cover(key) && self.containing(key).is_some()
+    }
+
     /// Records that a key now has `value`, or none.
     #[inline]
     pub fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
-        if self.classes[ANY] == 0 && self.classes[class_of(key, &[])] == 0 {
+        if !self.may_cover(key) {
             return;
         }
         let Some((start, page)) = self.containing(key) else { return };

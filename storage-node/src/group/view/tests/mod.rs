@@ -4,14 +4,14 @@ mod caching;
 mod causes;
 mod counts;
 mod history;
-mod overwrites;
+mod splices;
 mod time;
 
 use std::{collections::BTreeMap, ops::ControlFlow, os::unix::fs::FileExt as _, sync::Arc};
 
 use bytes::Bytes;
 use commands::{Args, CommandError, Cx, Handler, Id, Reach};
-use datatypes::kv::{Kv, KvMut, Savepoints};
+use datatypes::kv::{Kv, KvMut, Savepoints, Splice};
 use datatypes::{EncodingLimits, Keyspace, Slot};
 use proptest::prelude::*;
 use resp::{Protocol, Reply};
@@ -33,6 +33,8 @@ enum Step {
     Put(u8, u8),
     /// Changes a few bytes of a value, twice in one command.
     Edit(u8, u8),
+    /// Changes a few bytes of a value, without reading the result.
+    Splice(u8, u8),
     Delete(u8),
     DeleteRange(u8, u8),
     /// Runs a command that writes and then fails.
@@ -62,6 +64,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         6 => (any::<u8>(), any::<u8>()).prop_map(|(k, v)| Step::Put(k % 16, v)),
         6 => (any::<u8>(), any::<u8>()).prop_map(|(k, v)| Step::Edit(k % 16, v)),
+        6 => (any::<u8>(), any::<u8>()).prop_map(|(k, v)| Step::Splice(k % 16, v)),
         3 => any::<u8>().prop_map(|k| Step::Delete(k % 16)),
         1 => (any::<u8>(), any::<u8>()).prop_map(|(a, b)| Step::DeleteRange(a % 16, b % 16)),
         1 => (any::<u8>(), any::<u8>()).prop_map(|(k, v)| Step::Fail(k % 16, v)),
@@ -184,6 +187,15 @@ impl World {
                     view.commit();
                     self.model.insert(key(k), last);
                 }
+            }
+            Step::Splice(k, v) => {
+                let mut view = self.view();
+                let Some(old) = view.get(&key(k)).unwrap() else { return };
+                let new = edited(&old, v);
+                let Patch { before, head, tail, middle } = Patch::between(&old, &new);
+                view.splice(key(k), old, &[Splice { range: head..before - tail, bytes: middle.into() }]);
+                view.commit();
+                self.model.insert(key(k), new);
             }
             Step::Delete(k) => {
                 let was_there = self.model.remove(&key(k)).is_some();

@@ -1,4 +1,4 @@
-//! Tests of the edits that a view makes in place, and of the buffers that it shares.
+//! Tests of the edits that a view makes without a copy, and of the buffers that it shares.
 
 use super::*;
 
@@ -6,9 +6,42 @@ fn part() -> Bytes {
     [&datatypes::key::parts(&datatypes::key::head(0, b"k"), 1).from[..], b"page"].concat().into()
 }
 
-fn overwrite(view: &mut View<'_>, at: u8, byte: u8) {
-    let old = view.get(&part()).unwrap().unwrap();
-    view.overwrite(part(), old, &[(at.into(), &[byte; 2]), (usize::from(at) + 1, &[!byte])]);
+/// Changes one byte, and replaces the two that follow by as many as `byte` has modulo 4.
+fn splice(view: &mut View<'_>, at: u8, byte: u8) {
+    let (old, at) = (view.get(&part()).unwrap().unwrap(), usize::from(at));
+    let second = Splice { range: at + 1..at + 3, bytes: vec![!byte; usize::from(byte % 4)].into() };
+    view.splice(part(), old, &[Splice { range: at..at + 1, bytes: [byte][..].into() }, second]);
+}
+
+fn scanned(view: &mut View<'_>) -> Vec<u8> {
+    let (parts, mut found) = (datatypes::key::parts(&part(), 1), Vec::new());
+    let mut keep = |_: &[u8], value: &[u8]| {
+        found.extend_from_slice(value);
+        ControlFlow::Continue(())
+    };
+    view.scan(&parts.from, &parts.to, &mut keep).unwrap();
+    found
+}
+
+#[test]
+fn a_committed_page_is_edited_without_a_copy_and_read_right_until_the_edit_is_settled() {
+    for (steps, scans) in (0..3).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut world = World::new(dir.path());
+        let mut view = world.view();
+        view.put(part(), value(0));
+        view.commit();
+        world.apply();
+        world.settle();
+        let mut view = world.view();
+        splice(&mut view, 9, 7);
+        view.commit();
+        assert!(world.overlay.layer.bytes() + world.effects.len() < 300);
+        [World::apply, World::settle][..steps].iter().for_each(|step| step(&mut world));
+        let mut view = world.view();
+        let found = if scans { scanned(&mut view) } else { view.get(&part()).unwrap().unwrap().into() };
+        assert_eq!(found, [&[0; 9][..], &[7, !7, !7, !7], &[0; 1988]].concat(), "after {steps} steps");
+    }
 }
 
 #[test]
@@ -22,13 +55,13 @@ fn a_page_that_the_batch_has_put_is_edited_without_a_copy_or_an_operation() {
     let logged = world.effects.len();
     for at in 0..100 {
         let mut view = world.view();
-        overwrite(&mut view, at, 7);
+        splice(&mut view, at, 6);
         assert_eq!(view.get(&part()).unwrap().unwrap().as_ptr(), address);
         assert_eq!(view.commit(), 1, "the reply waits for the entry");
     }
     assert_eq!(world.effects.len(), logged);
     world.apply();
-    assert_eq!(world.state.get(&part()).unwrap().unwrap()[98..102], [7, 7, !7, 0]);
+    assert_eq!(world.state.get(&part()).unwrap().unwrap()[98..103], [6, 6, !6, !6, 0]);
 }
 
 #[test]
@@ -47,7 +80,7 @@ proptest! {
 
     /// Each command is a list of steps, and then ends in one of several ways.
     #[test]
-    fn random_edits_in_place_are_rolled_back_and_logged_like_others(
+    fn random_splices_are_rolled_back_and_logged_like_others(
         commands in prop::collection::vec((prop::collection::vec((0..9u8, any::<u8>()), 0..12), 0..8u8), 1..30),
     ) {
         let dir = tempfile::tempdir().unwrap();
@@ -74,11 +107,16 @@ proptest! {
                         view.roll_back();
                     }
                     _ => {
-                        model[usize::from(byte)..][..2].copy_from_slice(&[step, !step]);
-                        overwrite(&mut view, byte, step);
+                        let new = [vec![step], vec![!step; usize::from(step % 4)]].concat();
+                        model.splice(usize::from(byte)..usize::from(byte) + 3, new);
+                        splice(&mut view, byte, step);
                     }
                 }
-                prop_assert_eq!(view.get(&part()).unwrap().unwrap(), &model);
+                match byte % 8 {
+                    0 => prop_assert_eq!(&scanned(&mut view), &model),
+                    1..4 => prop_assert_eq!(view.get(&part()).unwrap().unwrap(), &model),
+                    _ => {}
+                }
             }
             saved.iter().for_each(|_| view.release());
             if end < 3 {
@@ -87,10 +125,17 @@ proptest! {
                 view.commit();
                 kept = model;
             }
-            prop_assert_eq!(world.view().get(&part()).unwrap().unwrap(), &kept);
+            if end % 3 == 0 {
+                prop_assert_eq!(world.view().get(&part()).unwrap().unwrap(), &kept);
+            }
             if end % 4 == 0 {
                 world.apply();
                 prop_assert_eq!(world.state.get(&part()).unwrap().unwrap(), &kept);
+                prop_assert_eq!(world.state.sizes.total(), datatypes::size::pair_bytes(&part(), kept.len()));
+            }
+            if end % 2 == 1 {
+                world.settle();
+                world.overlay.scan_cache.forget(&[], &[0xFF]);
             }
         }
     }
