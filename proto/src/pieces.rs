@@ -88,7 +88,11 @@ impl Cutter {
         let mut last = DataRequest::default();
         if is_long(&batch) {
             let pieces = cut(vec![std::mem::take(&mut batch.commands)]);
-            self.0.extend(pieces.map(|(piece, remaining)| DataRequest { batches: Vec::new(), piece, remaining }));
+            self.0.extend(pieces.map(|(piece, remaining)| DataRequest {
+                batches: Vec::new(),
+                piece,
+                remaining,
+            }));
             last = self.0.pop_back().unwrap_or_default();
         }
         self.0.push_back(DataRequest { batches: vec![batch], ..last });
@@ -119,7 +123,12 @@ mod tests {
         for (may_cut, count) in [(true, 12), (false, 1)] {
             let (messages, mut joiner) = (messages(may_cut), Joiner::default());
             assert_eq!(messages.len(), count);
-            assert!(messages.into_iter().flat_map(|it| joiner.join_batches(it, usize::MAX).unwrap()).eq(batches()));
+            assert!(
+                messages
+                    .into_iter()
+                    .flat_map(|it| joiner.join_batches(it, usize::MAX).unwrap())
+                    .eq(batches())
+            );
         }
     }
 
@@ -131,7 +140,9 @@ mod tests {
             order.iter().all(|&at| joiner.join_batches(messages[at].clone(), bytes_max).is_ok())
         };
         assert!(fit(&[1, 2, 3, 4, 5, 6], usize::MAX));
-        assert!([[1, 2, 3, 4, 0], [1, 2, 3, 4, 4], [1, 2, 3, 5, 6]].iter().all(|order| !fit(order, usize::MAX)));
+        assert!(
+            [[1, 2, 3, 4, 0], [1, 2, 3, 4, 4], [1, 2, 3, 5, 6]].iter().all(|order| !fit(order, usize::MAX))
+        );
         assert!(!fit(&[1], WHOLE_BYTES_MAX));
     }
 }

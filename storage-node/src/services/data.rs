@@ -123,7 +123,9 @@ impl StreamHandler for DataHandler {
 
     fn handle(&mut self, message: DataRequest) -> Result<(), Status> {
         let batches = self.joiner.join_batches(message, grpc::MESSAGE_BYTES_MAX);
-        self.submit(batches.map_err(|_| Status::invalid_argument("the pieces of a batch do not have its length"))?);
+        self.submit(
+            batches.map_err(|_| Status::invalid_argument("the pieces of a batch do not have its length"))?,
+        );
         Ok(())
     }
 

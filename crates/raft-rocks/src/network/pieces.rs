@@ -55,7 +55,8 @@ impl Joiner {
         if self.last != (item.stream, item.kind) {
             *self = Self { last: (item.stream, item.kind), ..Self::default() };
         }
-        let whole = self.pieces.join(item.payload, item.remaining, MESSAGE_BYTES_MAX).map_err(|_| Malformed)?;
+        let whole =
+            self.pieces.join(item.payload, item.remaining, MESSAGE_BYTES_MAX).map_err(|_| Malformed)?;
         Ok(whole.map(|payload| RaftItem { payload, ..item }))
     }
 }
