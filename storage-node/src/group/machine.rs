@@ -553,7 +553,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<ApplyItem>> + Unpin + Send,
     {
-        let (place, mut is_finished) = (&self.shared.place, false);
+        let place = &self.shared.place;
         while let Some(item) = entries.next().await {
             let mut item = item?;
             self.log.load_payload(&mut item.0)?;
@@ -561,8 +561,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let (EntryPayload::Normal(payload), None) = (&item.0.payload, &item.1) {
                 self.fetch_patched(&payload.0).await;
             }
-            is_finished = place.worker() > 0;
-            let begins_check = if is_finished {
+            // A follower that catches up gets any number of entries in one call, so a flush may be due after each.
+            let begins_check = if place.worker() > 0 {
                 let machine = self.clone();
                 let on_worker = async move {
                     let begins_check = machine.apply_and_respond(item)?;
@@ -570,18 +570,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 };
                 place.clone().run(Box::pin(on_worker)).await?
             } else {
-                place.timed(|| self.apply_and_respond(item))?
+                let begins_check = place.timed(|| self.apply_and_respond(item))?;
+                self.finish_applying().await?;
+                begins_check
             };
             if begins_check {
                 self.freeze_for_check().await;
             }
-            // A follower that catches up gets any number of entries in one call.
-            if !is_finished && self.shared.state.lock().is_backlogged(self.shared.node.delta_share.bytes()) {
-                self.finish_applying().await?;
-                is_finished = true;
-            }
         }
-        if is_finished { Ok(()) } else { self.finish_applying().await }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
