@@ -186,6 +186,7 @@ impl Execution<'_> {
             return Executed::Refused(Refusal::WrongGroup);
         }
         self.begin_batch();
+        self.prefetch_heads();
         if let Some(turn) = &self.pending.loans().turn {
             (self.seeds, self.kept_time) = (Some(datatypes::Random::new(turn.seed)), turn.kept_time);
         }

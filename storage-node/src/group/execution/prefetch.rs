@@ -1,4 +1,4 @@
-//! Finds the records that a batch would have to read from the disk, without executing it.
+//! Finds the records that a batch will read, without executing it.
 
 use commands::{
     Args, GroupCommand, Handler,
@@ -8,6 +8,11 @@ use datatypes::{Kv, Record, database::DATABASES_MAX, key};
 
 use super::Execution;
 use crate::engine::Miss;
+
+/// The most commands of a batch whose records are brought into the processor's cache, which would not keep more.
+const COMMANDS_MAX: usize = 1024;
+/// The longest argument, in bytes, that is worth hashing for that.
+const KEY_BYTES_MAX: usize = 128;
 
 impl Execution<'_> {
     /// Returns what the batch's remaining commands miss in memory, as far as that can be known before it is read.
@@ -33,6 +38,17 @@ impl Execution<'_> {
             are_warm.push(reads && group_command.is_none() && !command.blocks() && misses.len() == before);
         }
         (misses, are_warm)
+    }
+
+    /// Brings the head record of each command's first argument, which is mostly its key, into the processor's cache.
+    pub(super) fn prefetch_heads(&self) {
+        let commands = wire::commands(&self.incoming.batch.commands).map_while(Result::ok);
+        let mut prefetch = self.state.prefetch();
+        for command in commands.take(COMMANDS_MAX).skip(self.incoming.done as usize) {
+            if let Some(first) = command.args.first().filter(|first| first.len() <= KEY_BYTES_MAX) {
+                prefetch.add(&key::head_buf(command.db, first));
+            }
+        }
     }
 
     fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {

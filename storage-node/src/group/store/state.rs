@@ -25,7 +25,7 @@ use topology::{Format, Namespaces, SlotSet};
 use super::{
     counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
     effects::{Effects, Malformed, Op},
-    memory::{Found, Layer, Value},
+    memory::{Found, Layer, Prefetch, Value},
     record_cache::CachedRecords,
     scan::{Layers, Span},
     sessions::Sessions,
@@ -250,9 +250,24 @@ impl GroupState {
         value.into_bytes()
     }
 
+    /// Returns a means to bring keys of the delta into the processor's cache.
+    pub fn prefetch(&self) -> Prefetch<'_> {
+        Prefetch::new(&self.delta)
+    }
+
+    fn prefetch_written<'a>(&self, ops: impl Iterator<Item = Op<'a>>) {
+        let mut prefetch = self.prefetch();
+        for op in ops {
+            if let Op::Put(key, _) | Op::Delete(key) | Op::Patch(key, _) = op {
+                prefetch.add(key);
+            }
+        }
+    }
+
     /// Returns the values that an entry patches and that are not in memory.
     pub fn misses(&self, entry: &Bytes) -> Vec<Miss> {
         let Ok(effects) = Effects::decode(entry) else { return Vec::new() };
+        self.prefetch_written(effects.ops().flatten().filter(|op| matches!(op, Op::Patch(..))));
         let is_cold = |key| self.delta.peek(key).is_none() && self.try_from_memory(key).is_none();
         let miss = |op| match op {
             Op::Patch(key, _) if is_cold(key) => Some(Miss::Key(key.into())),
@@ -327,12 +342,12 @@ impl GroupState {
         let sessions: Vec<_> = effects.sessions().collect::<Result<_, _>>().map_err(malformed)?;
         let slots = effects.slots().map_err(malformed)?;
         let namespaces = effects.namespaces().map_err(malformed)?;
+        self.prefetch_written(effects.ops().flatten());
         let (mut patched, mut has_ops) = (HashMap::new(), false);
         for op in effects.ops() {
             has_ops = true;
             match op.map_err(malformed)? {
                 Op::Put(CHECK_KEY, _) => self.begins_check = true,
-                Op::Put(key, _) | Op::Delete(key) => self.delta.prefetch(key),
                 Op::Patch(key, patch) => {
                     let before = match patched.get(key) {
                         Some(&before) => before,
@@ -344,7 +359,7 @@ impl GroupState {
                         .inspect_err(|error| self.damage.set(error))?;
                     patched.insert(key, Some(after));
                 }
-                Op::DeleteRange(..) => {}
+                Op::Put(..) | Op::Delete(_) | Op::DeleteRange(..) => {}
             }
         }
         // The whole entry is valid, so nothing below can fail and leave it half applied.

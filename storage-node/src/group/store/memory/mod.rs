@@ -7,6 +7,7 @@
 mod budget;
 mod cleared;
 mod key;
+mod prefetch;
 mod table;
 mod value;
 
@@ -17,6 +18,7 @@ use bytes::Bytes;
 pub use cleared::Ranges as ClearedRanges;
 use datatypes::System;
 pub use key::Key;
+pub use prefetch::Prefetch;
 use topology::SLOT_COUNT;
 pub use value::Value;
 
@@ -119,12 +121,6 @@ impl<T: Copy> Layer<T> {
             Some(tag) => Found::Here(None, tag),
             None => Found::Below,
         }
-    }
-
-    /// Prefetches a key's hash table entry into the CPU cache. The cache misses of many prefetches overlap,
-    /// unlike those of dependent lookups.
-    pub fn prefetch(&self, key: &[u8]) {
-        std::hint::black_box(self.peek(key).map(|(value, _)| value.len()));
     }
 
     /// Sets or deletes a key. Returns the key's previous value and tag in this layer.

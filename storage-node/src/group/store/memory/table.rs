@@ -3,7 +3,7 @@
 //! They are in a hash map, so a lookup touches one key. Their order is brought up to date only when a scan needs it, so
 //! writes that are never scanned cost no sorting.
 
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{collections::BTreeSet, hash::BuildHasher, sync::OnceLock};
 
 use foldhash::quality::RandomState;
 use hashbrown::{HashMap, hash_map::EntryRef};
@@ -41,6 +41,12 @@ impl<T: Copy> Table<T> {
 
     pub fn points(&self) -> &HashMap<Key, (Value, T), RandomState> {
         &self.points
+    }
+
+    /// Returns the point that probably has this key, without reading it.
+    #[inline]
+    pub fn likely_point(&self, key: &[u8]) -> Option<(&Key, &(Value, T))> {
+        self.points.raw_entry().from_hash(self.points.hasher().hash_one(key), |_| true)
     }
 
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut (Value, T)> {
