@@ -1,7 +1,8 @@
 """Measures the tables and charts of docs/PERFORMANCE.md with one program, and writes them into that page.
 
 The page itself lists the measurements: a block of code with one call of ./run, followed by the tables that it prints.
-The soak takes an hour more, and so runs only if --only names it. Nothing is written if a measurement fails.
+The soak takes an hour more, and so runs only if --only names it. The page never keeps a table of another program or
+machine: a command that has failed or has not run is left without one, which --only then adds.
 """
 
 import argparse
@@ -31,16 +32,15 @@ def origin(programs: Path) -> str:
     return f"*Measured with {version}, {optimisation}, on {machine}.*"
 
 
-def measure(command: str, programs: Path) -> str:
-    """Runs a command of the page, and returns it with its tables."""
+def measure(command: str, programs: Path) -> list[str]:
+    """Runs a command of the page, and returns its tables, or none if it has failed."""
     print(command, flush=True)
-    begun, variables = time.monotonic(), {**os.environ, "MIRAFT_PROGRAMS": str(programs)}
+    # No measurement upgrades a cluster, so the slow tier need not build the last release.
+    variables = os.environ | dict.fromkeys(("MIRAFT_PROGRAMS", "MIRAFT_EARLIER_PROGRAMS"), str(programs))
+    begun = time.monotonic()
     done = subprocess.run(shlex.split(command), cwd=ROOT, env=variables, stdout=subprocess.PIPE, text=True, check=False)
-    tables = TABLE.findall(done.stdout)
     print(done.stdout, f"It took {time.monotonic() - begun:.0f} s.\n", flush=True)
-    if done.returncode or not tables:
-        sys.exit(f"{command} has failed or printed no table, so the page is unchanged; see its output above")
-    return "\n".join([f"```\n{command}\n```\n", *tables])
+    return [] if done.returncode else TABLE.findall(done.stdout)
 
 
 def is_chosen(args: argparse.Namespace, command: str) -> bool:
@@ -57,8 +57,21 @@ def main() -> None:
         sys.exit(f"the page is of another program or machine, so leave out --only; this one is: {line}")
     if not any(is_chosen(args, found["command"]) for found in MEASUREMENT.finditer(page)):
         sys.exit(f"{args.page} has no such measurement; --only takes a part of one of its commands")
-    page = MEASUREMENT.sub(lambda it: measure(it[1], args.bin) if is_chosen(args, it[1]) else it[0], page)
-    args.page.write_text(ORIGIN.sub(line, page))
+    failed = []
+
+    def renew(found: re.Match[str]) -> str:
+        command, tables = found["command"], []
+        if is_chosen(args, command):
+            tables = measure(command, args.bin)
+            if not tables:
+                failed.append(command)
+        elif line in page:
+            return found[0]
+        return "\n".join([f"```\n{command}\n```\n", *tables])
+
+    args.page.write_text(ORIGIN.sub(line, MEASUREMENT.sub(renew, page)))
+    if failed:
+        sys.exit("\n  ".join(["these have failed or printed no table; see their output above, and use --only:", *failed]))
     print(f"{args.page} has the new tables. Check its sentences and the README's figures against them.")
 
 

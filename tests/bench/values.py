@@ -8,7 +8,6 @@ import contextlib
 import itertools
 import random
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
@@ -19,15 +18,12 @@ from servers import Client, Server, argument_parser, encode, print_header
 MANY_KEYS = 600_000
 # The bytes of all long values together, and of those that one round writes or reads.
 STORED_BYTES, ROUND_BYTES = 20_000_000, 400_000_000
-# The time in which followers apply what the leader has answered.
-APPLYING_S = 0.2
 
 
 def cpu_us(servers: Sequence[Server], count: int, work: Callable[[], object]) -> float:
     """Returns the CPU time of all servers for each of the `count` commands of `work`."""
     before = sum(server.cpu_s() for server in servers)
     work()
-    time.sleep(APPLYING_S)
     return (sum(server.cpu_s() for server in servers) - before) * 1e6 / count
 
 

@@ -65,6 +65,7 @@ WORKLOADS = {
     "ZADD": Workload(
         lambda item: encode("ZADD", f"zset:{item % 100}", "CH", random.getrandbits(48), name(item)), b":1\r\n"
     ),
+    "BOARD": Workload(lambda item: encode("ZADD", "board", "CH", random.getrandbits(48), name(item)), b":1\r\n"),
     "EVALSHA": Workload(lambda item: call("set", 1, name(item), text(100)), OK),
     "QUEUE": Workload(
         lambda _: encode("LPUSH", "queue", text(400)) + encode("RPOP", "queue"),

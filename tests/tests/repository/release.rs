@@ -60,7 +60,7 @@ fn the_training_of_a_release_meets_no_error() {
 
 #[test]
 #[ignore = "full: needs Python"]
-fn the_page_of_figures_gets_the_tables_of_its_commands_or_stays_as_it_is() {
+fn the_page_of_figures_gets_the_tables_of_its_commands_and_keeps_none_of_another_program() {
     let dir = tempfile::tempdir().unwrap();
     let (bench, page) = (dir.path().join("tests/bench"), dir.path().join("page.md"));
     fs::create_dir_all(&bench).unwrap();
@@ -90,9 +90,12 @@ fn the_page_of_figures_gets_the_tables_of_its_commands_or_stays_as_it_is() {
         has_succeeded && after.starts_with("*Measured with miraft 9, not profile-guided, on "),
         "{after}"
     );
-    assert!(after.ends_with(&(part("cache", "| cache |\n\n| 2 |\n") + &soak)), "{after}");
-    assert!(measured(&after, &["--only", "soak"]).1.ends_with(&part("soak", "| soak |\n\n| 2 |\n")));
+    let (new, empty) = (
+        |name| part(name, &format!("| {name} |\n\n| 2 |\n")),
+        |name| part(name, "").replace("\n\n\n", "\n\n"),
+    );
+    assert!(after.ends_with(&(new("cache") + &empty("soak"))), "{after}");
+    assert!(measured(&after, &["--only", "soak"]).1.ends_with(&(new("cache") + &new("soak"))));
     assert_eq!(measured(&before, &["--only", "soak"]), (false, before.clone()));
-    let failing = before + &part("failing", old);
-    assert_eq!(measured(&failing, &[]), (false, failing));
+    assert_eq!(measured(&(before + &part("failing", old)), &[]), (false, after + &empty("failing")));
 }
