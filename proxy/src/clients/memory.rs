@@ -135,7 +135,7 @@ impl Clients {
         tracing::warn!(
             closed,
             limit,
-            "closed the clients with the most unread replies, to stay within `clients_memory_bytes`"
+            "closed the clients that held the most requests and replies, to stay within `clients_memory_bytes`"
         );
     }
 }

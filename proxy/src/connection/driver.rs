@@ -212,9 +212,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             if self.has_messages() {
                 continue;
             }
-            let (conn, has_arrived) = (&self.ctx.conn, self.input.len() >= self.long_request.room());
-            let is_held_up = || has_arrived && conn.worker.backend.is_congested(conn.has_pending_replies());
-            let awaits_turn = self.long_request.must_wait(is_held_up, cx);
+            let conn = &self.ctx.conn;
+            let is_held_up = || conn.has_pending_replies() || conn.worker.backend.is_congested(true);
+            let awaits_turn = self.long_request.must_wait(self.input.len(), is_held_up, cx);
             self.read_ahead(cx)?;
             if awaits_turn || self.must_wait(cx) {
                 self.ctx.conn.output.borrow_mut().set_wakes_on_reply(true);
@@ -329,7 +329,13 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             conn.info.active_ms.store(shared.now_ms(), Relaxed);
             conn.info.activity.set_paused(false);
         }
-        conn.worker.backpressure.must_wait(&*conn.worker.backend, conn.has_pending_replies(), cx)
+        conn.worker.backpressure.must_wait(&*conn.worker.backend, self.yields_early(), cx)
+    }
+
+    /// Returns true if the client pauses as soon as the backend is congested: it waits for replies anyway, or its
+    /// request is long.
+    fn yields_early(&self) -> bool {
+        self.ctx.conn.has_pending_replies() || self.long_request.room() > 0
     }
 
     fn is_full(&self) -> bool {
@@ -494,6 +500,10 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     self.turn.count_command(|| shared.now_us());
                     at += consumed;
                     self.requested += consumed;
+                    // One long command can fill the backend's queue, which would refuse the next.
+                    if self.ctx.worker.backend.is_congested(false) {
+                        break;
+                    }
                 }
                 Err(error) => {
                     Counters::add(&self.ctx.worker.recorder.counters().protocol_errors, 1);

@@ -2,6 +2,8 @@
 
 /// The size in bytes above which an empty buffer is freed and consumed bytes are compacted away.
 const INPUT_BYTES_KEPT: usize = 16 * 1024;
+/// The capacity in bytes up to which a buffer with unread bytes never shrinks.
+const INPUT_BYTES_KEPT_IN_USE: usize = 256 * 1024;
 
 /// The bytes received from a client that have not been executed yet.
 #[derive(Debug, Default)]
@@ -39,6 +41,8 @@ impl Input {
             }
         } else if self.consumed > INPUT_BYTES_KEPT && self.consumed * 2 > self.bytes.len() {
             self.bytes.drain(..self.consumed);
+            // The beginning of the next request must not keep the room of a long one.
+            self.bytes.shrink_to(INPUT_BYTES_KEPT_IN_USE.max(2 * self.bytes.len()));
             self.consumed = 0;
         }
     }
@@ -47,6 +51,14 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_request_gives_its_room_back_although_the_next_has_begun() {
+        let mut input = Input::default();
+        input.push(&vec![7; 4 << 20]);
+        input.consume((4 << 20) - 3);
+        assert!(input.unread() == [7; 3] && input.bytes.capacity() <= INPUT_BYTES_KEPT_IN_USE);
+    }
 
     #[test]
     fn consumed_bytes_are_dropped_once_they_are_the_majority() {

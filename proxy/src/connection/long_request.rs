@@ -17,6 +17,8 @@ use crate::clients::Clients;
 const LONG_BYTES: usize = 1 << 20;
 /// The time for which a slow sender keeps others waiting.
 const TURN: Duration = Duration::from_secs(1);
+/// The bytes that must arrive within a turn for it to be renewed.
+const TURN_BYTES: usize = 4 << 20;
 
 /// The stage of the request that a client is sending.
 pub enum LongRequest {
@@ -26,7 +28,8 @@ pub enum LongRequest {
         bytes: usize,
         _room: Option<OwnedSemaphorePermit>,
         ends: Pin<Box<Sleep>>,
-        was_held_up: bool,
+        /// The bytes that had arrived when the turn began.
+        arrived_before: usize,
     },
     /// The turn has ended, and the rest is read without one.
     Late,
@@ -53,18 +56,28 @@ impl LongRequest {
         if let Self::Arriving { bytes, .. } = self { *bytes } else { 0 }
     }
 
-    /// Returns true if the request must wait for its turn. A turn does not run out while the proxy itself `is_held_up`.
+    /// Returns true if the request must wait for its turn. A turn is renewed if enough has `arrived` in it, or if all has
+    /// arrived and the proxy itself `is_held_up`.
     #[inline]
-    pub fn must_wait(&mut self, is_held_up: impl FnOnce() -> bool, cx: &mut Context<'_>) -> bool {
+    pub fn must_wait(
+        &mut self,
+        arrived: usize,
+        is_held_up: impl FnOnce() -> bool,
+        cx: &mut Context<'_>,
+    ) -> bool {
         if let Self::Waiting(bytes, room) = self {
             let Poll::Ready(_room) = room.as_mut().poll(cx) else { return true };
-            *self = Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), was_held_up: false };
+            *self =
+                Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), arrived_before: arrived };
         }
-        if let Self::Arriving { ends, was_held_up, .. } = self {
-            if std::mem::replace(was_held_up, is_held_up()) {
+        if let Self::Arriving { bytes, ends, arrived_before, .. } = self
+            && ends.as_mut().poll(cx).is_ready()
+        {
+            let is_fast = arrived >= std::mem::replace(arrived_before, arrived) + TURN_BYTES;
+            if is_fast || arrived >= *bytes && is_held_up() {
                 ends.as_mut().reset(Instant::now() + TURN);
-            }
-            if ends.as_mut().poll(cx).is_ready() {
+                let _ = ends.as_mut().poll(cx);
+            } else {
                 *self = Self::Late;
             }
         }
@@ -86,16 +99,19 @@ mod tests {
             request.expect(bytes, &clients);
             request
         });
-        let mut waiting = |requests: &mut [LongRequest; 4], is_held_up| {
-            requests.each_mut().map(|request| request.must_wait(|| is_held_up, &mut cx))
+        let mut waiting = |requests: &mut [LongRequest; 4], arrived, is_held_up| {
+            requests.each_mut().map(|request| request.must_wait(arrived, || is_held_up, &mut cx))
         };
-        assert_eq!(waiting(&mut requests, true), [false, true, true, false]);
-        sleep(5 * TURN).await;
-        assert_eq!(waiting(&mut requests, false), [false, true, true, false]);
-        sleep(2 * TURN).await;
-        assert_eq!(waiting(&mut requests, false), [false, false, true, false]);
+        for (arrived, is_held_up) in [(0, false), (TURN_BYTES, false), (TURN_BYTES, true)] {
+            assert_eq!(waiting(&mut requests, arrived, is_held_up), [false, true, true, false]);
+            sleep(2 * TURN).await;
+        }
+        assert_eq!(waiting(&mut requests, TURN_BYTES, false), [false, false, true, false]);
         assert_eq!(requests.each_ref().map(LongRequest::room), [0, 99 << 20, 0, 0]);
         requests[1].end();
-        assert_eq!(waiting(&mut requests, false), [false; 4]);
+        assert_eq!(waiting(&mut requests, 0, false), [false; 4]);
+        sleep(2 * TURN).await;
+        waiting(&mut requests, 1000, true);
+        assert_eq!(requests[2].room(), 0, "congestion does not excuse a slow sender");
     }
 }

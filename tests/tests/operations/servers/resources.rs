@@ -194,8 +194,11 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
             // Each goes on until all have been served twice.
             writers.push(async move {
                 for round in 1..30 {
-                    let reply = client.call([&b"SET"[..], &[b'a' + number], &long[round..]]).await;
-                    assert_eq!(reply.expect("the server keeps the connection").to_string(), "OK");
+                    let key = [b'a' + number];
+                    let commands =
+                        [encode([&b"SET"[..], &key, &long[round..]]), encode([&b"EXISTS"[..], &key])];
+                    let replies = client.pipeline(&commands).await.expect("the server keeps the connection");
+                    assert_eq!(replies.iter().map(ToString::to_string).collect::<Vec<_>>(), ["OK", "1"]);
                     served.fetch_add(u8::from(round == 2), Relaxed);
                     if served.load(Relaxed) == WRITERS {
                         return round;
