@@ -72,11 +72,6 @@ use crate::engine::EngineError;
 const MEMORY_BYTES_MAX: usize = 16 << 10;
 /// The bytes that a write counts as in addition to its effects, for its place in the overlay.
 const WRITE_BYTES: usize = 32;
-/// The number of times that a long store key counts towards a command's memory. RocksDB keeps keys in the indexes and the
-/// metadata of its files, and copies them into several buffers of each flush and compaction.
-const KEY_COPIES: u64 = 48;
-/// The length in bytes up to which a store key is always accepted.
-const SHORT_KEY_BYTES: usize = 1 << 20;
 /// The capacity of the undo log that is kept for reuse by the next command.
 const UNDO_KEPT_MAX: usize = 64;
 
@@ -295,12 +290,6 @@ impl<'a> View<'a> {
 
     /// Stores a value, which `is_edited` if it was made from the key's old one.
     fn store(&mut self, key: Bytes, value: Bytes, is_edited: bool) {
-        let limit = self.progress.rules.limits.command_bytes;
-        if key.len() > SHORT_KEY_BYTES && limit > 0 && key.len() as u64 * KEY_COPIES > limit {
-            self.quota_guard.set_refused(true);
-            self.progress.overfull = true;
-            return;
-        }
         if self.is_guarded() && self.write_guarded(&key, Some(&value)) {
             return;
         }

@@ -174,11 +174,6 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
     let in_transaction = |commands: &str| format!("SET k <x>10000000; MULTI; {commands}; EXEC");
     let cases = [
         "SADD k <x>1000; SRANDMEMBER k -900000",
-        "SADD k <x>4000000",
-        "HSET k <x>4000000 1",
-        "SET <x>4000000 1",
-        "SET k 1; RENAME k <x>4000000",
-        "EVAL redis.call('sadd','k',ARGV[1]) 0 <x>4000000",
         "HSET k f <x>100000; HRANDFIELD k -9000 WITHVALUES",
         r#"JSON.SET k $ [<{"x":1},>2500000true]"#,
         r#"JSON.SET k $ [<1,>2000true]; JSON.SET k $[*] "<x>200000""#,
@@ -197,8 +192,6 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
         assert!(errors.contains("`command_memory_bytes`"), "{case:.99}: {errors:.200}");
         play(&mut server.client, "FLUSHALL => OK").await;
     }
-    let (added, _) = server.send(&["SADD <x>1048576 <x>1048576"]).await;
-    assert_eq!(added.to_string(), "1");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Brings the points of many keys into the processor's cache at once (ADR 28).
 //!
 //! The cache misses of a lookup depend on each other, and too many instructions lie between two lookups for theirs to overlap.
-//! So the points are first located without being read, and then read in a tight loop.
+//! This module therefore first locates the points without reading them, and then reads them in a tight loop.
 
 use std::hint::black_box;
 
