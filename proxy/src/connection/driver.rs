@@ -478,7 +478,8 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     at = buf.len();
                 }
                 Ok(Decoded::Incomplete { need_hint }) => {
-                    self.long_request.expect(buf.len() - at + need_hint, &shared.clients);
+                    let arrived = buf.len() - at;
+                    self.long_request.expect(arrived + need_hint, arrived, &shared.clients);
                     self.has_backlog = false;
                     break;
                 }

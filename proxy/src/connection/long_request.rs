@@ -15,10 +15,10 @@ use crate::clients::Clients;
 
 /// The length in bytes from which a request needs a turn.
 const LONG_BYTES: usize = 1 << 20;
-/// The time for which a slow sender keeps others waiting.
+/// The time that a turn has at first, and that it gains for each [`LONG_BYTES`] that arrive.
 const TURN: Duration = Duration::from_secs(1);
-/// The bytes that must arrive within a turn for it to be renewed.
-const TURN_BYTES: usize = 4 << 20;
+/// The most time that a turn has left, which is how long a sender that falls silent keeps others waiting.
+const TURN_MAX: Duration = Duration::from_secs(10);
 
 /// The stage of the request that a client is sending.
 pub enum LongRequest {
@@ -28,17 +28,22 @@ pub enum LongRequest {
         bytes: usize,
         _room: Option<OwnedSemaphorePermit>,
         ends: Pin<Box<Sleep>>,
-        /// The bytes that had arrived when the turn began.
-        arrived_before: usize,
+        /// The bytes for which the turn has gained its time, or that had arrived before it.
+        counted: usize,
     },
-    /// The turn has ended, and the rest is read without one.
-    Late,
+    /// The turn has ended. The request needs another once this many bytes have arrived.
+    Late(usize),
 }
 
 impl LongRequest {
-    /// Notes that the incomplete request has at least this many bytes.
-    pub fn expect(&mut self, bytes: usize, clients: &Clients) {
-        if bytes >= LONG_BYTES && matches!(self, Self::None) {
+    /// Notes that the incomplete request has at least this many bytes, of which some have `arrived`.
+    pub fn expect(&mut self, bytes: usize, arrived: usize, clients: &Clients) {
+        let needs_turn = match self {
+            Self::None => bytes >= LONG_BYTES,
+            Self::Late(until) => arrived >= *until,
+            Self::Waiting(..) | Self::Arriving { .. } => false,
+        };
+        if needs_turn {
             *self = Self::Waiting(bytes, Box::pin(clients.room_for_request(bytes)));
         }
     }
@@ -56,8 +61,8 @@ impl LongRequest {
         if let Self::Arriving { bytes, .. } = self { *bytes } else { 0 }
     }
 
-    /// Returns true if the request must wait for its turn. A turn is renewed if enough has `arrived` in it, or if all has
-    /// arrived and the proxy itself `is_held_up`.
+    /// Returns true if the request must wait for its turn. A turn does not end while all has `arrived` and the proxy itself
+    /// `is_held_up`.
     #[inline]
     pub fn must_wait(
         &mut self,
@@ -67,18 +72,21 @@ impl LongRequest {
     ) -> bool {
         if let Self::Waiting(bytes, room) = self {
             let Poll::Ready(_room) = room.as_mut().poll(cx) else { return true };
-            *self =
-                Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), arrived_before: arrived };
+            *self = Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), counted: arrived };
         }
-        if let Self::Arriving { bytes, ends, arrived_before, .. } = self
-            && ends.as_mut().poll(cx).is_ready()
-        {
-            let is_fast = arrived >= std::mem::replace(arrived_before, arrived) + TURN_BYTES;
-            if is_fast || arrived >= *bytes && is_held_up() {
+        let Self::Arriving { bytes, ends, counted, .. } = self else { return false };
+        let gained = arrived.saturating_sub(*counted) / LONG_BYTES;
+        if gained > 0 {
+            *counted += gained * LONG_BYTES;
+            let extended = ends.deadline() + TURN * gained as u32;
+            ends.as_mut().reset(extended.min(Instant::now() + TURN_MAX));
+        }
+        if ends.as_mut().poll(cx).is_ready() {
+            if arrived >= *bytes && is_held_up() {
                 ends.as_mut().reset(Instant::now() + TURN);
                 let _ = ends.as_mut().poll(cx);
             } else {
-                *self = Self::Late;
+                *self = Self::Late(arrived + LONG_BYTES);
             }
         }
         false
@@ -91,27 +99,54 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn requests_wait_in_order_but_not_long_for_a_slow_sender() {
-        let (clients, mut cx) = (Clients::new(0).within(8 << 20), Context::from_waker(Waker::noop()));
-        let mut requests = [4 << 20, 99 << 20, 1 << 20, 1000].map(|bytes| {
+    const MIB: usize = 1 << 20;
+
+    fn requests<const N: usize>(clients: &Clients, lengths: [usize; N]) -> [LongRequest; N] {
+        lengths.map(|bytes| {
             let mut request = LongRequest::None;
-            request.expect(bytes, &clients);
+            request.expect(bytes, 0, clients);
             request
-        });
-        let mut waiting = |requests: &mut [LongRequest; 4], arrived, is_held_up| {
-            requests.each_mut().map(|request| request.must_wait(arrived, || is_held_up, &mut cx))
-        };
-        for (arrived, is_held_up) in [(0, false), (TURN_BYTES, false), (TURN_BYTES, true)] {
+        })
+    }
+
+    fn waiting<const N: usize>(
+        requests: &mut [LongRequest; N],
+        arrived: usize,
+        is_held_up: bool,
+    ) -> [bool; N] {
+        let mut cx = Context::from_waker(Waker::noop());
+        requests.each_mut().map(|request| request.must_wait(arrived, || is_held_up, &mut cx))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_in_order_but_not_long_for_a_silent_sender() {
+        let mut requests = requests(&Clients::new(0).within(8 * MIB), [4 * MIB, 99 * MIB, MIB, 1000]);
+        for (arrived, is_held_up) in [(0, false), (4 * MIB, false), (4 * MIB, true)] {
             assert_eq!(waiting(&mut requests, arrived, is_held_up), [false, true, true, false]);
-            sleep(2 * TURN).await;
+            sleep(3 * TURN).await;
         }
-        assert_eq!(waiting(&mut requests, TURN_BYTES, false), [false, false, true, false]);
-        assert_eq!(requests.each_ref().map(LongRequest::room), [0, 99 << 20, 0, 0]);
+        assert_eq!(waiting(&mut requests, 4 * MIB, false), [false, false, true, false]);
+        assert_eq!(requests.each_ref().map(LongRequest::room), [0, 99 * MIB, 0, 0]);
         requests[1].end();
         assert_eq!(waiting(&mut requests, 0, false), [false; 4]);
         sleep(2 * TURN).await;
         waiting(&mut requests, 1000, true);
         assert_eq!(requests[2].room(), 0, "congestion does not excuse a slow sender");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_may_pause_for_a_while_and_after_that_needs_another_turn() {
+        let clients = Clients::new(0).within(64 * MIB);
+        let mut requests = requests(&clients, [36 * MIB; 2]);
+        for (arrived, pause) in
+            [(0, TURN / 2), (3 * MIB, 3 * TURN), (20 * MIB, 9 * TURN), (20 * MIB, 2 * TURN)]
+        {
+            assert_eq!(waiting(&mut requests, arrived, false), [false, true]);
+            sleep(pause).await;
+        }
+        for (arrived, waits) in [(20 * MIB, false), (21 * MIB - 1, false), (21 * MIB, true)] {
+            requests[0].expect(36 * MIB, arrived, &clients);
+            assert_eq!(waiting(&mut requests, arrived, false), [waits, false]);
+        }
     }
 }
