@@ -29,7 +29,7 @@ pub fn cut(parts: Vec<Bytes>) -> impl Iterator<Item = (Bytes, u64)> {
 pub struct Misfit;
 
 /// The pieces of one payload that have arrived.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 pub struct Joiner {
     bytes: Vec<u8>,
     remaining: u64,

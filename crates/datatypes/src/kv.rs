@@ -110,6 +110,18 @@ pub fn spliced_len(len: usize, splices: &[Splice]) -> usize {
     splices.iter().fold(len, |len, splice| len + splice.bytes.len() - splice.range.len())
 }
 
+/// Passes the bytes that take the place of `old[within]` to `append`, piece by piece. The range covers all splices.
+#[inline]
+pub fn append_spliced(old: &[u8], within: Range<usize>, splices: &[Splice], mut append: impl FnMut(&[u8])) {
+    let mut copied = within.start;
+    for Splice { range, bytes } in splices {
+        append(&old[copied..range.start]);
+        append(bytes);
+        copied = range.end;
+    }
+    append(&old[copied..within.end]);
+}
+
 /// Returns `value` with these splices, whose ranges are disjoint and ascending. It is copied only if it is shared.
 pub fn spliced(value: Bytes, splices: &[Splice]) -> Bytes {
     let added: usize = splices.iter().map(|it| it.bytes.len().saturating_sub(it.range.len())).sum();

@@ -92,6 +92,7 @@ mod tests {
         for other in [closing, RaftItem { stream: 8, ..first.clone() }] {
             assert_eq!(joiner.join(pieces[0].clone()), Ok(None));
             assert_eq!(joiner.join(other.clone()), Ok(Some(other)));
+            assert!(joiner.pieces == pieces::Joiner::default(), "the withdrawn pieces are freed");
         }
         assert_eq!(joiner.join(pieces[0].clone()), Ok(None));
         assert_eq!(joiner.join(pieces[4].clone()), Err(Malformed));

@@ -5,7 +5,7 @@
 //! - If the value is the committed one, the overlay gets [only the patch](super::patches).
 
 use bytes::Bytes;
-use datatypes::kv::{Splice, spliced, spliced_len};
+use datatypes::kv::{Splice, append_spliced, spliced, spliced_len};
 use smallvec::SmallVec;
 
 use super::{Overlay, Undo, View};
@@ -77,13 +77,9 @@ impl View<'_> {
 
     /// Writes the splices of a committed value as one patch. Returns false if that is not worth it.
     fn patch_committed(&mut self, key: &[u8], old: &[u8], splices: &[Splice]) -> bool {
-        let Some(head) = splices.first().map(|first| first.range.start) else { return false };
-        let (mut middle, mut end) = (SmallVec::<[u8; 64]>::new(), head);
-        for Splice { range, bytes } in splices {
-            middle.extend_from_slice(&old[end..range.start]);
-            middle.extend_from_slice(bytes);
-            end = range.end;
-        }
+        let (Some(first), Some(last)) = (splices.first(), splices.last()) else { return false };
+        let (head, end, mut middle) = (first.range.start, last.range.end, SmallVec::<[u8; 64]>::new());
+        append_spliced(old, head..end, splices, |piece| middle.extend_from_slice(piece));
         self.store_patch(key, &Patch { before: old.len(), head, tail: old.len() - end, middle: &middle })
     }
 }

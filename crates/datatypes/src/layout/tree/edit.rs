@@ -8,7 +8,7 @@ use super::page::{
     entries, entries_from, entry_at, level,
 };
 use super::{Pages, Splices, Tree};
-use crate::kv::{Kv, Splice, StoreError, spliced, spliced_len};
+use crate::kv::{Kv, Splice, StoreError, append_spliced, spliced, spliced_len};
 
 /// The size in bytes below which a shrinking page joins its left neighbour.
 const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
@@ -253,13 +253,8 @@ fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
     if !splices.spilled() && (BYTES_MIN..=LEAF_BYTES_MAX).contains(&len) {
         return (Changed::Spliced(splices), growth);
     }
-    let (mut new, mut copied) = (Vec::with_capacity(len), 0);
-    for Splice { range, bytes } in splices {
-        new.extend_from_slice(&old[copied..range.start]);
-        new.extend_from_slice(&bytes);
-        copied = range.end;
-    }
-    new.extend_from_slice(&old[copied..]);
+    let mut new = Vec::with_capacity(len);
+    append_spliced(old, 0..old.len(), &splices, |piece| new.extend_from_slice(piece));
     (Changed::Whole(new), growth)
 }
 
