@@ -102,6 +102,8 @@ pub enum Feature {
     Standby,
     /// A proxy sends the commands of a long batch in pieces.
     BatchPieces,
+    /// RocksDB has long keys under their digests.
+    DigestedKeys,
 }
 
 impl Feature {
@@ -140,6 +142,7 @@ impl Feature {
             | Self::ForgottenReplies
             | Self::Standby
             | Self::BatchPieces
+            | Self::DigestedKeys
             | Self::DividedRuns => 13,
         })
     }

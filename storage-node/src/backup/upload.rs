@@ -15,7 +15,10 @@ use tokio::{
 use tonic::Status;
 
 use super::{Backups, Failure, target::Target};
-use crate::{engine::Checkpoint, transfer::tail};
+use crate::{
+    engine::{Checkpoint, Position},
+    transfer::tail,
+};
 
 /// The replies of one stream of the export service.
 pub type Replies = mpsc::Sender<Result<ExportReply, Status>>;
@@ -69,8 +72,7 @@ impl Upload {
         let target = self.backups.target().map_err(status)?;
         let _one = target.copying.lock().await;
         self.write(&request, Area::Copy, move |writer| {
-            let mut pairs = checkpoint.pairs();
-            pairs.seek_to_first();
+            let mut pairs = checkpoint.pairs_at(Position::default());
             while let Some((key, value)) = pairs.item() {
                 put_bytes(&mut writer.plain, key);
                 put_bytes(&mut writer.plain, value);

@@ -3,13 +3,18 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::atomic::Ordering::Relaxed,
 };
 
 use bytes::Bytes;
 use commands::wire::take_bytes;
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
-use super::{Engine, GroupDb, set_current};
+use super::{
+    Engine, GroupDb,
+    long_keys::{digested_key, digested_value, is_long},
+    set_current,
+};
 
 /// The number of bytes of key-value pairs that are buffered and then written as one SST file.
 const FILE_BYTES: usize = 32 << 20;
@@ -56,14 +61,22 @@ impl DbBuilder {
         let options = self.engine.bulk_options().map_err(io::Error::other)?;
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(io::Error::other)?;
-        for page in self.gathered.drain(..) {
+        let (may_digest, mut long) = (self.engine.may_digest.load(Relaxed), Vec::new());
+        let pages = std::mem::take(&mut self.gathered);
+        for page in &pages {
             let mut rest = &page[..];
             while !rest.is_empty() {
                 let key = take_bytes(&mut rest).map_err(io::Error::other)?;
                 let value = take_bytes(&mut rest).map_err(io::Error::other)?;
-                writer.put(key, value).map_err(io::Error::other)?;
+                if may_digest && is_long(key) {
+                    long.push((digested_key(key), key, value));
+                } else {
+                    put_digested(&mut writer, &mut long)?;
+                    writer.put(key, value).map_err(io::Error::other)?;
+                }
             }
         }
+        put_digested(&mut writer, &mut long)?;
         writer.finish().map_err(io::Error::other)?;
         self.files.push(path);
         Ok(())
@@ -83,6 +96,15 @@ impl DbBuilder {
         set_current(&self.dir, self.generation)?;
         Ok(db)
     }
+}
+
+/// Writes consecutive pairs with long keys in the order of their digests, and removes them. Files may therefore overlap, which
+/// RocksDB allows.
+fn put_digested(writer: &mut SstFileWriter<'_>, long: &mut Vec<(Vec<u8>, &[u8], &[u8])>) -> io::Result<()> {
+    long.sort_unstable();
+    long.drain(..)
+        .try_for_each(|(digested, key, value)| writer.put(digested, digested_value(key, value)))
+        .map_err(io::Error::other)
 }
 
 fn staging(dir: &Path, generation: u64) -> PathBuf {

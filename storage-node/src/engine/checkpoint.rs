@@ -4,7 +4,7 @@ use std::{fs, io, path::PathBuf};
 
 use rocksdb::{DB, ReadOptions};
 
-use super::{Reader, StoredPairs};
+use super::{Position, Reader, StoredPairs};
 
 /// A RocksDB checkpoint. It does not depend on the database that it was made of, and is deleted when it is dropped.
 pub struct Checkpoint {
@@ -30,11 +30,11 @@ impl Checkpoint {
         Reader::of(&self.db).once()
     }
 
-    /// Returns an iterator over all keys, which has no position yet.
-    pub fn pairs(&self) -> StoredPairs<'_> {
+    /// Returns an iterator over all keys. The default position is that of the first.
+    pub fn pairs_at(&self, position: Position) -> StoredPairs<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
-        self.db.raw_iterator_opt(options)
+        StoredPairs::at(&self.db, options, position)
     }
 }
 

@@ -18,7 +18,7 @@ use parking_lot::{Condvar, Mutex};
 use rocksdb::perf::PerfMetric;
 use tokio::sync::Notify;
 
-use super::{COUNTERS, GroupDb};
+use super::{COUNTERS, GroupDb, long_keys};
 
 /// The most reads that a node has under way at once.
 const THREADS_MAX: usize = 16;
@@ -68,7 +68,7 @@ impl Fetch {
     fn read(&self, miss: Miss) {
         match miss {
             Miss::Key(key) => {
-                let read = self.db.db.get_pinned_opt(&key, &self.db.read_options);
+                let read = long_keys::get(&self.db.db, &key, &self.db.read_options);
                 if let (Ok(value), Some(keep)) = (read, &self.keep) {
                     keep(&key, value.as_deref());
                 }

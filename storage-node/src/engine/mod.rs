@@ -5,11 +5,14 @@
 //!   one and is replaced atomically, so installing a snapshot is all or nothing.
 //! - All databases and checkpoints share one block cache, which also holds their filters and indexes.
 
+mod batch;
 mod builder;
 mod checkpoint;
 mod damage;
 mod fetch;
+mod long_keys;
 mod pages;
+mod pairs;
 mod reader;
 mod rewriting;
 #[cfg(test)]
@@ -27,11 +30,11 @@ use std::{
 
 use bytes::Bytes;
 use daemon::{checked_file, files};
+pub use rocksdb::Error as EngineError;
 use rocksdb::{
-    Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteBufferManager, WriteOptions,
+    Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteBufferManager,
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
-pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
 use topology::{GroupId, ReplicaId};
 
 pub use builder::DbBuilder;
@@ -39,6 +42,7 @@ pub use checkpoint::Checkpoint;
 pub use damage::{Damage, is_damage};
 pub use fetch::{Fetch, Fetcher, Keep, Miss, has_read_disk};
 pub use pages::Pages;
+pub use pairs::{Position, StoredPairs};
 pub use reader::Reader;
 use tuning::{Fit, MEMTABLES};
 
@@ -50,6 +54,12 @@ const REPLICA_CHECKED: &str = "replica.json";
 const DAMAGED: &str = ".damaged";
 /// The suffix of a group's directory name once the directory is marked for deletion.
 const RETIRED: &str = ".retired";
+
+static WITHOUT_FILLING: LazyLock<ReadOptions> = LazyLock::new(|| {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
+});
 
 thread_local! {
     static COUNTERS: PerfContext = {
@@ -82,6 +92,8 @@ pub struct Engine {
     root: PathBuf,
     cache: Cache,
     has_room_for_filters: Arc<AtomicBool>,
+    /// True if long keys are written under their digests.
+    may_digest: Arc<AtomicBool>,
     memtable_bytes: usize,
     /// The limit of the memtables of all databases together.
     memtables: Option<WriteBufferManager>,
@@ -111,12 +123,20 @@ impl Engine {
             root,
             cache: tuning::block_cache(cache_bytes),
             has_room_for_filters: Arc::default(),
+            may_digest: Arc::default(),
             memtable_bytes,
             memtables: None,
             opened: Arc::default(),
             write_delay_ns: Arc::default(),
             compression,
         })
+    }
+
+    /// Writes long keys under their digests from now on, if `is_allowed`. Builds of earlier formats would misread them.
+    pub fn digest_long_keys_if(&self, is_allowed: impl FnOnce() -> bool) {
+        if !self.may_digest.load(Relaxed) && is_allowed() {
+            self.may_digest.store(true, Relaxed);
+        }
     }
 
     /// Changes the size of the block cache, and evicts the blocks that no longer fit.
@@ -292,7 +312,8 @@ impl Engine {
     fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
         let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
         let batch_bytes_max = self.memtables.as_ref().map_or(usize::MAX, WriteBufferManager::get_buffer_size);
-        GroupDb { db, read_options: Arc::default(), batch_bytes_max, fitted, write_delay_ns, dir, generation }
+        let (read_options, may_digest) = (Arc::default(), self.may_digest.clone());
+        GroupDb { db, read_options, may_digest, batch_bytes_max, fitted, write_delay_ns, dir, generation }
     }
 }
 
@@ -302,6 +323,7 @@ pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
+    may_digest: Arc<AtomicBool>,
     /// The size of the largest batch that may stay in a memtable.
     batch_bytes_max: usize,
     fitted: Arc<parking_lot::Mutex<Fit>>,
@@ -312,7 +334,7 @@ pub struct GroupDb {
 
 impl GroupDb {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
-        Ok(self.db.get_pinned_opt(key, &self.read_options)?.map(|value| Bytes::copy_from_slice(&value)))
+        Ok(long_keys::get(&self.db, key, &self.read_options)?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Looks up a key without adding to the block cache, and passes its value to `take`.
@@ -321,12 +343,7 @@ impl GroupDb {
         key: &[u8],
         take: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, rocksdb::Error> {
-        static WITHOUT_FILLING: LazyLock<ReadOptions> = LazyLock::new(|| {
-            let mut options = ReadOptions::default();
-            options.fill_cache(false);
-            options
-        });
-        Ok(self.db.get_pinned_opt(key, &WITHOUT_FILLING)?.map(|value| take(&value)))
+        Ok(long_keys::get(&self.db, key, &WITHOUT_FILLING)?.map(|value| take(&value)))
     }
 
     /// Looks up a key in the memtables and the block cache. Returns `None` if they cannot answer, or if the
@@ -337,28 +354,10 @@ impl GroupDb {
             options.set_read_tier(ReadTier::BlockCache);
             options
         });
-        match self.db.get_pinned_opt(key, &WITHOUT_DISK).ok()? {
+        match long_keys::get(&self.db, key, &WITHOUT_DISK).ok()? {
             Some(value) if value.len() > bytes_max => None,
             value => Some(value.map(|value| Bytes::copy_from_slice(&value))),
         }
-    }
-
-    /// Writes a batch to the memtable. The batch is durable after the next [`flush`](Self::flush).
-    ///
-    /// A batch that exceeds the memory of all memtables is flushed at once. RocksDB would keep up to three of them.
-    pub fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
-        let is_oversized = batch.size_in_bytes() > self.batch_bytes_max;
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        COUNTERS.with(|counters| {
-            let before_ns = counters.metric(PerfMetric::WriteDelayTime);
-            set_perf_stats(PerfStatsLevel::EnableTimeExceptForMutex);
-            let written = self.db.write_opt(batch, &options);
-            set_perf_stats(PerfStatsLevel::EnableCount);
-            self.write_delay_ns.fetch_add(counters.metric(PerfMetric::WriteDelayTime) - before_ns, Relaxed);
-            written
-        })?;
-        if is_oversized { self.flush() } else { Ok(()) }
     }
 
     /// Returns the approximate number of bytes in memtables, which are not on disk yet.

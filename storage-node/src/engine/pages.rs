@@ -1,11 +1,11 @@
 //! Reads a RocksDB checkpoint page by page, to send it as a Raft snapshot.
 
-use std::{io, ops::Bound};
+use std::io;
 
 use bytes::Bytes;
 use commands::wire::put_bytes;
 
-use super::Checkpoint;
+use super::{Checkpoint, Position};
 
 /// The target size of a snapshot page in bytes. A page ends with the first key-value pair that reaches this
 /// size.
@@ -16,41 +16,26 @@ const PAGE_BYTES: usize = 1 << 20;
 pub struct Pages {
     checkpoint: Checkpoint,
     /// The position at which the next page starts. `None` after the last page.
-    next: Option<Bound<Vec<u8>>>,
+    next: Option<Position>,
 }
 
 impl Pages {
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, next: Some(Bound::Included(Vec::new())) }
+        Self { checkpoint, next: Some(Position::default()) }
     }
 
     /// Returns the next page of pairs in key order (length-prefixed key, length-prefixed value, …), or `None`
     /// at the end.
     pub fn next_page(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(next) = &self.next else { return Ok(None) };
-        let mut iterator = self.checkpoint.pairs();
-        match next {
-            Bound::Included(key) => iterator.seek(key),
-            Bound::Excluded(key) => {
-                iterator.seek(key);
-                if iterator.key() == Some(key) {
-                    iterator.next();
-                }
-            }
-            Bound::Unbounded => iterator.seek_to_first(),
-        }
+        let Some(next) = self.next.take() else { return Ok(None) };
+        let mut pairs = self.checkpoint.pairs_at(next);
         let mut page = Vec::with_capacity(PAGE_BYTES + 4096);
-        while page.len() < PAGE_BYTES {
-            let Some((key, value)) = iterator.item() else {
-                iterator.status().map_err(io::Error::other)?;
-                self.next = None;
-                break;
-            };
+        while let Some((key, value)) = pairs.item().filter(|_| page.len() < PAGE_BYTES) {
             put_bytes(&mut page, key);
             put_bytes(&mut page, value);
-            self.next = Some(Bound::Excluded(key.to_vec()));
-            iterator.next();
+            pairs.next();
         }
+        self.next = pairs.into_position().map_err(io::Error::other)?;
         Ok((!page.is_empty()).then(|| Bytes::from(page)))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
 
-use super::{EngineError, StoredPairs};
+use super::{EngineError, StoredPairs, long_keys, pairs::Direction};
 
 /// Read access to a RocksDB database.
 #[derive(Clone, Copy)]
@@ -50,32 +50,26 @@ impl<'a> Reader<'a> {
     }
 
     pub fn get(self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.db.get_pinned_opt(key, &self.options())?.map(|value| Bytes::copy_from_slice(&value)))
+        Ok(long_keys::get(self.db, key, &self.options())?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Returns an iterator over the keys in `from <= key < to`, positioned at the first key.
     pub fn range(self, from: &[u8], to: &[u8]) -> StoredPairs<'a> {
-        let mut iterator = self.iterator(from, to);
-        iterator.seek(from);
-        iterator
+        self.iterator(from, to, Direction::Forward)
     }
 
     /// Returns an iterator over the keys in `from <= key < to`, positioned at the last key.
     pub fn range_back(self, from: &[u8], to: &[u8]) -> StoredPairs<'a> {
-        let mut iterator = self.iterator(from, to);
-        iterator.seek_to_last();
-        iterator
+        self.iterator(from, to, Direction::Backward)
     }
 
-    fn iterator(self, from: &[u8], to: &[u8]) -> StoredPairs<'a> {
+    fn iterator(self, from: &[u8], to: &[u8], direction: Direction) -> StoredPairs<'a> {
         let mut options = self.options();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
         match self.scans {
             Scans::Fill => {}
             Scans::Bypass => options.fill_cache(false),
             Scans::CachedOnly => options.set_read_tier(ReadTier::BlockCache),
         }
-        self.db.raw_iterator_opt(options)
+        StoredPairs::new(self.db, options, (from, to), direction)
     }
 }

@@ -37,9 +37,9 @@ fn snapshot_data_is_compressed_and_has_filters() {
 fn a_cached_lookup_tells_a_missing_key_from_one_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let db = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap().open(GroupId(1)).unwrap();
-    let mut batch = WriteBatch::default();
+    let mut batch = db.batch(0);
     batch.put(b"k", VALUE);
-    db.write(batch).unwrap();
+    batch.write().unwrap();
     let found = Some(Some(Bytes::from_static(&VALUE)));
     assert_eq!(db.get_cached(b"k", VALUE.len()), found);
     assert_eq!(db.get_cached(b"k", VALUE.len() - 1), None);
@@ -57,9 +57,9 @@ fn replaced_files_leave_the_block_cache() {
     let engine = Engine::new(dir.path().to_owned(), 64 << 20, 32 << 20, "lz4").unwrap();
     let db = engine.open(GroupId(1)).unwrap();
     let rewrite = |_| {
-        let mut batch = WriteBatch::default();
+        let mut batch = db.batch(0);
         (0..KEYS).for_each(|key| batch.put(key.to_be_bytes(), &VALUE[..100]));
-        db.write(batch).unwrap();
+        batch.write().unwrap();
         db.flush().unwrap();
         db.compact(&[0], &[1]);
         engine.cache.get_usage()
@@ -70,9 +70,9 @@ fn replaced_files_leave_the_block_cache() {
 
 /// Writes a file with every second of these keys.
 fn flush_even(db: &GroupDb, keys: std::ops::Range<u32>) {
-    let mut batch = WriteBatch::default();
+    let mut batch = db.batch(0);
     keys.step_by(2).for_each(|key| batch.put(key.to_be_bytes(), &VALUE[..100]));
-    db.write(batch).unwrap();
+    batch.write().unwrap();
     db.flush().unwrap();
 }
 
@@ -121,9 +121,9 @@ fn a_batch_that_exceeds_all_memtables_does_not_stay_in_memory() {
     let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
     let db = engine.with_memtables_within(4 << 20).open(GroupId(1)).unwrap();
     for (bytes, is_in_a_file) in [(100_000, false), (5 << 20, true)] {
-        let mut batch = WriteBatch::default();
+        let mut batch = db.batch(0);
         batch.put(b"k", vec![7; bytes]);
-        db.write(batch).unwrap();
+        batch.write().unwrap();
         assert_eq!(db.file_bytes() > 0, is_in_a_file);
         assert!(db.memtable_bytes() < 1 << 20);
     }

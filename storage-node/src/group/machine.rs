@@ -25,6 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    assignment::Facts,
     shared::Shared,
     store::{
         counts::recount::Recount,
@@ -189,7 +190,17 @@ impl StateMachine {
         self.flush_layer().await
     }
 
+    /// Tells the engine what the cluster's format allows. The log knows the format before meta has been heard.
+    fn follow_format(&self) {
+        self.engine.digest_long_keys_if(|| {
+            let logged = self.shared.with_state(Facts::applied).ok().flatten();
+            self.shared.meta.is_known_to_allow(Feature::DigestedKeys)
+                || logged.is_some_and(|facts| facts.format.allows(Feature::DigestedKeys))
+        });
+    }
+
     async fn flush_layer(&self) -> io::Result<Applied> {
+        self.follow_format();
         let job = self.shared.state.lock().start_flush();
         let running = job.clone();
         self.record_write(self.blocking.run(move || running.run()).await?)?;
@@ -589,6 +600,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let _checkpoint = self.checkpointing.lock().await;
         let _flush = self.flushing.lock().await;
         let old = self.shared.state.lock().db().clone();
+        self.follow_format();
         let mut builder = old.next_generation(&self.engine)?;
         while let Some(page) = snapshot.next().await {
             let page = page?;

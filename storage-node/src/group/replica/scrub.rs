@@ -35,7 +35,7 @@ use topology::{SlotSet, integrity::Check};
 use twox_hash::XxHash3_64;
 
 use crate::{
-    engine::{self, Checkpoint},
+    engine::{self, Checkpoint, Position},
     group::{
         machine::StateMachine,
         shared::Shared,
@@ -290,7 +290,7 @@ fn decode(record: &[u8]) -> Check {
 struct Reading {
     /// The database; `None` once all of it is read.
     files: Option<Checkpoint>,
-    next: Vec<u8>,
+    next: Position,
     hash: XxHash3_64,
     /// The progress, in the measure of the group's stored bytes, which leaves out the values of its own records.
     bytes: u64,
@@ -300,15 +300,20 @@ struct Reading {
 
 impl Reading {
     fn new(files: Checkpoint) -> Self {
-        Self { files: Some(files), next: Vec::new(), hash: XxHash3_64::new(), bytes: 0, step_bytes: 0 }
+        Self {
+            files: Some(files),
+            next: Position::default(),
+            hash: XxHash3_64::new(),
+            bytes: 0,
+            step_bytes: 0,
+        }
     }
 
     /// Reads the next pairs. RocksDB verifies each block on the way.
     fn step(mut self) -> io::Result<Self> {
         let Some(files) = self.files.take() else { return Ok(self) };
-        let mut pairs = files.pairs();
+        let mut pairs = files.pairs_at(std::mem::take(&mut self.next));
         self.step_bytes = 0;
-        pairs.seek(&self.next);
         while let Some((stored, value)) = pairs.item().filter(|_| self.step_bytes < STEP_BYTES) {
             if !UNCOMPARED.iter().any(|kind| stored.starts_with(&kind.prefix())) {
                 for field in [stored, value] {
@@ -322,9 +327,7 @@ impl Reading {
                 if is_data { pair_bytes(stored, value.len()).cast_unsigned() } else { stored.len() as u64 };
             pairs.next();
         }
-        pairs.status().map_err(io::Error::other)?;
-        let next = pairs.key().map(<[u8]>::to_vec);
-        drop(pairs);
+        let next = pairs.into_position().map_err(io::Error::other)?;
         Ok(Self { files: next.is_some().then_some(files), next: next.unwrap_or_default(), ..self })
     }
 }
@@ -334,18 +337,18 @@ mod tests {
     use topology::GroupId;
 
     use super::*;
-    use crate::engine::{Engine, WriteBatch};
+    use crate::engine::Engine;
 
     #[test]
     fn the_values_of_the_journal_count_towards_the_rate() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap();
         let db = engine.open(GroupId(1)).unwrap();
-        let mut batch = WriteBatch::default();
+        let mut batch = db.batch(0);
         for number in 0..30 {
             batch.put([&System::Journal.prefix()[..], &[number]].concat(), vec![0; 100_000]);
         }
-        db.write(batch).unwrap();
+        batch.write().unwrap();
         let reading = Reading::new(db.checkpoint(&engine, "scrub").unwrap()).step().unwrap();
         assert!((STEP_BYTES..2 * STEP_BYTES).contains(&reading.step_bytes), "{}", reading.step_bytes);
         assert!(reading.files.is_some());

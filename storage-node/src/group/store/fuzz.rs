@@ -16,7 +16,7 @@ use super::{
     effects::{Effects, Op},
     state::GroupState,
 };
-use crate::engine::{Engine, WriteBatch};
+use crate::engine::Engine;
 
 const TERM: u64 = 2;
 /// The keys and values that RocksDB has before each entry.
@@ -98,9 +98,9 @@ fn model_after(effects: &Effects, mut model: Model) -> Option<Model> {
 fn fuzz_log_entries() {
     let dir = tempfile::tempdir().unwrap();
     let db = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap().open(GroupId(1)).unwrap();
-    let mut batch = WriteBatch::default();
+    let mut batch = db.batch(0);
     STORED.iter().for_each(|(key, value)| batch.put(key, value));
-    db.write(batch).unwrap();
+    batch.write().unwrap();
     let mut before: Model = STORED.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))).collect();
     before.insert(b"k".to_vec(), None);
     // This crate's tests allocate with jemalloc, so its counter stands in for the fuzzer's allocator.

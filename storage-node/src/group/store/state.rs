@@ -31,7 +31,7 @@ use super::{
     sessions::Sessions,
     sizes::SlotSizes,
 };
-use crate::engine::{EngineError, Fetch, Fetcher, GroupDb, Miss, Reader, WriteBatch};
+use crate::engine::{EngineError, Fetch, Fetcher, GroupDb, Miss, Reader};
 
 const APPLIED_KEY: &[u8] = &System::Applied.prefix();
 pub const CHECK_KEY: &[u8] = &System::Check.prefix();
@@ -568,7 +568,7 @@ impl FlushJob {
         if *is_done {
             return Ok(());
         }
-        let mut batch = WriteBatch::with_capacity_bytes(self.layer.bytes());
+        let mut batch = self.db.batch(self.layer.bytes());
         for (from, to) in self.layer.cleared() {
             batch.delete_range(from, to);
         }
@@ -578,7 +578,7 @@ impl FlushJob {
                 None => batch.delete(&key[..]),
             }
         }
-        self.db.write(batch)?;
+        batch.write()?;
         self.records.iter().for_each(|records| records.apply(&self.layer));
         *is_done = true;
         Ok(())

@@ -4,7 +4,7 @@
 use datatypes::{Record, System, displaced::Displaced, key};
 
 use crate::{
-    engine::{EngineError, GroupDb, WriteBatch},
+    engine::{EngineError, GroupDb},
     group::move_record::MoveRecord,
 };
 
@@ -21,20 +21,20 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
         let Some(record) = record.filter(|record| record.parts(head) == Some(value.parts)) else {
             return Ok(false);
         };
-        let (home, mut batch) = (key::place(head), WriteBatch::default());
+        let (home, mut batch) = (key::place(head), db.batch(0));
         let mut parts = db.reader().range(&value.parts.from, &value.parts.to);
         while let Some((part, bytes)) = parts.item() {
             batch.delete(part);
             batch.put([&home, &part[home.len()..]].concat(), bytes);
-            if batch.size_in_bytes() >= BATCH_BYTES {
-                db.write(std::mem::take(&mut batch))?;
+            if batch.bytes() >= BATCH_BYTES {
+                std::mem::replace(&mut batch, db.batch(0)).write()?;
             }
             parts.next();
         }
         parts.status()?;
         batch.put(head, Record { place: None, ..record }.encode());
         batch.delete(stored);
-        db.write(batch)?;
+        batch.write()?;
         listed.next();
     }
     listed.status().map(|()| true)
@@ -42,10 +42,10 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
 
 /// Deletes the records of the hidden slots, and the staged parts, from a database that nothing else uses.
 pub fn drop_hidden(db: &GroupDb, MoveRecord { hidden, staged, .. }: &MoveRecord) -> Result<(), EngineError> {
-    let mut batch = WriteBatch::default();
-    staged.iter().for_each(|staged| batch.delete_range(staged.copy().from, staged.copy().to));
+    let mut batch = db.batch(0);
+    staged.iter().for_each(|staged| batch.delete_range(&staged.copy().from, &staged.copy().to));
     for range in key::slot_set(hidden) {
-        batch.delete_range(range.from, range.to);
+        batch.delete_range(&range.from, &range.to);
     }
     let range = System::Displaced.range();
     let mut listed = db.reader().range(&range.from, &range.to);
@@ -56,5 +56,5 @@ pub fn drop_hidden(db: &GroupDb, MoveRecord { hidden, staged, .. }: &MoveRecord)
         listed.next();
     }
     listed.status()?;
-    db.write(batch)
+    batch.write()
 }

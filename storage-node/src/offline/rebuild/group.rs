@@ -56,6 +56,7 @@ impl Rebuilt {
         let failure = |cause| scratch.failure(cause);
         let engine =
             Engine::new(scratch.dir().to_owned(), CACHE_BYTES, MEMTABLE_BYTES, "lz4").map_err(failure)?;
+        engine.digest_long_keys_if(|| true);
         let mut builder =
             engine.open(GroupId(group)).and_then(|db| db.next_generation(&engine)).map_err(failure)?;
         plan.fetch(&objects_of(copy, group), |_, object, pages| {

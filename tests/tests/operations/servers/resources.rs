@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -173,6 +174,11 @@ async fn a_server_with_default_options_lives_in_512_megabytes() {
     assert_eq!(client.run("GET n:7").await.unwrap().bytes(), Some(&value(7)[..]));
 }
 
+fn start_within(hosts: &mut Hosts, host: u8, limit: &MemoryLimit) {
+    let deadline_ms = TIMEOUT.as_millis().to_string();
+    hosts.spawn(host, limit.around(hosts.server(host).env("MIRAFT_PROXY_DEADLINE_MS", deadline_ms)));
+}
+
 #[tokio::test]
 async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_in_turn() {
     const WRITERS: u8 = 12;
@@ -180,10 +186,7 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
         return test_kit::skip("cannot create a control group");
     };
     let mut hosts = Hosts::new(3);
-    for (host, limit) in (1..).zip(&limits) {
-        let deadline_ms = TIMEOUT.as_millis().to_string();
-        hosts.spawn(host, limit.around(hosts.server(host).env("MIRAFT_PROXY_DEADLINE_MS", deadline_ms)));
-    }
+    (1..).zip(&limits).for_each(|(host, limit)| start_within(&mut hosts, host, limit));
     let mut reader = hosts.client(1).await;
     for (kilobytes, hosts_used) in [(36_000, 3), (7000, 1)] {
         let (long, served) = (Arc::new(value(0).repeat(kilobytes)), Arc::new(AtomicU8::new(0)));
@@ -197,11 +200,11 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
                     let key = [b'a' + number];
                     let commands =
                         [encode([&b"SET"[..], &key, &long[round..]]), encode([&b"EXISTS"[..], &key])];
-                    let replies = client.pipeline(&commands).await.expect("the server keeps the connection");
+                    let replies = client.pipeline(&commands).await?;
                     assert_eq!(replies.iter().map(ToString::to_string).collect::<Vec<_>>(), ["OK", "1"]);
                     served.fetch_add(u8::from(round == 2), Relaxed);
                     if served.load(Relaxed) == WRITERS {
-                        return round;
+                        return io::Result::Ok(round);
                     }
                 }
                 panic!("another writer of {kilobytes} kB starves")
@@ -209,10 +212,50 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
         }
         // Within one task, the first writers would use up its budget of operations.
         let rounds = futures::future::try_join_all(writers.into_iter().map(tokio::spawn)).await.unwrap();
+        let rounds: io::Result<Vec<_>> = rounds.into_iter().collect();
+        let rounds = rounds.unwrap_or_else(|error| panic!("{error}\n{}", hosts.logs()));
         assert!(reader.run("GET a").await.unwrap().bytes() == Some(&long[rounds[0]..]), "{rounds:?}");
         println!("rounds of {kilobytes} kB: {rounds:?}");
     }
     for host in 1..=3 {
         play(&mut hosts.client(host).await, "DBSIZE => 12").await;
+    }
+}
+
+#[tokio::test]
+async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
+    let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {
+        return test_kit::skip("cannot create a control group");
+    };
+    let mut hosts = Hosts::new(3);
+    (1..).zip(&limits).for_each(|(host, limit)| start_within(&mut hosts, host, limit));
+    let mut client = hosts.client(1).await;
+    let name = |number: u64, kilobytes| [value(0).repeat(kilobytes), number.to_string().into()].concat();
+    // Runs a command in which `@` stands for the name.
+    let call = async |client: &mut Connection, command: &str, name: &[u8]| {
+        let words = command.split(' ').map(|word| if word == "@" { name } else { word.as_bytes() });
+        client.call(words).await.unwrap().to_string()
+    };
+    for kilobytes in [20_000, 24_000, 28_000, 28_000] {
+        assert_eq!(call(&mut client, "SADD set @", &name(0, kilobytes)).await, "1");
+        play(&mut client, "DEL set => 1").await;
+    }
+    for number in 0..40 {
+        for command in ["SETNX @ 1", "SADD set @", "HSET hash @ 1"] {
+            assert_eq!(call(&mut client, command, &name(number, 4000)).await, "1");
+        }
+    }
+    hosts.kill(1);
+    start_within(&mut hosts, 1, &limits[0]);
+    let mut client = hosts.client(1).await;
+    for (number, expected) in [(0, "1"), (17, "1"), (39, "1"), (40, "0")] {
+        for command in ["DEL @", "SISMEMBER set @", "HDEL hash @"] {
+            assert_eq!(call(&mut client, command, &name(number, 4000)).await, expected);
+        }
+    }
+    let verified = miraft_tests::miraft(["cluster", "verify", "--meta", &hosts.meta(1)]);
+    assert!(verified.is_ok(), "{verified:?}\n{}", hosts.logs());
+    for host in 1..=3 {
+        play(&mut hosts.client(host).await, "DBSIZE => 39\nSCARD set => 40\nHLEN hash => 37").await;
     }
 }

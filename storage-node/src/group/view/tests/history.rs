@@ -8,7 +8,7 @@ use topology::{Slot, SlotSet};
 
 use super::{Flush, World};
 use crate::{
-    engine::{WriteBatch, compared_keys, passed_deletions},
+    engine::{compared_keys, passed_deletions},
     group::store::{Span, sizes::Measurement},
     transfer::survey::Survey,
 };
@@ -135,12 +135,13 @@ fn work_after_a_flush(count: u16) -> [u64; 2] {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::new(dir.path());
     let slots = SlotSet::from_slots((0..count).filter_map(|number| Slot::new(2 * number)));
-    let (db, mut batch) = (world.state.db().clone(), WriteBatch::default());
+    let db = world.state.db().clone();
+    let mut batch = db.batch(0);
     for range in slots.iter().map(|slot| key::database_in_slot(slot, 0)) {
         batch.put(range.from, b"value");
-        batch.delete_range(range.from, range.to);
+        batch.delete_range(&range.from, &range.to);
     }
-    db.write(batch).unwrap();
+    batch.write().unwrap();
     world.state.applied.slots = slots.clone();
     world.state.sizes.forget();
 
