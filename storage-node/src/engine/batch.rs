@@ -30,6 +30,7 @@ impl GroupDb {
 impl WriteBatch<'_> {
     #[inline]
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.db.longest.note(key.as_ref(), value.as_ref());
         match key.as_ref() {
             key if is_long(key) => self.try_to(|batch| batch.change_long(key, Some(value.as_ref()))),
             key => self.raw.put(key, value),

@@ -11,7 +11,7 @@ use commands::wire::take_bytes;
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
 use super::{
-    Engine, GroupDb,
+    Engine, GroupDb, LongestPair,
     long_keys::{digested_key, digested_value, is_long},
     set_current,
 };
@@ -62,12 +62,13 @@ impl DbBuilder {
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(io::Error::other)?;
         let (may_digest, mut long) = (self.engine.may_digest.load(Relaxed), Vec::new());
-        let pages = std::mem::take(&mut self.gathered);
+        let (pages, longest) = (std::mem::take(&mut self.gathered), LongestPair::load(&self.dir));
         for page in &pages {
             let mut rest = &page[..];
             while !rest.is_empty() {
                 let key = take_bytes(&mut rest).map_err(io::Error::other)?;
                 let value = take_bytes(&mut rest).map_err(io::Error::other)?;
+                longest.note(key, value);
                 if may_digest && is_long(key) {
                     long.push((digested_key(key), key, value));
                 } else {

@@ -30,7 +30,7 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const NICE: i32 = 13;
 
 /// A read that memory could not answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Miss {
     Key(Box<[u8]>),
     /// The first `pairs` pairs of a range, or the last ones.
@@ -98,6 +98,8 @@ impl Fetch {
 /// The queue of a node's fetches, which take turns so that a long one does not delay a short one.
 #[derive(Clone, Default)]
 pub struct Fetcher {
+    /// The limit of [`Queue::reading_bytes`], or 0 for none.
+    bytes_max: usize,
     queue: Arc<Mutex<Queue>>,
     /// Wakes a thread that has found the queue empty.
     queued: Arc<Condvar>,
@@ -109,9 +111,36 @@ pub struct Fetcher {
 struct Queue {
     fetches: VecDeque<Weak<Fetch>>,
     threads: usize,
+    /// The bytes that the reads under way may need for long pairs.
+    reading_bytes: usize,
+}
+
+impl Queue {
+    /// Takes the next read that has room in memory, and returns it with the bytes that it counts.
+    fn take(&mut self, bytes_max: usize) -> Option<(Arc<Fetch>, Miss, usize)> {
+        for _ in 0..self.fetches.len() {
+            let queued = self.fetches.pop_front()?;
+            let Some(fetch) = queued.upgrade() else { continue };
+            let bytes = fetch.db.longest.bytes().min(bytes_max);
+            if self.reading_bytes + bytes > bytes_max {
+                self.fetches.push_back(queued);
+                continue;
+            }
+            let Some(miss) = fetch.waiting.lock().pop() else { continue };
+            self.fetches.push_back(queued);
+            self.reading_bytes += bytes;
+            return Some((fetch, miss, bytes));
+        }
+        None
+    }
 }
 
 impl Fetcher {
+    /// Creates a fetcher that reads only so many pairs at once as fit into `bytes_max`, if each is the longest of its database.
+    pub fn within(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     /// Begins to read `misses`, and notifies `done` after the last one. Returns `None` if no thread can be started.
     pub fn start(
         &self,
@@ -173,21 +202,21 @@ impl Fetcher {
         // With busy cores, the threads that serve cached keys would otherwise take turns with all of these.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::setpriority_process(None, NICE);
-        while let Some((fetch, miss)) = self.next() {
+        let mut freed_bytes = 0;
+        while let Some((fetch, miss, bytes)) = self.next(freed_bytes) {
             fetch.read(miss);
+            freed_bytes = bytes;
             self.count_blocks();
         }
     }
 
-    /// Waits for the next read. The calling thread must end if none comes.
-    fn next(&self) -> Option<(Arc<Fetch>, Miss)> {
+    /// Ends the thread's last read, and waits for the next. The thread must end if none comes.
+    fn next(&self, freed_bytes: usize) -> Option<(Arc<Fetch>, Miss, usize)> {
         let mut queue = self.queue.lock();
+        queue.reading_bytes -= freed_bytes;
         loop {
-            while let Some(queued) = queue.fetches.pop_front() {
-                let Some(fetch) = queued.upgrade() else { continue };
-                let Some(miss) = fetch.waiting.lock().pop() else { continue };
-                queue.fetches.push_back(queued);
-                return Some((fetch, miss));
+            if let Some(read) = queue.take(self.bytes_max) {
+                return Some(read);
             }
             if self.queued.wait_for(&mut queue, IDLE_MAX).timed_out() && queue.fetches.is_empty() {
                 queue.threads -= 1;

@@ -11,6 +11,7 @@ mod checkpoint;
 mod damage;
 mod fetch;
 mod long_keys;
+mod longest;
 mod pages;
 mod pairs;
 mod reader;
@@ -41,6 +42,7 @@ pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
 pub use damage::{Damage, is_damage};
 pub use fetch::{Fetch, Fetcher, Keep, Miss, has_read_disk};
+use longest::LongestPair;
 pub use pages::Pages;
 pub use pairs::{Position, StoredPairs};
 pub use reader::Reader;
@@ -313,7 +315,18 @@ impl Engine {
         let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
         let batch_bytes_max = self.memtables.as_ref().map_or(usize::MAX, WriteBufferManager::get_buffer_size);
         let (read_options, may_digest) = (Arc::default(), self.may_digest.clone());
-        GroupDb { db, read_options, may_digest, batch_bytes_max, fitted, write_delay_ns, dir, generation }
+        let longest = Arc::new(LongestPair::load(&dir));
+        GroupDb {
+            db,
+            read_options,
+            may_digest,
+            longest,
+            batch_bytes_max,
+            fitted,
+            write_delay_ns,
+            dir,
+            generation,
+        }
     }
 }
 
@@ -324,6 +337,7 @@ pub struct GroupDb {
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
     may_digest: Arc<AtomicBool>,
+    longest: Arc<LongestPair>,
     /// The size of the largest batch that may stay in a memtable.
     batch_bytes_max: usize,
     fitted: Arc<parking_lot::Mutex<Fit>>,

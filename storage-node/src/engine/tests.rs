@@ -128,3 +128,23 @@ fn a_batch_that_exceeds_all_memtables_does_not_stay_in_memory() {
         assert!(db.memtable_bytes() < 1 << 20);
     }
 }
+
+#[test]
+fn the_longest_pair_is_remembered_across_a_restart_and_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
+    let db = engine.open(GroupId(1)).unwrap();
+    for (bytes, longest) in [(1000, 0), (3 << 20, 4 << 20), (1 << 20, 4 << 20)] {
+        let mut batch = db.batch(0);
+        batch.put(b"k", vec![7; bytes]);
+        assert_eq!(db.longest.bytes(), longest);
+    }
+    drop(db);
+    let db = engine.open(GroupId(1)).unwrap();
+    assert_eq!(db.longest.bytes(), 4 << 20);
+    let (mut builder, mut page) = (db.next_generation(&engine).unwrap(), Vec::new());
+    put_bytes(&mut page, b"k");
+    put_bytes(&mut page, &vec![7; 5 << 20]);
+    builder.add_page(page.into()).unwrap();
+    assert_eq!(builder.finish().unwrap().longest.bytes(), 8 << 20);
+}

@@ -48,7 +48,7 @@ impl NodeState {
             registry,
             events: Arc::default(),
             backups: Arc::new(Backups::new(options)),
-            fetcher: Fetcher::default(),
+            fetcher: Fetcher::within(memory::Budget::of_process().command / 2),
             disk_space: Arc::default(),
             syncs: Arc::default(),
         }

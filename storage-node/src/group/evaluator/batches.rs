@@ -196,7 +196,7 @@ impl Evaluator {
             Executed::Refused(refusal) => return self.refuse_admitted(state, &incoming, refusal),
             Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
         };
-        let Incoming { batch, sink, done, due, ahead, stopwatch } = incoming;
+        let Incoming { batch, sink, done, due, ahead, fetched, stopwatch } = incoming;
         if is_share {
             self.end_share(&batch);
         }
@@ -262,7 +262,7 @@ impl Evaluator {
             self.proposals.send_early(&mut reply, due, done, &waits);
         }
         if more {
-            self.backlog.push_front(Incoming { batch, sink, done: commands, due, ahead, stopwatch });
+            self.backlog.push_front(Incoming { batch, sink, done: commands, due, ahead, fetched, stopwatch });
         }
         if self.shared.settings.planted.has(Bug::EarlyReply) {
             return reply.send();

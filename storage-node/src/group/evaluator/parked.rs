@@ -7,12 +7,14 @@
 
 use std::{
     collections::VecDeque,
+    hash::BuildHasher,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::Bytes;
 use commands::wire;
+use foldhash::fast::FixedState;
 use proto::v1::EarlyReplies;
 use tokio::{sync::Notify, time::Instant};
 
@@ -108,7 +110,7 @@ impl Evaluator {
                         self.parked.note_disk_read();
                     }
                     if batch.fetches < FETCHES_MAX {
-                        batch.fetch = self.fetch(state, &batch.incoming).map(|(fetch, _)| fetch);
+                        batch.fetch = self.fetch(state, &mut batch.incoming).map(|(fetch, _)| fetch);
                         batch.fetches += 1;
                     }
                 }
@@ -131,7 +133,7 @@ impl Evaluator {
             }
             let mut incoming = self.backlog.pop_front()?;
             let (fetch, are_warm) =
-                self.needs_dry_run(&incoming).then(|| self.fetch(state, &incoming)).flatten().unzip();
+                self.needs_dry_run(&incoming).then(|| self.fetch(state, &mut incoming)).flatten().unzip();
             // The rest of a partly executed batch has no earlier batch to wait for.
             if fetch.is_none() && (self.parked.is_empty() || is_partial || incoming.is_urgent()) {
                 return Some(incoming);
@@ -205,11 +207,15 @@ impl Evaluator {
     }
 
     /// Begins to read what a batch misses in memory, and says which of its commands are reads that miss nothing. Returns
-    /// `None` if the batch misses nothing.
-    fn fetch(&mut self, state: &GroupState, incoming: &Incoming) -> Option<(Arc<Fetch>, Vec<bool>)> {
+    /// `None` if the batch misses nothing that it has not fetched before.
+    fn fetch(&mut self, state: &GroupState, incoming: &mut Incoming) -> Option<(Arc<Fetch>, Vec<bool>)> {
         let fetcher = self.shared.node.fetcher.clone()?;
-        let (misses, are_warm) =
-            Some(self.execution(state, incoming).misses()).filter(|it| !it.0.is_empty())?;
+        let (mut misses, are_warm) = self.execution(state, incoming).misses();
+        // What memory has not kept once, it would not keep the next time either.
+        misses.retain(|miss| incoming.fetched.insert(FixedState::default().hash_one(miss)));
+        if misses.is_empty() {
+            return None;
+        }
         self.shared.stats.fetches.fetch_add(misses.len() as u64, Relaxed);
         Some((state.fetch(&fetcher, misses, self.parked.fetched.clone())?, are_warm))
     }

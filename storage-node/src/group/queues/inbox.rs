@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use commands::{Id, wire};
+use hashbrown::HashSet;
 use parking_lot::Mutex;
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::sync::Notify;
@@ -23,12 +24,22 @@ pub struct Incoming {
     pub due: EntrySeq,
     /// The replies of the commands that were executed while the others waited for the disk, by their index.
     pub ahead: Vec<Option<bytes::Bytes>>,
+    /// The hashes of the reads that other threads have made for the batch.
+    pub fetched: HashSet<u64>,
     pub stopwatch: Stopwatch,
 }
 
 impl Incoming {
     pub fn new(batch: Batch, sink: Arc<ReplyQueue>) -> Self {
-        Self { batch, sink, done: 0, due: 0, ahead: Vec::new(), stopwatch: Stopwatch::start() }
+        Self {
+            batch,
+            sink,
+            done: 0,
+            due: 0,
+            ahead: Vec::new(),
+            fetched: HashSet::default(),
+            stopwatch: Stopwatch::start(),
+        }
     }
 
     /// Returns the reply of the command at this index, if it was executed ahead of the batch.

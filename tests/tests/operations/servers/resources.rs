@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicU8, Ordering::Relaxed},
@@ -236,11 +237,14 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
         let words = command.split(' ').map(|word| if word == "@" { name } else { word.as_bytes() });
         client.call(words).await.unwrap().to_string()
     };
-    for kilobytes in [20_000, 24_000, 28_000, 28_000] {
+    for kilobytes in [20_000, 24_000, 28_000] {
         assert_eq!(call(&mut client, "SADD set @", &name(0, kilobytes)).await, "1");
         play(&mut client, "DEL set => 1").await;
     }
-    for number in 0..40 {
+    for number in 0..16 {
+        assert_eq!(call(&mut client, "SETNX @ 1", &name(number, 30_000)).await, "1");
+    }
+    for number in 0..20 {
         for command in ["SETNX @ 1", "SADD set @", "HSET hash @ 1"] {
             assert_eq!(call(&mut client, command, &name(number, 4000)).await, "1");
         }
@@ -248,14 +252,20 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
     hosts.kill(1);
     start_within(&mut hosts, 1, &limits[0]);
     let mut client = hosts.client(1).await;
-    for (number, expected) in [(0, "1"), (17, "1"), (39, "1"), (40, "0")] {
+    for (number, expected) in [(0, "1"), (17, "1"), (19, "1"), (20, "0")] {
         for command in ["DEL @", "SISMEMBER set @", "HDEL hash @"] {
             assert_eq!(call(&mut client, command, &name(number, 4000)).await, expected);
         }
     }
+    // Once the page cache lacks the files, other threads read them.
+    for table in tables(hosts.dir()) {
+        let from = format!("if={}", table.display());
+        Command::new("dd").args([&from, "iflag=nocache", "count=0"]).output().unwrap();
+    }
+    assert!(client.run("KEYS none*").await.unwrap().items().is_empty());
     let verified = miraft_tests::miraft(["cluster", "verify", "--meta", &hosts.meta(1)]);
     assert!(verified.is_ok(), "{verified:?}\n{}", hosts.logs());
     for host in 1..=3 {
-        play(&mut hosts.client(host).await, "DBSIZE => 39\nSCARD set => 40\nHLEN hash => 37").await;
+        play(&mut hosts.client(host).await, "DBSIZE => 35\nSCARD set => 20\nHLEN hash => 17").await;
     }
 }

@@ -112,3 +112,15 @@ async fn a_fetched_value_is_not_read_after_its_deletion() {
         assert_eq!(leader.read(Id::Get, &["cold"]).await, "$-1\r\n");
     }
 }
+
+#[tokio::test]
+async fn a_range_that_the_cache_does_not_keep_is_fetched_once() {
+    let leader = Leader::start().await;
+    leader.config.engine.resize_cache(0);
+    leader.write(1, Id::Set, &["cold", "old"]).await;
+    leader.write_out();
+    // So many arguments get the batch a dry run.
+    let sink = leader.send(0, 0, &[(Id::Keys, 0, &["c*"]), (Id::Exists, 0, &["cold"; 600])]);
+    assert!(reply(&sink).await.replies.ends_with(b":600\r\n"));
+    assert_eq!(leader.replica.shared().stats.fetches.load(Relaxed), 2);
+}
