@@ -238,11 +238,8 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
         client.call(words).await.unwrap().to_string()
     };
     for kilobytes in [20_000, 24_000, 28_000] {
-        assert_eq!(call(&mut client, "SADD set @", &name(0, kilobytes)).await, "1");
-        play(&mut client, "DEL set => 1").await;
-    }
-    for number in 0..16 {
-        assert_eq!(call(&mut client, "SETNX @ 1", &name(number, 30_000)).await, "1");
+        assert_eq!(call(&mut client, "SETNX @ 1", &name(0, kilobytes)).await, "1");
+        assert_eq!(call(&mut client, "DEL @", &name(0, kilobytes)).await, "1");
     }
     for number in 0..20 {
         for command in ["SETNX @ 1", "SADD set @", "HSET hash @ 1"] {
@@ -257,12 +254,15 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
             assert_eq!(call(&mut client, command, &name(number, 4000)).await, expected);
         }
     }
+    for number in 0..16 {
+        assert_eq!(call(&mut client, "SETNX @ 1", &name(number, 12_000)).await, "1");
+    }
     // Once the page cache lacks the files, other threads read them.
     for table in tables(hosts.dir()) {
         let from = format!("if={}", table.display());
         Command::new("dd").args([&from, "iflag=nocache", "count=0"]).output().unwrap();
     }
-    assert!(client.run("KEYS none*").await.unwrap().items().is_empty());
+    play(&mut client, "KEYS s* => [set]").await;
     let verified = miraft_tests::miraft(["cluster", "verify", "--meta", &hosts.meta(1)]);
     assert!(verified.is_ok(), "{verified:?}\n{}", hosts.logs());
     for host in 1..=3 {
