@@ -95,10 +95,25 @@ impl MemoryQuota {
 
     /// Runs `work` without counting its memory towards this quota, which must be that of the running command.
     pub fn exempt(&mut self, work: impl FnOnce()) {
-        let before = self.counters.map_or(0, Counters::held);
+        let before = self.usage();
         work();
-        self.floor = self.floor.wrapping_add(self.counters.map_or(0, Counters::held).wrapping_sub(before));
-        RUNNING.set(Some(*self));
+        self.exempt_since(before);
+    }
+
+    /// Returns the thread's present usage, for [`Self::exempt_since`].
+    #[inline]
+    pub fn usage(&self) -> u64 {
+        self.counters.map_or(0, Counters::held)
+    }
+
+    /// Exempts what the thread has allocated and freed since it had this usage.
+    #[inline]
+    pub fn exempt_since(&mut self, usage: u64) {
+        let change = self.usage().wrapping_sub(usage);
+        if change != 0 {
+            self.floor = self.floor.wrapping_add(change);
+            RUNNING.set(Some(*self));
+        }
     }
 
     pub fn is_used_up(&self) -> bool {

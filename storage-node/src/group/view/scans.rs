@@ -50,19 +50,33 @@ impl View<'_> {
         if !self.overlay.layer.is_empty() {
             self.depend_on(self.overlay.latest_in(span.from, span.to));
         }
-        let (quota, mut over_quota) = (self.quota, false);
-        let mut visit = |key: &[u8], value: &[u8]| {
+        // Only what the visits allocate is the command's. RocksDB's blocks are as long as any pair near the range.
+        let (mut quota, mut usage, mut over_quota) = (self.quota, self.quota.usage(), false);
+        let scanned = self.scan_cache_and_gaps(span, &mut |key: &[u8], value: &[u8]| {
+            quota.exempt_since(usage);
             over_quota = quota.is_used_up();
-            if over_quota { ControlFlow::Break(()) } else { visit(key, value) }
-        };
+            let flow = if over_quota { ControlFlow::Break(()) } else { visit(key, value) };
+            usage = quota.usage();
+            flow
+        });
+        quota.exempt_since(usage);
+        self.quota = quota;
+        scanned?;
+        if over_quota { self.fail_overfull() } else { Ok(()) }
+    }
+
+    fn scan_cache_and_gaps(
+        &mut self,
+        span: Span<'_>,
+        visit: &mut impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
         let mut read: Option<Key> = None;
         loop {
             let rest = read.as_deref().map_or(span, |bound| span.after((bound, bound)));
-            let Some(gap) = self.scan_cached(rest, &mut visit)? else { break };
-            let Some(bound) = self.scan_gap(span, &gap, &mut visit)? else { break };
+            let Some(gap) = self.scan_cached(rest, visit)? else { return Ok(()) };
+            let Some(bound) = self.scan_gap(span, &gap, visit)? else { return Ok(()) };
             read = Some(bound);
         }
-        if over_quota { self.fail_overfull() } else { Ok(()) }
     }
 
     /// Deletes the keys of a range one by one, and returns true, if they are few. A deleted range would make every replica

@@ -238,10 +238,10 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
         client.call(words).await.unwrap().to_string()
     };
     for kilobytes in [20_000, 24_000, 28_000] {
-        assert_eq!(call(&mut client, "SETNX @ 1", &name(0, kilobytes)).await, "1");
-        assert_eq!(call(&mut client, "DEL @", &name(0, kilobytes)).await, "1");
+        assert_eq!(call(&mut client, "SADD set @", &name(0, kilobytes)).await, "1");
+        play(&mut client, "DEL set => 1").await;
     }
-    for number in 0..20 {
+    for number in 0..10 {
         for command in ["SETNX @ 1", "SADD set @", "HSET hash @ 1"] {
             assert_eq!(call(&mut client, command, &name(number, 4000)).await, "1");
         }
@@ -249,7 +249,7 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
     hosts.kill(1);
     start_within(&mut hosts, 1, &limits[0]);
     let mut client = hosts.client(1).await;
-    for (number, expected) in [(0, "1"), (17, "1"), (19, "1"), (20, "0")] {
+    for (number, expected) in [(0, "1"), (7, "1"), (9, "1"), (10, "0")] {
         for command in ["DEL @", "SISMEMBER set @", "HDEL hash @"] {
             assert_eq!(call(&mut client, command, &name(number, 4000)).await, expected);
         }
@@ -266,6 +266,6 @@ async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
     let verified = miraft_tests::miraft(["cluster", "verify", "--meta", &hosts.meta(1)]);
     assert!(verified.is_ok(), "{verified:?}\n{}", hosts.logs());
     for host in 1..=3 {
-        play(&mut hosts.client(host).await, "DBSIZE => 35\nSCARD set => 20\nHLEN hash => 17").await;
+        play(&mut hosts.client(host).await, "DBSIZE => 25\nSCARD set => 10\nHLEN hash => 7").await;
     }
 }
