@@ -83,6 +83,13 @@ pub fn compared_keys() -> u64 {
     COUNTERS.with(|counters| counters.metric(PerfMetric::UserKeyComparisonCount))
 }
 
+/// Returns the total number of lookups and seeks that this thread has made in memtables.
+#[cfg(test)]
+pub fn memtable_reads() -> u64 {
+    let reads = [PerfMetric::GetFromMemtableCount, PerfMetric::SeekOnMemtableCount];
+    COUNTERS.with(|counters| reads.into_iter().map(|metric| counters.metric(metric)).sum())
+}
+
 #[derive(serde::Serialize, serde::Deserialize)]
 struct StoredReplica {
     id: ReplicaId,

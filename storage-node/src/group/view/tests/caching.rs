@@ -24,9 +24,9 @@ fn a_long_string_without_holes_is_replaced_and_deleted_unread() {
     let mut reads_chunks = |write: &dyn Fn(&mut Keyspace<'_>, datatypes::Entry)| {
         let mut view = world.view();
         let mut keyspace = Keyspace::new(&mut view, 0, 1, 1);
-        let (entry, before) = (keyspace.entry(b"k").unwrap(), crate::engine::compared_keys());
+        let (entry, before) = (keyspace.entry(b"k").unwrap(), crate::engine::memtable_reads());
         write(&mut keyspace, entry);
-        let compared = crate::engine::compared_keys() - before;
+        let reads = crate::engine::memtable_reads() - before;
         view.commit();
         world.step(Step::Apply);
         world.step(Step::Settle);
@@ -34,7 +34,7 @@ fn a_long_string_without_holes_is_replaced_and_deleted_unread() {
         world.state.records = None;
         world.overlay.lengths.clear();
         // The head is read again if a chunk has taken its place among the known lengths.
-        (compared > 2, world.state.sizes.total())
+        (reads > 1, world.state.sizes.total())
     };
     let set =
         |bytes| move |keyspace: &mut Keyspace<'_>, entry| keyspace.put_string(entry, &vec![7; bytes], None);
