@@ -44,7 +44,7 @@ pub use damage::{Damage, is_damage};
 pub use fetch::{Fetch, Fetcher, Keep, Miss, has_read_disk};
 use longest::LongestPair;
 pub use pages::Pages;
-pub use pairs::{Position, StoredPairs};
+pub use pairs::{Direction, Position, StoredPairs};
 pub use reader::Reader;
 use tuning::{Fit, MEMTABLES};
 

@@ -12,7 +12,7 @@ use super::{
     long_keys::{PREFIX_BYTES, is_long, run_end, run_start, undigested},
 };
 
-/// The bytes of each key that a pass over a run keeps for sorting.
+/// A pass over a run compares keys in chunks of this size, and keeps two chunks of each key for sorting.
 const SAMPLE_BYTES: usize = 64;
 
 /// An iterator over a range of keys. After an error it looks as if it had ended, so check its [status](Self::status).
@@ -39,8 +39,9 @@ pub struct Position {
     run: Option<Run>,
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum Direction {
+/// The direction of a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
     Forward,
     Backward,
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
 
-use super::{EngineError, StoredPairs, long_keys, pairs::Direction};
+use super::{Direction, EngineError, StoredPairs, long_keys};
 
 /// Read access to a RocksDB database.
 #[derive(Clone, Copy)]

@@ -17,4 +17,5 @@ pub mod sizes;
 pub mod snapshot;
 pub mod state;
 
-pub use scan::{Direction, Span};
+pub use crate::engine::Direction;
+pub use scan::Span;

@@ -3,17 +3,10 @@
 use datatypes::kv::Visit;
 
 use super::memory::{Layer, Point};
-use crate::engine::{self, EngineError, Reader, StoredPairs};
+use crate::engine::{self, Direction, EngineError, Reader, StoredPairs};
 
 /// The number of consecutive keys under a deleted range after which a scan seeks to the end of that range.
 const HIDDEN_MAX: u64 = if cfg!(test) { 1 } else { 8 };
-
-/// The direction of a scan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    Forward,
-    Backward,
-}
 
 /// The keys `from <= key < to`, in the order of a scan.
 #[derive(Debug, Clone, Copy)]
