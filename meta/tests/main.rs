@@ -18,7 +18,7 @@ use proto::{
     OwnCluster,
     v1::{GetStateRequest, Heartbeat, MembersRequest, heartbeat},
 };
-use support::{FakeProxy, FakeStore, Metas, ProxyView, eventually, is_settled, registration};
+use support::{FakeProxy, FakeStore, Metas, ProxyView, eventually, has_id, is_settled, registration};
 use test_kit::TIMEOUT;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -271,7 +271,7 @@ async fn foreign_nodes_and_invalid_requests_are_refused() {
         format: FORMAT,
         ..Default::default()
     };
-    metas.until("there is a cluster id", |state| !state.cluster_id.is_empty()).await;
+    metas.until("there is a cluster id", has_id).await;
     let foreign = proto::v1::RegisterStorageRequest { cluster_id: "other".into(), ..good.clone() };
     assert!(refused(foreign).await.unwrap_err().to_string().contains("belongs to other"));
     for bad in [
@@ -292,7 +292,6 @@ async fn foreign_nodes_and_invalid_requests_are_refused() {
 async fn a_client_skips_a_meta_node_of_another_cluster() {
     let mut metas = Metas::start(1, default_options);
     metas.start_alone(7);
-    let has_id = |state: &ClusterState| !state.cluster_id.is_empty();
     eventually("another cluster", async || state_at(&metas, 7).await.filter(has_id)).await;
     let own = metas.until("there is a cluster id", has_id).await.cluster_id;
     // Use several clients, because each one starts with a random one of the two addresses.
@@ -374,7 +373,7 @@ async fn checkpoints_carry_what_the_log_no_longer_holds() {
     metas.kill(away);
     let store =
         |n: u64| Command::RegisterStore { store: StoreId(n), name: format!("s{n}"), rpc_addr: "h:1".into() };
-    metas.until("there is a cluster id", |state| !state.cluster_id.is_empty()).await;
+    metas.until("there is a cluster id", has_id).await;
     let leader = metas.leader().await;
     for n in 0..2_500 {
         assert_eq!(metas.apply("", &store(n % 50 + 1)).await.error, "");

@@ -8,12 +8,8 @@ use topology::{ClusterState, Command, StoreId};
 
 use super::{
     default_options,
-    support::{Metas, eventually, holds_for, name, voters},
+    support::{Metas, eventually, has_id, holds_for, name, voters},
 };
-
-fn has_id(state: &ClusterState) -> bool {
-    !state.cluster_id.is_empty()
-}
 
 fn moved(id: u64) -> String {
     format!("moved-{id}:1")

@@ -6,7 +6,7 @@ use proto::v1::{MembersRequest, PromoteRequest};
 
 use super::{
     default_options,
-    support::{Metas, eventually},
+    support::{Metas, eventually, has_id},
 };
 
 /// Waits until there are three voters and no change is half done, and returns their ids. Before that, the
@@ -31,7 +31,7 @@ async fn nodes_form_a_group_in_any_order_and_rejoin_after_losing_their_directory
     metas.start_unnumbered(3);
     metas.start_unnumbered(1);
     // Two of the three nodes are enough to form the group.
-    let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
+    let before = metas.until("there is a cluster", has_id).await;
     metas.start_unnumbered(2);
     let voters = three_voters(&metas).await;
 

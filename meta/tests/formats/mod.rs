@@ -8,7 +8,7 @@ use topology::{Change, ClusterState, Command, FORMAT, Refused, SlotSet, StorageN
 
 use super::{
     default_options,
-    support::{FakeProxy, FakeStore, Metas, eventually, is_settled, registration},
+    support::{FakeProxy, FakeStore, Metas, eventually, has_id, is_settled, registration},
 };
 
 /// Returns a checkpoint file as an earlier build wrote it, for a cluster with one storage node.
@@ -84,7 +84,7 @@ async fn the_format_rises_once_every_process_reads_the_next() {
 #[tokio::test]
 async fn a_process_that_cannot_read_the_format_is_refused() {
     let mut metas = Metas::start(1, default_options);
-    metas.until("there is a cluster", |state| state.format == FORMAT).await;
+    metas.until("there is a cluster", has_id).await;
     let mut meta_service = metas.meta_service(1);
     let store = meta_service.register_storage(store_of(FORMAT - 1)).await.unwrap_err();
     let unknown = topology::ProxyId::of_address("127.0.0.1", 7000);

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use proto::v1::{GetHealthRequest, GetHealthResponse, StoreHealth};
+use proto::v1::{GetHealthRequest, GetHealthResponse, MembersRequest, StoreHealth};
 use tonic::Code;
 
 use super::{
@@ -67,6 +67,11 @@ async fn only_the_leader_reports_health() {
     let metas = Metas::start(3, default_options);
     let leader = metas.leader().await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
+    eventually("it knows the leader", async || {
+        let members = metas.admin(other).members(MembersRequest {}).await.ok()?.into_inner();
+        (members.leader == leader).then_some(())
+    })
+    .await;
     let status = metas.admin(other).get_health(GetHealthRequest {}).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert_eq!(status.metadata().get("miraft-leader").unwrap(), &name(leader));

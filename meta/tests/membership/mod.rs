@@ -9,7 +9,7 @@ use topology::{Command, StoreId};
 
 use super::{
     default_options,
-    support::{Metas, eventually, holds_for, is_settled, name, voters},
+    support::{Metas, eventually, has_id, holds_for, is_settled, name, voters},
 };
 
 fn some_change(n: u64) -> Command {
@@ -65,7 +65,7 @@ async fn a_learner_that_lags_gets_no_vote() {
     })
     .await;
     metas.kill(4);
-    metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
+    metas.until("there is a cluster", has_id).await;
     for n in 0..150 {
         change(&metas, n).await;
     }
@@ -239,7 +239,7 @@ async fn a_founder_that_lost_its_log_does_not_begin_anew() {
             metas.start_joining(id);
             metas.join(id).await;
         }
-        let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
+        let before = metas.until("there is a cluster", has_id).await;
         metas.kill(1);
         std::fs::remove_dir_all(metas.data_dir(1)).unwrap();
         assert_ne!(metas.leader().await, 1);

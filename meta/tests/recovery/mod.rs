@@ -7,7 +7,7 @@ use topology::{ClusterState, Command, StoreId};
 
 use super::{
     default_options,
-    support::{Metas, eventually, holds_for, name, voters},
+    support::{Metas, eventually, has_id, holds_for, name, voters},
 };
 
 async fn change(metas: &Metas, n: u64) {
@@ -19,7 +19,7 @@ async fn change(metas: &Metas, n: u64) {
 /// Starts three nodes, applies changes, kills all, then recovers meta from node 1 and starts that node.
 async fn recovered() -> Metas {
     let mut metas = Metas::start(3, default_options);
-    let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
+    let before = metas.until("there is a cluster", has_id).await;
     change(&metas, 1).await;
     change(&metas, 2).await;
     eventually("the first has it", async || {
@@ -127,7 +127,7 @@ async fn an_outdated_node_rejoins_with_an_empty_directory() {
     for id in 1..=3 {
         metas.start_unnumbered(id);
     }
-    metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
+    metas.until("there is a cluster", has_id).await;
     eventually("all have a vote", async || (voters(&metas.members().await).len() == 3).then_some(())).await;
     eventually("all know their cluster", async || {
         (1..=3).all(|id| metas.identity(id).is_some_and(|own| own["lineage"].is_string())).then_some(())

@@ -2,12 +2,12 @@
 
 use proto::v1::{RegisterStorageRequest, StoreStanding};
 use tonic::{Code, Status};
-use topology::{ClusterState, Command, FORMAT, StoreId};
+use topology::{Command, FORMAT, StoreId};
 
 use super::{
     default_options,
     formats::old_checkpoint,
-    support::{Metas, eventually},
+    support::{Metas, eventually, has_id},
 };
 
 /// Configures meta to create the first group as soon as one storage node has registered.
@@ -42,10 +42,6 @@ async fn registered(metas: &Metas, store: u64, name: &str, start: (u64, u64)) ->
 
 async fn apply(metas: &Metas, command: Command) {
     assert_eq!(metas.apply("", &command).await.error, "", "{command:?}");
-}
-
-fn has_id(state: &ClusterState) -> bool {
-    !state.cluster_id.is_empty()
 }
 
 #[tokio::test]

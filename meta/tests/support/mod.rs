@@ -481,6 +481,11 @@ fn request(operation: &str, command: &Command, timeout_ms: u32) -> ApplyRequest 
     ApplyRequest { operation_id: operation.to_owned(), command, timeout_ms, is_by_node: false }
 }
 
+/// Returns true once the cluster has an id. Until then, meta tells nodes that register to try again.
+pub fn has_id(state: &ClusterState) -> bool {
+    !state.cluster_id.is_empty()
+}
+
 /// Returns true if all groups have formed and exactly `proxies` live proxies share the slots.
 pub fn is_settled(state: &ClusterState, proxies: usize) -> bool {
     let live = || state.live_proxies().map(|(id, _)| state.announced_slots(id));
