@@ -18,7 +18,7 @@ from servers import argument_parser
 
 ROOT = Path(__file__).absolute().parents[2]
 MEASUREMENT = re.compile(r"^```\n(?P<command>\./run .*)\n```\n(?:\n(?:\|.*\n)+)*", re.MULTILINE)
-TABLE = re.compile(r"^(?:\|.*\n)+", re.MULTILINE)
+TABLE_START = re.compile(r"^(?=\|.*\n\|---)", re.MULTILINE)
 ORIGIN = re.compile(r"^\*Measured with .*\*$", re.MULTILINE)
 
 
@@ -32,6 +32,12 @@ def origin(programs: Path) -> str:
     return f"*Measured with {version}, {optimisation}, on {machine}.*"
 
 
+def tables_in(output: str) -> list[str]:
+    """Returns the tables of a command's output. A test runner may print other lines between the rows of one table."""
+    rows = "".join(line for line in output.splitlines(keepends=True) if line.startswith("|"))
+    return TABLE_START.split(rows)[1:]
+
+
 def measure(command: str, programs: Path) -> list[str]:
     """Runs a command of the page, and returns its tables, or none if it has failed."""
     print(command, flush=True)
@@ -40,7 +46,7 @@ def measure(command: str, programs: Path) -> list[str]:
     begun = time.monotonic()
     done = subprocess.run(shlex.split(command), cwd=ROOT, env=variables, stdout=subprocess.PIPE, text=True, check=False)
     print(done.stdout, f"It took {time.monotonic() - begun:.0f} s.\n", flush=True)
-    return [] if done.returncode else TABLE.findall(done.stdout)
+    return [] if done.returncode else tables_in(done.stdout)
 
 
 def is_chosen(args: argparse.Namespace, command: str) -> bool:

@@ -67,7 +67,7 @@ fn the_page_of_figures_gets_the_tables_of_its_commands_and_keeps_none_of_another
     for name in ["page.py", "servers.py"] {
         fs::copy(root().join("tests/bench").join(name), bench.join(name)).unwrap();
     }
-    let run = r#"printf 'noise\n| %s |\n\n| 2 |\n' "$2"; [ "$2" != failing ]"#;
+    let run = r#"printf 'noise\n| %s |\n|---|\n\n| 2 |\n|---|\nnoise\n| 3 |\n' "$2"; [ "$2" != failing ]"#;
     for (name, script) in [("run", run), ("miraft", "echo miraft 9")] {
         fs::write(dir.path().join(name), format!("#!/bin/sh\n{script}\n")).unwrap();
         fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
@@ -91,7 +91,7 @@ fn the_page_of_figures_gets_the_tables_of_its_commands_and_keeps_none_of_another
         "{after}"
     );
     let (new, empty) = (
-        |name| part(name, &format!("| {name} |\n\n| 2 |\n")),
+        |name| part(name, &format!("| {name} |\n|---|\n\n| 2 |\n|---|\n| 3 |\n")),
         |name| part(name, "").replace("\n\n\n", "\n\n"),
     );
     assert!(after.ends_with(&(new("cache") + &empty("soak"))), "{after}");
