@@ -1,5 +1,7 @@
 //! Bad input and missing permissions get one sentence, and change neither side.
 
+use std::time::Duration;
+
 use local_cluster::Role;
 use miraft_tests::{
     cluster::{TestCluster, info_field, one_server},
@@ -7,6 +9,7 @@ use miraft_tests::{
     resp::{encode, play, run, send_all},
     wait,
 };
+use tokio::time::interval;
 
 use super::{
     TIMEOUT, assert_refused, await_problem, connect, import, import_with, importing, origin, status,
@@ -104,14 +107,20 @@ async fn a_full_spool_stops_the_import_and_a_closed_load_leaves_no_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_origin_that_writes_too_fast_is_reported() {
     let (redis, cluster) = (
-        origin("", &[]).await.unwrap(),
+        origin("", &["--set-max-intset-entries", "5000"]).await.unwrap(),
         TestCluster::start_with(|config| importing(one_server(config))).await,
     );
     let (proxy, old) = (cluster.plain(), &mut connect(&redis.address).await);
+    send_all(old, (0..5000).map(|member| format!("SADD numbers {member}"))).await;
     import(&proxy, &format!("redis://{}", redis.address)).await.unwrap();
-    let script = "for at = 1, 500 do redis.call('lpush', 'list', ARGV[1]) redis.call('rpop', 'list') end";
+    // A fast cluster follows the pushes and pops. But Redis copies this set as one array, and the cluster member by member.
+    let script = "for at = 1, 500 do redis.call('lpush', 'list', ARGV[1]) redis.call('rpop', 'list') end \
+                  for at = 1, 5 do redis.call('copy', 'numbers', 'copy', 'replace') end";
     let writing = async {
+        // The pace keeps the backlog small.
+        let mut pace = interval(Duration::from_millis(50));
         loop {
+            pace.tick().await;
             old.pipeline(&vec![encode(["EVAL", script, "0", &"x".repeat(50)]); 20]).await.unwrap();
         }
     };
