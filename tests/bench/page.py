@@ -27,7 +27,8 @@ def origin(programs: Path) -> str:
     version = subprocess.check_output([programs / "miraft", "--version"], text=True).strip()
     note = programs / "optimisation"
     optimisation = note.read_text().strip() if note.exists() else "not profile-guided"
-    about = dict(re.findall(r"^(model name|cpu family|model)\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE))
+    processors = Path("/proc/cpuinfo").read_text()
+    about = dict(re.findall(r"^(model name|cpu family|model)\s*: (.*)", processors, re.MULTILINE))
     machine = f"{os.cpu_count()} cores of {about.pop('model name', os.uname().machine)}"
     # A virtual machine may give processors of different generations the same name.
     if about:
