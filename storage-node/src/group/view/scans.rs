@@ -29,6 +29,10 @@ const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
 
 /// The most keys of a deleted range that are deleted one by one.
 const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
+/// The most bytes of those keys, and the size of an entry from which on it takes no more of them. A key contains the name of
+/// its element, and expiry has no memory limit.
+const FEW_KEYS_BYTES: usize = 64 << 10;
+const FEW_KEYS_ENTRY_BYTES: usize = 4 << 20;
 
 /// Returns the smallest key that is greater than `key`.
 pub(super) fn successor(key: &[u8]) -> Key {
@@ -79,15 +83,21 @@ impl View<'_> {
         }
     }
 
-    /// Deletes the keys of a range one by one, and returns true, if they are few. A deleted range would make every replica
-    /// sort its delta, and slow down RocksDB's reads until it is compacted.
+    /// Deletes the keys of a range one by one, and returns true, if they are few and short. A deleted range would make every
+    /// replica sort its delta, and slow down RocksDB's reads until it is compacted.
     pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
-        let mut found = Vec::new();
+        let bytes_max = FEW_KEYS_ENTRY_BYTES.saturating_sub(self.effects.len()).min(FEW_KEYS_BYTES);
+        let (mut found, mut bytes, mut are_few) = (Vec::new(), 0, true);
         let scanned = self.overlay.scan(self.state, Span::forward(from, to), &mut |stored, value| {
+            bytes += stored.len();
+            are_few = found.len() < FEW_KEYS && bytes <= bytes_max;
+            if !are_few {
+                return ControlFlow::Break(());
+            }
             found.push((Bytes::copy_from_slice(stored), value.len()));
-            if found.len() > FEW_KEYS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            ControlFlow::Continue(())
         });
-        if scanned.is_err() || found.len() > FEW_KEYS {
+        if scanned.is_err() || !are_few {
             return false;
         }
         self.depend_on(self.overlay.latest_in(from, to));
