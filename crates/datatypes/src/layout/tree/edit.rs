@@ -121,6 +121,16 @@ impl Pages {
                 continue;
             }
             let before = self.below(kv, old, entry.child())?;
+            if before.len() > LONG_BYTES_MAX
+                && let Edit::Changes(changes) = own
+                && let Some(long) =
+                    only_key(&before).filter(|&long| changes.iter().all(|(key, _)| *key != long))
+            {
+                copy_recounted(&mut new, &old[copied..entry.start], copied, &mut counts);
+                copied = entry.end;
+                growth += self.attach_around(tree, &mut new, entry, long, changes);
+                continue;
+            }
             let Some((child, gained)) = self.edit(kv, tree, &before, own)? else { continue };
             let gained = if tree == Tree::Order { gained } else { 0 };
             let underfull_below = BYTES_MIN.min(before.len());
@@ -181,6 +191,35 @@ impl Pages {
         }
     }
 
+    /// Appends `entry`, whose leaf has only the key `long`, to `parent`. The keys that `changes` add get new leaves before and
+    /// after it, so that it is not written again. Returns the number of leaf entries that `parent` has gained.
+    fn attach_around(
+        &mut self,
+        tree: Tree,
+        parent: &mut Vec<u8>,
+        entry: Entry<'_>,
+        long: Key<'_>,
+        changes: &[Change<'_>],
+    ) -> i64 {
+        let added: Vec<_> = changes.iter().filter_map(|&(key, value)| Some((key, value?))).collect();
+        let (below, above) = added.split_at(added.partition_point(|(key, _)| *key < long));
+        let mut attach_leaf = |parent: &mut Vec<u8>, bound, pairs: &[(Key<'_>, &[u8])]| {
+            let (mut leaf, id) = (tree.empty_leaf().to_vec(), self.new_id());
+            pairs.iter().for_each(|&(key, value)| page::push(&mut leaf, key, value));
+            self.attach(tree, parent, bound, id, leaf);
+        };
+        let mut bound = entry.key;
+        if let Some(&(last, _)) = below.last() {
+            attach_leaf(parent, bound, below);
+            bound = long.shortest_above(last);
+        }
+        page::push(parent, bound, entry.value);
+        if let Some((first, _)) = above.first() {
+            attach_leaf(parent, first.shortest_above(long), above);
+        }
+        if tree == Tree::Order { added.len() as i64 } else { 0 }
+    }
+
     /// Drops the page of `entry` if it is empty, and otherwise joins it with the last child that `parent` has so far.
     fn attach_underfull(
         &mut self,
@@ -219,6 +258,13 @@ impl Pages {
         self.next_id += 1;
         self.next_id - 1
     }
+}
+
+/// Returns the key of a leaf that has only one.
+fn only_key(page: &[u8]) -> Option<Key<'_>> {
+    entry_at(page, HEADER_BYTES)
+        .filter(|only| level(page) == 0 && only.end == page.len())
+        .map(|only| only.key)
 }
 
 /// Appends a piece of a page, which begins at the offset `start`, and writes the `counts` into it.
