@@ -69,7 +69,7 @@ pub mod vectors;
 pub mod view;
 
 pub use collection::sorted::{Boundary, Run, Scored, SortedEdit, SortedSet};
-pub use collection::{Edit, Element, Elements, Field};
+pub use collection::{Edit, Element, Elements, Field, Wanted};
 pub use database_map::DatabaseMap;
 pub use event::Event;
 pub use expiry::{active_expire, next_expiry};

@@ -5,7 +5,9 @@
 //! if other elements change or the collection becomes large or is renamed. A small collection is returned in
 //! one step.
 
-use datatypes::{Edit, Element, Elements, Event, Keyspace, Random, ReadView, SortedEdit, StoreError, Type};
+use datatypes::{
+    Edit, Element, Elements, Event, Keyspace, Random, ReadView, SortedEdit, StoreError, Type, Wanted,
+};
 use resp::Reply;
 
 use super::Outcome;
@@ -86,14 +88,15 @@ pub fn choose(
     kv: &mut dyn ReadView,
     elements: &Elements,
     count: i64,
+    wanted: Wanted,
     cx: &Cx,
 ) -> Result<Vec<Element>, CommandError> {
     let mut random = Random::new(cx.seed);
     let limit = usize::try_from(count.unsigned_abs()).map_err(|_| CommandError::OutOfRange)?;
     let chosen = match count {
-        0.. => elements.sample(kv, limit, &mut random)?,
+        0.. => elements.sample(kv, limit, wanted, &mut random)?,
         _ if limit > REPEATED_MAX && !elements.is_empty()? => return Err(CommandError::OutOfRange),
-        _ => elements.pick_many(kv, limit, &mut random)?,
+        _ => elements.pick_many(kv, limit, wanted, &mut random)?,
     };
     // Repeated elements share their bytes, but a reply copies them.
     let reply_bytes = |element: &Element| 2 * size_of::<resp::Reply>() + element.name.len();

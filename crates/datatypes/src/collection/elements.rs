@@ -9,6 +9,10 @@ use crate::kv::{Kv, StoreError};
 use crate::layout::{self, Cursor, Large, Small};
 use crate::record::Record;
 
+/// The bytes at which a page ends early, and those that it may have in addition for each element that was asked for.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_BYTES_PER_ELEMENT: usize = 1 << 10;
+
 /// The callback of a scan over a collection, called with the name and value of each element.
 pub type VisitElement<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
@@ -181,8 +185,8 @@ impl Elements {
         Ok(all)
     }
 
-    /// Returns a page of at least `count` elements starting at the position `from`; only the last page may
-    /// have fewer. A small collection is returned in one page. A caller that follows `next` to the end sees
+    /// Returns a page of at least `count` elements starting at the position `from`; only the last page and one with long
+    /// elements may have fewer. A small collection is returned in one page. A caller that follows `next` to the end sees
     /// every element that existed during the entire iteration.
     pub fn page(&self, kv: &mut dyn Kv, from: u64, count: usize) -> Result<Page, StoreError> {
         let Self::Large(large) = self else {
@@ -191,9 +195,12 @@ impl Elements {
         let mut page = Page::default();
         // A cursor beyond the largest position has no elements left.
         let Ok(from) = u32::try_from(from) else { return Ok(page) };
-        let mut last = from;
+        let (mut last, mut bytes) = (from, 0);
+        let bytes_max = count.saturating_mul(PAGE_BYTES_PER_ELEMENT).saturating_add(PAGE_BYTES);
         large.scan(kv, from, &mut |position, name, value| {
-            if page.elements.len() >= count && position != last {
+            bytes += name.len() + value.len();
+            let is_full = page.elements.len() >= count || bytes > bytes_max && !page.elements.is_empty();
+            if is_full && position != last {
                 page.next = Some(position);
                 return ControlFlow::Break(());
             }

@@ -15,3 +15,4 @@ mod tests;
 pub use edit::Edit;
 pub use elements::{Element, Elements, Field, Page, VisitElement};
 pub use limits::ListpackLimits;
+pub use pick::Wanted;

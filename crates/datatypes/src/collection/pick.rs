@@ -1,4 +1,4 @@
-//! Selects uniformly random elements of a collection.
+//! Selects uniformly random elements of a collection. Only the chosen ones are copied, because the others may be long.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -18,20 +18,39 @@ const WINDOW_MAX: u64 = 3 * WINDOW_AVERAGE;
 /// position.
 const WINDOWS_MAX: usize = 64;
 
+/// The parts of the chosen elements that the caller needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    /// The values are left empty.
+    Names,
+    NamesAndValues,
+}
+
+impl Wanted {
+    fn copy(self, name: &[u8], value: &[u8]) -> Element {
+        element(name, if self == Self::Names { b"" } else { value })
+    }
+}
+
 impl Elements {
     /// Returns a uniformly random element, or `None` if the collection is empty.
-    pub fn pick(&self, kv: &mut dyn Kv, random: &mut Random) -> Result<Option<Element>, StoreError> {
+    pub fn pick(
+        &self,
+        kv: &mut dyn Kv,
+        wanted: Wanted,
+        random: &mut Random,
+    ) -> Result<Option<Element>, StoreError> {
         let len = self.len()?;
         if let Self::Large(large) = self
             && len > COUNTED_MAX
         {
             for _ in 0..WINDOWS_MAX {
-                if let Some(element) = pick_in_window(large, kv, random)? {
+                if let Some(element) = pick_in_window(large, kv, wanted, random)? {
                     return Ok(Some(element));
                 }
             }
         }
-        self.nth(kv, random.below(len))
+        Ok(self.at_indexes(kv, &[random.below(len)], wanted)?.pop())
     }
 
     /// Returns `count` random elements, possibly with repeats, or none if the collection is empty.
@@ -39,48 +58,49 @@ impl Elements {
         &self,
         kv: &mut dyn Kv,
         count: usize,
+        wanted: Wanted,
         random: &mut Random,
     ) -> Result<Vec<Element>, StoreError> {
         let len = self.len()?;
-        if cheaper_to_read_all(len, count) {
-            let all = self.all(kv)?;
-            let bound = if all.is_empty() { 0 } else { count };
-            crate::memory::check_for::<Element>(bound)?;
-            return Ok((0..bound).map(|_| all[random.below(all.len() as u64) as usize].clone()).collect());
+        if len > 0 && cheaper_to_read_all(len, count) {
+            crate::memory::check_for::<(Element, u64)>(count)?;
+            let mut indexes: Vec<_> = (0..count).map(|_| random.below(len)).collect();
+            indexes.sort_unstable();
+            return Ok(shuffled(self.at_indexes(kv, &indexes, wanted)?, random));
         }
         let mut picked = Vec::new();
         while picked.len() < count {
-            let Some(element) = self.pick(kv, random)? else { break };
+            let Some(element) = self.pick(kv, wanted, random)? else { break };
             picked.push(element);
         }
         Ok(picked)
     }
 
-    /// Returns `count` distinct random elements in random order, or all elements if there are at most
+    /// Returns `count` distinct random elements in random order, or all elements in their order if there are at most
     /// `count`.
     pub fn sample(
         &self,
         kv: &mut dyn Kv,
         count: usize,
+        wanted: Wanted,
         random: &mut Random,
     ) -> Result<Vec<Element>, StoreError> {
-        let len = self.len()?;
-        if count as u64 >= len {
-            return self.all(kv);
-        }
+        let (len, mut sample) = (self.len()?, Vec::new());
         if cheaper_to_read_all(len, count) {
-            let mut all = self.all(kv)?;
-            let count = count.min(all.len());
-            for at in 0..count {
-                let other = at + random.below((all.len() - at) as u64) as usize;
-                all.swap(at, other);
-            }
-            all.truncate(count);
-            return Ok(all);
+            // This is selection sampling (Knuth, The Art of Computer Programming, section 3.4.2, algorithm S).
+            let mut unseen = len;
+            self.each(kv, &mut |name, value| {
+                if random.below(unseen) < (count - sample.len()) as u64 {
+                    sample.push(wanted.copy(name, value));
+                }
+                unseen = unseen.saturating_sub(1);
+                if sample.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            return Ok(if (count as u64) < len { shuffled(sample, random) } else { sample });
         }
-        let (mut seen, mut sample) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
         while sample.len() < count {
-            let Some(element) = self.pick(kv, random)? else { break };
+            let Some(element) = self.pick(kv, wanted, random)? else { break };
             if seen.insert(element.name.clone()) {
                 sample.push(element);
             }
@@ -88,15 +108,21 @@ impl Elements {
         Ok(sample)
     }
 
-    fn nth(&self, kv: &mut dyn Kv, n: u64) -> Result<Option<Element>, StoreError> {
-        let (mut left, mut found) = (n, None);
+    /// Returns the elements at these ascending indexes. The repeats of an element share its bytes.
+    fn at_indexes(
+        &self,
+        kv: &mut dyn Kv,
+        indexes: &[u64],
+        wanted: Wanted,
+    ) -> Result<Vec<Element>, StoreError> {
+        let (mut found, mut at) = (Vec::with_capacity(indexes.len()), 0);
         self.each(kv, &mut |name, value| {
-            if left == 0 {
-                found = Some(element(name, value));
-                return ControlFlow::Break(());
+            let times = indexes[found.len()..].iter().take_while(|&&index| index == at).count();
+            if times > 0 {
+                found.resize(found.len() + times, wanted.copy(name, value));
             }
-            left -= 1;
-            ControlFlow::Continue(())
+            at += 1;
+            if found.len() < indexes.len() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         Ok(found)
     }
@@ -106,34 +132,41 @@ fn cheaper_to_read_all(len: u64, count: usize) -> bool {
     len <= COUNTED_MAX || (count as u64).saturating_mul(WINDOW_MAX) >= len
 }
 
+fn shuffled(mut elements: Vec<Element>, random: &mut Random) -> Vec<Element> {
+    for at in 1..elements.len() {
+        elements.swap(at, random.below(at as u64 + 1) as usize);
+    }
+    elements
+}
+
 /// Picks a random element from a random window of positions, or returns `None` if the window is rejected. The
 /// chance of acceptance is proportional to the number of elements in the window, which makes all elements
 /// equally likely (acceptance/rejection sampling; Olken, "Random sampling from databases", 1993).
 fn pick_in_window(
     large: &Large,
     kv: &mut dyn Kv,
+    wanted: Wanted,
     random: &mut Random,
 ) -> Result<Option<Element>, StoreError> {
     let width = ((1 << 32) * WINDOW_AVERAGE / large.live_len().max(1)).max(1);
-    let start = random.next_u64() as u32;
-    let mut window = Vec::new();
+    let (start, ticket) = (random.next_u64() as u32, random.below(WINDOW_MAX));
+    let (mut picked, mut seen) = (None, 0);
     let end = u64::from(start) + width;
-    let mut collect = |from: u32, end: u64| {
+    let mut visit = |from: u32, end: u64| {
         large.scan(kv, from, &mut |position, name, value| {
-            if u64::from(position) >= end || window.len() as u64 > WINDOW_MAX {
+            if u64::from(position) >= end || seen > WINDOW_MAX {
                 return ControlFlow::Break(());
             }
-            window.push(element(name, value));
+            if seen == ticket {
+                picked = Some(wanted.copy(name, value));
+            }
+            seen += 1;
             ControlFlow::Continue(())
         })
     };
-    collect(start, end)?;
+    visit(start, end)?;
     if let Some(wrapped) = end.checked_sub(1 << 32) {
-        collect(0, wrapped)?;
+        visit(0, wrapped)?;
     }
-    let ticket = random.below(WINDOW_MAX) as usize;
-    if window.len() as u64 > WINDOW_MAX {
-        return Ok(None);
-    }
-    Ok((ticket < window.len()).then(|| window.swap_remove(ticket)))
+    Ok(picked.filter(|_| seen <= WINDOW_MAX))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Elements, ListpackLimits};
+use super::{Elements, ListpackLimits, Wanted};
 use crate::check::check_invariants;
 use crate::counting::Counting;
 use crate::key;
@@ -283,7 +283,7 @@ proptest! {
         let mut kv = MemKv::default();
         let Ok(elements) = Elements::of(&record, 0, b"k") else { return Ok(()) };
         let _ = (elements.len(), elements.get(&mut kv, &name), elements.all(&mut kv));
-        let _ = elements.sample(&mut kv, 3, &mut Random::new(1));
+        let _ = elements.sample(&mut kv, 3, Wanted::Names, &mut Random::new(1));
     }
 
     #[test]
@@ -458,12 +458,31 @@ fn every_element_is_picked_as_often_as_another() {
     let mut random = Random::new(5);
     let mut times = BTreeMap::<Bytes, u32>::new();
     for _ in 0..30_000 {
-        *times.entry(elements.pick(&mut kv, &mut random).unwrap().unwrap().name).or_default() += 1;
+        *times
+            .entry(elements.pick(&mut kv, Wanted::Names, &mut random).unwrap().unwrap().name)
+            .or_default() += 1;
     }
     assert_eq!(times.len(), 300);
     let chi_squared: f64 = times.values().map(|&n| (f64::from(n) - 100.0).powi(2) / 100.0).sum();
     // The chi-squared distribution with 299 degrees of freedom has mean 299 and standard deviation 24.5.
     assert!(chi_squared < 299.0 + 5.0 * 24.5, "{chi_squared}");
+}
+
+#[test]
+fn every_element_is_as_often_at_each_place_of_a_sample_as_another() {
+    let mut kv = MemKv::default();
+    let (elements, mut random) = (hash_of(&mut kv, 20), Random::new(5));
+    for choose in [Elements::sample, Elements::pick_many] {
+        let mut times = BTreeMap::<_, u32>::new();
+        for _ in 0..2000 {
+            let chosen = choose(&elements, &mut kv, 5, Wanted::NamesAndValues, &mut random).unwrap();
+            chosen.into_iter().enumerate().for_each(|placed| *times.entry(placed).or_default() += 1);
+        }
+        assert_eq!(times.len(), 100);
+        let chi_squared: f64 = times.values().map(|&n| (f64::from(n) - 100.0).powi(2) / 100.0).sum();
+        // With 95 degrees of freedom, the standard deviation is 13.8.
+        assert!(chi_squared < 95.0 + 5.0 * 13.8, "{chi_squared}");
+    }
 }
 
 #[test]
@@ -474,14 +493,14 @@ fn samples_are_different_elements_and_picks_may_repeat() {
         let elements = hash_of(&mut kv, size);
         let mut random = Random::new(9);
         for count in [0, 1, 5, 100, 1999, 2000, 5000] {
-            let sample = elements.sample(&mut kv, count, &mut random).unwrap();
+            let sample = elements.sample(&mut kv, count, Wanted::Names, &mut random).unwrap();
             let names: std::collections::BTreeSet<_> = sample.iter().map(|e| &e.name).collect();
             assert_eq!((names.len(), sample.len()), (count.min(size as usize), count.min(size as usize)));
-            assert_eq!(elements.pick_many(&mut kv, count, &mut random).unwrap().len(), count);
+            assert_eq!(elements.pick_many(&mut kv, count, Wanted::Names, &mut random).unwrap().len(), count);
         }
     }
-    assert_eq!(Elements::None.pick_many(&mut kv, 5, &mut Random::new(1)).unwrap(), []);
-    assert_eq!(Elements::None.pick(&mut kv, &mut Random::new(1)).unwrap(), None);
+    assert_eq!(Elements::None.pick_many(&mut kv, 5, Wanted::Names, &mut Random::new(1)).unwrap(), []);
+    assert_eq!(Elements::None.pick(&mut kv, Wanted::Names, &mut Random::new(1)).unwrap(), None);
 }
 
 /// Positions are stored on disk and appear in clients' cursors, so changing them would break the format.

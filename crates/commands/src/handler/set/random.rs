@@ -1,7 +1,7 @@
 //! The handlers of SRANDMEMBER and SPOP.
 
 use datatypes::number::parse_i64;
-use datatypes::{Element, Event, Random, ReadView, WriteView};
+use datatypes::{Element, Event, Random, ReadView, Wanted, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, bulk_or_null, elements, keyspace};
@@ -12,7 +12,7 @@ use crate::{Args, CommandError, Cx};
 /// exactly `-count` members that may repeat.
 pub fn srandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
-        let member = members(kv, args, cx)?.pick(kv, &mut Random::new(cx.seed))?;
+        let member = members(kv, args, cx)?.pick(kv, Wanted::Names, &mut Random::new(cx.seed))?;
         return Ok(bulk_or_null(member.map(|member| member.name)));
     }
     if args.len() > 2 {
@@ -23,7 +23,7 @@ pub fn srandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(CommandError::NotBetween(-i64::MAX, i64::MAX));
     }
     let members = members(kv, args, cx)?;
-    let chosen = elements::choose(kv, &members, count, cx)?;
+    let chosen = elements::choose(kv, &members, count, Wanted::Names, cx)?;
     Ok(Reply::Array(names(chosen)))
 }
 
@@ -35,7 +35,7 @@ pub fn spop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     let members = super::members_to_change(kv, args.at(0)?, cx)?;
-    let chosen = members.sample(kv, count.unwrap_or(1), &mut Random::new(cx.seed))?;
+    let chosen = members.sample(kv, count.unwrap_or(1), Wanted::Names, &mut Random::new(cx.seed))?;
     let mut keyspace = keyspace(kv, cx);
     if count.is_some() && chosen.len() as u64 == members.len()? {
         let entry = keyspace.entry(args.at(0)?)?;
