@@ -14,6 +14,7 @@ mod erase;
 mod greedy;
 mod growth;
 mod identities;
+mod long_elements;
 mod moves;
 mod one_redis;
 mod password_files;
