@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import os
 import random
+import statistics
 import subprocess
 import threading
 import time
@@ -24,6 +25,9 @@ PIPELINE = 800
 PARTS = 10
 # The share of a core below which a server has no compaction left.
 IDLE_SHARE = 0.1
+
+# Each figure by its name, for Miraft and then for Kvrocks.
+Figures = dict[str, list[float]]
 
 
 @dataclass
@@ -114,27 +118,38 @@ def watching_disks(sides: Sequence[Side]) -> Iterator[None]:
         ended.set()
 
 
-def show(name: str, figures: Sequence[float]) -> None:
-    ratios = (f"{figures[0] / other:.2f}" for other in figures[1:])
-    print_row(name, *(f"{figure:,.{int(figure < 100)}f}" for figure in figures), *ratios)
-
-
-def measure(args: argparse.Namespace, sides: Sequence[Side]) -> None:
+def measure(args: argparse.Namespace, sides: Sequence[Side]) -> Figures:
     def costs(count: int, work: Callable[[Side], None]) -> list[float]:
         return [side.cost_us(count, work) for side in sides]
 
     part = args.keys // PARTS
     loads = [costs(part, sets(range(first * part, (first + 1) * part))) for first in range(PARTS)]
-    show("CPU µs of a new key", [sum(side) / PARTS for side in zip(*loads, strict=True)])
-    show("the same in the first tenth", loads[0])
-    show("the same in the last tenth", loads[-1])
-    show("CPU µs of an overwrite", costs(2 * part, sets(random.choices(range(args.keys), k=2 * part))))
-    show("CPU µs of GET (50,16)", costs(100_000, benchmark(args, "-t get -P 16 -n 100000", is_cold=False)))
-    for test in ("get", "set"):
-        cold = benchmark(args, f"-t {test} -n 10000", is_cold=True)
-        show(f"CPU µs of a cold {test.upper()} (50,1)", costs(10_000, cold))
-    show("MiB on disk at the end", [side.disk_bytes() / MIB for side in sides])
-    show("MiB on disk at most", [side.peak_bytes / MIB for side in sides])
+    return {
+        "CPU µs of a new key": [sum(side) / PARTS for side in zip(*loads, strict=True)],
+        "the same in the first tenth": loads[0],
+        "the same in the last tenth": loads[-1],
+        "CPU µs of an overwrite": costs(2 * part, sets(random.choices(range(args.keys), k=2 * part))),
+        "CPU µs of GET (50,16)": costs(100_000, benchmark(args, "-t get -P 16 -n 100000", is_cold=False)),
+        "CPU µs of a cold GET (50,1)": costs(10_000, benchmark(args, "-t get -n 10000", is_cold=True)),
+        "CPU µs of a cold SET (50,1)": costs(10_000, benchmark(args, "-t set -n 10000", is_cold=True)),
+        "MiB on disk at the end": [side.disk_bytes() / MIB for side in sides],
+        "MiB on disk at most": [side.peak_bytes / MIB for side in sides],
+    }
+
+
+def run_round(args: argparse.Namespace) -> Figures:
+    with cluster(args, 1, args.memory * MIB, storage_durability="os") as one:
+        servers = [one.servers[0], *([start_kvrocks(one.bench, args)] if args.kvrocks else [])]
+        sides = [Side(server, one.bench.connect(server)) for server in servers]
+        with watching_disks(sides):
+            return measure(args, sides)
+
+
+def show(name: str, rounds: Sequence[Sequence[float]]) -> None:
+    cells = [f"{it:,.{int(it < 100)}f}" for it in map(statistics.median, zip(*rounds, strict=True))]
+    if ratios := [ours / theirs for ours, *others in rounds for theirs in others]:
+        cells += [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
+    print_row(name, *cells)
 
 
 def main() -> None:
@@ -142,15 +157,15 @@ def main() -> None:
     parser.add_argument("--kvrocks", type=Path, help="path of kvrocks; without it, only Miraft is measured")
     parser.add_argument("--keys", type=int, default=2_000_000)
     parser.add_argument("--memory", type=int, default=512, help="the limit of each side in MiB")
+    parser.add_argument("--rounds", type=int, default=5, help="each with new servers; medians are shown")
     args = parser.parse_args()
-    if args.keys < PARTS or args.memory < 512:
-        parser.error(f"--keys must be at least {PARTS}, and --memory at least 512")
-    with cluster(args, 1, args.memory * MIB, storage_durability="os") as one:
-        servers = [one.servers[0], *([start_kvrocks(one.bench, args)] if args.kvrocks else [])]
-        sides = [Side(server, one.bench.connect(server)) for server in servers]
-        print_header(f"{args.keys:,} keys in {args.memory} MiB", "Miraft", *["Kvrocks", "ratio"] * bool(args.kvrocks))
-        with watching_disks(sides):
-            measure(args, sides)
+    if args.keys < PARTS or args.memory < 512 or args.rounds < 1:
+        parser.error(f"--keys must be at least {PARTS}, --memory at least 512, and --rounds at least 1")
+    rounds = [run_round(args) for _ in range(args.rounds)]
+    others = ["Kvrocks", "ratio", "in the rounds"] if args.kvrocks else []
+    print_header(f"{args.keys:,} keys in {args.memory} MiB", "Miraft", *others)
+    for name in rounds[0]:
+        show(name, [figures[name] for figures in rounds])
 
 
 if __name__ == "__main__":
