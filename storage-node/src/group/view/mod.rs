@@ -91,6 +91,8 @@ pub struct View<'a> {
     quota_guard: QuotaGuard,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
+    /// The bytes of values that were read to delete their keys one by one.
+    deleted_bytes: usize,
     /// The bytes that may still be read while disk reads are forbidden.
     memory_bytes_left: usize,
     scope: Scope<'a>,
@@ -190,6 +192,7 @@ impl<'a> View<'a> {
             quota,
             quota_guard: QuotaGuard::begin(quota),
             measured_pairs: 0,
+            deleted_bytes: 0,
             memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
             request: None,

@@ -33,6 +33,8 @@ const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
 /// its element, and expiry has no memory limit.
 const FEW_KEYS_BYTES: usize = 64 << 10;
 const FEW_KEYS_ENTRY_BYTES: usize = 4 << 20;
+/// The most bytes of values that one command, or one round of expiry, reads to find such keys.
+pub(super) const DELETED_BYTES_MAX: usize = 32 << 20;
 
 /// Returns the smallest key that is greater than `key`.
 pub(super) fn successor(key: &[u8]) -> Key {
@@ -86,11 +88,15 @@ impl View<'_> {
     /// Deletes the keys of a range one by one, and returns true, if they are few and short. A deleted range would make every
     /// replica sort its delta, and slow down RocksDB's reads until it is compacted.
     pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
+        if self.deleted_bytes > DELETED_BYTES_MAX {
+            return false;
+        }
         let bytes_max = FEW_KEYS_ENTRY_BYTES.saturating_sub(self.effects.len()).min(FEW_KEYS_BYTES);
         let (mut found, mut bytes, mut are_few) = (Vec::new(), 0, true);
         let scanned = self.overlay.scan(self.state, Span::forward(from, to), &mut |stored, value| {
             bytes += stored.len();
-            are_few = found.len() < FEW_KEYS && bytes <= bytes_max;
+            self.deleted_bytes += value.len();
+            are_few = found.len() < FEW_KEYS && bytes <= bytes_max && self.deleted_bytes <= DELETED_BYTES_MAX;
             if !are_few {
                 return ControlFlow::Break(());
             }

@@ -3,6 +3,7 @@
 mod caching;
 mod causes;
 mod counts;
+mod deletions;
 mod history;
 mod splices;
 mod time;
