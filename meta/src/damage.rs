@@ -1,4 +1,4 @@
-//! Finds damage in a meta node's files and state, and begins the checks of the whole cluster (ADR 66).
+//! Finds damage in a meta node's files and state (ADR 66).
 
 use std::{io, path::Path, time::Duration};
 
@@ -6,7 +6,7 @@ use daemon::periodic::next_tick;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use topology::{
-    Command, FORMAT,
+    FORMAT,
     integrity::{DIFFERS, majority},
 };
 
@@ -47,7 +47,6 @@ pub(crate) async fn watch(core: &Core, options: &Options) -> Damaged {
     let (consensus, mut due) = (&core.consensus, Instant::now() + PAUSE);
     loop {
         next_tick(POLL).await;
-        begin_check(core, Duration::from_secs(options.verify_interval_s)).await;
         let check = consensus.check.lock().filter(|check| !check.is_done);
         if check.is_none() && Instant::now() < due {
             continue;
@@ -71,19 +70,6 @@ pub(crate) async fn watch(core: &Core, options: &Options) -> Damaged {
             .iter_mut()
             .filter(|now| Some(**now) == check)
             .for_each(|now| now.is_done = true);
-    }
-}
-
-/// Begins a check if this node leads and one is due.
-async fn begin_check(core: &Core, interval: Duration) {
-    let (published, clock_ms) = (core.states.borrow().clone(), core.env.clock.now_ms());
-    if core.leadership().is_some()
-        && core.tracker.lock().is_check_due(&published.state, interval, Instant::now(), clock_ms)
-    {
-        let command = Command::BeginCheck(published.state.integrity.next_check(clock_ms, false));
-        if let Err(error) = core.propose(&command.into(), core.apply_timeout).await {
-            tracing::debug!(%error, "cannot begin a check");
-        }
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) struct LeaderLoop {
     voters_at_first: usize,
     /// The interval between two confirmations of leadership by a quorum.
     confirm_interval: Duration,
+    /// The interval between two comparisons of all replicas.
+    verify_interval: Duration,
     periods: u64,
     /// The number of available storage nodes that was last logged, while the cluster still waits for more.
     too_few: Option<u32>,
@@ -79,6 +81,7 @@ impl LeaderLoop {
             gathering: Gathering::of(options),
             voters_at_first,
             confirm_interval,
+            verify_interval: Duration::from_secs(options.verify_interval_s),
             periods: 0,
             too_few: None,
         }
@@ -193,6 +196,9 @@ impl LeaderLoop {
         if published.state.format < FORMAT {
             seen.format = tracker.common_format(&published.state, &self.core.consensus.member_ids());
         }
+        let clock_ms = self.core.env.clock.now_ms();
+        let is_check_due =
+            tracker.is_check_due(&published.state, self.verify_interval, Instant::now(), clock_ms);
         drop(tracker);
         if published.state.cluster_id.is_empty() {
             let entropy = &self.core.env.entropy;
@@ -210,6 +216,10 @@ impl LeaderLoop {
         let facts = || self.core.tracker.lock().move_facts(Instant::now());
         let split = self.auto_split.as_mut().and_then(|auto| auto.next_step(&published.state, facts));
         steps.extend(split.or_else(|| self.gathering.as_mut()?.next_step(&published.state, facts)));
+        // A new check makes the digests of the last one void, so the steps that follow from them come first.
+        if is_check_due && steps.is_empty() {
+            steps.push(Command::BeginCheck(published.state.integrity.next_check(clock_ms, false)));
+        }
         steps
     }
 
