@@ -12,6 +12,9 @@ use super::{
     long_keys::{digested_key, digested_value, get_digested, get_plain, is_long, run_end, run_start},
 };
 
+/// The size from which a batch may be flushed at once.
+const LONG_BYTES: usize = 1 << 20;
+
 /// The changes for one write. It looks up the forms of [long keys](super::long_keys), so no other write may come in between.
 pub struct WriteBatch<'a> {
     db: &'a GroupDb,
@@ -63,11 +66,16 @@ impl WriteBatch<'_> {
 
     /// Writes the batch to the memtable. It is durable after the next [`flush`](GroupDb::flush).
     ///
-    /// A batch that exceeds the memory of all memtables is flushed at once. RocksDB would keep up to three of them.
+    /// A long batch is flushed at once if it exceeds the memory of all memtables, or other databases have used that up. RocksDB
+    /// would keep it until the next write to this database.
     pub fn write(self) -> Result<(), EngineError> {
         let Self { db, raw, read } = self;
         read?;
-        let is_oversized = raw.size_in_bytes() > db.batch_bytes_max;
+        let bytes = raw.size_in_bytes();
+        let is_oversized = db.memtables.as_ref().filter(|_| bytes >= LONG_BYTES).is_some_and(|all| {
+            let of_others = all.get_usage().saturating_sub(db.memtable_bytes() as usize);
+            bytes.max(of_others) > all.get_buffer_size()
+        });
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         COUNTERS.with(|counters| {

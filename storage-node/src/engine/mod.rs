@@ -320,7 +320,6 @@ impl Engine {
 
     fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
         let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
-        let batch_bytes_max = self.memtables.as_ref().map_or(usize::MAX, WriteBufferManager::get_buffer_size);
         let (read_options, may_digest) = (Arc::default(), self.may_digest.clone());
         let longest = Arc::new(LongestPair::load(&dir));
         GroupDb {
@@ -328,7 +327,7 @@ impl Engine {
             read_options,
             may_digest,
             longest,
-            batch_bytes_max,
+            memtables: self.memtables.clone(),
             fitted,
             write_delay_ns,
             dir,
@@ -345,8 +344,8 @@ pub struct GroupDb {
     read_options: Arc<ReadOptions>,
     may_digest: Arc<AtomicBool>,
     longest: Arc<LongestPair>,
-    /// The size of the largest batch that may stay in a memtable.
-    batch_bytes_max: usize,
+    /// The limit of the memtables of all databases together.
+    memtables: Option<WriteBufferManager>,
     fitted: Arc<parking_lot::Mutex<Fit>>,
     write_delay_ns: Arc<AtomicU64>,
     dir: PathBuf,

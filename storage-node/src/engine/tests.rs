@@ -130,6 +130,20 @@ fn a_batch_that_exceeds_all_memtables_does_not_stay_in_memory() {
 }
 
 #[test]
+fn the_last_batches_of_many_groups_do_not_stay_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
+    let engine = engine.with_memtables_within(4 << 20);
+    let groups = Vec::from_iter((1..=8).map(|group| engine.open(GroupId(group)).unwrap()));
+    for db in &groups {
+        let mut batch = db.batch(0);
+        batch.put(b"k", vec![7; 3 << 20]);
+        batch.write().unwrap();
+    }
+    assert!(groups.iter().map(GroupDb::memtable_bytes).sum::<u64>() < 8 << 20);
+}
+
+#[test]
 fn the_longest_pair_is_remembered_across_a_restart_and_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
