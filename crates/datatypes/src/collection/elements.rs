@@ -9,10 +9,6 @@ use crate::kv::{Kv, StoreError};
 use crate::layout::{self, Cursor, Large, Small};
 use crate::record::Record;
 
-/// The bytes at which a page ends early, and those that it may have in addition for each element that was asked for.
-const PAGE_BYTES: usize = 4 << 20;
-const PAGE_BYTES_PER_ELEMENT: usize = 1 << 10;
-
 /// The callback of a scan over a collection, called with the name and value of each element.
 pub type VisitElement<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
@@ -51,6 +47,13 @@ pub struct Page {
     pub elements: Vec<Element>,
     /// The position at which the next page starts, or `None` if this page is the last.
     pub next: Option<u32>,
+}
+
+impl Page {
+    /// Returns the bytes beyond which a page of a scan ends, although it has fewer than `count` elements or keys.
+    pub fn bytes_max(count: usize) -> usize {
+        count.saturating_mul(1 << 10).saturating_add(4 << 20)
+    }
 }
 
 impl Elements {
@@ -196,7 +199,7 @@ impl Elements {
         // A cursor beyond the largest position has no elements left.
         let Ok(from) = u32::try_from(from) else { return Ok(page) };
         let (mut last, mut bytes) = (from, 0);
-        let bytes_max = count.saturating_mul(PAGE_BYTES_PER_ELEMENT).saturating_add(PAGE_BYTES);
+        let bytes_max = Page::bytes_max(count);
         large.scan(kv, from, &mut |position, name, value| {
             bytes += name.len() + value.len();
             let is_full = page.elements.len() >= count || bytes > bytes_max && !page.elements.is_empty();

@@ -9,14 +9,14 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{ReadView, Slot, Type, glob, key::HeadKey, slots};
+use datatypes::{ReadView, Slot, Type, collection::Page, glob, key::HeadKey, slots};
 use resp::Reply;
 
 use super::super::Outcome;
 use crate::args::{cursor, int, is};
 use crate::{Args, CommandError, Cx};
 
-/// The number of keys up to which SCAN returns a slot in one step, whatever COUNT says.
+/// The number of keys up to which SCAN returns a slot in one step, whatever COUNT says, unless they are long.
 const SMALL_SLOT_KEYS: usize = 64;
 const POSITION_BITS: u32 = 39;
 const COUNT_DEFAULT: usize = 10;
@@ -115,6 +115,7 @@ pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (mut found, mut next, mut bookmark) = (Vec::new(), 0, None);
     // The slot that is being read, and the number of keys seen at which it is left unfinished.
     let (mut seen, mut current) = (0usize, None);
+    let (mut bytes, bytes_max) = (0, Page::bytes_max(options.count));
     slots::walk(
         kv,
         &scope,
@@ -123,13 +124,13 @@ pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         cx.now_ms,
         &mut |HeadKey { slot, key, .. }, kind| {
             match current {
-                Some((at, until)) if at == slot && seen < until => {}
+                Some((at, until)) if at == slot && seen < until && bytes <= bytes_max => {}
                 Some((at, _)) if at == slot => {
                     next = Cursor { slot: slot.number(), position: position(key) }.number();
                     bookmark = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
-                _ if seen >= options.count => {
+                _ if seen >= options.count || bytes > bytes_max => {
                     next = Cursor { slot: slot.number(), position: 0 }.number();
                     return ControlFlow::Break(());
                 }
@@ -137,6 +138,7 @@ pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
             }
             seen += 1;
             if kind.is_some_and(|kind| options.accepts(key, kind)) {
+                bytes += key.len();
                 found.push(Reply::bulk(key));
             }
             ControlFlow::Continue(())
