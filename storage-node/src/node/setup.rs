@@ -90,6 +90,7 @@ impl NodeState {
             log,
             peers: peers.with_health(registry.health().clone()),
             commit_delay: Arc::new(CommitDelay::new(Instant::now())),
+            expiry_turn: Arc::default(),
             workers: Arc::new(Workers::new(registry.threads().clone())),
             registry,
             blocking: switches.blocking,

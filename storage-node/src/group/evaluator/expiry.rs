@@ -5,8 +5,9 @@ use std::sync::{Arc, atomic::Ordering};
 use datatypes::{StoreError, expiry::Round};
 use planted::Bug;
 use proto::v1::Batch;
+use tokio::time::Instant;
 
-use super::Evaluator;
+use super::{Evaluator, batches::ENTRY_BYTES_MAX};
 use crate::group::{
     EntrySeq,
     execution::Execution,
@@ -26,8 +27,10 @@ pub struct ExpirySchedule {
     checked_entry: EntrySeq,
     /// The group time before which no key expires, unless `checked_entry` or a later entry writes.
     next_ms: u64,
-    /// The entry that reached the limit of deletions while more keys had expired.
+    /// The entry that reached its limit of deletions or bytes, so that the next one must look for expired keys.
     overdue: Option<EntrySeq>,
+    /// The entry for whose long round this group has the node's turn.
+    long_entry: Option<EntrySeq>,
 }
 
 impl ExpirySchedule {
@@ -43,9 +46,23 @@ impl Evaluator {
     /// Continues deleting expired keys in the next entry if the previous entry reached its limit of
     /// deletions.
     pub(super) fn expire_overdue(&mut self) {
+        let has_ended = self.expiry.long_entry.take_if(|seq| self.proposals.is_settled(*seq)).is_some();
+        if has_ended && self.shared.node.expiry_turn.end() {
+            // This group goes on at its next tick, and the others at theirs.
+            self.expiry.overdue = None;
+        }
         let is_next = self.expiry.overdue.is_some_and(|entry_seq| entry_seq < self.pending.entry_seq());
         if is_next && self.proposals.is_empty() && self.may_evaluate() {
             self.expire_keys();
+        }
+    }
+
+    /// Deletes expired keys at a tick, or leaves them to the next entry if the pending one is full.
+    pub(super) fn expire_on_tick(&mut self) {
+        if self.pending.len() < ENTRY_BYTES_MAX {
+            self.expire_keys();
+        } else {
+            self.expiry.overdue.get_or_insert(self.pending.entry_seq());
         }
     }
 
@@ -87,8 +104,11 @@ impl Evaluator {
         result
     }
 
-    /// Locks the state and adds the deletion of expired keys to the pending entry.
-    pub(super) fn expire_keys(&mut self) {
+    /// Locks the state and adds the deletion of expired keys to the pending entry, unless a long round is under way.
+    fn expire_keys(&mut self) {
+        if self.expiry.long_entry.is_some() || !self.shared.node.expiry_turn.is_free(Instant::now()) {
+            return;
+        }
         let shared = self.shared.clone();
         let ignored =
             shared.settings.planted.has(Bug::HiddenExpiry).then(|| self.pending.replace_hidden_slots(None));
@@ -110,13 +130,17 @@ impl Evaluator {
         }
         self.begin_own_writes();
         self.pending.set_observed(self.shared.node.events.broadcasts() || !self.observers.is_empty());
-        let keys_max = self.pending.writes().max(EXPIRE_PER_ENTRY);
+        let (keys_max, bytes_before) = (self.pending.writes().max(EXPIRE_PER_ENTRY), self.pending.len());
         match self
             .pending
             .write(state, Cause::Expiry, |view| datatypes::active_expire(view, now_ms, keys_max))
         {
             Ok(Round { expired, fields, is_full }) => {
                 self.expiry.overdue = is_full.then_some(entry_seq);
+                if self.pending.len() >= bytes_before + ENTRY_BYTES_MAX {
+                    self.expiry.long_entry = Some(entry_seq);
+                    self.shared.node.expiry_turn.begin(Instant::now());
+                }
                 self.shared.stats.expired_keys.fetch_add((expired - fields) as u64, Ordering::Relaxed);
                 self.shared.stats.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
                 if expired == 0

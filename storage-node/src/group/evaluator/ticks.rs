@@ -41,7 +41,7 @@ impl Evaluator {
         if self.measure_room().is_last {
             return;
         }
-        self.expire_keys();
+        self.expire_on_tick();
         self.claim_idle_entries();
         self.convert();
         let state = self.shared.state.lock();

@@ -29,7 +29,7 @@ use super::{
     evaluator::Evaluator,
     machine::{self, Blocking, FlushPermit, StateMachine},
     queues::{Incoming, Post},
-    shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
+    shared::{CommitDelay, DiskSpace, ExpiryTurn, NodeServices, Phase, Settings, Shared, Summary},
     store::{
         memory::Budget,
         record_cache::RecordCache,
@@ -66,6 +66,7 @@ pub struct ReplicaConfig {
     pub log: LogStore,
     pub peers: Peers,
     pub commit_delay: Arc<CommitDelay>,
+    pub expiry_turn: Arc<ExpiryTurn>,
     pub workers: Arc<Workers>,
     pub registry: Registry,
     pub blocking: Blocking,
@@ -95,6 +96,7 @@ impl ReplicaConfig {
             fetcher: (self.blocking == Blocking::Threads).then(|| self.fetcher.clone()),
             events: self.events.clone(),
             commit_delay: self.commit_delay.clone(),
+            expiry_turn: self.expiry_turn.clone(),
             workers: self.workers.clone(),
             post: self.post.clone(),
         }

@@ -3,6 +3,7 @@
 
 mod commit_delay;
 mod disk_space;
+mod expiry_turn;
 mod indexes;
 mod place;
 mod settings;
@@ -20,6 +21,7 @@ use self::status::Status;
 pub use self::{
     commit_delay::CommitDelay,
     disk_space::{DiskSpace, DiskUsage},
+    expiry_turn::ExpiryTurn,
     indexes::IndexFigures,
     place::{Load, Place, Workers},
     settings::Settings,
@@ -90,6 +92,7 @@ pub struct NodeServices {
     /// The node's Pub/Sub hub, which delivers published messages to subscribers.
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,
+    pub expiry_turn: Arc<ExpiryTurn>,
     pub workers: Arc<Workers>,
     pub post: Arc<Post>,
 }

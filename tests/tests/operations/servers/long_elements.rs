@@ -1,8 +1,9 @@
-//! Tests commands that delete or pass long elements, on a server in 512 MiB.
+//! Tests commands that delete or pass long elements, on servers in 512 MiB.
 
 use std::time::{Duration, SystemTime};
 
 use miraft_tests::{
+    clock::Clock,
     hosts::Hosts,
     memory_limit::MemoryLimit,
     resp::{Connection, encode, play, run},
@@ -93,4 +94,35 @@ async fn short_members_join_long_ones_of_a_sorted_set_in_512_megabytes() {
     add(&mut client, "ZADD sorted # @", 12, 6000).await;
     let short = String::from_iter((0..12).map(|number| format!(" {number}.5 m{number}")));
     play(&mut client, &format!("ZADD sorted{short} => 12\nZRANK sorted m7 => 15")).await;
+}
+
+#[tokio::test]
+async fn three_servers_in_512_megabytes_scan_and_expire_long_keys_of_many_groups() {
+    const KEYS: usize = 48;
+    let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {
+        return test_kit::skip("cannot create a control group");
+    };
+    let mut hosts = Hosts::new(3);
+    let clock = Clock::new(hosts.dir(), "clock");
+    for (host, limit) in (1..).zip(&limits) {
+        let mut server = hosts.server(host);
+        server.env("MIRAFT_PROXY_DEADLINE_MS", TIMEOUT.as_millis().to_string());
+        hosts.spawn(host, limit.around(server.env("MIRAFT_META_GROUPS", "24").envs(clock.variables())));
+    }
+    let mut client = hosts.client(1).await;
+    add(&mut client, "SADD @ member", KEYS, 6000).await;
+    let (mut cursor, mut found) = (String::new(), 0);
+    while cursor != "0" {
+        let page = client.run(&format!("SCAN 0{cursor} COUNT 99")).await.unwrap();
+        let [next, keys] = page.items() else { panic!("{page}") };
+        (cursor, found) = (next.to_string(), found + keys.items().len());
+    }
+    assert_eq!(found, KEYS);
+
+    add(&mut client, "EXPIRE @ 600", KEYS, 6000).await;
+    clock.set_ahead(600);
+    wait::until_true("all have expired", TIMEOUT, async || run(&mut client, "DBSIZE").await == "0").await;
+    for host in 1..=3 {
+        play(&mut hosts.client(host).await, "DBSIZE => 0").await;
+    }
 }
