@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -104,6 +104,16 @@ pub enum Feature {
     BatchPieces,
     /// RocksDB has long keys under their digests.
     DigestedKeys,
+    /// An origin remembers its standbys, and a promoted cluster its earlier origin.
+    RememberedStandbys,
+    /// A standby stores exactly the keys of its origin, and the two can be compared.
+    ComparedStandbys,
+    /// A cluster refuses commands that would harm keys which only the origin of a way back has.
+    SkippedKeys,
+    /// Indexes store FLOAT64 vectors in their full precision, and keep zero vectors apart.
+    ExactVectors,
+    /// The cluster state records committed entries that a replica had to drop.
+    LostEntries,
 }
 
 impl Feature {
@@ -144,6 +154,11 @@ impl Feature {
             | Self::BatchPieces
             | Self::DigestedKeys
             | Self::DividedRuns => 13,
+            Self::RememberedStandbys
+            | Self::ComparedStandbys
+            | Self::SkippedKeys
+            | Self::ExactVectors
+            | Self::LostEntries => 14,
         })
     }
 }
