@@ -21,7 +21,7 @@ impl Clock {
     /// Creates a clock whose library and offset file are stored in `dir` under the unique `name`.
     pub fn new(dir: &Path, name: &str) -> Self {
         let clock = Self { library: dir.join(format!("{name}.so")), file: dir.join(name) };
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/clock.c");
+        let source = test_kit::repository_path("tests/src/clock.c");
         // `cc` is always installed, because rustc needs it to link.
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&clock.library).arg(source);

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 /// Returns the path of a file or directory in `tests/formats`.
 pub fn stored(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
+    test_kit::repository_path("tests/formats").join(name)
 }
 
 /// Unpacks an archived `miraft dev` data directory into `dir`. `archive` is a name such as `0/0c22d61/three`.

@@ -17,7 +17,7 @@ impl SlowDisk {
     /// Creates a disk whose library and file are stored in `dir`.
     pub fn new(dir: &Path) -> Self {
         let disk = Self { library: dir.join("slow_disk.so"), file: dir.join("slow_disk") };
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/slow_disk.c");
+        let source = test_kit::repository_path("tests/src/slow_disk.c");
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&disk.library).arg(source);
         assert!(compiler.status().unwrap().success(), "slow_disk.c does not compile");

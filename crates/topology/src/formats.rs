@@ -166,7 +166,7 @@ impl Feature {
 /// The version that introduced each format, by the format's number.
 const INTRODUCED_BY: [&str; FORMAT as usize + 1] = [
     UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.8.0", "0.9.0",
-    "0.10.0", "0.11.0", "0.12.0", "0.13.0",
+    "0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0",
 ];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_page_on_upgrades_lists_every_format() {
-        let page = include_str!("../../../docs/operating/upgrades.md");
+        let page = test_kit::repository_text("docs/operating/upgrades.md");
         for (format, version) in INTRODUCED_BY.into_iter().enumerate() {
             assert!(
                 page.contains(&format!("\n| {format} | {version} |")),

@@ -6,7 +6,10 @@ pub mod lockstep;
 mod noise;
 mod skips;
 
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 pub use self::{
     noise::noise,
@@ -37,4 +40,18 @@ pub fn by_tier<T>(normal: T, slow: T) -> T {
 /// Returns the number of cases that a random test runs in this tier, out of the slow tier's `all`.
 pub fn cases(all: u32) -> u32 {
     rounds(all.div_ceil(16), all.div_ceil(4), all)
+}
+
+/// Returns the path of a file or directory of the repository. The checkout is looked up when the test runs, because
+/// another checkout may have built the test program (ADR 6).
+pub fn repository_path(relative: &str) -> PathBuf {
+    let package =
+        std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the directory of the tested package");
+    let root = Path::new(&package).ancestors().find(|directory| directory.join("Cargo.lock").exists());
+    root.expect("a package is within the repository").join(relative)
+}
+
+/// Returns the text of a file of the repository.
+pub fn repository_text(relative: &str) -> String {
+    std::fs::read_to_string(repository_path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }

@@ -182,7 +182,7 @@ fn start(module: &str, python: Interpreter, addresses: &[String], dir: &Path) ->
     std::fs::create_dir(&place).unwrap();
     let mut urls = addresses.iter().map(|address| format!("redis://{address}/0"));
     let mut command = Command::new(python());
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/jobs/course.py")).arg(module);
+    command.arg(test_kit::repository_path("tests/clients/jobs/course.py")).arg(module);
     command.env("REDIS_URL", urls.next().unwrap()).env("WORKER_URLS", urls.collect::<Vec<_>>().join(","));
     command.current_dir(place).stdin(Stdio::piped());
     launch(command)

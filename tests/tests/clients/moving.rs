@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 
 use super::program::{launch, path};
 
-const PAGE: &str = include_str!("../../../docs/operating/move-from-redis.md");
+const PAGE: &str = "docs/operating/move-from-redis.md";
 
 fn python_in(dir: &Path, server: &str) -> Command {
     let mut command = Command::new(python());
@@ -57,7 +57,8 @@ async fn the_page_moves_a_working_queue_in_and_back_without_losing_a_job() {
     })
     .await;
     let (old, new) = (redis.address.clone(), cluster.plain());
-    let mut blocks = PAGE.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let page = test_kit::repository_text(PAGE);
+    let mut blocks = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let mut run_block = || {
         for line in
             blocks.next().unwrap().replace("10.0.0.9:6379", &old).replace("10.0.0.1:6379", &new).lines()

@@ -1,6 +1,6 @@
 //! Reads the examples of `docs/connect.md`, so that tests run the code that users copy.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use miraft_tests::hosts::Hosts;
 
@@ -9,7 +9,7 @@ const NETWORK: &str = "10.0.0.";
 
 /// Returns the first fenced block under the heading.
 fn block(heading: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/connect.md");
+    let path = test_kit::repository_path("docs/connect.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (_, section) = page.split_once(&format!("\n### {heading}\n")).expect(heading);
     let (_language, code) = section.split("```").nth(1).unwrap().split_once('\n').unwrap();

@@ -1,11 +1,6 @@
 //! Starts the client programs of `tests/clients` and collects their results.
 
-use std::{
-    ffi::OsStr,
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
-};
+use std::{ffi::OsStr, path::PathBuf, process::Stdio, time::Duration};
 
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -35,7 +30,7 @@ pub(super) fn all(seed: &str) -> impl Iterator<Item = Client> {
 
 /// Returns the path of a file in a directory of `tests/clients`.
 pub(super) fn path(dir: &str, file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(dir).join(file)
+    test_kit::repository_path("tests/clients").join(dir).join(file)
 }
 
 /// Returns a command that runs the interpreter, which finds the client libraries.

@@ -1,6 +1,6 @@
 //! Runs redis-py's standalone and cluster clients through every proxy (`tests/python/clients.py`).
 
-use std::{path::Path, process::Command};
+use std::process::Command;
 
 use miraft_tests::{
     cluster::{TestCluster, all_masters},
@@ -11,7 +11,7 @@ use miraft_tests::{
 #[tokio::test]
 async fn redis_py_works_through_every_proxy() {
     let cluster = TestCluster::start_with(all_masters).await;
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/clients.py");
+    let script = test_kit::repository_path("tests/python/clients.py");
     let (resp_cluster, plain) = (cluster.cluster_addresses().join(","), cluster.plain_addresses().join(","));
     let mut command = Command::new(python());
     command.arg(script).args(["--cluster", &resp_cluster, "--plain", &plain]);

@@ -1,6 +1,6 @@
 //! Tests the diagnostic commands on a real cluster: INFO, SLOWLOG, LATENCY, MONITOR and CLIENT PAUSE.
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 use local_cluster::{Listener, Role};
 use miraft_tests::{
@@ -471,7 +471,7 @@ async fn metrics_are_what_is_documented() {
     }
     let exported: BTreeSet<&str> =
         exported.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = test_kit::repository_path("");
     let document = std::fs::read_to_string(root.join("docs/metrics.md")).unwrap();
     // This cluster has no certificates, and this is its first scrape. The tests of TLS and of the console check those metrics.
     let rows = document.lines().filter(|line| line.starts_with("| `") && !line.contains("; absent "));

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{BufRead as _, BufReader},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
 };
 
@@ -18,7 +18,7 @@ use miraft_tests::{binary, python::python};
 const STATUS_SKIPPED: i32 = 77;
 
 fn deploy() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
+    test_kit::repository_path("deploy")
 }
 
 /// Returns the directory that contains the built binaries.

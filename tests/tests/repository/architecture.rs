@@ -149,7 +149,7 @@ const LINES_MAX: usize = 800;
 const ARCHITECTURE_LINES_MAX: usize = 300;
 
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+    test_kit::repository_path("")
 }
 
 /// Returns the target triple of this machine. Packages for other platforms may not have been downloaded.

@@ -1,6 +1,6 @@
 //! Checks that docs/configuration.md matches the option declarations, and regenerates it with `REGENERATE=1`.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use daemon::config::reference;
 
@@ -43,7 +43,7 @@ fn the_reference_is_up_to_date() {
         reference::<proxy::Options>(),
     ];
     let generated = format!("{HEAD}\n{}", sections.join("\n"));
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = test_kit::repository_path("docs/configuration.md");
     if std::env::var_os("REGENERATE").is_some() {
         fs::write(&path, &generated).unwrap();
     }

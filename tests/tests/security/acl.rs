@@ -2,7 +2,6 @@
 //! survives crashes, and clients of a deleted or restricted user lose access on every proxy.
 
 use std::{
-    path::Path,
     process::Command,
     time::{Duration, Instant},
 };
@@ -251,7 +250,7 @@ async fn redis_py_logs_in() {
     let plain = cluster.plain_addresses();
     let mut admin = open(&plain[0]).await;
     expect(&mut admin, "ACL SETUSER snake on >bite ~python:* +@all", "OK").await;
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/login.py");
+    let script = test_kit::repository_path("tests/python/login.py");
     let mut command = Command::new(python());
     command.arg(script).args(["--plain", &plain.join(","), "--user", "snake", "--password", "bite"]);
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();

@@ -14,11 +14,13 @@ use test_kit::fuzzer::{Fuzzer, Part, concat, part, words};
 
 use super::run;
 
-const FILES: [&[u8]; 3] = [
-    include_bytes!("../../../../tests/import/redis-6.2.rdb"),
-    include_bytes!("../../../../tests/import/redis-8.8.rdb"),
-    include_bytes!("../../../../tests/import/valkey-9.1.rdb"),
-];
+/// Returns the sample files that Redis and Valkey have written.
+fn files() -> [Vec<u8>; 3] {
+    let directory = test_kit::repository_path("tests/import");
+    ["redis-6.2.rdb", "redis-8.8.rdb", "valkey-9.1.rdb"]
+        .map(|name| std::fs::read(directory.join(name)).unwrap())
+}
+
 /// The size above which an item of those files is no sample, in bytes.
 const ITEM_BYTES_MAX: usize = 500;
 
@@ -210,7 +212,7 @@ fn fuzz_dump_payloads() {
     // The first part is the RDB version.
     let mut samples: Vec<_> =
         values().into_iter().map(|value| [vec![part('v', [15])], value].concat()).collect();
-    for (item, _) in FILES.into_iter().flat_map(short_items) {
+    for (item, _) in files().iter().flat_map(|file| short_items(file)) {
         let Item::Key(key) = item else { continue };
         let body = rdb::unseal(&key.payload).unwrap();
         samples.push(vec![part('v', [key.payload[body.len()]]), part('r', body)]);
@@ -237,7 +239,7 @@ fn crc64(bytes: &[u8]) -> u64 {
 #[test]
 fn fuzz_rdb_files() {
     let mut samples = Vec::new();
-    for file in FILES {
+    for file in &files() {
         let items: Vec<_> = short_items(file).map(|(_, bytes)| part('r', bytes)).collect();
         samples.extend(items.chunks(6).map(|items| [&[part('r', &file[..HEADER_BYTES])], items].concat()));
     }

@@ -284,8 +284,7 @@ mod tests {
     #[test]
     fn the_table_has_exactly_the_methods_of_the_definitions() {
         let mut defined = BTreeSet::new();
-        for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto/miraft/v1")).unwrap()
-        {
+        for file in fs::read_dir(test_kit::repository_path("proto/proto/miraft/v1")).unwrap() {
             let (text, mut service) = (fs::read_to_string(file.unwrap().path()).unwrap(), "");
             for line in text.lines() {
                 match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {

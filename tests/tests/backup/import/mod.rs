@@ -48,7 +48,7 @@ const NEWER: &str = "
     FCALL twice 0 21 => 42";
 
 fn sample(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("import").join(name)
+    test_kit::repository_path("tests/import").join(name)
 }
 
 async fn start() -> TestCluster {

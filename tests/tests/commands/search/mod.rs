@@ -254,7 +254,7 @@ async fn a_flush_of_database_0_drops_the_indexes_on_every_listener_and_under_bot
 #[tokio::test]
 async fn the_example_of_the_manual_runs() {
     let cluster = TestCluster::start_with(one_server).await;
-    let page = include_str!("../../../../docs/search.md");
+    let page = test_kit::repository_text("docs/search.md");
     let (host, port) =
         cluster.plain().rsplit_once(':').map(|(host, port)| (host.to_owned(), port.to_owned())).unwrap();
     for step in page.split("```").skip(1).step_by(2).flat_map(|block| block.split("\n> ").skip(1)) {

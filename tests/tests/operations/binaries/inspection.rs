@@ -100,7 +100,7 @@ fn the_check_also_finds_obstacles_that_may_pass() {
 #[test]
 fn the_packages_example_needs_a_secret_as_soon_as_it_joins() {
     let dir = tempfile::tempdir().unwrap();
-    let example = include_str!("../../../../deploy/package/config/miraft.toml");
+    let example = &test_kit::repository_text("deploy/package/config/miraft.toml");
     let check = |config: &str| miraft(dir.path(), "server --check-config --data-dir data", config);
     assert_eq!(check(example).0, Some(0));
     let joined = example.replace("#join = ", "advertise = '10.0.0.1'\njoin = ");

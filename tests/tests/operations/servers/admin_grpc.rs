@@ -1,11 +1,7 @@
 //! Runs the examples of `docs/operating/admin-grpc.md` and meta's other typed calls with grpcurl, against servers with
 //! the secret and with TLS.
 
-use std::{
-    env, fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{env, fs, path::PathBuf, process::Command};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use miraft_tests::{
@@ -24,7 +20,7 @@ const WITH_TLS: &str = "With TLS";
 
 /// Returns the shell code under a heading of the page.
 fn examples(heading: &str) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/admin-grpc.md");
+    let page = test_kit::repository_path("docs/operating/admin-grpc.md");
     let page = fs::read_to_string(page).unwrap();
     let section =
         page.split_once(&format!("\n## {heading}\n")).expect(heading).1.split("\n## ").next().unwrap();
@@ -270,7 +266,7 @@ async fn health_checks_need_no_login() {
         let address = format!("{}:{port}", shell.hosts.address(1));
         let mut call = Command::new(&shell.grpcurl);
         // Reflection needs a login.
-        call.args(["-import-path", concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/proto")]);
+        call.arg("-import-path").arg(test_kit::repository_path("proto/proto"));
         call.args(["-proto", "grpc/health/v1/health.proto"]);
         call.args(["-plaintext", &address, "grpc.health.v1.Health/Check"]);
         wait::until("it is ready", TIMEOUT, async || {

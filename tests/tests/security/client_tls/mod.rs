@@ -5,7 +5,7 @@ mod certificates;
 use std::{
     fs, io,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     sync::Arc,
 };
@@ -94,7 +94,7 @@ impl Certificates {
 
     /// Runs a program of `tests/clients/tls` against `addresses`, and asserts that it reaches its end.
     fn run_client(&self, language: &str, script: &str, addresses: &[&str]) {
-        let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "clients/tls", script].iter().collect();
+        let script = test_kit::repository_path("tests/clients/tls").join(script);
         let mut command = interpreter(language);
         command.arg(&script).arg(self.0.path()).args(addresses);
         assert_eq!(output_of(&mut command), "done", "{}", script.display());
@@ -375,8 +375,10 @@ async fn a_file_is_imported_over_tls() {
     let cluster = certificates.start(1, &[("plain_listener_tls", "yes")]).await;
     let (address, alice) = (cluster.plain(), certificates.of("alice"));
     let import = |flags: &str| {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/import/redis-6.2.rdb");
-        miraft_tests::miraft(["import", file, "--to", &address].into_iter().chain(flags.split_whitespace()))
+        let file = test_kit::repository_path("tests/import/redis-6.2.rdb");
+        miraft_tests::miraft(
+            ["import", file.to_str().unwrap(), "--to", &address].into_iter().chain(flags.split_whitespace()),
+        )
     };
     for (flags, cause) in [
         (String::new(), "requires TLS"),

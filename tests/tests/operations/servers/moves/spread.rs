@@ -34,7 +34,7 @@ async fn a_running_redis_py_finds_all_keys_after_spreading() {
         ask(&hosts, 1, "cluster grow --spread --yes").is_err_and(|error| error.contains("--no-plain-clients"))
     })
     .await;
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/python/spread.py")).arg(hosts.address(1));
+    command.arg(test_kit::repository_path("tests/python/spread.py")).arg(hosts.address(1));
     let mut client = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     client.stdout.as_mut().unwrap().read_u8().await.expect("the client is ready");
     cluster(&hosts, 1, "grow --spread --no-plain-clients --yes").await;

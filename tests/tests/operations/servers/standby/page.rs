@@ -11,7 +11,7 @@ use miraft_tests::{
 use super::{Region, TIMEOUT, Writer, command, count_whole, json, said, servers};
 use crate::servers::support::{ask, expect, flat};
 
-const PAGE: &str = include_str!("../../../../../docs/operating/standby.md");
+const PAGE: &str = "docs/operating/standby.md";
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function{function_name='price', callback=function() return 7 end, flags={'no-writes'}}";
 /// Writes of each type, and of each form that the journal gives a command.
 const WRITES: &str = "SET text@ value EX 9000|HSET doc:@ tag t@|HEXPIRE doc:@ 9000 FIELDS 1 tag|RPUSH list@ a b|SADD set@ a b c|\
@@ -61,7 +61,8 @@ fn now_ms() -> u64 {
 async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
     let (mut east, west) = tokio::join!(Region::start(3), Region::start(3));
     let addresses = [("east1:6379", east.at(1)), ("west1:6379", west.at(1))];
-    let mut lines = PAGE.lines().filter_map(|line| line.strip_prefix("miraft ")).map(|line| {
+    let page = test_kit::repository_text(PAGE);
+    let mut lines = page.lines().filter_map(|line| line.strip_prefix("miraft ")).map(|line| {
         addresses.iter().fold(line.to_owned(), |line, (name, address)| line.replace(name, address))
     });
     let run_line = async |line: &str, password: &str| {
