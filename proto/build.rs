@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "loans",
         "moves",
         "raft",
+        "regions",
         "relay",
         "restore",
         "meta",

@@ -200,6 +200,22 @@ groups:
           summary: "The standby's copy is {{ $value }} seconds old"
           action: "`miraft standby status` names the cause and the next step"
 
+      - alert: MiraftStandbyMissing
+        expr: max by (job) (miraft_cluster_standby_unseen_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A standby has not followed this origin for {{ $value }} seconds"
+          action: "Start the standby, or give it up with `miraft standby forget`"
+
+      - alert: MiraftOriginFenced
+        expr: max by (job) (miraft_cluster_fenced) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster refuses writes, because its standby has been promoted"
+          action: "`miraft standby status` names the next step"
+
       - alert: MiraftProcessDown
         expr: up{job=~".*miraft.*"} == 0
         for: 2m

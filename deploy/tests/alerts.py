@@ -75,6 +75,8 @@ REASONS = {
     "MiraftMetaTooSmall": {"miraft_meta_voters": {"a": "1x60", "b": "1x60", "c": "1x60"}},
     "MiraftImportProblem": {"miraft_cluster_import_problem": {"a": "1x60"}},
     "MiraftStandbyBehind": {"miraft_cluster_standby_lag_seconds": {"a": "45x60"}},
+    "MiraftStandbyMissing": {"miraft_cluster_standby_unseen_seconds": {"a": "45x60"}},
+    "MiraftOriginFenced": {"miraft_cluster_fenced": {"a": "1x60"}},
     "MiraftProcessDown": {"up": {"c": "0x60"}},
 }
 

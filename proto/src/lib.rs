@@ -5,9 +5,11 @@ mod figures;
 mod import;
 mod own_cluster;
 pub mod pieces;
+mod regions;
 
 pub use import::IMPORT_STALLED_AFTER_MS;
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};
+pub use regions::{Parting, STANDBY_USER_PREFIX, standby_user};
 
 #[allow(clippy::all, rust_2018_idioms, missing_docs)]
 pub mod v1 {

@@ -151,7 +151,9 @@ impl Hosts {
         wait::until("the cluster is whole", TIMEOUT, async || {
             let mut client = Connection::open(&address).await.map_err(|error| error.to_string())?;
             let info = client.run("CLUSTER INFO").await.map_err(|error| error.to_string())?.text();
-            if info.contains("cluster_state:ok") {
+            // An origin that has just started serves no keys until it has heard its standby.
+            let role = client.run("ROLE").await.map_err(|error| error.to_string())?;
+            if info.contains("cluster_state:ok") && role.error().is_none_or(|it| !it.starts_with("LOADING")) {
                 Ok(client)
             } else {
                 Err(format!("{info}\n{}", self.logs()))

@@ -96,6 +96,7 @@ fn lines(summary: &Summary) -> Vec<Line> {
         line("disks", true, disks_text(&summary.size)),
     ];
     lines.extend(summary.standby.iter().map(|it| line("standby", it.follows, standby_text(it))));
+    lines.extend(summary.regions.iter().map(|it| line("regions", it.ok, it.text.clone())));
     lines
 }
 

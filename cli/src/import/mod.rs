@@ -1,6 +1,7 @@
 //! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster, or follows a running server.
 
 mod live;
+mod regions;
 mod report;
 pub(crate) mod standby;
 

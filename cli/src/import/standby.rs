@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Proxy,
     live::{OriginTls, PASSWORD, read, restart_without_password, unreached},
+    regions,
     report::Meter,
 };
 use crate::{Outcome, confirm::confirmed, progress::Progress, target::parse_address};
@@ -24,7 +25,7 @@ const POLL: Duration = Duration::from_millis(100);
 const CAUGHT_UP_MS: u64 = 2000;
 /// The time for which a command waits until a proxy takes the work on.
 const TAKE_OVER: Duration = Duration::from_secs(15);
-const NO_STANDBY: &str =
+pub(super) const NO_STANDBY: &str =
     "the cluster is no standby, and takes writes unless it has an import: name the standby with --to";
 
 #[derive(Debug, clap::Subcommand)]
@@ -35,8 +36,10 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// Let the standby take the writes without losing one, and make its origin the standby.
     Switch(SwitchArgs),
-    /// Let the standby take writes although its origin is lost.
-    Promote(PromoteArgs),
+    /// Let the standby take writes although its origin is lost. The origin is fenced as soon as it answers.
+    Promote(regions::PromoteArgs),
+    /// Let the cluster of --to part from its standby or its origin. Both then take writes of their own.
+    Forget(regions::ForgetArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -80,22 +83,14 @@ pub(crate) struct SwitchArgs {
     back_to: Option<String>,
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct PromoteArgs {
-    #[command(flatten)]
-    proxy: Proxy,
-    /// Proceed without asking.
-    #[arg(long)]
-    yes: bool,
-}
-
 pub(crate) fn run(command: &Command) -> anyhow::Result<Outcome> {
     process::block_on(Box::pin(async {
         match command {
             Command::Follow(args) => follow(args).await,
             Command::Status(args) => status(args).await,
             Command::Switch(args) => switch(args).await,
-            Command::Promote(args) => promote(args).await,
+            Command::Promote(args) => regions::promote(args).await,
+            Command::Forget(args) => regions::forget(args).await,
         }
     }))?
 }
@@ -128,7 +123,11 @@ fn plan(address: &Address, proxy: &Proxy, tls: &OriginTls) -> anyhow::Result<Imp
 }
 
 /// Returns a client of the cluster of --to. It also tries the login of the `origin`, whose users a standby has.
-fn client(proxy: &Proxy, command: &'static str, origin: Option<&ImportPlan>) -> anyhow::Result<Cluster> {
+pub(super) fn client(
+    proxy: &Proxy,
+    command: &'static str,
+    origin: Option<&ImportPlan>,
+) -> anyhow::Result<Cluster> {
     let second = origin.filter(|plan| !plan.password.is_empty()).map(|plan| {
         let user = Some(plan.user.clone()).filter(|user| !user.is_empty());
         proxy.login.as_user(user, String::from_utf8_lossy(&plan.password).into())
@@ -210,7 +209,7 @@ async fn until_current(cluster: &mut Cluster, origin: &mut Cluster) -> anyhow::R
 }
 
 /// Returns the sentence that says how old the data of a standby is.
-fn age(status: &Status) -> String {
+pub(super) fn age(status: &Status) -> String {
     match (status.notes.current_at, status.lag_ms()) {
         (Some(at), Some(lag)) => format!(
             "it has every write that {} had acknowledged by {} ({} ago), and may lack later ones",
@@ -225,11 +224,8 @@ fn age(status: &Status) -> String {
 async fn status(args: &StatusArgs) -> anyhow::Result<Outcome> {
     let mut cluster = client(&args.proxy, "status", None)?;
     let outcome = show(&cluster.status().await?, args.json);
-    if let Some(ms) = cluster.standby_unseen_ms().await.filter(|_| !args.json) {
-        println!(
-            "it takes writes, and a standby has last followed it at most {} ago: ask that for its lag",
-            names::lag(ms)
-        );
+    if !args.json {
+        regions::show(&cluster.regions().await?);
     }
     Ok(outcome)
 }
@@ -303,30 +299,5 @@ async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
     );
     until_current(&mut origin, &mut cluster).await.context("the earlier origin does not follow yet")?;
     println!("{address} is its standby");
-    Ok(Outcome::Fine)
-}
-
-async fn promote(args: &PromoteArgs) -> anyhow::Result<Outcome> {
-    let mut cluster = client(&args.proxy, "promote", None)?;
-    let status = cluster.status().await?;
-    ensure!(status.is_standby(), NO_STANDBY);
-    if !status.has_whole_copy() {
-        let next = status.saved().unwrap_or("wait for it, or delete the part with REPLICAOF NO ONE");
-        bail!("the standby has no complete copy, and so no state that the origin once had: {next}");
-    }
-    println!("the standby stops following, and takes writes: {}", age(&status));
-    if status.notes.hands_over && status.notes.witness.is_some() {
-        println!("note: a switch has given the writes to the other cluster, which may have taken some");
-    } else if status.problem().is_none() && status.lag_ms().is_some_and(|lag| lag <= CAUGHT_UP_MS) {
-        println!(
-            "note: the origin still answers, and goes on taking writes: `miraft standby switch` would lose none"
-        );
-    }
-    if !confirmed(args.yes)? {
-        return Ok(Outcome::Findings);
-    }
-    let last = standby::promote(&mut cluster, &status).await?;
-    println!("the cluster takes writes: {}", age(&last));
-    println!("if the origin returns, it takes writes too: keep the application away from it");
     Ok(Outcome::Fine)
 }

@@ -14,6 +14,7 @@ pub mod names;
 mod overview;
 pub mod processes;
 pub mod redis_replicas;
+pub mod regions;
 pub mod replicas;
 mod reports;
 pub mod roles;
@@ -32,4 +33,4 @@ pub use self::{
     },
 };
 pub use proto::v1::place_leaders_request::Place;
-pub use proto::v1::{ImportPhase, ImportReport};
+pub use proto::v1::{ImportPhase, ImportReport, Region, region::Relation};

@@ -1,19 +1,25 @@
-//! The check before a second group or a namespace, either of which cuts off the Redis replicas that follow the cluster.
+//! The check before a second group or a namespace, either of which cuts off the Redis replicas and the standbys of the cluster.
 
 use anyhow::ensure;
 use topology::SlotSet;
 
-use crate::{Admin, names, stores::Stores};
+use crate::{Admin, names, regions, stores::Stores};
 
-/// Returns the addresses of the Redis replicas that follow the cluster.
-pub fn following(Stores { state, health }: &Stores) -> Vec<String> {
+/// The words after the address of a standby.
+const STANDBY: &str = " (a standby)";
+
+/// Returns the addresses of the Redis replicas that follow the cluster, and of its standbys, whether those are connected or not.
+pub fn following(stores @ Stores { state, health }: &Stores) -> Vec<String> {
     // A replica that is cut off already keeps asking, and its proxy reports it for a moment.
     if state.groups_of(&SlotSet::all()).len() > 1 || state.namespaces.rules().next().is_some() {
         return Vec::new();
     }
     let proxies = health.iter().flat_map(|health| &health.proxies);
     let live = proxies.filter(|(id, _)| state.proxies.get(id).is_some_and(|proxy| proxy.live));
-    live.flat_map(|(_, proxy)| proxy.redis_replicas.iter().cloned()).collect()
+    let remembered = regions::standbys(stores);
+    let connected = live.flat_map(|(_, proxy)| &proxy.redis_replicas);
+    let others = connected.filter(|address| remembered.is_empty() || !address.ends_with(STANDBY)).cloned();
+    others.chain(remembered.iter().map(|name| format!("{name}{STANDBY}"))).collect()
 }
 
 /// Returns the sentence that says what these replicas would lose.
@@ -27,18 +33,22 @@ pub fn loss(replicas: &[String]) -> String {
 
 /// Fails if a change would cut off these replicas without the operator's consent.
 pub fn check(replicas: &[String], may_drop: bool) -> anyhow::Result<()> {
+    let has_standby = replicas.iter().any(|address| address.ends_with(STANDBY));
+    let first = if has_standby { "run `miraft standby forget`" } else { "stop the replication" };
     ensure!(
         may_drop || replicas.is_empty(),
-        "nothing was changed: {}; stop the replication first, or add --drop-replicas",
+        "nothing was changed: {}; {first} first, or add --drop-replicas",
         loss(replicas)
     );
     Ok(())
 }
 
 impl Admin {
-    /// Asks meta for the addresses of the Redis replicas that follow the cluster.
+    /// Asks meta for the addresses of the replicas and standbys that a namespace would cut off. Fails if the cluster is fenced.
     pub async fn redis_replicas(&self) -> anyhow::Result<Vec<String>> {
         let state = self.settled().await?.state;
-        Ok(following(&Stores { state, health: self.health().await? }))
+        let stores = Stores { state, health: self.health().await? };
+        regions::check_unfenced(&stores)?;
+        Ok(following(&stores))
     }
 }

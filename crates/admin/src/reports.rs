@@ -335,6 +335,8 @@ pub struct ReplicaReport {
     pub loading: bool,
     /// The live import that is under way, or whose way back is open.
     pub import: Option<v1::ImportReport>,
+    /// The clusters in other regions that the group remembers. Only the group's leader reports them.
+    pub regions: Vec<v1::Region>,
     /// The slots that the group serves according to its log, if this replica leads and it has been in a move.
     pub moved_slots: Option<SlotSet>,
     /// The recent load of the thread on which a leader runs, in percent of a core.
@@ -500,6 +502,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             blank: report.blank,
             loading: report.loading,
             import: report.import.clone(),
+            regions: report.regions,
             thread_percent: report.thread_percent,
             stuck_loan: report.slots.as_ref().and_then(|slots| slots.stuck_loan),
             moved_slots: report

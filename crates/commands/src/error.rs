@@ -93,6 +93,10 @@ pub enum CommandError {
     Importing,
     /// The cluster follows another server.
     ReadOnly,
+    /// The standby of the cluster has been promoted.
+    Fenced,
+    /// The cluster has just started, and does not know yet whether its standby has been promoted.
+    AwaitsStandby,
     /// The server to which the way back leads lacks this command, or has only one database.
     NoWayBack(&'static str),
     /// A restore has begun to fill the group and has not ended.
@@ -275,6 +279,8 @@ impl CommandError {
                 | Self::Loading
                 | Self::Importing
                 | Self::ReadOnly
+                | Self::Fenced
+                | Self::AwaitsStandby
                 | Self::NoWayBack(_)
                 | Self::Store(_)
                 | Self::TooMuchAtOnce
@@ -391,6 +397,12 @@ impl CommandError {
                 "LOADING The cluster is loading the data of another server: see `miraft import status`"
             }
             Self::ReadOnly => "READONLY You can't write against a read only replica.",
+            Self::Fenced => {
+                "READONLY You can't write against a read only replica. The standby of this cluster has been promoted, and takes the writes: see `miraft standby status`"
+            }
+            Self::AwaitsStandby => {
+                "LOADING The cluster has just started, and asks its standby whether that has been promoted"
+            }
             Self::NoWayBack(name) => {
                 let advice =
                     b"', so this write would end the way back to it: run `miraft import close` first";

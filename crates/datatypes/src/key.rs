@@ -64,7 +64,7 @@ pub enum System {
     Return = 16,
     /// `FF 11 …`: the head and the records of the journal.
     Journal = 17,
-    /// `FF 12`: the marker of a live import.
+    /// `FF 12 …`: the marker of a live import, and the clusters in other regions.
     Import = 18,
     /// `FF 13`: the facts about the cluster that a leader needs.
     Facts = 19,

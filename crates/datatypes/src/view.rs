@@ -32,6 +32,8 @@ pub enum Usage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WriteRules {
     pub is_read_only: bool,
+    /// True if the store is read-only because the standby of its cluster has been promoted.
+    pub is_fenced: bool,
     /// True if the commands that change something are recorded in a journal.
     pub has_journal: bool,
     /// True if the journal is applied to a server by a client, so that this server expires keys by its own clock.

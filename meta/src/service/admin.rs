@@ -92,6 +92,7 @@ impl MetaAdmin for Service {
     async fn add_namespace(&self, request: Request<v1::NamespaceRequest>) -> Changed {
         let v1::NamespaceRequest { rule, drop_replicas } = request.into_inner();
         self.change(|now| {
+            ::admin::regions::check_unfenced(now)?;
             redis_replicas::check(&redis_replicas::following(now), drop_replicas)?;
             Ok(vec![Command::AddNamespace { rule }])
         })

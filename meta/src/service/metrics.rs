@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use admin::Health;
+use admin::{Health, Relation};
 use daemon::console::FindingCounts;
 use prometheus_client::{
     collector::Collector,
@@ -143,6 +143,19 @@ impl ClusterMetrics {
             "standby_lag_seconds",
             "Age of the copy that this standby has of its origin; infinite while it has no complete one",
             lag,
+        )?;
+        let regions = |relation| health.regions(state).filter(move |region| region.relation() == relation);
+        gauge(
+            encoder,
+            "standby_unseen_seconds",
+            "Time since a standby of this origin was last known to follow it",
+            regions(Relation::Standby).map(|it| labelled("standby", it.url(), it.unseen_ms as f64 / 1000.0)),
+        )?;
+        gauge(
+            encoder,
+            "fenced",
+            "1 if the cluster refuses writes because this standby has been promoted",
+            regions(Relation::Successor).map(|it| labelled("standby", it.url(), 1.0)),
         )?;
         let import = import.iter().map(|report| {
             let direction = if report.phase().is_unfinished() { "in" } else { "back" };

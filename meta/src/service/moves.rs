@@ -1,6 +1,6 @@
 //! The calls of the `MetaAdmin` service that plan, list and cancel moves of slots.
 
-use ::admin::redis_replicas;
+use ::admin::{redis_replicas, regions};
 use proto::v1::{MoveList, MovePlan, MoveStatus, NewGroup, PlanOptions, SlotRange, move_status::Phase};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -81,7 +81,12 @@ impl Service {
         moves.retain(|planned| planned.slot_count > 0);
         let is_first_split = !plan.request.moves.is_empty() && state.groups_of(&SlotSet::all()).len() == 1;
         let dropped_replicas = match is_first_split && !moves.is_empty() {
-            true => redis_replicas::following(&self.settled().await?),
+            true => {
+                let now = self.settled().await?;
+                regions::check_unfenced(&now)
+                    .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+                redis_replicas::following(&now)
+            }
             false => Vec::new(),
         };
         if !options.dry_run && !plan.request.moves.is_empty() {

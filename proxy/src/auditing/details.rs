@@ -77,7 +77,7 @@ fn of_import(args: &[&[u8]]) -> Option<String> {
         [word, request, command] if is_any(word, "MARK") => {
             MarkerRequest::decode(*request).ok()?;
             let step = of_import(&[word, request]).unwrap_or_else(|| "claim".to_owned());
-            let is_known = is_any(command, "follow switch promote");
+            let is_known = is_any(command, "follow switch promote forget");
             Some(if is_known { format!("{step}, for miraft standby {}", text_of(command)) } else { step })
         }
         [word, request] if is_any(word, "MARK") => match MarkerRequest::decode(*request).ok()?.step? {
@@ -86,6 +86,7 @@ fn of_import(args: &[&[u8]]) -> Option<String> {
             Step::Change(change) => {
                 Some(format!("{} to {}", change.from().as_str_name(), change.to().as_str_name()))
             }
+            Step::Region(_) => Some("forget another cluster".to_owned()),
             Step::Claim(_) | Step::Advance(_) => None,
         },
         [word, ..] => is_any(word, "START APPLY LOAD USERS").then(|| text_of(word)),

@@ -10,7 +10,7 @@ use resp::Reply;
 
 use super::{
     Outcome, immediate,
-    import::{markers, standby::unless_standby},
+    import::role::{markers, unless_standby},
     integer, is, reply_at_once,
 };
 use crate::{

@@ -139,11 +139,12 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if !changed.is_cluster_wide() && !changed.pass_on(&ctx.worker) {
         return ctx.reply(&Reply::OK);
     }
-    let (conn, markers) = (ctx.conn.clone(), import::markers(ctx).filter(|_| changed.password.is_some()));
+    let (conn, markers) =
+        (ctx.conn.clone(), import::role::markers(ctx).filter(|_| changed.password.is_some()));
     ctx.reply_async(call, async move {
         let Worker { shared, cluster, .. } = &*conn.worker;
         let apply = changed.apply_cluster_wide(&conn, call.spec);
-        if let Err(error) = import::standby::unless_standby(markers, apply).await {
+        if let Err(error) = import::role::unless_standby(markers, apply).await {
             changed.undo(&shared.settings);
             return error;
         }

@@ -10,11 +10,14 @@ use commands::{
 };
 use resp::{Protocol, Reply, number::parse_i64};
 
-use super::{Outcome, client, immediate, is, reply_at_once, sentinel, syntax_error};
+use super::{
+    Outcome, client, immediate,
+    import::role::{Known, shown_to},
+    is, reply_at_once, sentinel, syntax_error,
+};
 use crate::{
     authorization,
     clients::{Keyspace, ListenerKind},
-    cluster::Role,
     connection::{ClientContext, ClientSession},
     requests::args::{borrow_args, copy_args},
     users::{Context, Reason},
@@ -145,7 +148,8 @@ fn hello_options<'a>(mut args: &[&'a [u8]]) -> Result<HelloOptions<'a>, Reply> {
 fn greeting(ctx: &ClientContext) -> Reply {
     let text = |t: &str| Reply::bulk(t);
     let listener = ctx.conn.info.listener;
-    let is_master = listener != ListenerKind::Cluster || ctx.worker.cluster.is_master();
+    let is_master = (listener != ListenerKind::Cluster || ctx.worker.cluster.is_master())
+        && (shown_to(ctx).is_none() || Known::last(&ctx.worker.shared).takes_writes());
     let proto = if ctx.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let role = (text("role"), text(if is_master { "master" } else { "replica" }));
     let mut fields = vec![
@@ -162,14 +166,13 @@ fn greeting(ctx: &ClientContext) -> Reply {
     Reply::Map(fields)
 }
 
-/// Returns the replication role that this proxy shows to the client.
-pub fn role(ctx: &ClientContext) -> Role {
-    ctx.worker.cluster.role(ctx.conn.info.listener)
-}
-
-/// Executes ROLE.
+/// Executes ROLE at once, by what this proxy last knew.
 pub fn role_reply(ctx: &ClientContext) -> Reply {
-    if ctx.conn.info.listener == ListenerKind::Sentinel { sentinel::role(ctx) } else { role(ctx).reply() }
+    match ctx.conn.info.listener {
+        ListenerKind::Sentinel => sentinel::role(ctx),
+        listener if shown_to(ctx).is_some() => Known::last(&ctx.worker.shared).reply(&ctx.worker, listener),
+        listener => ctx.worker.cluster.role(listener).reply(),
+    }
 }
 
 /// Executes PING. In RESP2 subscriber mode, the reply has the form of a message.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use commands::{Args, CommandError, Id, Spec, functions, wire};
 use import::live::Status;
-use proto::v1::{ImportPhase, MarkerRequest};
+use proto::v1::ImportPhase;
 use resp::{Protocol, Reply};
 use topology::{Libraries, LibraryChange, LibraryRecord, RestorePolicy};
 
@@ -14,7 +14,7 @@ use crate::{
     backend_api::{RouteError, Submit},
     clients::Keyspace,
     connection::{ClientContext, Connection},
-    local::{import::standby, journal::Groups},
+    local::{import::role, journal::Groups},
     requests::internal::{Caller, malformed_reply, send_to_group, send_urgent},
     worker::Call,
 };
@@ -175,7 +175,7 @@ impl FunctionExecutor {
         match self.refusal_by_import(&change).await? {
             None => {
                 self.conn.worker.cluster.change_libraries(change).await?;
-                standby::confirm(self.markers.as_ref()).await
+                role::confirm(self.markers.as_ref()).await
             }
             // Many applications load their libraries at each start.
             Some(_) if self.changes_nothing(&change).await? => Ok(()),
@@ -186,20 +186,15 @@ impl FunctionExecutor {
     /// Returns the error with which a live import keeps this client from making a change.
     async fn refusal_by_import(&self, change: &LibraryChange) -> Result<Option<CommandError>, Reply> {
         let Some(groups) = &self.markers else { return Ok(None) };
-        let status = match groups.marker(groups.ids()?[0], &MarkerRequest::default()).await {
-            // A group that a backup fills shows no marker, and has no import.
-            Err(Reply::Error(text)) if text.starts_with(b"LOADING The cluster is restoring") => {
-                return Ok(None);
-            }
-            state => Status::from(state?),
-        };
+        let marker = role::read(groups).await?;
+        let status = Status::from((*marker).clone());
         // A library of the cluster's own may be in the way of the origin's.
         let deletes_own = !status.is_standby()
             && matches!(change, LibraryChange::Delete { name, .. } if !status.notes.libraries.contains(name));
         Ok(match status.access {
             _ if status.is_unfinished() && (status.skips_libraries() || deletes_own) => None,
             ImportPhase::ImportLoading => Some(CommandError::Importing),
-            phase => phase.is_read_only().then_some(CommandError::ReadOnly),
+            phase => phase.is_read_only().then_some(CommandError::ReadOnly).or_else(|| role::fence(&marker)),
         })
     }
 

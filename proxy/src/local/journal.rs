@@ -67,6 +67,11 @@ impl Groups {
             .ok_or_else(|| RouteError::NO_CLUSTER.into())
     }
 
+    /// Returns the group that remembers the clusters in other regions. A merge keeps the older of two groups.
+    pub fn oldest(&self) -> Result<GroupId, Reply> {
+        self.ids()?.into_iter().min().ok_or_else(|| RouteError::NO_CLUSTER.into())
+    }
+
     /// Appends the definitions of all search indexes to the journal.
     pub async fn rewrite_indexes(&self) -> Result<(), Reply> {
         let request =

@@ -10,7 +10,11 @@ use commands::{CommandError, Id, Spec, flags::flag};
 use resp::Reply;
 use tokio::time::timeout;
 
-use super::{Outcome, import, is, reply_at_once};
+use super::{
+    Outcome,
+    import::role::{Known, markers},
+    is, reply_at_once,
+};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::{Cluster, Endpoint, ReplicaPorts, SentinelView},
@@ -82,6 +86,7 @@ impl<'a> Sentinel<'a> {
         };
         let view =
             ctx.worker.cluster.sentinel_view(&shared.contacts, client.uses_tls.load(Relaxed), replica_ports);
+        let view = view.filter(|_| Known::last(shared).takes_writes());
         Self { name: &shared.settings.sentinel_name, view, is_down: shared.contacts.is_cut_off() }
     }
 
@@ -180,7 +185,7 @@ fn quorum(view: &SentinelView) -> usize {
 }
 
 /// Executes SENTINEL, after the election if a leader has just died. A client that is sent to the dead machine may pause
-/// for seconds before it asks again. No master is named while the origin of an import takes the writes.
+/// for seconds before it asks again. No master is named unless the cluster is known to take writes.
 pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let contacts = ctx.worker.shared.contacts.clone();
     if let [word, name] = args
@@ -191,20 +196,19 @@ pub fn run_after_election(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         ctx.reply_async(call, async move { cluster.fail_over(&contacts).await.err().unwrap_or(Reply::OK) });
         return;
     }
-    let groups = import::markers(ctx);
+    let groups = markers(ctx);
     if !contacts.is_broken() && groups.is_none() {
         return reply_at_once(ctx, args, call.spec);
     }
-    let is_origins_turn = async move {
+    let learn_role = async move {
         let is_elected = timeout(ELECTION_WAIT, contacts.until_unbroken()).await.is_ok();
-        let Some(groups) = groups.filter(|_| is_elected) else { return false };
-        import::status(&groups).await.is_some_and(|status| status.access.is_read_only())
+        if let Some(groups) = groups.filter(|_| is_elected) {
+            Known::now(&groups).await;
+        }
     };
     let args = copy_args(args);
-    ctx.reply_after(call, is_origins_turn, move |ctx, is_origins_turn| {
-        let mut sentinel = Sentinel::of(ctx);
-        sentinel.view.take_if(|_| is_origins_turn);
-        answer(ctx, &sentinel, &borrow_args(&args)).unwrap_or_else(|error| error)
+    ctx.reply_after(call, learn_role, move |ctx, ()| {
+        run(ctx, &borrow_args(&args)).unwrap_or_else(|error| error)
     });
 }
 
@@ -288,6 +292,9 @@ pub async fn announce_switches(shared: Arc<Shared>, cluster: Cluster) {
             let view = cluster.sentinel_view(&shared.contacts, uses_tls, ReplicaPorts::default());
             let Some(new) = view.map(|view| view.master) else { continue };
             let Some(old) = named.replace(new.clone()).filter(|old| *old != new) else { continue };
+            if !Known::last(&shared).takes_writes() {
+                continue;
+            }
             let text = format!(
                 "{} {} {} {} {}",
                 shared.settings.sentinel_name, old.host, old.port, new.host, new.port

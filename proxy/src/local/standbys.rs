@@ -10,7 +10,7 @@ use resp::Reply;
 use tokio::{task::spawn_local, time::sleep};
 use topology::{Feature, GroupId, Proxy};
 
-use super::{Outcome, journal::Groups, replicas::Listed, syntax_error};
+use super::{Outcome, import::answer_greeting, journal::Groups, replicas::Listed, syntax_error};
 use crate::{
     connection::{ClientContext, Connection},
     worker::{Call, Worker},
@@ -26,6 +26,12 @@ const LISTED_POLL: Duration = Duration::from_secs(1);
 /// Executes MIRAFT.STANDBY.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     match admit(ctx, args) {
+        Ok((groups, StandbyRead { greeting: Some(greeting), .. })) => {
+            let user = ctx.session.access.account().name.clone();
+            ctx.reply_async(call, async move {
+                answer_greeting(&groups, user, greeting).await.unwrap_or_else(|refusal| refusal)
+            });
+        }
         Ok((groups, read)) => {
             let conn = ctx.conn.clone();
             ctx.reply_async(call, async move {
@@ -52,7 +58,7 @@ fn admit(ctx: &ClientContext, args: &[&[u8]]) -> Result<(Groups, StandbyRead), R
 }
 
 /// Returns the only group of the cluster.
-fn group(groups: &Groups) -> Result<GroupId, Reply> {
+pub(super) fn group(groups: &Groups) -> Result<GroupId, Reply> {
     let (cause, next) = match (&groups.ids()?[..], groups.worker.backend.namespaces()) {
         (&[group], None) => return Ok(group),
         (&[_], Some(_)) => ("namespaces".to_owned(), "remove their rules"),
@@ -92,7 +98,8 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
     let page = StandbyPage {
         cluster_id: worker.cluster.routes().state.cluster_id.clone(),
         servers: servers(worker, read.uses_tls),
-        phase: state.phase,
+        phase: if state.is_fenced { proto::v1::ImportPhase::ImportFollowing.into() } else { state.phase },
+        greeting: None,
         end: state.end,
         proof: state.proof,
         continues,
@@ -117,7 +124,7 @@ fn list(conn: &Connection) {
 }
 
 /// Returns an address of each proxy, with the port that a client with or without TLS can use.
-fn servers(worker: &Worker, uses_tls: bool) -> Vec<String> {
+pub(super) fn servers(worker: &Worker, uses_tls: bool) -> Vec<String> {
     let address = |proxy: &Proxy| {
         let ports = [
             if uses_tls { proxy.details.tls_port } else { 0 },

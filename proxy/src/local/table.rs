@@ -153,7 +153,7 @@ pub fn handler(spec: &Spec) -> Option<Handler> {
         Ping => Immediate(connection::ping),
         Quit => Unqueued(|ctx, _, _| ctx.reply_and_close(&Reply::OK)),
         Reset => Immediate(|ctx, _| connection::reset(ctx)),
-        Role => MayWait(import::role, |ctx, _| Ok(connection::role_reply(ctx))),
+        Role => MayWait(import::role::run, |ctx, _| Ok(connection::role_reply(ctx))),
         Select => Immediate(connection::select),
         Sentinel => MayWait(sentinel::run_after_election, |ctx, args| sentinel::run(ctx, args)),
 

@@ -189,6 +189,7 @@ async fn run_until_stopped(
     drop(ended);
     spawn_local(crate::local::import::sweep::sweep_spool(first.clone()));
     spawn_local(crate::local::import::standby::attend(first.clone()));
+    spawn_local(crate::local::import::regions::attend(first.clone()));
     if !env.is_simulated {
         spawn_local(crate::local::all_servers::attend(first.clone()));
     }

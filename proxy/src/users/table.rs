@@ -118,6 +118,14 @@ impl UserTable {
         Self { revision, by_name, default }
     }
 
+    /// Returns true if the name of some user begins with `prefix`.
+    pub fn has_name_with(&self, prefix: &'static [u8]) -> bool {
+        self.by_name
+            .range(Bytes::from_static(prefix)..)
+            .next()
+            .is_some_and(|(name, _)| name.starts_with(prefix))
+    }
+
     pub fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
         self.by_name.get(name)
     }

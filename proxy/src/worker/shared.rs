@@ -63,6 +63,8 @@ pub struct Shared {
     /// The clients that follow the cluster as replicas, by id, each with its address and the offset that it has acknowledged.
     pub replicas: Mutex<BTreeMap<u64, (String, Option<u64>)>>,
     pub connect_own: OnceLock<ConnectOwn>,
+    /// The marker as this proxy has last read it, which decides the role that it shows.
+    pub last_marker: Mutex<Option<Arc<proto::v1::MarkerState>>>,
 }
 
 impl Shared {
@@ -97,6 +99,7 @@ impl Shared {
             is_sentinel: AtomicBool::default(),
             replicas: Mutex::default(),
             connect_own: OnceLock::new(),
+            last_marker: Mutex::default(),
         }
     }
 

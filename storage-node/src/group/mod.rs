@@ -8,6 +8,7 @@
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
 //! - `loans`: the keys that groups lend each other, and the queue of the commands that wait for them.
 //! - `journal`, `marker`: the commands that have changed the data, and the state of a live import.
+//! - `regions`: the standbys and earlier origins that the group remembers.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns, and the facts about the cluster.
 //! - `slot_states`: the slots that are loading, and so serve no commands.
@@ -28,6 +29,7 @@ pub mod marker;
 pub mod move_record;
 mod observers;
 mod queues;
+pub mod regions;
 mod replica;
 mod shared;
 pub mod slot_states;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use daemon::meta_client::HeartbeatSender;
-use proto::v1::{Heartbeat, ReplicaReport, SlotsReport, heartbeat};
+use proto::v1::{Heartbeat, Region, ReplicaReport, SlotsReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
-use crate::group::marker::Marker;
 use crate::group::{GroupState, Replica, ReplicaConfig, Shared, move_record::MoveRecord};
+use crate::group::{marker::Marker, regions::Regions};
 
 /// The time without an answer after which a leader reports that it does not reach a member.
 const UNREACHED_AFTER: Duration = Duration::from_secs(3);
@@ -64,6 +64,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let answering: Vec<u64> =
         raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica.0]).collect();
     let members = membership.nodes().map(|(id, _)| *id);
+    let regions = leads.then(|| shared.with_state(Regions::applied).ok()).flatten().unwrap_or_default();
     ReplicaReport {
         group: shared.group.0,
         replica: shared.replica.0,
@@ -84,6 +85,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         check: *shared.check.lock(),
         loading: summary.is_loading,
         import: leads.then(|| shared.with_state(Marker::applied).ok()?.report(shared.clock_ms())).flatten(),
+        regions: regions.state(shared.clock_ms()).into_iter().map(Region::without_login).collect(),
         failed: replica.has_failed(),
         namespaces_version: if leads { namespaces.version.0 } else { 0 },
         namespaces_in_use: namespaces.in_use.into_iter().collect(),

@@ -6,7 +6,7 @@ use serde::Serialize;
 use topology::{ClusterState, Group, Replica, SlotSet};
 
 use super::nodes::MetaNode;
-use crate::{Health, Overview, Snapshot, names, processes, roles};
+use crate::{Health, Overview, Snapshot, names, processes, regions::RegionRow, roles};
 
 /// The build of one process. It is null if the process is down, or if it or meta's leader is older than 0.2.0.
 #[derive(Debug, Serialize)]
@@ -45,6 +45,9 @@ pub struct Summary {
     /// The cluster's place as a standby; left out if it is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
+    /// The standbys and earlier origins that the cluster remembers; left out if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionRow>,
     /// An obsolete list that is always empty, kept so that the JSON does not change.
     pub moving: [(); 0],
 }
@@ -161,6 +164,7 @@ impl Summary {
             size: size(seen),
             leads: leads(&seen.snapshot),
             standby: standby(seen),
+            regions: seen.health.iter().flat_map(|health| health.regions(state)).map(RegionRow::of).collect(),
             moving: [],
         }
     }

@@ -68,6 +68,7 @@ pub fn write(
         }
         WriteRules { is_read_only: false, has_journal: false, .. } => run(kv, args, cx),
         WriteRules { is_read_only: true, .. } if spec.flags.has(flag::READONLY) => run(kv, args, cx),
+        WriteRules { is_fenced: true, .. } if !only_records(spec.id) => Err(CommandError::Fenced),
         WriteRules { is_read_only: true, .. } if !only_records(spec.id) => Err(CommandError::ReadOnly),
         _ => record(spec, run, kv, args, cx),
     }

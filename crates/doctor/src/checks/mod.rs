@@ -16,6 +16,7 @@ mod meta;
 mod moves;
 mod outages;
 mod proxies;
+mod regions;
 mod restore;
 #[cfg(test)]
 mod sample;
@@ -59,6 +60,7 @@ const CHECKS: &[Check] = &[
     check("machine-loss", "the cluster survives the loss of any one machine", survival::any_machine),
     check("restore", "no restore is unfinished", restore::finished),
     check("import", "no import is under way", import::progressing),
+    check("regions", "no standby is missed, and no promotion is unfinished", regions::in_touch),
     check("damage", "no damaged file is known", integrity::damage),
     check("verified", "no difference between replicas is known", integrity::verified),
     check("storage-heard", "every storage node is up and reachable", stores::up),
@@ -126,6 +128,7 @@ mod tests {
                 "machine-loss",
                 "restore",
                 "import",
+                "regions",
                 "damage",
                 "verified",
                 "storage-clones",

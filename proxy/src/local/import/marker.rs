@@ -14,11 +14,18 @@ use crate::local::journal::Groups;
 pub async fn mark(groups: &Groups, request: MarkerRequest) -> Result<MarkerState, Reply> {
     let (ids, read) = (groups.ids()?, MarkerRequest::default());
     let (home, others) = (ids[0], &ids[1..]);
+    if matches!(request.step, Some(Step::Region(_))) {
+        return groups.marker(groups.oldest()?, &request).await;
+    }
     if request.step.is_none() && request != read || others.is_empty() {
         return groups.marker(home, &request).await;
     }
     let states = try_join_all(ids.iter().map(|&group| groups.marker(group, &read))).await?;
-    let whole = MarkerState { keys: states.iter().map(|state| state.keys).sum(), ..states[0].clone() };
+    let whole = MarkerState {
+        keys: states.iter().map(|state| state.keys).sum(),
+        regions: states.iter().flat_map(|state| state.regions.clone()).collect(),
+        ..states[0].clone()
+    };
     let without_notes = MarkerRequest { notes: Default::default(), ..request.clone() };
     let at_others =
         async || try_join_all(others.iter().map(|&group| groups.marker(group, &without_notes))).await;

@@ -1,8 +1,11 @@
 //! MIRAFT.IMPORT and REPLICAOF: this proxy's part in a live import (ADR 77). The work itself is done by the crate `import`,
 //! as a client of this proxy.
 
+mod greetings;
 mod marker;
 pub mod origin;
+pub mod regions;
+pub mod role;
 pub mod standby;
 mod steps;
 pub mod sweep;
@@ -14,19 +17,19 @@ use bytes::Bytes;
 use commands::{Id, wire};
 use import::live::{Address, Cluster, Host, ImportPlan, Job, LIMITS, Status};
 use prost::Message as _;
-use proto::v1::{MarkerRequest, MarkerState, StandbyUsers, marker_request::Step};
+use proto::v1::{MarkerRequest, MarkerState, Region, StandbyUsers, marker_request::Step};
 use resp::Reply;
 use tokio::{task::spawn_local, time::timeout};
 
-use super::{Outcome, connection::role_reply, integer, is, journal::Groups, standalone, syntax_error};
+pub use self::greetings::answer as answer_greeting;
+use super::{Outcome, integer, is, journal::Groups, standalone, syntax_error};
 use crate::{
-    clients::{Keyspace, ListenerKind},
-    cluster::Role,
+    clients::Keyspace,
     connection::ClientContext,
     worker::{Call, Worker},
 };
 
-/// The longest time for which ROLE, INFO and SENTINEL wait for the state of an import.
+/// The longest wait for the marker, where an earlier state of it or none will do.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const NO_CONSENT: &str = "ERR this proxy may not connect to other servers: set its option `spool_dir` to a directory with room for the origin's data";
 
@@ -56,7 +59,8 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         [word, planned] if is(word, "PROBE") => {
             standby::admit(ctx)?;
             let planned = Status::from(MarkerState::decode(*planned).map_err(|_| syntax_error())?);
-            let (host, own) = (host_of(ctx)?, standby::own_tls(&ctx.worker, &planned)?);
+            let (host, own) =
+                (host_of(ctx)?, standby::own_tls(&ctx.worker, planned.notes.needs_certificate)?);
             reply_with(ctx, call, async move {
                 Box::pin(import::live::standby::probe(host, own, &planned)).await.map_err(refusal)?;
                 Ok(Reply::OK)
@@ -84,11 +88,18 @@ async fn mark(groups: Groups, request: MarkerRequest, may_steer: Result<(), Repl
     if let Err(refusal) = may_steer {
         let planned = Status::from(MarkerState { notes: request.notes.clone(), ..MarkerState::default() });
         let present = Status::from(groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?);
-        if planned.is_standby() || present.is_standby() || matches!(request.step, Some(Step::Fence(_))) {
+        if planned.is_standby()
+            || present.is_standby()
+            || matches!(request.step, Some(Step::Fence(_) | Step::Region(_)))
+        {
             return Err(refusal);
         }
     }
-    Ok(Reply::Bulk(marker::mark(&groups, request).await?.encode_to_vec().into()))
+    regions::fence_before_promotion(&groups, &request).await;
+    let mut state = marker::mark(&groups, request).await?;
+    state.regions = state.regions.into_iter().map(Region::without_login).collect();
+    role::remember(&groups.worker, state.clone());
+    Ok(Reply::Bulk(state.encode_to_vec().into()))
 }
 
 fn reply_with(ctx: &ClientContext, call: Call, work: impl Future<Output = Outcome> + 'static) {
@@ -182,7 +193,14 @@ pub fn replica_of(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 
 /// Executes REPLICAOF NO ONE, which ends an unfinished import if the user is admitted to the cluster as a `client`.
 async fn end_import(groups: Groups, client: Result<Cluster, Reply>) -> Outcome {
-    let status = Status::from(groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?);
+    let marker = groups.marker(groups.ids()?[0], &MarkerRequest::default()).await?;
+    if let Some(successor) = marker.successor() {
+        return Err(Reply::error(format!(
+            "ERR the standby {} has been promoted, so two clusters would take writes: see `miraft standby status`",
+            successor.url()
+        )));
+    }
+    let status = Status::from(marker);
     if status.is_unfinished() {
         Box::pin(import::live::close(&mut client?, status)).await.map_err(refusal)?;
     }
@@ -228,51 +246,8 @@ fn plan_of(worker: &Worker, args: &[&[u8]]) -> Result<ImportPlan, Reply> {
     })
 }
 
-/// Returns the way to the markers if this proxy may import. Other proxies do not show an import.
-pub fn markers(ctx: &ClientContext) -> Option<Groups> {
-    ctx.worker.shared.settings.imports.spool_dir.as_ref().and_then(|_| Groups::of(ctx).ok())
-}
-
-/// Returns the way to the markers if the client's role depends on them.
-pub fn shown_to(ctx: &ClientContext) -> Option<Groups> {
-    markers(ctx).filter(|_| {
-        ctx.conn.info.listener != ListenerKind::Sentinel && ctx.session.keyspace == Keyspace::Whole
-    })
-}
-
 /// Returns the state of the import, if its group answers soon.
 pub async fn status(groups: &Groups) -> Option<Status> {
     let (home, request) = (groups.ids().ok()?[0], MarkerRequest::default());
     Some(Status::from(timeout(STATUS_TIMEOUT, groups.marker(home, &request)).await.ok()?.ok()?))
-}
-
-/// Returns the state of the import while the cluster follows an origin.
-pub async fn unfinished(groups: &Groups) -> Option<Status> {
-    status(groups).await.filter(Status::is_unfinished)
-}
-
-/// Returns this proxy's role, which is that of a replica during an import.
-pub fn role_in(worker: &Rc<Worker>, listener: ListenerKind, import: Option<&Status>) -> Role {
-    let role = worker.cluster.role(listener);
-    let Some((status, origin)) =
-        import.and_then(|status| Some((status, Address::parse(&status.notes.origin).ok()?)))
-    else {
-        return role;
-    };
-    let port = origin.server.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
-    let (is_up, offset) = (
-        status.is_copied() && status.problem().is_none(),
-        status.notes.sources.get("0").map_or(0, |source| source.position.offset),
-    );
-    role.importing((topology::host_of(&origin.server).to_owned(), port), is_up, offset)
-}
-
-/// Executes ROLE.
-pub fn role(ctx: &mut ClientContext, _: &[&[u8]], call: Call) {
-    let (Some(groups), listener) = (shown_to(ctx), ctx.conn.info.listener) else {
-        return ctx.reply(&role_reply(ctx));
-    };
-    ctx.reply_async(call, async move {
-        role_in(&groups.worker, listener, unfinished(&groups).await.as_ref()).reply()
-    });
 }

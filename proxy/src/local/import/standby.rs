@@ -1,17 +1,17 @@
-//! This proxy's part in a cluster that is a standby (ADR 98): it takes the work over when no other proxy does it, stores the
-//! origin's users, and keeps clients from changing them.
+//! This proxy's part in a cluster that is a standby (ADR 98): it takes the work over when no other proxy does it, and stores
+//! the origin's users.
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{CommandError, Id};
+use commands::Id;
 use import::live::{Job, Status, standby::OwnTls};
 use proto::v1::StandbyUsers;
 use resp::Reply;
 use tokio::time::{Instant, sleep};
 use topology::{Feature, UsersChange};
 
-use super::{host, own_client, parameter, refusal, status, sweep::sweep_spool};
+use super::{host, own_client, parameter, refusal, regions, status, sweep::sweep_spool};
 use crate::{
     connection::{ClientContext, Connection},
     local::{Outcome, journal::Groups},
@@ -56,9 +56,14 @@ pub async fn attend(worker: Rc<Worker>) {
             continue;
         }
         looks = 0;
+        if status.silent_ms >= status.time_ms {
+            regions::introduce(&groups).await;
+        }
         let job = async {
             let host = host(&worker, own_client(worker.clone(), None), String::new())?;
-            Box::pin(Job::for_standby(host, own_tls(&worker, &status)?, &status)).await.map_err(refusal)
+            Box::pin(Job::for_standby(host, own_tls(&worker, status.notes.needs_certificate)?, &status))
+                .await
+                .map_err(refusal)
         };
         match job.await {
             Ok(job) => {
@@ -75,7 +80,7 @@ pub async fn attend(worker: Rc<Worker>) {
 }
 
 /// Closes the connections of subscribers, as a Sentinel does at a failover. Messages are now published in the other cluster.
-fn close_subscribers(worker: &Worker) {
+pub(super) fn close_subscribers(worker: &Worker) {
     worker
         .shared
         .clients
@@ -85,9 +90,9 @@ fn close_subscribers(worker: &Worker) {
         .for_each(|client| client.kill());
 }
 
-/// Returns this proxy's certificate, if the origin demands one.
-pub(super) fn own_tls(worker: &Worker, status: &Status) -> Result<OwnTls, Reply> {
-    if !status.notes.needs_certificate {
+/// Returns this proxy's certificate, if the other cluster demands one.
+pub(super) fn own_tls(worker: &Worker, is_demanded: bool) -> Result<OwnTls, Reply> {
+    if !is_demanded {
         return Ok(OwnTls::default());
     }
     let file = |name: &str| {
@@ -123,33 +128,4 @@ pub(super) async fn store_users(conn: Rc<Connection>, users: StandbyUsers) -> Ou
     let version = cluster.change_users(UsersChange { seen: table.revision, rules, anew_but: None }).await?;
     cluster.reached(version.ok_or_else(changed)?, Instant::now() + USERS_TIMEOUT).await?;
     Ok(Reply::OK)
-}
-
-async fn is_standby(groups: Option<&Groups>) -> bool {
-    match groups {
-        Some(groups) => status(groups).await.is_some_and(|status| status.is_standby()),
-        None => false,
-    }
-}
-
-/// Makes a client's change of users, unless the cluster is a standby.
-pub async fn unless_standby<T>(
-    groups: Option<Groups>,
-    change: impl Future<Output = Result<T, Reply>>,
-) -> Result<T, Reply> {
-    if is_standby(groups.as_ref()).await {
-        return Err(CommandError::ReadOnly.into());
-    }
-    let outcome = change.await?;
-    confirm(groups.as_ref()).await.map(|()| outcome)
-}
-
-/// Fails if a switch has made the cluster a standby while meta stored a change, which the other cluster may therefore lack.
-pub async fn confirm(groups: Option<&Groups>) -> Result<(), Reply> {
-    match is_standby(groups).await {
-        true => Err(Reply::error(
-            "READONLY The change is not confirmed, because the cluster has become a standby: repeat it at the other cluster",
-        )),
-        false => Ok(()),
-    }
 }

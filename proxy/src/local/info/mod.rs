@@ -22,7 +22,8 @@ use topology::GroupId;
 
 pub use self::process::process_cpu_seconds;
 use super::{
-    import, is,
+    import::role::{Known, shown_to},
+    is,
     journal::Groups,
     sentinel,
     standalone::{MODULE_VERSION, MODULES},
@@ -80,7 +81,7 @@ impl InfoContext {
             worker: ctx.worker.clone(),
             client: ctx.conn.info.clone(),
             caller: ctx.caller(),
-            import: import::shown_to(ctx),
+            import: shown_to(ctx),
         }
     }
 
@@ -89,7 +90,7 @@ impl InfoContext {
         let wanted = wanted(args);
         let group_stats = self.group_stats(&wanted).await;
         let import = match &self.import {
-            Some(groups) if wanted.contains("replication") => import::unfinished(groups).await,
+            Some(groups) if wanted.contains("replication") => Some(Known::now(groups).await),
             _ => None,
         };
         verbatim(self.text(&wanted, group_stats.as_ref(), import.as_ref()))
@@ -128,7 +129,7 @@ impl InfoContext {
         &self,
         wanted: &BTreeSet<&str>,
         group_stats: Option<&GroupStats>,
-        import: Option<&Status>,
+        import: Option<&Known>,
     ) -> String {
         let sections = SECTIONS.iter().filter(|(section, _)| wanted.contains(section));
         sections
@@ -184,7 +185,7 @@ impl InfoContext {
         .collect()
     }
 
-    fn render(&self, section: &str, group_stats: Option<&GroupStats>, import: Option<&Status>) -> String {
+    fn render(&self, section: &str, group_stats: Option<&GroupStats>, import: Option<&Known>) -> String {
         let shared = &self.worker.shared;
         let mut out = String::new();
         let title = section[..1].to_ascii_uppercase() + &section[1..];
@@ -222,10 +223,15 @@ impl InfoContext {
     }
 
     /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
-    fn replication(&self, import: Option<&Status>) -> Fields {
-        let mut shown = import::role_in(&self.worker, self.client.listener, import).fields();
+    fn replication(&self, import: Option<&Known>) -> Fields {
+        let (worker, listener) = (&self.worker, self.client.listener);
+        let role =
+            import.map_or_else(|| worker.cluster.role(listener), |it| it.role_or_replica(worker, listener));
+        let mut shown = role.fields();
         shown.extend(
             import
+                .and_then(Known::unfinished)
+                .as_ref()
                 .and_then(Status::problem)
                 .map(|problem| ("miraft_import_problem".to_owned(), problem.to_owned())),
         );

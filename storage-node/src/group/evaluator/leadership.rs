@@ -17,6 +17,7 @@ use crate::{
         marker::Marker,
         move_record::MoveRecord,
         queues::refused,
+        regions::{Regions, Wait},
         shared::Shared,
         slot_states::SlotStates,
     },
@@ -94,7 +95,12 @@ impl Evaluator {
             let (Ok(marker), Ok(head)) = (Marker::applied(&state), Head::applied(&state)) else {
                 return state.note_disk_failure();
             };
+            let Ok(regions) = Regions::applied(&state) else { return state.note_disk_failure() };
+            let Ok(wait) = Wait::of_leader(&regions, &state, shared.started_ms, shared.clock_ms()) else {
+                return state.note_disk_failure();
+            };
             self.pending.follow_import(marker.phase());
+            self.pending.follow_fence(regions.is_fenced());
             *self.pending.journal() = Journal::new(shared.group, head, shared.settings.planted);
             let leader = *leader;
             self.serving_since = Instant::now();
@@ -111,6 +117,15 @@ impl Evaluator {
             drop(state);
             self.advance_time();
             self.adopt();
+            if wait.is_some() && !self.pending.is_read_only() {
+                tracing::info!(
+                    group = shared.group.0,
+                    "no key is served until the standby is heard, or for 5 s"
+                );
+                self.begin_own_writes();
+                Wait::log_beginning(self.time.now_ms(), self.pending.effects());
+                *self.pending.standby_wait() = wait;
+            }
         }
     }
 

@@ -97,7 +97,7 @@ impl Evaluator {
             loans.lender.has_loans(),
             loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts(),
         );
-        let is_importing = self.pending.import_phase() != ImportPhase::NoImport;
+        let is_importing = self.pending.import_phase() != ImportPhase::NoImport || self.pending.is_fenced();
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
         let mut loans = OpenLoans { has_lent, has_returns, ..OpenLoans::default() };
         let mut forgotten_replies = Vec::new();

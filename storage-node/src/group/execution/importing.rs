@@ -11,16 +11,19 @@ use proto::v1::{
     marker_request::Step,
 };
 use resp::Reply;
+use topology::Feature;
 
 use super::{Evaluated, Execution};
 use crate::group::{
     journal::Head,
     marker::{self, Marker},
+    regions::{self, Regions},
 };
 
 const REPLACED: &str =
     "REPLACED another proxy has taken over this import, or it has ended: see `miraft import status`";
-const IS_MOVING: &str = "ERR slots are moving: wait with `miraft cluster moves --wait`, and try again";
+pub(super) const IS_MOVING: &str =
+    "ERR slots are moving: wait with `miraft cluster moves --wait`, and try again";
 /// The errors of a step that has taken effect before, and of one that has overtaken an earlier one.
 pub(super) const REPEATED: &str = "REPEATED the step has taken effect before";
 const EARLY: &str = "TRYAGAIN an earlier step of the import is missing";
@@ -95,17 +98,28 @@ impl Execution<'_> {
         if is_step != self.pending.is_in_transaction() || !is_read && self.incoming.batch.seq == 0 {
             return (Err(CommandError::Syntax), 0);
         }
+        if let Some(Step::Region(change)) = &request.step {
+            return self.change_regions(command, request.attempt, change);
+        }
         if matches!(request.step, Some(Step::Begin(_) | Step::Fence(_))) && self.pending.is_moving() {
             return (Ok(Reply::error(IS_MOVING)), 0);
         }
         let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
         let (has_lent, replication) =
             (self.pending.has_lent(), Head::applied(self.state).map(|head| head.end()));
+        let awaits_standby = self.pending.awaits_standby(time_ms);
+        let remembers = !is_step && self.facts.format.allows(Feature::RememberedStandbys);
         let mut view = self.pending.view(self.state, self.cause(command));
         let mut marker = match view.get(marker::KEY).and_then(Marker::of) {
             Ok(marker) => marker,
             Err(error) => return (Err(error.into()), view.discard()),
         };
+        let stored = if is_step { Ok(None) } else { view.get(regions::KEY) };
+        let mut regions = match stored.and_then(Regions::of) {
+            Ok(regions) => regions,
+            Err(error) => return (Err(error.into()), view.discard()),
+        };
+        let before = (remembers && !is_read).then(|| (marker.clone().state(time_ms), regions.clone()));
         let keys = if is_step { 0 } else { database::all().map(|db| view.key_count(db)).sum() };
         let earlier = marker.phase();
         if !is_read {
@@ -133,9 +147,17 @@ impl Execution<'_> {
             }
             view.put(Bytes::from_static(marker::KEY), marker.encode());
         }
+        if let Some((before, known)) = &before {
+            regions.follow_marker(before, &marker.clone().state(time_ms), request.parting());
+            if regions != *known {
+                view.put(Bytes::from_static(regions::KEY), regions.encode());
+            }
+        }
         let phase = marker.phase();
         let state = || proto::v1::MarkerState {
             keys,
+            regions: regions.state(time_ms),
+            awaits_standby,
             replication: replication.ok().flatten(),
             ..marker.state(time_ms)
         };
@@ -149,6 +171,9 @@ impl Execution<'_> {
             && let Some(way_back) = &change.way_back
         {
             self.pending.journal_and_effects().0.limit_databases(way_back.databases);
+        }
+        if evaluated.0.is_ok() && before.is_some() {
+            self.follow_regions(&regions, None);
         }
         evaluated
     }
@@ -189,6 +214,7 @@ impl Execution<'_> {
             return (Err(CommandError::Syntax), 0);
         };
         let (state, own, seed) = (self.state, self.shared.group.0, self.random.next_u64());
+        let is_fenced = self.pending.is_fenced();
         let (journal, effects) = self.pending.journal_and_effects();
         match &step {
             None | Some(FromStamp(_) | After(_) | ForStandby(_)) => {}
@@ -233,6 +259,7 @@ impl Execution<'_> {
                 records,
                 bytes,
                 proof,
+                is_fenced,
             })
         };
         (read().map(|state| Reply::Bulk(state.encode_to_vec().into())).map_err(CommandError::Store), 0)

@@ -10,6 +10,7 @@ mod info;
 mod lending;
 mod messages;
 mod prefetch;
+mod regions;
 mod replication;
 mod reservoir;
 mod routing;
@@ -293,6 +294,9 @@ impl Execution<'_> {
             && routing::reaches_keys(spec)
         {
             return Step::Done((Err(CommandError::Importing), 0));
+        }
+        if self.pending.awaits_standby(self.time_ms) && routing::reaches_keys(spec) {
+            return Step::Done((Err(CommandError::AwaitsStandby), 0));
         }
         if self.routing.violates_namespaces(spec, command) {
             return Step::Done((Err(NamespaceError::Changing.into()), 0));

@@ -110,6 +110,7 @@ impl Head {
             self.way_back.as_ref().map_or((false, false), |it| (it.is_for_client, it.is_for_cluster));
         WriteRules {
             is_read_only,
+            is_fenced: false,
             has_journal: self.is_on(),
             is_for_client,
             is_for_cluster,

@@ -137,6 +137,8 @@ pub struct Shared {
     pub(super) settings: Settings,
     pub(super) node: NodeServices,
     pub(super) status: Status,
+    /// The time at which this replica has started in this process, in Unix milliseconds.
+    pub(super) started_ms: u64,
 }
 
 impl Shared {
@@ -167,6 +169,7 @@ impl Shared {
             messages: Messages::default(),
             control,
             direct_reads: OnceLock::new(),
+            started_ms: node.health.now_ms(),
             settings,
             node,
             status,

@@ -5,7 +5,7 @@ use proto::v1::ImportPhase;
 use topology::{Classes, Format, SlotSet};
 
 use super::Pending;
-use crate::group::store::state::GroupState;
+use crate::group::{regions::Wait, store::state::GroupState};
 
 /// The facts that come from the cluster state.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,6 +25,10 @@ pub struct ClusterFacts {
 pub(super) struct GroupFacts {
     pub cluster: ClusterFacts,
     pub import: ImportPhase,
+    /// True if a promoted standby has stopped the group's writes.
+    pub is_fenced: bool,
+    /// The wait of a group that has just started for the word of its standbys.
+    pub wait: Option<Wait>,
     /// The group time in milliseconds, by which new documents of search indexes are numbered.
     pub time_ms: u64,
     /// The slots that the group stores and does not serve; `None` instead of an empty set.
@@ -36,6 +40,11 @@ pub(super) struct GroupFacts {
 }
 
 impl GroupFacts {
+    #[inline]
+    pub fn is_read_only(&self) -> bool {
+        self.import.is_read_only() || self.is_fenced
+    }
+
     pub fn is_moving(&self) -> bool {
         self.cluster.has_started_move || self.hidden.is_some()
     }
@@ -68,9 +77,27 @@ impl Pending {
         self.overlay.facts.import
     }
 
-    /// Returns true if a live import keeps clients from writing, and the group from expiring and evicting.
+    /// Returns true if a live import or a fence keeps clients from writing, and the group from expiring and evicting.
     pub fn is_read_only(&self) -> bool {
-        self.import_phase().is_read_only()
+        self.overlay.facts.is_read_only()
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.overlay.facts.is_fenced
+    }
+
+    pub fn follow_fence(&mut self, is_fenced: bool) {
+        self.overlay.facts.is_fenced = is_fenced;
+    }
+
+    pub fn standby_wait(&mut self) -> &mut Option<Wait> {
+        &mut self.overlay.facts.wait
+    }
+
+    /// Returns true while the group waits for the word of its standbys, and so serves no keys.
+    #[inline]
+    pub fn awaits_standby(&mut self, time_ms: u64) -> bool {
+        self.overlay.facts.wait.as_mut().is_some_and(|wait| wait.lasts(time_ms))
     }
 
     /// Follows the record of the group's latest move, and ends the search for renamed values.

@@ -57,8 +57,9 @@ impl View<'_> {
 impl Journal for View<'_> {
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        let rules = self.changes.journal.head.rules(self.overlay.facts.import.is_read_only());
-        WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
+        let rules = self.changes.journal.head.rules(self.overlay.facts.is_read_only());
+        let is_fenced = self.overlay.facts.is_fenced;
+        WriteRules { is_fenced, has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
     }
 
     fn set_adding(&mut self, is_adding: bool) {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The beginning of the name of the user with which a standby logs in at its origin.
-pub const USER_PREFIX: &str = "miraft-standby-";
+pub const USER_PREFIX: &str = proto::STANDBY_USER_PREFIX;
 /// The rights of that user, which can read everything and change nothing.
 const RIGHTS: &str = "%R~* +miraft.standby +acl|list +psync +replconf +info +ping";
 /// The longest PEM of authorities. Each step rewrites the marker that has it.
@@ -114,8 +114,7 @@ impl Attachment {
         } else {
             let mut secret = [0; 32];
             env.entropy.fill_secret(&mut secret);
-            let id = String::from_iter(own.cluster_id.chars().filter(char::is_ascii_alphanumeric).take(12));
-            (format!("{USER_PREFIX}{id}"), secret.iter().map(|byte| format!("{byte:02x}")).collect())
+            (proto::standby_user(&own.cluster_id), secret.iter().map(|byte| format!("{byte:02x}")).collect())
         };
         let is_safe = status.is_standby()
             && (status.notes.witness.is_some() || !status.has_whole_copy())

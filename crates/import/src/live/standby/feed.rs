@@ -15,12 +15,12 @@ use crate::live::{
     machine::Notes,
 };
 
-const STANDBY: &[u8] = b"MIRAFT.STANDBY";
+pub(super) const STANDBY: &[u8] = b"MIRAFT.STANDBY";
 /// The time without a piece of a reply after which another proxy is asked.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the description and the pieces of the commands in a reply.
-fn decode(reply: anyhow::Result<Reply>) -> anyhow::Result<(StandbyPage, Vec<Bytes>)> {
+pub(super) fn decode(reply: anyhow::Result<Reply>) -> anyhow::Result<(StandbyPage, Vec<Bytes>)> {
     if let Err(error) = &reply
         && error.downcast_ref::<Refused>().is_some_and(|it| it.0.starts_with("ERR unknown command"))
     {

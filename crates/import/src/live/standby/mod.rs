@@ -11,6 +11,7 @@
 mod attach;
 mod copy;
 mod feed;
+mod line;
 mod promote;
 mod switch;
 mod users;
@@ -22,7 +23,8 @@ pub(super) use self::copy::run;
 pub use self::{
     attach::{Attachment, Route, USER_PREFIX, has_same_users},
     feed::{client_of, probe},
-    promote::promote,
+    line::Line,
+    promote::{detach, origin_answers, promote},
     switch::switch,
 };
 use super::machine::{Notes, Refusal};

@@ -4,6 +4,7 @@ mod faults;
 mod lag;
 mod page;
 mod refusals;
+mod regions;
 
 use std::{cell::Cell, process::Stdio};
 

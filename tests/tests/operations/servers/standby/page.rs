@@ -159,14 +159,13 @@ async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
 
     east.start_all();
     let mut at_east = client(&east, "east").await;
-    play(&mut at_east, "SET only east => OK\nSET stray 1 => OK").await;
+    expect(&mut at_east, &[("SET only east", "READONLY")]).await;
     let back = lines.next().unwrap();
     let refusal = run_line(&back.replace("--replace", ""), "east").await.unwrap_err();
     assert!(refusal.contains("would lose its") && refusal.contains("--replace"), "{refusal}");
-    play(&mut at_east, "GET only => east").await;
-    play(&mut at_west, "GET only => west\nEXISTS stray => 0").await;
+    play(&mut at_east, "GET only => nil").await;
     run_line(&back, "east").await.unwrap();
-    play(&mut at_east, "GET only => west\nEXISTS stray => 0").await;
+    play(&mut at_east, "GET only => west").await;
     until_equal(&mut at_west, &mut at_east, 3).await;
     assert_eq!((count_whole(&mut at_east).await, lines.next()), (count, None));
 

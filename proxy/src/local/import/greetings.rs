@@ -1,0 +1,113 @@
+//! Makes this cluster's greetings, and answers those of another (ADR 103).
+//!
+//! Invariants:
+//! - A greeting counts only if its sender has logged in as the user that `miraft standby follow` made for these two clusters.
+//! - A greeting counts only if no switch has changed the receiver since the sender looked at its own state.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use import::live::Status;
+use prost::Message as _;
+use proto::{
+    standby_user,
+    v1::{
+        Greeting, MarkerRequest, MarkerState, Region, RegionChange, RegionRoute, StandbyPage,
+        marker_request::Step, region::Relation, region_change::Change,
+    },
+};
+use resp::Reply;
+
+use super::role;
+use crate::{
+    local::{Outcome, journal::Groups, standbys, syntax_error},
+    worker::Worker,
+};
+
+/// The longest route that is stored. Most of it is the PEM of authorities.
+const ROUTE_BYTES_MAX: usize = 64 << 10;
+
+fn own_id(worker: &Worker) -> String {
+    worker.cluster.routes().state.cluster_id.clone()
+}
+
+/// Reads the marker of the group that remembers the other clusters.
+pub(super) async fn read(groups: &Groups) -> Result<Arc<MarkerState>, Reply> {
+    match groups.oldest()? {
+        oldest if oldest == groups.ids()?[0] => role::read(groups).await,
+        oldest => groups.marker(oldest, &MarkerRequest::default()).await.map(Arc::new),
+    }
+}
+
+/// Changes the remembered clusters, and returns the new state. A greeting counts only if the marker still has this `attempt`.
+pub(super) async fn change(groups: &Groups, attempt: u64, change: Change) -> Result<MarkerState, Reply> {
+    let step = Some(Step::Region(RegionChange { change: Some(change) }));
+    groups.marker(groups.oldest()?, &MarkerRequest { attempt, step, ..MarkerRequest::default() }).await
+}
+
+/// Returns the origin and the remembered clusters.
+pub(super) fn others(marker: &MarkerState) -> impl Iterator<Item = Region> {
+    marker.origin().into_iter().chain(marker.regions.iter().cloned())
+}
+
+/// Returns the greeting for another cluster, which has the way to this one unless that cluster has followed it.
+pub(super) fn greeting_for(worker: &Worker, marker: &MarkerState, other: &Region) -> Greeting {
+    let relation = other.relation();
+    let is_callable = matches!(relation, Relation::Origin | Relation::EarlierOrigin | Relation::FencedOrigin);
+    Greeting {
+        sender_id: own_id(worker),
+        receiver_id: other.cluster_id.clone(),
+        relation: other.relation,
+        attempt: marker.attempt,
+        receiver_attempt: None,
+        follows: relation == Relation::Origin && Status::from(marker.clone()).problem().is_none(),
+        route: other.route.clone().filter(|_| is_callable).map(|route| way_back(worker, route)),
+    }
+}
+
+/// Returns the route to this cluster for the one that `route` leads to. Both have the user, and trust the same authorities.
+fn way_back(worker: &Worker, route: RegionRoute) -> RegionRoute {
+    let uses_tls = route.url.starts_with("rediss:");
+    let mut servers = standbys::servers(worker, uses_tls);
+    servers.sort();
+    let url =
+        format!("redis{}://{}", if uses_tls { "s" } else { "" }, servers.first().map_or("", String::as_str));
+    RegionRoute { url, servers, ..route }
+}
+
+/// Answers the greeting of a client that is logged in as `user`.
+pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Outcome {
+    let (own, sender) = (own_id(&groups.worker), greeting.sender_id.clone());
+    if greeting.receiver_id != own {
+        return Err(Reply::error("ERR this is another cluster"));
+    }
+    if ![&sender, &own].into_iter().any(|id| standby_user(id) == user) {
+        return Err(Reply::error("NOPERM only the user of a standby may speak for that standby"));
+    }
+    if let Some(route) = &mut greeting.route {
+        let is_url = import::live::Address::parse(&route.url).is_ok_and(|url| url.to_string() == route.url);
+        if !is_url || route.encoded_len() > ROUTE_BYTES_MAX {
+            return Err(syntax_error());
+        }
+        route.user = String::from_utf8_lossy(&user).into();
+    }
+    let marker = read(groups).await?;
+    let mut other = Region { cluster_id: sender, ..Region::default() };
+    let claims_origin = greeting.route.is_some();
+    let marker = match greeting.receiver_attempt {
+        // With a second group or a namespace, the operator has given the standby up.
+        _ if claims_origin && standbys::group(groups).is_err() => {
+            other.set_relation(Relation::Forgotten);
+            marker
+        }
+        Some(attempt) => Arc::new(change(groups, attempt, Change::Greeting(greeting)).await?),
+        None => marker,
+    };
+    let known = others(&marker).find(|known| known.cluster_id == other.cluster_id);
+    let other = known.filter(|_| other.relation() == Relation::Unrelated).unwrap_or(other);
+    let page = StandbyPage {
+        greeting: Some(greeting_for(&groups.worker, &marker, &other)),
+        ..StandbyPage::default()
+    };
+    Ok(Reply::Array(vec![Reply::Bulk(page.encode_to_vec().into())]))
+}

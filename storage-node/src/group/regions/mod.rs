@@ -1,0 +1,197 @@
+//! The clusters in other regions that a group remembers, and the rules by which their relations change (ADR 103).
+//!
+//! Invariants:
+//! - The entry that promotes a standby also stores its earlier origin.
+//! - The group refuses writes while it has a successor. Only an operator ends that, by forgetting or following it.
+
+mod stored;
+mod wait;
+
+use proto::{
+    Parting,
+    v1::{Greeting, ImportPhase, MarkerState, Region, RegionRoute, region::Relation, region_change::Change},
+};
+
+pub use self::{stored::KEY, wait::Wait};
+
+/// The age from which on the last sign of a standby is stored again.
+const SEEN_INTERVAL_MS: u64 = 2000;
+/// The most clusters that greetings make a group remember.
+const RECORDS_MAX: usize = 16;
+const TOO_MANY: &str = "ERR the cluster remembers too many others: remove one with `miraft standby forget`";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Record {
+    cluster_id: String,
+    relation: Relation,
+    route: RegionRoute,
+    /// The group time at which a standby was last known to follow, or else at which the relation began.
+    seen_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Regions(Vec<Record>);
+
+/// Returns the relation to another cluster once that has named `theirs` as its own.
+fn after_greeting(own: Relation, theirs: Relation) -> Relation {
+    use Relation::{EarlierOrigin, FencedOrigin, Forgotten, Origin, Standby, Successor, Unrelated};
+    match (own, theirs) {
+        (Successor | Forgotten, _) => own,
+        (_, Origin) => Standby,
+        (_, EarlierOrigin | FencedOrigin) => Successor,
+        (Unrelated, _) => Unrelated,
+        (_, Forgotten) => Forgotten,
+        (EarlierOrigin, Successor) => FencedOrigin,
+        // It has returned on disks from before the fence.
+        (FencedOrigin, Standby | Unrelated) => EarlierOrigin,
+        _ => own,
+    }
+}
+
+impl Regions {
+    pub fn is_fenced(&self) -> bool {
+        self.0.iter().any(|record| record.relation == Relation::Successor)
+    }
+
+    fn standbys(&self) -> impl Iterator<Item = &Record> {
+        self.0.iter().filter(|record| record.relation == Relation::Standby)
+    }
+
+    pub fn state(&self, time_ms: u64) -> Vec<Region> {
+        let region = |record: &Record| Region {
+            cluster_id: record.cluster_id.clone(),
+            relation: record.relation.into(),
+            route: Some(record.route.clone()),
+            unseen_ms: time_ms.saturating_sub(record.seen_ms),
+        };
+        self.0.iter().map(region).collect()
+    }
+
+    /// Follows a change of the marker, by which the cluster may have become a standby or ceased to be one.
+    pub fn follow_marker(&mut self, before: &MarkerState, after: &MarkerState, parting: Parting) {
+        if let Some(origin) = after.origin() {
+            self.0.retain(|record| record.cluster_id != origin.cluster_id);
+        } else if let Some(Region { cluster_id, route, .. }) = before.origin()
+            && after.phase() == ImportPhase::NoImport
+        {
+            let relation = match parting {
+                Parting::Switched => Relation::Standby,
+                Parting::Promoted if before.has_had_copy() => Relation::EarlierOrigin,
+                // A cluster that has never had the origin's keys must not stop the only one that has them.
+                Parting::Promoted | Parting::Detached => Relation::Forgotten,
+            };
+            self.0.retain(|record| record.cluster_id != cluster_id);
+            let route = route.unwrap_or_default();
+            self.0.push(Record { cluster_id, relation, route, seen_ms: after.time_ms });
+        }
+    }
+
+    pub fn change(&mut self, change: &Change, time_ms: u64) -> Result<(), &'static str> {
+        match change {
+            Change::Greeting(greeting) => return self.hear(greeting, time_ms),
+            Change::Forget(id) => {
+                for record in self.0.iter_mut().filter(|record| record.cluster_id == *id) {
+                    record.relation = Relation::Forgotten;
+                }
+            }
+            Change::Remove(id) => self.0.retain(|record| {
+                record.cluster_id != *id
+                    || !matches!(record.relation, Relation::Forgotten | Relation::Standby)
+            }),
+        }
+        Ok(())
+    }
+
+    fn hear(&mut self, greeting: &Greeting, time_ms: u64) -> Result<(), &'static str> {
+        let Some(record) = self.0.iter_mut().find(|record| record.cluster_id == greeting.sender_id) else {
+            let relation = after_greeting(Relation::Unrelated, greeting.relation());
+            if let Some(route) = greeting.route.clone().filter(|_| relation != Relation::Unrelated) {
+                if self.0.len() >= RECORDS_MAX {
+                    return Err(TOO_MANY);
+                }
+                self.0.push(Record {
+                    cluster_id: greeting.sender_id.clone(),
+                    relation,
+                    route,
+                    seen_ms: time_ms,
+                });
+            }
+            return Ok(());
+        };
+        let relation = after_greeting(record.relation, greeting.relation());
+        let follows = relation == Relation::Standby && greeting.follows;
+        if relation != record.relation || follows && time_ms.abs_diff(record.seen_ms) >= SEEN_INTERVAL_MS {
+            record.seen_ms = time_ms;
+        }
+        match (relation, &greeting.route) {
+            (Relation::Standby, Some(route)) if greeting.relation() == Relation::Origin => {
+                record.route.clone_from(route);
+            }
+            // The other cluster knows it, and need not be told.
+            (Relation::Forgotten, _) if record.relation != relation => record.route.url.clear(),
+            _ => {}
+        }
+        record.relation = relation;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub(super) fn greeting(theirs: Relation) -> Change {
+        let route =
+            RegionRoute { url: "redis://west:1".into(), servers: vec!["a:1".into()], ..Default::default() };
+        let (sender_id, route) = ("west".to_owned(), Some(route));
+        Change::Greeting(Greeting {
+            sender_id,
+            relation: theirs.into(),
+            follows: true,
+            route,
+            ..Greeting::default()
+        })
+    }
+
+    #[test]
+    fn no_greeting_ends_a_fence_or_a_parting() {
+        let all = || (0_i32..).map_while(|number| Relation::try_from(number).ok());
+        let mut regions = Regions::default();
+        regions.change(&greeting(Relation::Origin), 1).unwrap();
+        assert!(!regions.is_fenced());
+        regions.change(&greeting(Relation::EarlierOrigin), 2).unwrap();
+        for theirs in all() {
+            regions.change(&greeting(theirs), 3).unwrap();
+            regions.change(&Change::Remove("west".into()), 3).unwrap();
+            assert!(regions.is_fenced(), "{theirs:?}");
+        }
+        regions.change(&Change::Forget("west".into()), 4).unwrap();
+        for theirs in all() {
+            regions.change(&greeting(theirs), 5).unwrap();
+            assert_eq!(regions.state(5)[0].relation(), Relation::Forgotten, "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_promotion_of_a_copy_fences_the_origin() {
+        use ImportPhase::{ImportFollowing, ImportLoading};
+        for (phase, note, parting, relation) in [
+            (ImportFollowing, "witness", Parting::Promoted, Some(Relation::EarlierOrigin)),
+            (ImportFollowing, "witness", Parting::Switched, Some(Relation::Standby)),
+            (ImportFollowing, "witness", Parting::Detached, Some(Relation::Forgotten)),
+            (ImportFollowing, "hands_over", Parting::Promoted, None),
+            (ImportLoading, "witness", Parting::Promoted, Some(Relation::Forgotten)),
+            (ImportLoading, "earlier_copy", Parting::Promoted, Some(Relation::EarlierOrigin)),
+        ] {
+            let notes = [("standby_of".to_owned(), "east".into()), (note.to_owned(), "1".into())].into();
+            let before = MarkerState { phase: phase.into(), notes, ..MarkerState::default() };
+            let mut regions = Regions::default();
+            regions.follow_marker(&before, &MarkerState::default(), parting);
+            assert_eq!(
+                regions.state(0).first().map(Region::relation),
+                relation,
+                "{phase:?} {note} {parting:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Tests that two regions never both take writes while they reach each other, and that an origin remembers its standby.
+
+use miraft_tests::{
+    cluster::metrics::http_get,
+    hosts::Hosts,
+    resp::{Connection, Value as Reply, encode, play, run},
+    wait,
+};
+use prost::Message as _;
+use proto::v1::{Greeting, RegionRoute, StandbyRead, region::Relation};
+
+use super::{Region, TIMEOUT};
+use crate::servers::support::{ask, expect, logs, until_doctor_says, until_healthy};
+
+const FENCED: &str =
+    "READONLY You can't write against a read only replica. The standby of this cluster has been promoted";
+
+/// Returns an origin with the key `order`, and its standby.
+async fn pair(east: Vec<(&'static str, String)>, west: Vec<(&'static str, String)>) -> (Region, Region) {
+    let (east, west) =
+        tokio::join!(Region::start_with(Hosts::new(1), 1, east), Region::start_with(Hosts::new(1), 1, west));
+    play(&mut east.hosts.client(1).await, "INCR order => 1").await;
+    west.follow(&east).await;
+    (east, west)
+}
+
+/// Returns the option with which a cluster connects to no other.
+fn calls_nobody() -> (&'static str, String) {
+    ("MIRAFT_PROXY_IMPORT_FROM", "nobody".to_owned())
+}
+
+/// Starts a region, and writes to it from its first moment until it is fenced. No write may succeed, and no master be named.
+async fn start_until_fenced(region: &mut Region) {
+    region.start_all();
+    wait::until("it is fenced", TIMEOUT, async || {
+        let mut client = Connection::open(&region.at(1)).await.map_err(|error| error.to_string())?;
+        let commands = ["INCR order", "SENTINEL MASTERS", "ROLE"].map(|it| encode(it.split(' ')));
+        let replies = client.pipeline(&commands).await.map_err(|error| error.to_string())?;
+        let shown = Vec::from_iter(replies.iter().map(Reply::to_string)).join("; ");
+        assert!(
+            replies[0].error().is_some() && !shown.contains("master"),
+            "{shown}\n{}",
+            logs(&region.hosts)
+        );
+        if shown.contains(FENCED) { Ok(()) } else { Err(format!("{shown}\n{}", logs(&region.hosts))) }
+    })
+    .await;
+}
+
+/// Waits until `miraft standby status` says these words, whatever its exit status.
+async fn until_status(region: &Region, words: &str) {
+    wait::until(words, TIMEOUT, async || match region.standby("status").await {
+        Ok(said) | Err(said) if said.contains(words) => Ok(()),
+        said => Err(format!("{said:?}\n{}", logs(&region.hosts))),
+    })
+    .await;
+}
+
+async fn until_metric(region: &Region, name: &str, least: f64) {
+    wait::until(name, TIMEOUT, async || {
+        let metrics = http_get(&format!("{}:8080", region.hosts.address(1)), "/metrics").await.unwrap();
+        let line = metrics.lines().find(|line| line.starts_with(name));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        if value >= Some(least) { Ok(()) } else { Err(format!("{line:?}")) }
+    })
+    .await;
+}
+
+// covers: R15
+#[tokio::test]
+async fn a_promoted_cluster_fences_its_origin_through_restarts() {
+    let (mut east, mut west) = pair(vec![calls_nobody()], Vec::new()).await;
+    east.kill_all();
+    let promoted = west.standby("promote --yes").await.unwrap();
+    assert!(!promoted.contains("still answers") && promoted.contains("is not fenced yet"), "{promoted}");
+    until_doctor_says(&west.hosts, 1, &["is not fenced yet", "miraft standby forget"]).await;
+    west.kill_all();
+    west.start_all();
+    play(&mut west.hosts.client(1).await, "INCR order => 2").await;
+    start_until_fenced(&mut east).await;
+    until_status(&west, "is fenced").await;
+
+    // The fence needs neither the other cluster nor the process that has received it.
+    west.kill_all();
+    east.kill_all();
+    start_until_fenced(&mut east).await;
+    let mut at_east = east.hosts.client(1).await;
+    play(&mut at_east, "GET order => 1").await;
+    let changes =
+        ["FLUSHALL", "ACL SETUSER own", "CONFIG SET requirepass own", "FUNCTION DELETE own", "BLPOP jobs 0"];
+    expect(&mut at_east, &changes.map(|command| (command, FENCED))).await;
+    expect(&mut at_east, &[("ROLE", "slave"), ("REPLICAOF NO ONE", "ERR the standby")]).await;
+    assert!(east.standby("promote --yes").await.unwrap_err().contains("is fenced"));
+    until_doctor_says(&east.hosts, 1, &["is fenced and refuses writes", "--replace"]).await;
+    until_metric(&east, "miraft_cluster_fenced{", 1.0).await;
+    for change in
+        ["cluster grow --groups 2 --drop-replicas --yes", "cluster namespaces add big --drop-replicas"]
+    {
+        assert!(ask(&east.hosts, 1, change).unwrap_err().contains("is fenced"), "{change}");
+    }
+
+    west.start_all();
+    west.hosts.client(1).await;
+    let refusal = west.standby(&format!("follow {} --replace --yes", east.url())).await.unwrap_err();
+    assert!(refusal.contains("takes no writes"), "{refusal}");
+}
+
+// covers: R15
+#[tokio::test]
+async fn an_origin_that_starts_asks_its_standby_and_can_follow_it() {
+    let (mut east, mut west) = pair(Vec::new(), Vec::new()).await;
+    east.kill_all();
+    west.kill_all();
+    west.variables.push(calls_nobody());
+    west.start_all();
+    play(&mut west.hosts.client(1).await, "REPLICAOF NO ONE => OK\nINCR order => 2").await;
+    start_until_fenced(&mut east).await;
+    play(&mut east.hosts.client(1).await, "GET order => 1").await;
+
+    west.kill_all();
+    west.variables.clear();
+    west.start_all();
+    west.hosts.client(1).await;
+    east.standby(&format!("follow {} --replace --yes", west.url())).await.unwrap();
+    until_status(&west, "follows").await;
+    east.standby("switch").await.unwrap();
+    play(&mut east.hosts.client(1).await, "INCR order => 3").await;
+    west.until_reply(1, "GET order", "3").await;
+    tokio::join!(until_healthy(&east.hosts, 1), until_healthy(&west.hosts, 1));
+}
+
+// covers: R15
+#[tokio::test]
+async fn a_running_origin_is_fenced_first_and_takes_writes_again_only_on_request() {
+    let (east, west) = pair(Vec::new(), Vec::new()).await;
+    let (mut at_east, mut subscriber) = (east.hosts.client(1).await, east.hosts.client(1).await);
+    run(&mut subscriber, "SUBSCRIBE news").await;
+    let mut worker = east.hosts.client(1).await;
+    worker.write(&encode(["BLPOP", "jobs", "0"])).await.unwrap();
+    let promoted = west.standby("promote --yes").await.unwrap();
+    assert!(promoted.contains("still answers") && promoted.contains("is fenced"), "{promoted}");
+    expect(&mut at_east, &[("INCR order", FENCED)]).await;
+    assert_eq!(worker.read().await.unwrap().error().map(|error| error.starts_with(FENCED)), Some(true));
+    subscriber.closed().await.unwrap();
+
+    assert!(east.standby("forget").await.unwrap_err().contains("takes writes again beside"));
+    expect(&mut at_east, &[("INCR order", FENCED)]).await;
+    east.standby("forget --yes").await.unwrap();
+    for region in [&east, &west] {
+        region.until_reply(1, "ACL USERS", "[default]").await;
+        play(&mut region.hosts.client(1).await, "INCR order => 2").await;
+        until_healthy(&region.hosts, 1).await;
+    }
+}
+
+#[tokio::test]
+async fn a_standby_that_forgets_its_origin_fences_nobody() {
+    let (east, west) = pair(Vec::new(), Vec::new()).await;
+    assert!(west.standby("forget redis://north:6379 --yes").await.unwrap_err().contains(&east.url()));
+    west.standby("forget --yes").await.unwrap();
+    for region in [&east, &west] {
+        region.until_reply(1, "ACL USERS", "[default]").await;
+        play(&mut region.hosts.client(1).await, "INCR order => 2").await;
+    }
+    assert!(west.standby("forget --yes").await.unwrap().contains("remembers no other"));
+    west.standby(&format!("follow {} --replace --yes", east.url())).await.unwrap();
+    until_status(&east, "follows").await;
+}
+
+#[tokio::test]
+async fn an_origin_misses_a_dead_standby_and_does_not_cut_it_off_unnamed() {
+    let (mut east, mut west) = pair(Vec::new(), Vec::new()).await;
+    west.kill_all();
+    east.kill_all();
+    east.start_all();
+    east.until_reply(1, "SET started 1", "OK").await;
+    let name = format!("redis://{}:", west.hosts.address(1));
+    until_doctor_says(&east.hosts, 1, &[&name, "has not followed for"]).await;
+    until_metric(&east, "miraft_cluster_standby_unseen_seconds{", 10.0).await;
+    let remembered = &ask(&east.hosts, 1, "status").unwrap()["summary"]["regions"][0];
+    assert_eq!((&remembered["relation"], &remembered["ok"]), (&"standby".into(), &false.into()));
+    for change in ["cluster grow --groups 2 --yes", "cluster split 1 --yes", "cluster namespaces add big"] {
+        let refusal = ask(&east.hosts, 1, change).unwrap_err();
+        assert!(refusal.contains(&name) && refusal.contains("--drop-replicas"), "{refusal}");
+    }
+
+    east.standby("forget --yes").await.unwrap();
+    until_healthy(&east.hosts, 1).await;
+    west.start_all();
+    west.until_problem("refuses the login").await;
+    assert!(west.standby("promote --yes").await.unwrap().contains("is not fenced yet"));
+    west.standby("forget --yes").await.unwrap();
+    play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+}
+
+#[tokio::test]
+async fn only_the_user_of_a_standby_speaks_for_it() {
+    let (east, west) = pair(Vec::new(), Vec::new()).await;
+    let id = |region: &Region| {
+        ask(&region.hosts, 1, "status").unwrap()["summary"]["cluster_id"].as_str().unwrap().to_owned()
+    };
+    let greeting = Greeting {
+        sender_id: id(&west),
+        receiver_id: id(&east),
+        relation: Relation::EarlierOrigin.into(),
+        receiver_attempt: Some(0),
+        route: Some(RegionRoute { url: west.url(), ..RegionRoute::default() }),
+        ..Greeting::default()
+    };
+    let read = StandbyRead { greeting: Some(greeting), ..StandbyRead::default() }.encode_to_vec();
+    let mut client = east.hosts.client(1).await;
+    play(&mut client, "ACL SETUSER miraft-standby-other on >other ~* +@all => OK").await;
+    for login in ["AUTH default any", "AUTH miraft-standby-other other"] {
+        run(&mut client, login).await;
+        let reply = client.call([&b"MIRAFT.STANDBY"[..], &read]).await.unwrap();
+        assert!(reply.error().is_some_and(|error| error.starts_with("NOPERM only the user")), "{reply}");
+    }
+    play(&mut client, "INCR order => 2").await;
+}
