@@ -13,6 +13,7 @@ use std::{
 use acl::{Channels, DEFAULT, User};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
+use proto::STANDBY_USER_PREFIX;
 use tokio::time::sleep;
 use topology::Users;
 
@@ -119,6 +120,14 @@ pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users>
         // A password that is changed while this proxy runs is no oversight.
         Settled if !default.is_open() => {}
         Differs => {}
+        // The doctor knows whether this cluster is the origin.
+        Pending | Settled if users.by_name.keys().any(|name| name.starts_with(STANDBY_USER_PREFIX)) => {
+            *fate = Differs;
+            tracing::info!(
+                "the password in this proxy's configuration is not in force, which is right for a standby, because that \
+                 has the users of its origin: see `miraft doctor`"
+            );
+        }
         Pending | Settled => {
             *fate = Differs;
             tracing::error!(
@@ -152,6 +161,7 @@ fn warn_of_other_users(shared: &Shared, users: &Users) {
                     .by_name
                     .keys()
                     .filter(|name| name.as_bytes() != DEFAULT && !listed.contains(*name))
+                    .filter(|name| !name.starts_with(STANDBY_USER_PREFIX))
                     .cloned(),
             );
             ("`aclfile`", "apply it with ACL LOAD, or overwrite it with ACL SAVE")

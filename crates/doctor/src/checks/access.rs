@@ -23,6 +23,10 @@ pub(super) fn closed(seen: &Collected) -> CheckResult {
 
 pub(super) fn passwords(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
+    // A standby has the users of its origin, whatever its own configuration says.
+    if health.import(state).is_some_and(|import| import.is_standby) {
+        return Ok(Vec::new());
+    }
     let mut differing = Vec::new();
     for (id, proxy) in state.live_proxies() {
         if health.proxies.get(id).is_some_and(|proxy| proxy.password_differs) {

@@ -74,7 +74,7 @@ fn standby(report: &ImportReport) -> Fault {
             .next("wait if the lag falls, and otherwise give the standby faster machines or a faster link"),
         ("", _) => Fault::notice(what)
             .because("clients can only read")
-            .next("let it take over with `miraft standby switch`"),
+            .next("nothing; `miraft standby status` shows its lag"),
         (problem, _) => Fault::error(what)
             .because(problem)
             .next("remove the cause, or run `miraft standby promote` if the origin is lost"),

@@ -5,6 +5,7 @@ mod lag;
 mod page;
 mod refusals;
 mod regions;
+mod roles;
 
 use std::{cell::Cell, process::Stdio};
 
