@@ -97,6 +97,9 @@ impl Figures {
             disk_wait_us: combine(self.disk_wait_us, other.disk_wait_us),
             write_delay_us: combine(self.write_delay_us, other.write_delay_us),
             cpu_ms: combine(self.cpu_ms, other.cpu_ms),
+            throttled_us: combine(self.throttled_us, other.throttled_us),
+            run_queue_us: combine(self.run_queue_us, other.run_queue_us),
+            time_slices: combine(self.time_slices, other.time_slices),
             ..*self
         }
     }

@@ -26,6 +26,7 @@ pub mod browser;
 pub mod chain;
 pub mod clock;
 pub mod cluster;
+pub mod control_group;
 pub mod damage;
 pub mod disk;
 pub mod distance;

@@ -8,6 +8,7 @@ extern crate self as daemon;
 pub mod attempts;
 pub mod backoff;
 pub mod build;
+mod cgroups;
 pub mod checked_file;
 pub mod config;
 mod configurations;

@@ -4,6 +4,8 @@
 
 use std::{fs, path::Path, sync::LazyLock};
 
+use crate::cgroups;
+
 const MIB: usize = 1 << 20;
 /// The memory, in bytes, that is assumed when the operating system does not report any.
 const FALLBACK_BYTES: u64 = 8 << 30;
@@ -65,24 +67,16 @@ impl Budget {
 /// Returns the lowest memory limit of the process's control groups, or the machine's memory if that is less, in
 /// bytes.
 fn process_memory() -> Option<u64> {
-    let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    cgroup_limit(Path::new("/sys/fs/cgroup"), &memberships).into_iter().chain(machine_memory()).min()
+    cgroup_limit(Path::new(cgroups::MOUNT), &cgroups::memberships()).into_iter().chain(machine_memory()).min()
 }
 
-/// Returns the lowest memory limit, in bytes, of the control groups in `memberships` (the text of
-/// `/proc/self/cgroup`) and of their ancestors. A container may see only its own group, as the root.
+/// Returns the lowest memory limit, in bytes, of the control groups in `memberships` and of their ancestors.
 fn cgroup_limit(mount: &Path, memberships: &str) -> Option<u64> {
-    // Version 2 has one hierarchy, which names no controller. Version 1 has one for each controller.
     let versions = [("", "memory.max"), ("", "memory.high"), ("memory", "memory.limit_in_bytes")];
-    let limits = versions.into_iter().flat_map(|(controller, file)| {
-        let own = memberships.lines().find_map(|line| {
-            let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-            controllers.split(',').any(|name| name == controller).then(|| path.trim_start_matches('/'))
-        });
-        Path::new(own.unwrap_or_default()).ancestors().filter_map(move |group| {
-            fs::read_to_string(mount.join(controller).join(group).join(file)).ok()?.trim().parse().ok()
-        })
-    });
+    let texts = versions
+        .into_iter()
+        .flat_map(|(controller, file)| cgroups::read(mount, memberships, controller, file));
+    let limits = texts.filter_map(|text| text.trim().parse().ok());
     limits.min()
 }
 

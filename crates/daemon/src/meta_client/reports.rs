@@ -53,7 +53,11 @@ impl Reporter {
 /// Returns `figures` with the id and the resources of this process.
 fn with_process(meta: &MetaClient, figures: Figures) -> Figures {
     static PROCESS: OnceLock<u64> = OnceLock::new();
+    let (run_queue_us, time_slices) = usage::run_queue().unwrap_or_default();
     Figures {
+        throttled_us: usage::throttled_us(),
+        run_queue_us,
+        time_slices,
         process: *PROCESS.get_or_init(|| meta.env.entropy.next_u64()),
         cpu_ms: (usage::cpu_seconds().unwrap_or(0.0) * 1000.0) as u64,
         memory_bytes: usage::resident_bytes().unwrap_or(0).cast_unsigned(),

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use admin::names;
 use topology::{GroupId, StoreId};
 
+use super::processor;
 use crate::{
     collect::Collected,
     finding::{CheckResult, Fault, Severity},
@@ -27,6 +28,15 @@ pub(super) fn round_trips(seen: &Collected) -> CheckResult {
         }
     }
     let mut pairs = Vec::from_iter(pairs);
+    let mut has_left_out = false;
+    pairs.retain(|&((one, other), (is_too_long, us))| {
+        let is_explained = is_too_long && 2 * processor::trip_delay_us(seen, [one, other]) >= us.max(1);
+        has_left_out |= is_explained;
+        !is_explained
+    });
+    if has_left_out && !pairs.iter().any(|(_, (is_too_long, _))| *is_too_long) {
+        return processor::unless_explained(Vec::new(), true);
+    }
     pairs.sort_by_key(|(_, trip)| std::cmp::Reverse(*trip));
     let Some(&(_, (is_too_long, longest_us))) = pairs.first() else { return Ok(Vec::new()) };
     let shown = pairs.iter().filter(|(_, trip)| trip.0 == is_too_long).take(SHOWN_MAX);

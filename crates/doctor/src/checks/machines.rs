@@ -3,6 +3,7 @@
 use admin::{Health, ReplicaReport, StoreHealth, names};
 use topology::{ClusterState, StoreId};
 
+use super::processor;
 use crate::{
     collect::Collected,
     finding::{CheckResult, Fault},
@@ -16,6 +17,8 @@ const DISK_FREE_BYTES_PLENTY: u64 = 20 << 30;
 const SKEW_MS: u64 = 500;
 /// The clock skew in milliseconds from which storage nodes distrust their own clock and use the majority's.
 const SKEW_MAX_MS: u64 = 2_000;
+/// The clock skew in milliseconds up to which the late heartbeat of a starved process explains it.
+const STARVED_SKEW_MS: u64 = 5_000;
 
 pub(super) fn disks(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
@@ -57,6 +60,14 @@ pub(super) fn clocks(seen: &Collected) -> CheckResult {
     let common = common(&stores.iter().map(|(_, store)| store.clock_skew_ms).collect::<Vec<_>>());
     let is_corrected = stores.len() > 2;
     let mut faults = Vec::new();
+    let is_starved = processor::is_any_starved(seen);
+    let mut has_left_out = false;
+    let mut skewed = |name: &str, skew_ms: i64| {
+        let what = skewed(name, skew_ms)?;
+        let is_explained = is_starved && skew_ms.unsigned_abs() < STARVED_SKEW_MS;
+        has_left_out |= is_explained;
+        (!is_explained).then_some(what)
+    };
     if let Some(what) = skewed("meta's leader", -common) {
         let why = "the timestamps in its log are wrong by that much";
         faults.push(Fault::warning(what).because(why));
@@ -78,7 +89,7 @@ pub(super) fn clocks(seen: &Collected) -> CheckResult {
         );
     }
     let next = "synchronise the clocks of all machines (chrony, systemd-timesyncd)";
-    Ok(faults.into_iter().map(|fault| fault.next(next)).collect())
+    processor::unless_explained(faults.into_iter().map(|fault| fault.next(next)).collect(), has_left_out)
 }
 
 /// Returns the clock skew against meta's leader that a majority of storage nodes share, or 0 if there is

@@ -15,6 +15,7 @@ mod machines;
 mod meta;
 mod moves;
 mod outages;
+mod processor;
 mod proxies;
 mod regions;
 mod restore;
@@ -69,6 +70,7 @@ const CHECKS: &[Check] = &[
     check("storage-clones", "no clone of a storage node is known", stores::clones),
     check("storage-draining", "every drain can complete", stores::draining),
     check("disks", "disks have free space", machines::disks),
+    check("processor", "no server is known to lack processor time", processor::starved),
     check("disks-sync", "no disk is known to be slow", slowness::syncs),
     check("compaction", "no compaction is known to hold writes back", slowness::compaction),
     check("cold-reads", "no server is known to read much from its disk", slowness::cold_reads),

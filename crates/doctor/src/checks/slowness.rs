@@ -8,6 +8,7 @@ use admin::{
 };
 use topology::StoreId;
 
+use super::processor;
 use crate::{
     collect::Collected,
     finding::{CheckResult, Fault, Unknown},
@@ -29,7 +30,7 @@ const LOOKUPS_MIN: u64 = 2000;
 /// The mean wait for keys of other groups from which on it is named.
 const LOAN_SLOW_US: u64 = 50_000;
 
-fn recent(seen: &Collected) -> Result<&Recent, Unknown> {
+pub(super) fn recent(seen: &Collected) -> Result<&Recent, Unknown> {
     seen.state()?;
     seen.recent.as_ref().ok_or(Unknown("the recent figures are not available from meta"))
 }
@@ -44,7 +45,7 @@ fn of_stores(seen: &Collected, check: impl Fn(String, &Figures) -> Option<Fault>
         .collect())
 }
 
-fn has_waited(figures: &Figures, waited_us: u64) -> bool {
+pub(super) fn has_waited(figures: &Figures, waited_us: u64) -> bool {
     waited_us > 0 && waited_us / 10 >= figures.elapsed_ms * WAITED_PERCENT
 }
 
@@ -83,6 +84,13 @@ pub(super) fn distant(seen: &Collected) -> CheckResult {
             }
         }
     }
+    let mut has_left_out = false;
+    for (&(from, to), us) in &mut trips {
+        if *us >= FAR_US && us.saturating_sub(processor::trip_delay_us(seen, [from, to])) < FAR_US {
+            *us = 0;
+            has_left_out = true;
+        }
+    }
     let from = |store: StoreId| {
         trips.iter().filter(move |((from, _), _)| *from == store).map(|((_, to), us)| (*to, *us))
     };
@@ -107,7 +115,7 @@ pub(super) fn distant(seen: &Collected) -> CheckResult {
             .because("each command of its clients goes to a leader, and each write to a second replica")
             .next("connect clients to a server near the leaders, or move those with `miraft cluster leaders`")
     };
-    Ok(far.into_iter().map(fault).collect())
+    processor::unless_explained(far.into_iter().map(fault).collect(), has_left_out)
 }
 
 pub(super) fn proxy_threads(seen: &Collected) -> CheckResult {

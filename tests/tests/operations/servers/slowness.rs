@@ -4,6 +4,7 @@ use std::{convert::Infallible, time::Instant};
 
 use futures::future::join_all;
 use miraft_tests::{
+    control_group::ControlGroup,
     hosts::Hosts,
     miraft,
     resp::{encode, run},
@@ -13,7 +14,7 @@ use miraft_tests::{
 };
 use serde_json::Value;
 
-use super::support::{TIMEOUT, leader};
+use super::support::{TIMEOUT, leader, until_doctor_says};
 
 /// The checks that name a cause of slowness.
 const CAUSES: [&str; 7] = [
@@ -106,6 +107,18 @@ async fn a_loaded_cluster_has_no_finding_until_a_disk_is_slow() {
     disk.delay(0, 150);
     until_named(&hosts, "disks-sync", &[3], loads()).await;
     assert_eq!(causes(&hosts).await.iter().filter(|cause| cause.starts_with("disks-sync")).count(), 1);
+}
+
+#[tokio::test]
+async fn a_cpu_limit_is_named() {
+    let Some(limit) = ControlGroup::with_cpu(5) else {
+        return test_kit::skip("no control group with a CPU limit can be made");
+    };
+    let mut hosts = Hosts::new(1);
+    hosts.spawn(1, limit.around(&hosts.server(1)));
+    let mut client = hosts.client(1).await;
+    client.write(&encode(["EVAL", "while true do end", "0"])).await.unwrap();
+    until_doctor_says(&hosts, 1, &[&format!("a CPU limit stops {}:", hosts.address(1))]).await;
 }
 
 #[tokio::test]
