@@ -118,7 +118,7 @@ fn table(records: &[Record]) -> String {
         table.row([
             Cell::of(names::time(record.time_ms)),
             Cell::of(shortened(shown(&record.user))),
-            Cell::of(shown(&record.address)),
+            Cell::of(shown(&record.origin())),
             Cell::of(record.via.name()),
             Cell::styled(style, format!("{} {}", record.outcome.name(), shown(&record.error)).trim_end()),
             Cell::of(shown(&action)),

@@ -1,5 +1,7 @@
 //! One record of the trail, and its form as a line of JSON.
 
+use std::net::SocketAddr;
+
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -79,6 +81,9 @@ pub struct Record {
     pub address: String,
     /// The host and port of the process that has recorded it.
     pub server: String,
+    /// The name of the machine on which `address` is a loopback address; otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub machine: String,
     pub action: String,
     pub details: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,6 +111,7 @@ impl Record {
             user: String::new(),
             address: String::new(),
             server: String::new(),
+            machine: String::new(),
             action: action.into(),
             details: String::new(),
             db: None,
@@ -134,8 +140,10 @@ impl Record {
     /// Cuts each text to its limit.
     pub(crate) fn bounded(mut self) -> Self {
         let names = [&mut self.user, &mut self.address, &mut self.server, &mut self.action, &mut self.error];
-        let names =
-            names.into_iter().chain([&mut self.id, &mut self.sequence]).map(|it| (it, NAME_BYTES_MAX));
+        let names = names
+            .into_iter()
+            .chain([&mut self.machine, &mut self.id, &mut self.sequence])
+            .map(|it| (it, NAME_BYTES_MAX));
         for (text, most) in names.chain([(&mut self.details, DETAILS_BYTES_MAX)]) {
             if text.len() > most {
                 *text = format!("{}…", &text[..text.floor_char_boundary(most - '…'.len_utf8())]);
@@ -147,6 +155,22 @@ impl Record {
     /// Returns the host of the address.
     pub(crate) fn host(&self) -> &str {
         self.address.rsplit_once(':').map_or(&self.address, |(host, _)| host)
+    }
+
+    /// Names this machine if the act has come from a loopback address, which every machine has.
+    pub fn name_machine(&mut self) {
+        if self.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_loopback()) {
+            self.machine = daemon::usage::host_name();
+        }
+    }
+
+    /// Returns the place from which the act has come, for people.
+    pub fn origin(&self) -> String {
+        if self.machine.is_empty() {
+            self.address.clone()
+        } else {
+            format!("{} on {}", self.address, self.machine)
+        }
     }
 
     pub fn line(&self) -> String {

@@ -129,7 +129,10 @@ impl Recorder {
             if is_due {
                 due = Instant::now() + PAUSE;
             }
-            records.iter_mut().for_each(|record| record.server.clone_from(&server));
+            for record in &mut records {
+                record.server.clone_from(&server);
+                record.name_machine();
+            }
             crate::calls::give_ids(&env, &mut records);
             while let Err(cause) = append_from(&meta, &mut first, &records).await {
                 if !self.0.progress.borrow().is_failing {

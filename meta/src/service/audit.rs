@@ -151,6 +151,7 @@ impl Audit for AuditService {
         // The command line does not know its own address.
         for record in records.iter_mut().filter(|record| record.via == ::audit::Via::CommandLine) {
             record.address = address.clone().unwrap_or_default();
+            record.name_machine();
         }
         let stored = self.with_trail(|trail, now_ms| trail.append(records, now_ms)).await?;
         Ok(Response::new(AuditReceipt { lacks_majority: !self.spread(&stored).await }))

@@ -1,14 +1,14 @@
 //! Records the calls of `MetaAdmin` that change something in the audit trail, before their replies leave.
 
-use std::fmt::Debug;
-
 use ::audit::{Class, Outcome, Record, Recorder, Via};
 use daemon::{meta_client::LEADER_METADATA, security::Connected};
 use proto::v1::{self, meta_admin_server::MetaAdmin};
 use tonic::{Code, Request, Response, Status};
-use topology::Command;
 
-use super::Service;
+use super::{
+    Service,
+    wording::{self, DROPS_REPLICAS, Words, words},
+};
 
 /// The service `MetaAdmin`, with a record of each change.
 pub(crate) struct Audited {
@@ -31,12 +31,12 @@ impl Drop for Act<'_> {
 }
 
 impl Audited {
-    fn begin<T>(&self, request: &Request<T>, method: &str, details: Option<String>) -> Act<'_> {
-        let record = details.filter(|_| self.recorder.is_started()).map(|details| Record {
+    fn begin<T>(&self, request: &Request<T>, act: Option<(String, String)>) -> Act<'_> {
+        let record = act.filter(|_| self.recorder.is_started()).map(|(action, details)| Record {
             user: Connected::user_of(request),
             address: Connected::of(request).map(|it| it.address.to_string()).unwrap_or_default(),
             details,
-            ..Record::new(self.service.core.env.clock.now_ms(), Class::Admin, Via::Grpc, method)
+            ..Record::new(self.service.core.env.clock.now_ms(), Class::Admin, Via::Grpc, action)
         });
         Act { record, recorder: &self.recorder }
     }
@@ -83,28 +83,19 @@ impl Refusable for v1::MembersResponse {}
 impl Refusable for v1::MovePlan {}
 impl Refusable for v1::MoveList {}
 
-/// Returns all fields of a request, which must have no secret.
-fn fields(request: &impl Debug) -> Option<String> {
-    let text = format!("{request:?}");
-    Some(text.split_once(' ').map(|(_, fields)| fields.to_owned()).unwrap_or_default())
+fn nothing<T>(_: &T) -> Option<Words> {
+    Some(Words::default())
 }
 
-/// Returns the fields of a request for moves, unless it only asks for their plan.
-fn unless_dry(request: &impl Debug, options: Option<&v1::PlanOptions>) -> Option<String> {
-    fields(request).filter(|_| options.is_none_or(|options| !options.dry_run))
+fn storage_data(request: &v1::StorageDataRequest) -> Option<Words> {
+    Some(words(&request.node).with_if(request.lose_data, "even if data is lost"))
 }
 
-fn applied(request: &v1::ApplyRequest) -> Option<String> {
-    Some(match serde_json::from_slice(&request.command) {
-        _ if request.is_by_node => return None,
-        Ok(Command::ChangeUsers(_)) => "change_users".to_owned(),
-        Ok(Command::Libraries { .. }) => "libraries".to_owned(),
-        Ok(_) => String::from_utf8_lossy(&request.command).into_owned(),
-        Err(_) => String::new(),
-    })
+fn namespace(request: &v1::NamespaceRequest) -> Option<Words> {
+    Some(words(&request.rule).with_if(request.drop_replicas, DROPS_REPLICAS))
 }
 
-/// Implements each method by that of the service. A method that changes something has its name, and the function that returns
+/// Implements each method by that of the service. A method that changes something has its action, and the function that returns
 /// the details of its record, or `None` for no record.
 macro_rules! methods {
     (
@@ -116,9 +107,15 @@ macro_rules! methods {
             $(async fn $read(&self, request: Request<v1::$question>) -> Result<Response<v1::$answer>, Status> {
                 self.service.$read(request).await
             })*
+            async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
+                let v1::ApplyRequest { command, is_by_node, .. } = request.get_ref();
+                let worded = (!is_by_node).then(|| wording::command(&self.service.core.states.borrow().state, command));
+                let act = self.begin(&request, worded);
+                act.end(MetaAdmin::apply(&self.service, request).await).await
+            }
             $(async fn $change(&self, request: Request<v1::$request>) -> Result<Response<v1::$reply>, Status> {
-                let details: fn(&v1::$request) -> Option<String> = $details;
-                let act = self.begin(&request, $name, details(request.get_ref()));
+                let details: fn(&v1::$request) -> Option<Words> = $details;
+                let act = self.begin(&request, details(request.get_ref()).map(|details| ($name.to_owned(), details.text())));
                 act.end(MetaAdmin::$change(&self.service, request).await).await
             })*
         }
@@ -134,35 +131,46 @@ methods! {
         list_moves(ListMovesRequest) -> MoveList;
     }
     changing {
-        apply(ApplyRequest) -> ApplyResponse: "Apply", applied;
-        drain_storage(DrainStorageRequest) -> ChangeDone: "DrainStorage", fields;
-        remove_storage(RemoveStorageRequest) -> ChangeDone: "RemoveStorage", fields;
-        replace_storage(StorageDataRequest) -> ChangeDone: "ReplaceStorage", fields;
-        accept_storage(StorageDataRequest) -> ChangeDone: "AcceptStorage", fields;
-        remove_proxy(RemoveProxyRequest) -> ChangeDone: "RemoveProxy", fields;
-        change_proxy(ChangeProxyRequest) -> ChangeDone: "ChangeProxy", fields;
-        share_slots(ShareSlotsRequest) -> ChangeDone: "ShareSlots", fields;
-        announce(AnnounceRequest) -> ChangeDone: "Announce", fields;
-        place_leaders(PlaceLeadersRequest) -> ChangeDone: "PlaceLeaders", fields;
-        add_namespace(NamespaceRequest) -> ChangeDone: "AddNamespace", fields;
-        remove_namespace(NamespaceRequest) -> ChangeDone: "RemoveNamespace", fields;
-        start_backup(StartBackupRequest) -> BackupStarted: "StartBackup", fields;
-        set_backup_policy(SetBackupPolicyRequest) -> ChangeDone: "SetBackupPolicy", fields;
-        forget_archive(ForgetArchiveRequest) -> ChangeDone: "ForgetArchive", fields;
-        verify(VerifyRequest) -> ChangeDone: "Verify", fields;
-        configure(ClusterSettings) -> ChangeDone: "Configure", fields;
-        set_user(SetUserRequest) -> ChangeDone: "SetUser", |it| Some(it.name.clone());
-        restore_libraries(RestoreLibrariesRequest) -> ChangeDone: "RestoreLibraries", |_| Some(String::new());
-        repair_slots(RepairSlotsRequest) -> ChangeDone: "RepairSlots", fields;
-        split_group(SplitGroupRequest) -> MovePlan: "SplitGroup", |it| unless_dry(it, it.options.as_ref());
-        merge_groups(MergeGroupsRequest) -> MovePlan: "MergeGroups", |it| unless_dry(it, it.options.as_ref());
-        move_slots(MoveSlotsRequest) -> MovePlan: "MoveSlots", |it| unless_dry(it, it.options.as_ref());
-        grow(GrowRequest) -> MovePlan: "Grow", |it| unless_dry(it, it.options.as_ref());
-        shrink(ShrinkRequest) -> MovePlan: "Shrink", |it| unless_dry(it, it.options.as_ref());
-        cancel_move(CancelMoveRequest) -> MoveList: "CancelMove", fields;
-        add_learner(AddLearnerRequest) -> MembersResponse: "AddLearner", fields;
-        promote(PromoteRequest) -> MembersResponse: "Promote", fields;
-        remove(RemoveRequest) -> MembersResponse: "Remove", fields;
-        change_address(ChangeAddressRequest) -> MembersResponse: "ChangeAddress", fields;
+        drain_storage(DrainStorageRequest) -> ChangeDone: "drain storage node",
+            |it| Some(words(&it.node).with_if(it.undo, "undone"));
+        remove_storage(RemoveStorageRequest) -> ChangeDone: "remove storage node",
+            |it| Some(words(&it.node).with_if(it.lost, "as lost"));
+        replace_storage(StorageDataRequest) -> ChangeDone: "replace storage node", storage_data;
+        accept_storage(StorageDataRequest) -> ChangeDone: "accept storage node", storage_data;
+        remove_proxy(RemoveProxyRequest) -> ChangeDone: "remove proxy", |it| Some(words(&it.proxy));
+        change_proxy(ChangeProxyRequest) -> ChangeDone: "change proxy", |it| Some(wording::proxy_change(it));
+        share_slots(ShareSlotsRequest) -> ChangeDone: "share slots evenly", nothing;
+        announce(AnnounceRequest) -> ChangeDone: "announce",
+            |it| Some(words(wording::masters(it.one_master, it.near_keys)));
+        place_leaders(PlaceLeadersRequest) -> ChangeDone: "place leaders", |it| Some(wording::leaders(it));
+        add_namespace(NamespaceRequest) -> ChangeDone: "add namespace", namespace;
+        remove_namespace(NamespaceRequest) -> ChangeDone: "remove namespace", namespace;
+        start_backup(StartBackupRequest) -> BackupStarted: "start backup", |it| Some(words(&it.name));
+        set_backup_policy(SetBackupPolicyRequest) -> ChangeDone: "set backup policy",
+            |it| Some(wording::backup_policy(it));
+        forget_archive(ForgetArchiveRequest) -> ChangeDone: "forget the archive", nothing;
+        verify(VerifyRequest) -> ChangeDone: "verify the replicas", nothing;
+        configure(ClusterSettings) -> ChangeDone: "configure", |it| Some(wording::settings(it));
+        set_user(SetUserRequest) -> ChangeDone: "set user", |it| Some(words(&it.name));
+        restore_libraries(RestoreLibrariesRequest) -> ChangeDone: "restore function libraries", nothing;
+        repair_slots(RepairSlotsRequest) -> ChangeDone: "repair slots", |it| {
+            let slots = words(format!("{} for group {}", wording::slots(&it.slots), it.group));
+            Some(slots.with_if(it.hide_keys, "hiding the keys of other groups"))
+        };
+        split_group(SplitGroupRequest) -> MovePlan: "split group", |it| words(it.group).unless_dry(it.options.as_ref());
+        merge_groups(MergeGroupsRequest) -> MovePlan: "merge groups",
+            |it| wording::ids(&[it.one, it.other]).unless_dry(it.options.as_ref());
+        move_slots(MoveSlotsRequest) -> MovePlan: "move slots",
+            |it| words(format!("{} to group {}", wording::slots(&it.slots), it.group)).unless_dry(it.options.as_ref());
+        grow(GrowRequest) -> MovePlan: "grow", |it| wording::group_count(it.groups).unless_dry(it.options.as_ref());
+        shrink(ShrinkRequest) -> MovePlan: "shrink", |it| wording::group_count(it.groups).unless_dry(it.options.as_ref());
+        cancel_move(CancelMoveRequest) -> MoveList: "cancel move", |it| Some(words(it.id));
+        add_learner(AddLearnerRequest) -> MembersResponse: "add meta node",
+            |it| Some(words(format!("{} at {}", it.id, it.addr)));
+        promote(PromoteRequest) -> MembersResponse: "promote meta node", |it| Some(wording::ids(&it.ids));
+        remove(RemoveRequest) -> MembersResponse: "remove meta node",
+            |it| Some(wording::ids(&it.ids).with_if(it.keep_as_learners, "kept as a learner"));
+        change_address(ChangeAddressRequest) -> MembersResponse: "change the address of meta node",
+            |it| Some(words(format!("{} to {}", it.id, it.addr)));
     }
 }

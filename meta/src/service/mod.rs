@@ -15,6 +15,7 @@ mod registration;
 mod relay;
 mod seats;
 mod watch_session;
+mod wording;
 
 use std::sync::Arc;
 

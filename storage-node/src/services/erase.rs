@@ -97,8 +97,8 @@ impl Erase for EraseService {
                 is_of_console: false,
                 address: connected.address,
                 user: Connected::user_of(&request),
-                action: "Rewrite".to_owned(),
-                details: String::new(),
+                action: "erase deleted data".to_owned(),
+                details: "from the files of a storage node".to_owned(),
                 verdict: if outcome.is_ok() { Verdict::Done } else { Verdict::Failed },
             });
         }

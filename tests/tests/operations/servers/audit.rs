@@ -142,7 +142,9 @@ async fn each_act_is_recorded_with_its_user_and_outcome_and_without_secrets() {
             && found[0].ends_with(" ok miraft cluster leaders --any-zone"),
         "{found:?}"
     );
-    assert!(found[1].starts_with("admin grpc  ok PlaceLeaders"), "{found:?}");
+    assert!(found[1].starts_with("admin grpc  ok place leaders in any zone"), "{found:?}");
+    let table = miraft(["audit", "leaders", "--meta", &hosts.meta(2)]).unwrap();
+    assert_eq!(table.matches(&format!(" on {} ", daemon::usage::host_name())).count(), 2, "{table}");
 
     let name = "<b>two\nlines";
     assert!(bob.call(["AUTH", name, SECRET]).await.unwrap().error().is_some());
