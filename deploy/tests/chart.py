@@ -45,6 +45,7 @@ DAY_SECONDS = 24 * 60 * 60
 INNER_PORTS = {7300, 7400}
 AUTHORITY = "demo-miraft-authority"
 CLUSTER_SECRET = "demo-miraft-cluster"
+CLUSTER_WIDE = "MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS"
 # The authority of the release in the mock Kubernetes API.
 AUTHORITY_DATA = {"ca.crt": "b2xk", "ca.key": "a2VwdA=="}
 
@@ -337,6 +338,7 @@ def check_earlier_images(helm, scratch):
             text = json.dumps(render(helm, scratch, f"{{mode: {mode}, image: {{{image}}}}}"))
             for name in ("_SHARED_CONFIGURATION", "_OLD_CLUSTER_SECRET"):
                 require((name in text) == is_recent, f"{image}, {mode}: {name}")
+            require(CLUSTER_WIDE not in text, f"{image}, {mode}: {CLUSTER_WIDE}")
 
 
 def selected(objects, selector):
@@ -671,6 +673,11 @@ class Kubernetes(http.server.BaseHTTPRequestHandler):
             return {"groups": [{"name": group, "versions": [version]} for group, version in versions]}
         if path.endswith("/namespaces/shop/statefulsets/demo-miraft-storage"):
             return {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": self.METADATA}
+        if path.endswith("/namespaces/new/statefulsets/demo-miraft-proxy"):
+            annotations = self.METADATA["annotations"] | {"meta.helm.sh/release-namespace": "new"}
+            metadata = self.METADATA | {"name": "demo-miraft-proxy", "annotations": annotations}
+            pod = {"spec": {"containers": [{"env": [{"name": CLUSTER_WIDE, "value": "true"}]}]}}
+            return {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": {"template": pod}}
         if path.endswith(f"/namespaces/shop/secrets/{AUTHORITY}"):
             metadata = self.METADATA | {"name": AUTHORITY}
             return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": AUTHORITY_DATA}
@@ -697,7 +704,11 @@ def check_release_is_kept(helm, scratch):
         kept = run_helm(helm, scratch, generating, "template", "demo", "--namespace", "shop", *asking)
         changed = run_helm(helm, scratch, "mode: servers", "template", "demo", "--namespace", "shop", *asking)
         upgraded = run_helm(helm, scratch, "", "template", "demo", "--is-upgrade", "--namespace", "shop", *asking)
+        later = run_helm(helm, scratch, "", "template", "demo", "--is-upgrade", "--namespace", "new", *asking)
         server.shutdown()
+    require(CLUSTER_WIDE in kept.stdout, "a new release does not handle its clients as one")
+    require(CLUSTER_WIDE in later.stdout, f"an upgrade turns cluster-wide-clients off: {later.stderr}")
+    require(CLUSTER_WIDE not in upgraded.stdout, "an upgrade turns cluster-wide-clients on")
     require(upgraded.returncode == 0 and CLUSTER_SECRET not in upgraded.stdout, "an upgrade adds a secret")
     require(kept.returncode == 0, f"the mode that the release has: {kept.stderr}")
     authority = of_kind(filter(None, yaml.safe_load_all(kept.stdout)), "Secret")[AUTHORITY]["data"]

@@ -109,6 +109,24 @@ it does not know. */ -}}
 {{- end -}}
 {{- end }}
 
+{{- /* "true" if the release is being installed, or else nothing. `helm template` cannot tell an installation from an
+upgrade, and its lookups are empty: there, a release is new only if it gets a new password too. */ -}}
+{{- define "miraft.isNew" -}}
+{{- $hasNewPassword := and .Values.auth.enabled (not .Values.auth.password) (not .Values.auth.existingSecret) -}}
+{{- if and .Release.IsInstall (or $hasNewPassword (lookup "v1" "Service" .Release.Namespace "")) }}true{{ end -}}
+{{- end }}
+
+{{- /* "true" if the chart turns `cluster_wide_clients` on, or else nothing. A new release begins with it and keeps it.
+Scripts for an earlier release may visit each proxy, and would count every client several times. */ -}}
+{{- define "miraft.clusterWideClients" -}}
+{{- $isGiven := regexMatch "(?i)\"(miraft_[a-z_]+)?cluster_wide_clients\"" (toJson .root.Values) -}}
+{{- if not (or $isGiven (include "miraft.isBefore" (dict "root" .root "minor" 13))) -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .root.Release.Namespace (printf "%s-%s" (include "miraft.name" .root) .part) -}}
+{{- $hasIt := contains "{\"name\":\"MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS\",\"value\":\"true\"}" (toJson $running) -}}
+{{- if or (include "miraft.isNew" .root) $hasIt }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{- /* The environment variables of a proxy, in either mode. POD_NAME must be defined before them. */ -}}
 {{- define "miraft.proxyEnvironment" -}}
 {{- $proxy := .root.Values.proxy -}}
@@ -141,6 +159,10 @@ it does not know. */ -}}
 {{- end }}
 {{- if not (include "miraft.isBefore" (dict "root" .root "minor" 8)) }}
 - name: MIRAFT_PROXY_SHARED_CONFIGURATION
+  value: "true"
+{{- end }}
+{{- if include "miraft.clusterWideClients" . }}
+- name: MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS
   value: "true"
 {{- end }}
 {{- if .root.Values.auth.enabled }}
@@ -292,15 +314,13 @@ volumeClaimTemplates:
 {{- end }}
 
 {{- /* The name of the Secret that the chart makes for the cluster's secret, or nothing. Running pods without a secret
-would refuse those with one, so only an installation begins it. `helm template` cannot tell an installation from an
-upgrade, and its lookups are empty: it makes one only if it makes a new password too. */ -}}
+would refuse those with one, so only an installation begins it. */ -}}
 {{- define "miraft.ownSecret" -}}
 {{- $name := printf "%s-cluster" (include "miraft.name" .) -}}
 {{- $values := .Values.clusterSecret | default dict -}}
 {{- $isGiven := or $values.existingSecret (regexMatch "(?i)\"(miraft_[a-z]+_)?cluster_secret(_file)?\"" (toJson .Values)) -}}
 {{- if and $values.generate (not $isGiven) -}}
-{{- $hasNewPassword := and .Values.auth.enabled (not .Values.auth.password) (not .Values.auth.existingSecret) -}}
-{{- $isNew := and .Release.IsInstall (or $hasNewPassword (lookup "v1" "Service" .Release.Namespace "")) -}}
+{{- $isNew := include "miraft.isNew" . -}}
 {{- $isNeeded := and (ne (include "miraft.tlsMode" .) "yes") (not (include "miraft.isBefore" (dict "root" . "minor" 2))) -}}
 {{- if or (and $isNew $isNeeded) (lookup "v1" "Secret" .Release.Namespace $name) }}{{ $name }}{{ end -}}
 {{- end -}}
