@@ -19,6 +19,7 @@
 //! - `stats`: counters, histograms, the slow log and latency events.
 //! - `users`: the ACL users, a connection's login, and the ACL log.
 //! - `clients`: the registry of connected clients, their message queues, MONITOR and CLIENT PAUSE.
+//! - `readings`: which cluster clients have read the slots.
 //! - `settings`: the parameters of CONFIG.
 //! - `pubsub`: subscriptions and published messages.
 //! - `tracking`: client-side caching.
@@ -50,6 +51,7 @@ mod inspection;
 mod local;
 mod options;
 mod pubsub;
+mod readings;
 mod renames;
 mod requests;
 mod routing;

@@ -1,6 +1,7 @@
-"""Checks that a running cluster client of redis-py finds all keys after `grow --spread`.
+"""Checks that clients of redis-py from before `grow --spread` get all keys or an error, and never a part.
 
-Its argument is one of three servers. It prints a line once it has used the one master, and the test then spreads.
+Its argument is one of three servers. It prints a line once its clients have used the one master, and reads one once the
+test has spread.
 """
 
 import sys
@@ -9,22 +10,53 @@ import time
 import redis
 
 TIMEOUT_S = 60
-KEYS = {b"key:%d" % number for number in range(100)}
+KEYS = sorted(b"key:%d" % number for number in range(100))
+HOST = sys.argv[1]
+
+
+def is_refused(client: redis.Redis) -> bool:
+    try:
+        client.dbsize()
+    except redis.exceptions.ClusterDownError:
+        return True
+    return False
+
+
+def wait_until_no_reading_counts() -> None:
+    """Waits until a new plain client is refused, although a cluster client of its host and library has read the slots."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not is_refused(redis.Redis(HOST, 6379)):
+        assert time.monotonic() < deadline, "a plain client keeps getting a part of the keys"
+        time.sleep(0.1)
 
 
 def main() -> None:
-    client = redis.RedisCluster(sys.argv[1], 6379)
+    pooled, reconnected, flushing, busy = (redis.RedisCluster(HOST, 6379) for _ in range(4))
+    plain = redis.Redis(HOST, 6379)
     for key in KEYS:
-        client.set(key, "value")
-    if len(client.get_primaries()) != 1:
-        sys.exit("the cluster does not begin with one master")
+        pooled.set(key, "value")
+    assert len(pooled.get_primaries()) == 1, "the cluster does not begin with one master"
+    assert plain.dbsize() == flushing.dbsize() == len(KEYS)
     print("ready", flush=True)
+    sys.stdin.readline()
+
+    assert is_refused(plain) and is_refused(plain)
+    fresh = redis.RedisCluster(HOST, 6379)
+    assert sorted(pooled.scan_iter(count=10)) == KEYS
+    assert sorted(fresh.keys(target_nodes=fresh.PRIMARIES)) == KEYS
+
+    wait_until_no_reading_counts()
+    reconnected.disconnect_connection_pools()
+    assert reconnected.dbsize(target_nodes=reconnected.PRIMARIES) == len(KEYS)
+
     deadline = time.monotonic() + TIMEOUT_S
-    while len(client.get_primaries()) != 3 or set(client.scan_iter(count=1000)) != KEYS:
-        if time.monotonic() > deadline:
-            sys.exit(f"the client has not reloaded the slots, and knows {client.get_primaries()}")
-        for key in KEYS:
-            client.get(key)
+    while len(busy.get_primaries()) != 3:
+        assert time.monotonic() < deadline, "commands on keys do not make the client read the slots"
+        assert all(busy.get(key) == b"value" for key in KEYS)
+
+    wait_until_no_reading_counts()
+    assert flushing.flushall()
+    assert redis.Redis(HOST, 6380).dbsize() == 0
 
 
 if __name__ == "__main__":

@@ -114,6 +114,7 @@ async fn sizes(cluster: &TestCluster) -> (i64, i64) {
     let mut sum = 0;
     for address in cluster.cluster_addresses() {
         let mut client = Connection::open(&address).await.unwrap();
+        client.run("CLUSTER SLOTS").await.unwrap();
         sum += client.run("DBSIZE").await.unwrap().int().unwrap();
         if cluster.state().await.unwrap().announces_one_master() {
             // Every listener then serves all keys.

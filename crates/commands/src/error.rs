@@ -122,6 +122,8 @@ pub enum CommandError {
     CopyInCluster,
     /// The command, whose name this holds, cannot be split but needs keys of several groups.
     SeveralGroups(&'static str),
+    /// The command would cover one master's slots, and its client does not know of the other masters.
+    SlotsNotRead,
     /// DEBUG is disabled, as it is by default in Redis.
     DebugDisabled,
     /// A long-running script (or function, if `function` is true) blocks other commands.
@@ -287,6 +289,7 @@ impl CommandError {
                 | Self::OverMemoryLimit(_)
                 | Self::TooMuchToSwap
                 | Self::SeveralGroups(_)
+                | Self::SlotsNotRead
                 | Self::NeedsUpgrade(_)
                 | Self::Payload(RdbError::TooLarge)
                 | Self::Json(TooDeep | TooLarge | TooMuchMemory | TooMuchWork)
@@ -317,6 +320,10 @@ impl CommandError {
             Self::SeveralGroups(name) => {
                 let text = b"' needs the keys of several groups at once: use `groups = 1`, or keys with a common hash tag";
                 return one_line([b"ERR '", name.as_bytes(), text]);
+            }
+            Self::SlotsNotRead => {
+                "CLUSTERDOWN This node answers for only a part of the keys, and the client has not read the present slots: \
+                 send CLUSTER SLOTS and ask every master, or use the plain listener"
             }
             Self::VectorSet(error) => return error.text(),
             Self::UnsupportedOption(option) => return one_line([b"ERR Unsupported option ", option, b""]),

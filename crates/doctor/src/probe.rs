@@ -133,6 +133,8 @@ async fn ask_over(
         Reply::Error(_) => return Ok(ProbeResult::Plain),
         Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     };
+    // Without a name, this reading of the slots would count for the plain clients on the doctor's machine.
+    ask(&mut connection, &["CLIENT", "SETINFO", "LIB-NAME", "miraft-doctor"]).await?;
     let nodes = ask_cluster(&mut connection, "NODES").await.and_then(|text| parse(&text));
     // After a timeout, the late reply would be taken for that of the next command.
     let info = if nodes.is_ok() { ask_cluster(&mut connection, "INFO").await.ok() } else { None };
@@ -213,11 +215,11 @@ mod tests {
                 *seen == ProbeResult::Plain
             }),
             (
-                &["+PONG\r\n", NODE, NODES],
+                &["+PONG\r\n", NODE, "+OK\r\n", NODES],
                 |seen| matches!(seen, ProbeResult::Node(replies) if replies.my_id == "abcd" && replies.nodes.is_ok()),
             ),
             (
-                &["+PONG\r\n", NODE, "$9\r\nshort"],
+                &["+PONG\r\n", NODE, "+OK\r\n", "$9\r\nshort"],
                 |seen| matches!(seen, ProbeResult::Node(replies) if replies.nodes.is_err()),
             ),
         ];

@@ -114,6 +114,8 @@ pub enum Feature {
     ExactVectors,
     /// The cluster state records committed entries that a replica had to drop.
     LostEntries,
+    /// Proxies tell each other which clients have read the slots, and a script may be refused a part of the keys.
+    ReadSlots,
 }
 
 impl Feature {
@@ -156,6 +158,7 @@ impl Feature {
             | Self::DividedRuns => 13,
             Self::RememberedStandbys
             | Self::ComparedStandbys
+            | Self::ReadSlots
             | Self::SkippedKeys
             | Self::ExactVectors
             | Self::LostEntries => 14,

@@ -20,6 +20,11 @@ pub fn announces_events(channel: &[u8]) -> bool {
     CHANNELS.iter().any(|(_, prefix)| channel.starts_with(prefix.as_bytes()))
 }
 
+/// Returns true if a channel or pattern is meant for keyspace notifications, as `__key*__:*` is.
+pub fn is_about_events(name: &[u8]) -> bool {
+    name.starts_with(b"__key") || name.starts_with(b"__subkey")
+}
+
 /// Returns the key that a keyspace notification refers to, or `None` if the message is not one.
 pub fn key_of<'a>(channel: &'a [u8], payload: &'a [u8]) -> Option<&'a [u8]> {
     let (kind, place) =

@@ -21,7 +21,7 @@ use super::{
     SubscriptionCounts, activity::Activity, frame::Holders, login::Login, subscriber::MessageQueue,
     tracking_status::TrackingStatus,
 };
-use crate::backend_api::Delay;
+use crate::{backend_api::Delay, routing::Masters};
 
 /// The listener that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,6 +180,8 @@ pub struct ClientInfo {
     pub delay: Mutex<Option<(u64, Delay)>>,
     /// The client's own promise across groups; `None` if that of the cluster applies.
     pub promise: Mutex<Option<AcrossGroups>>,
+    /// The masters under which the client has subscribed to keyspace notifications at the cluster listener.
+    pub event_masters: Mutex<Option<Masters>>,
     pub login: Login,
     pub activity: Activity,
     pub tracking: TrackingStatus,
@@ -216,6 +218,7 @@ impl ClientInfo {
             moving_notice: Mutex::default(),
             delay: Mutex::default(),
             promise: Mutex::default(),
+            event_masters: Mutex::default(),
             login: Login::default(),
             activity: Activity::default(),
             tracking: TrackingStatus::default(),

@@ -56,6 +56,11 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
     if let Some(execution) = forward::await_topology(ctx, spec, args) {
         return execution;
     }
+    if let Some(refusal) = forward::parts::refusal(ctx, spec, args) {
+        refuse(ctx, Some(spec), &refusal);
+        ctx.session.command_ended(None);
+        return Execution::Done;
+    }
     if let Some(execution) = forward::await_flush_moment(ctx, spec) {
         return execution;
     }

@@ -13,7 +13,7 @@ use std::{cell::Cell, rc::Rc};
 use commands::{GroupCommand, Id, Kind, Spec, flags::flag, wire};
 use resp::{Protocol, Reply};
 
-use super::{ClientSession, Connection, Continuation};
+use super::{ClientSession, Connection, Continuation, KnownMasters};
 use crate::{
     auditing,
     backend_api::Sink,
@@ -225,6 +225,9 @@ impl ClientContext {
     pub fn follow_announcement(&mut self) {
         if self.conn.info.listener == ListenerKind::Cluster {
             self.worker.backend.with_announced(&mut |announced| {
+                if matches!(self.session.known_masters, KnownMasters::Unknown) {
+                    self.session.known_masters = KnownMasters::Presumed(announced.masters().clone());
+                }
                 self.session.has_seen_one_master |= announced.has_one_master();
                 self.session.keyspace =
                     if announced.has_one_master() { Keyspace::Whole } else { Keyspace::Announced };

@@ -10,6 +10,7 @@ use super::{Transaction, WatchedKeys};
 use crate::{
     clients::{Keyspace, ListenerKind, Subscriber, monitor::Monitor},
     requests::written_slots::WrittenSlots,
+    routing::Masters,
     tracking::TrackingOptions,
     users::Access,
 };
@@ -34,6 +35,16 @@ pub enum TopologyWait {
     Begun,
     /// The topology is known.
     Over,
+}
+
+/// The masters that the client on a connection of the cluster listener is believed to ask for all keys.
+#[derive(Debug, Clone)]
+pub enum KnownMasters {
+    Unknown,
+    /// The masters at the time of the connection's first command, or of its last refusal. Its client may not have read them.
+    Presumed(Masters),
+    /// The masters that the client has read, here or on another connection.
+    Confirmed(Masters),
 }
 
 /// The options that REPLCONF has set for a following SYNC.
@@ -61,6 +72,7 @@ pub struct ClientSession {
     pub keyspace: Keyspace,
     /// True if the client has used the cluster listener while one master was announced.
     pub has_seen_one_master: bool,
+    pub known_masters: KnownMasters,
     pub protocol: Protocol,
     pub db: u8,
     pub access: Access,
@@ -102,6 +114,7 @@ impl ClientSession {
         Self {
             keyspace: if listener == ListenerKind::Cluster { Keyspace::Announced } else { Keyspace::Whole },
             has_seen_one_master: false,
+            known_masters: KnownMasters::Unknown,
             protocol: Protocol::Resp2,
             db: 0,
             access,
@@ -146,6 +159,7 @@ impl ClientSession {
             tracking.command_ended(spec);
         }
         self.has_flush_moment = false;
+        self.wire_flags &= !wire::FLAG_NO_PART;
         self.reply_mode = match self.reply_mode {
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Skip => ReplyMode::On,

@@ -5,7 +5,7 @@ use commands::{Merge, Spec, args::cursor};
 use resp::Reply;
 use topology::{AcrossGroups, slot_of};
 
-use super::{across_groups, fan_out, namespaces, outgoing, submit};
+use super::{across_groups, fan_out, namespaces, outgoing, parts::ScanStep, submit};
 use crate::{
     backend_api::{Outgoing, RouteError, Target},
     clients::Keyspace,
@@ -58,11 +58,22 @@ pub fn forward_scan(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(cursor) => cursor,
         Err(error) => return ctx.reply(&error.into()),
     };
+    let step = match ScanStep::begin(ctx, cursor) {
+        Ok(step) => step,
+        Err(refusal) => return ctx.reject(&refusal),
+    };
     let (backend, scope) = (ctx.worker.backend.clone(), ctx.scope(false));
     if scope.slot_ranges(&*backend, 0).next().is_none() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, Merge::Scan));
     }
-    ctx.reply_async(call, scan::keys(backend, ctx.caller(), scope, cursor, &args[1..]));
+    let page = scan::keys(backend, ctx.caller(), scope, cursor, &args[1..]);
+    ctx.reply_async(call, async move {
+        let reply = page.await;
+        if let Some(step) = step {
+            step.end(&reply);
+        }
+        reply
+    });
 }
 
 /// Returns the reply to a whole-database command that has no group to go to: this proxy announces no slots,

@@ -8,6 +8,7 @@ mod broadcast;
 mod first_topology;
 mod flush;
 pub mod namespaces;
+pub mod parts;
 pub mod redirect;
 mod script;
 mod search;

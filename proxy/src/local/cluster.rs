@@ -11,7 +11,9 @@ use crate::{
     backend_api::Submit,
     clients::ListenerKind,
     cluster::{Cluster, ClusterAnswer, SlotQuery, TopologyRequest, parse_meta_raft, parse_migration},
-    connection::{ClientContext, Connection},
+    connection::{ClientContext, Connection, KnownMasters},
+    forward::parts,
+    readings::ClientKey,
     requests::{
         internal::{Caller, broadcast_merged, send_command},
         scope::Scope,
@@ -25,12 +27,35 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         return ctx.reply(&disabled());
     }
     match ctx.worker.cluster.answer(call.spec.id, args) {
+        answer if matches!(call.spec.id, Id::ClusterSlots | Id::ClusterShards | Id::ClusterNodes) => {
+            tell_slots(ctx, answer, call)
+        }
         ClusterAnswer::Ready(reply) => ctx.reply(&reply),
         pending => {
             let backend = ctx.worker.backend.clone();
             ctx.reply_async(call, resolve(pending, backend, ctx.caller()));
         }
     }
+}
+
+/// Replies with the slots, and records that the client has read them.
+fn tell_slots(ctx: &ClientContext, answer: ClusterAnswer, call: Call) {
+    let worker = ctx.worker.clone();
+    let caller = ctx.caller();
+    let client = ClientKey::of(&ctx.conn.info);
+    let work = async move {
+        let reply = resolve(answer, worker.backend.clone(), caller).await;
+        match reply {
+            Reply::Error(_) => (reply, None),
+            _ => (reply, Some(parts::record_reading(&worker, client).await)),
+        }
+    };
+    ctx.reply_after(call, work, |ctx, (reply, masters)| {
+        if let Some(masters) = masters {
+            ctx.session.known_masters = KnownMasters::Confirmed(masters);
+        }
+        reply
+    });
 }
 
 /// Executes a read-only CLUSTER subcommand inside a transaction, after the transaction's key commands.

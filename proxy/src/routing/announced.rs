@@ -5,6 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use topology::{ClusterState, Proxy, ProxyId, Slot, SlotSet, view::View};
 
+use super::{Masters, digest};
+
 /// The announced master of each slot in one topology version, as one proxy sees it.
 #[derive(Debug, Default)]
 pub struct Announced {
@@ -15,6 +17,11 @@ pub struct Announced {
     /// The slots that this proxy serves reads for: its own, or its master's if it is announced as a replica.
     readable: Arc<SlotSet>,
     masters: Vec<Master>,
+    /// The masters that a client has to ask for all keys.
+    to_ask: Masters,
+    /// This proxy, if it is announced as a replica.
+    as_replica: Option<Masters>,
+    layout: u64,
     has_one_master: bool,
     is_near_keys: bool,
 }
@@ -52,6 +59,7 @@ impl Announced {
         };
         let nodes = view.nodes().iter().filter(|node| !node.slots.is_empty());
         let mut masters: Vec<Master> = nodes
+            .clone()
             .map(|node| Master {
                 slots: node.slots.clone(),
                 address: address(node.host, node.port),
@@ -64,7 +72,17 @@ impl Announced {
         let own = Arc::new(view.myself().slots.clone());
         let readable = if my_master.is_some() { Arc::new(view.my_slots().clone()) } else { own.clone() };
         let has_one_master = state.announces_one_master() && known == SlotSet::all();
+        let to_ask = match has_one_master {
+            true => Masters::default(),
+            false if known.is_empty() => Masters::of([me]),
+            false => Masters::of(nodes.map(|node| node.id)),
+        };
+        let shares = masters.iter().filter(|_| !has_one_master).map(|master| master.slots.to_bytes());
+        let layout = digest(Vec::from_iter(shares).iter().map(|share| &share[..]));
         Self {
+            to_ask,
+            as_replica: my_master.map(|_| Masters::of([me])),
+            layout,
             known,
             own,
             readable,
@@ -82,6 +100,23 @@ impl Announced {
     /// Returns true if one master is announced for all slots, so that this proxy serves the whole keyspace.
     pub fn has_one_master(&self) -> bool {
         self.has_one_master
+    }
+
+    /// Returns the masters that a client has to ask for all keys.
+    pub fn masters(&self) -> &Masters {
+        &self.to_ask
+    }
+
+    /// Returns true if a client that asks the masters `known`, or only this proxy if there are none, gets each key once.
+    pub fn suits(&self, known: &Masters) -> bool {
+        let repeats_its_master = self.as_replica.as_ref().is_some_and(|me| known.includes(me));
+        !known.are_several() && *self.readable == SlotSet::all()
+            || self.to_ask.suit(known) && !repeats_its_master
+    }
+
+    /// Returns a digest of the way in which the slots are divided. It does not depend on which proxy is the one master.
+    pub fn layout(&self) -> u64 {
+        self.layout
     }
 
     /// Returns true if every slot is assigned to a cluster node that this proxy knows.

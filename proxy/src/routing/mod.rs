@@ -12,6 +12,7 @@ mod allowances;
 mod announced;
 mod error;
 mod link;
+mod masters;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ pub use self::{
     announced::{Announced, Relation},
     error::RouteError,
     link::{LinkOptions, link},
+    masters::{Masters, digest},
     routes::{RoutedGroup, Routes},
     topologies::{Topologies, Topology},
 };

@@ -7,7 +7,7 @@ use daemon::meta_client::{MetaClient, Reporter};
 use proto::v1::{ActivityReport, ClientSet, Figures, Latencies, activity_report::Node};
 use topology::ProxyId;
 
-use crate::worker::Shared;
+use crate::{clients::ListenerKind, worker::Shared};
 
 /// The most sets of clients in a report, and the bytes that are kept of their names.
 const CLIENT_SETS_MAX: usize = 100;
@@ -80,7 +80,12 @@ fn totals(shared: &Shared) -> Figures {
     let errors = shared.stats.errors();
     let commands = shared.stats.total(|counters| &counters.commands);
     let (pause, now_ms) = (&shared.clients.pause, shared.now_ms());
+    let clients = shared.clients.all();
+    let count_at =
+        |listener| Some(clients.iter().filter(|client| client.listener == listener).count() as u64);
     Figures {
+        cluster_clients: count_at(ListenerKind::Cluster),
+        plain_clients: count_at(ListenerKind::Plain),
         paused_ms: pause.holds(|| true, || now_ms).map_or(0, |until_ms| until_ms - now_ms),
         pauses_only_writes: !pause.holds_all(),
         by_command: calls
@@ -94,7 +99,7 @@ fn totals(shared: &Shared) -> Figures {
         piped_across_groups: shared.stats.total(|counters| &counters.piped_across_groups),
         errors: errors.total,
         latencies: Some(latencies),
-        clients: shared.clients.len() as u64,
+        clients: clients.len() as u64,
         thread_percent: shared.threads.highest_percent().into(),
         ..Figures::default()
     }

@@ -107,6 +107,9 @@ async fn run_until_stopped(
     let tls = ClientTls::load(&options, &env)?;
     let listeners = sockets::bind(&env, &options).await?;
     let mut addresses = sockets::addresses(&listeners)?;
+    let with_tls = if options.plain_listener_tls == PortTls::No { addresses.tls } else { addresses.plain };
+    let without_tls = addresses.plain.filter(|_| options.plain_listener_tls != PortTls::Yes);
+    shared.plain_addresses.get_or_init(|| [without_tls, with_tls]);
     let details = identity::details(&options, [addresses.plain, addresses.tls, addresses.sentinel]);
     let identity = LinkOptions { details, ..identity::announced_address(&options, addresses.cluster) };
     // The link and the commands that change the cluster share one client, so all of them learn when meta's
@@ -167,6 +170,7 @@ async fn run_until_stopped(
     }
     spawn_local(crate::local::config::keep_sharing(shared.clone(), cluster.clone()));
     spawn_local(sentinel::announce_switches(shared.clone(), cluster.clone()));
+    spawn_local(crate::forward::parts::close_outdated_subscribers(shared.clone(), topologies.clone()));
     spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
     spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
 
@@ -192,6 +196,7 @@ async fn run_until_stopped(
     spawn_local(crate::local::import::regions::attend(first.clone()));
     if !env.is_simulated {
         spawn_local(crate::local::all_servers::attend(first.clone()));
+        spawn_local(crate::local::all_servers::readings::share(first.clone()));
     }
     while options.accept_when_ready && !env.parts.is_ready(daemon::tls::Role::Proxy) && !stop.is_cancelled() {
         sleep(READY_CHECK_INTERVAL).await;

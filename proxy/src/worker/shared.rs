@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
@@ -21,6 +22,7 @@ use crate::{
     cursors::Cursors,
     options::Options,
     pubsub::Hub,
+    readings::Readings,
     routing::Allowances,
     settings::Settings,
     stats::{Statistics, Uptime},
@@ -48,6 +50,7 @@ pub struct Shared {
     pub tracking: Arc<Tracking>,
     pub busy_scripts: BusyScripts,
     pub cursors: Cursors,
+    pub readings: Readings,
     pub audit: audit::Recorder,
     /// The set of groups that do not respond.
     pub health: Health,
@@ -65,6 +68,8 @@ pub struct Shared {
     pub connect_own: OnceLock<ConnectOwn>,
     /// The marker as this proxy has last read it, which decides the role that it shows.
     pub last_marker: Mutex<Option<Arc<proto::v1::MarkerState>>>,
+    /// The bound addresses of the plain listener, without and with TLS.
+    pub plain_addresses: OnceLock<[Option<SocketAddr>; 2]>,
 }
 
 impl Shared {
@@ -91,6 +96,7 @@ impl Shared {
             tracking,
             busy_scripts: BusyScripts::default(),
             cursors: Cursors::new(clients_bytes / 2),
+            readings: Readings::default(),
             audit: audit::Recorder::default(),
             health: Health::default(),
             contacts: Contacts::default(),
@@ -100,6 +106,7 @@ impl Shared {
             replicas: Mutex::default(),
             connect_own: OnceLock::new(),
             last_marker: Mutex::default(),
+            plain_addresses: OnceLock::new(),
         }
     }
 

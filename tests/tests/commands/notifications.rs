@@ -24,6 +24,8 @@ async fn announce(connection: &mut Connection, classes: &str) {
 
 async fn listening(address: &str, pattern: &str) -> Connection {
     let mut connection = open(address).await;
+    // A cluster listener refuses a subscriber that has not read the slots.
+    connection.run("CLUSTER SLOTS").await.unwrap();
     let confirmed = connection.call(["PSUBSCRIBE", pattern]).await.unwrap().to_string();
     assert_eq!(confirmed, format!("[psubscribe {pattern} 1]"));
     connection

@@ -245,11 +245,15 @@ async fn keys_of_a_replica(master: &str, replica: &str) {
     // The key `bar` is in slot 5061.
     must(master, "SET bar kept").await;
     for command in ["DBSIZE", "KEYS *", "SCAN 0 COUNT 1000", "RANDOMKEY", "CLUSTER COUNTKEYSINSLOT 5061"] {
-        let (shown, expected) = (ask(replica, command).await, ask(master, command).await);
+        let (shown, expected) =
+            (ask_knowing_slots(replica, command).await, ask_knowing_slots(master, command).await);
         assert!(shown == expected && !["0", "[]", "nil"].contains(&shown.as_str()), "{command}: {shown}");
     }
     assert!(text(replica, "INFO keyspace").await.contains("db0:keys="));
-    assert_eq!(ask(replica, "FLUSHALL").await, "-READONLY You can't write against a read only replica.");
+    assert_eq!(
+        ask_knowing_slots(replica, "FLUSHALL").await,
+        "-READONLY You can't write against a read only replica."
+    );
     assert_eq!(ask(master, "DEL bar").await, "1");
 }
 

@@ -45,6 +45,13 @@ async fn ask(address: &str, command: &str) -> String {
     Connection::open(address).await.unwrap().run(command).await.unwrap().to_string()
 }
 
+/// Sends one command to one node as a cluster client does, which has read the slots.
+async fn ask_knowing_slots(address: &str, command: &str) -> String {
+    let mut connection = Connection::open(address).await.unwrap();
+    connection.run("CLUSTER SLOTS").await.unwrap();
+    connection.run(command).await.unwrap().to_string()
+}
+
 async fn must(address: &str, command: &str) {
     assert_eq!(ask(address, command).await, "OK", "{command} at {address}");
 }

@@ -36,7 +36,7 @@ async fn manage(command: &str, address: &str, options: &[&str]) -> String {
 async fn assert_all_counted(cluster: &TestCluster, nodes: &[String]) {
     let mut sum = 0;
     for address in nodes {
-        sum += ask(address, "DBSIZE").await.parse::<usize>().unwrap();
+        sum += ask_knowing_slots(address, "DBSIZE").await.parse::<usize>().unwrap();
     }
     let all = ask(&cluster.plain(), "DBSIZE").await;
     assert_eq!(sum.to_string(), all);
@@ -53,7 +53,7 @@ async fn nodes_come_and_go_while_clients_write() {
         let cluster = with_keys(groups, 5, by_tier(2000, 1_000_000)).await;
         let addresses = cluster.cluster_addresses();
         let [one, two, three, four, five] = &addresses[..] else { panic!("five proxies") };
-        assert_eq!(ask(one, "DBSIZE").await, "0", "keys that nobody announces");
+        assert_eq!(ask_knowing_slots(one, "DBSIZE").await, "0", "keys that nobody announces");
         create(&addresses[..3]).await;
         assert_all_counted(&cluster, &addresses[..3]).await;
         let writers = Writers::start(cluster.plain_addresses().into_iter().chain(addresses.clone()));
@@ -103,7 +103,7 @@ async fn assert_all_counted_soon(cluster: &TestCluster, nodes: &[String]) {
     wait::until("the masters count all keys", TIMEOUT, async || {
         let mut sum = 0;
         for address in nodes {
-            sum += ask(address, "DBSIZE").await.parse::<usize>().unwrap();
+            sum += ask_knowing_slots(address, "DBSIZE").await.parse::<usize>().unwrap();
         }
         let all = ask(&cluster.plain(), "DBSIZE").await;
         if sum.to_string() == all { Ok(()) } else { Err(format!("{sum} of {all}")) }

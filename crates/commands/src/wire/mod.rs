@@ -71,6 +71,9 @@ pub const FLAG_CONFIRM: Flags = 1 << 13;
 /// Flag bit 14: the command belongs to a live import, and is not refused while that loads or follows. In a transaction
 /// with this flag, the commands are [replicated](crate::replicated) ones, and any error rolls all of them back.
 pub const FLAG_IMPORT: Flags = 1 << 14;
+/// Flag bit 15: the client of this script has not read the slots, so the script may call no command that covers only those
+/// of its proxy. Needs [`Feature::ReadSlots`].
+pub const FLAG_NO_PART: Flags = 1 << 15;
 
 /// The bit of the id that announces the second byte of flags.
 const WIDE: u16 = 1 << 15;

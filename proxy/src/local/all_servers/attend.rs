@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::{execute_here, monitor};
+use super::{execute_here, monitor, readings};
 use crate::{local::client_filter::Asker, requests::args::borrow_args, worker::Worker};
 
 /// The time before a stream is opened again, and between two looks at the addresses of meta.
@@ -83,6 +83,9 @@ fn execute(asker: Asker<'_>, argv: &[&[u8]]) -> Vec<u8> {
     let outcome = match argv {
         [word] if *word == diagnostics::COMMAND.as_bytes() => {
             return diagnostics::collect(&asker.worker.shared.env).encode_to_vec();
+        }
+        [word, message @ ..] if *word == readings::COMMAND => {
+            return readings::answer(&asker.worker.shared, message);
         }
         [_, args @ ..] => {
             commands::resolve(argv).map_err(Reply::from).and_then(|spec| execute_here(asker, spec, args))

@@ -4,6 +4,7 @@
 
 mod attend;
 pub mod monitor;
+pub mod readings;
 
 use std::{cmp::Reverse, rc::Rc};
 

@@ -40,6 +40,8 @@ pub fn server(info: &InfoContext) -> super::Fields {
     let seconds = shared.now_ms() / 1000;
     let now_ms = shared.env.clock.now_ms();
     let hz = setting(shared, "hz");
+    let uses_tls = usize::from(info.client.uses_tls.load(Relaxed));
+    let plain = shared.plain_addresses.get().and_then(|addresses| addresses[uses_tls]);
     fields([
         ("redis_version", shared.settings.version.clone()),
         // The build fields have the values of a Redis that was built from a tarball, without gcc.
@@ -49,6 +51,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("miraft_version", env!("CARGO_PKG_VERSION").to_owned()),
         ("miraft_cluster_id", info.worker.cluster.routes().state.cluster_id.clone()),
         ("miraft_groups", info.worker.backend.groups().len().to_string()),
+        ("miraft_plain_listener", plain.map(|address| address.to_string()).unwrap_or_default()),
         ("valkey_version", ::commands::VALKEY_VERSION.to_owned()),
         ("redis_mode", info.client.listener.mode().to_owned()),
         ("os", system()),

@@ -99,9 +99,9 @@ fn keep_keyed(
     shard: Option<&[u8]>,
 ) {
     let mut args: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(args);
-    let no_touch = ctx.session.wire_flags & wire::FLAG_NO_TOUCH;
+    let own = ctx.session.wire_flags & (wire::FLAG_NO_TOUCH | wire::FLAG_NO_PART);
     let keyspace = ctx.session.keyspace;
-    let mut flags = wire::flags(ctx.session.protocol) | no_touch | scope::flags(keyspace, spec);
+    let mut flags = wire::flags(ctx.session.protocol) | own | scope::flags(keyspace, spec);
     if let Some(key) = shard {
         args[0] = key;
         flags |= wire::FLAG_SHARD;

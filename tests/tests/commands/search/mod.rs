@@ -237,6 +237,7 @@ async fn a_flush_of_database_0_drops_the_indexes_on_every_listener_and_under_bot
     let mut fast = cluster.connect().await;
     play(&mut fast, "CLIENT ACROSS-GROUPS fast => OK").await;
     let mut master = Connection::open(&cluster.proxy_address(2, Listener::Cluster)).await.unwrap();
+    master.run("CLUSTER SLOTS").await.unwrap();
     let mut strict = cluster.connect().await;
     for flusher in [&mut strict, &mut fast, &mut master] {
         for flush in [&["FLUSHALL"][..], &["FLUSHDB"], &["MULTI", "FLUSHDB", "EXEC"]] {

@@ -85,7 +85,7 @@ async fn a_plain_client_has_every_key_on_every_server() {
     )
     .await;
     assert_eq!(ask(&hosts, survivor, "cluster announce one-master").unwrap()["announce"], "one-master");
-    expect(&mut client, &[("RENAME a b", "OK"), ("DBSIZE", "1")]).await;
+    expect(&mut client, &[("RENAME a b", "OK"), ("DBSIZE", "CLUSTERDOWN One master"), ("DBSIZE", "1")]).await;
     until_master_is_beside_the_leader(&hosts, survivor, 2).await;
 }
 

@@ -17,6 +17,7 @@ mod identities;
 mod long_elements;
 mod moves;
 mod one_redis;
+mod parts;
 mod password_files;
 mod placement;
 mod redis_settings;

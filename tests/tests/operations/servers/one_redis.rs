@@ -34,7 +34,12 @@ async fn the_first_port_is_standalone_only_on_request() {
         for (host, plain, cluster) in [(1, 6379, 6380), (2, 6379, 6380), (3, 6380, 6379)] {
             let told = info(&hosts, host, plain).await;
             assert!(told.contains("redis_mode:standalone") && told.contains("role:master"), "{host}: {told}");
-            assert!(info(&hosts, host, cluster).await.contains("redis_mode:cluster"), "{host}");
+            let told = info(&hosts, host, cluster).await;
+            assert!(told.contains("redis_mode:cluster"), "{host}");
+            assert!(
+                told.contains(&format!("miraft_plain_listener:{}:{plain}", hosts.address(host))),
+                "{told}"
+            );
         }
         // The directive does not move the ports of a directory that has data.
         for host in [2, 3] {

@@ -110,6 +110,8 @@ pub struct Restrictions<'a> {
     pub user: Option<&'a ScriptUser>,
     /// The slots that whole-database commands cover.
     pub scope: Scope<'a>,
+    /// True if the script's client would take those slots for all.
+    pub refuses_part: bool,
 }
 
 impl Rights for Restrictions<'_> {
@@ -122,6 +124,9 @@ impl Rights for Restrictions<'_> {
     }
 
     fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
+        if self.refuses_part && spec.is_database_wide() && !spec.is_search() {
+            return Err(CommandError::SlotsNotRead);
+        }
         // The script would mistake this group's part of the database for all of it.
         if spec.is_database_wide() && !self.scope.is_here() {
             return Err(CommandError::SeveralGroups(spec.full_name));

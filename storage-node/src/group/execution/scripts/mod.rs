@@ -19,7 +19,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, ScriptCommand, Spec, functions,
     replication::Progress,
-    wire::{FLAG_TRY, Outcome, WireCommand},
+    wire::{FLAG_NO_PART, FLAG_TRY, Outcome, WireCommand},
 };
 use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
@@ -265,6 +265,7 @@ impl<'e> Execution<'e> {
             is_guessed: command.flags & FLAG_TRY != 0,
             any_slots: command.has_any_slots(),
             scope: self.routing.scope(command),
+            refuses_part: command.flags & FLAG_NO_PART != 0,
             name,
             args: &command.args,
         }
@@ -309,6 +310,8 @@ struct Environment<'a> {
     any_slots: bool,
     /// The slots that whole-database commands cover.
     scope: Scope<'a>,
+    /// True if the script's client would take those slots for all.
+    refuses_part: bool,
     /// The name of the command that started the script.
     name: &'static str,
     args: &'a [&'a [u8]],
@@ -421,7 +424,12 @@ impl ActiveScript {
             }
         };
         let is_namespace = |key: &[u8]| env.namespaces.of(key).is_some();
-        let restrictions = Restrictions { namespaces: env.namespaces, user: env.user, scope: env.scope };
+        let restrictions = Restrictions {
+            namespaces: env.namespaces,
+            user: env.user,
+            scope: env.scope,
+            refuses_part: env.refuses_part,
+        };
         let side_effects = RefCell::new(&mut self.side_effects);
         let mut publish = |shard: bool, channel: &[u8], payload: &[u8]| {
             let kept = side_effects.borrow_mut().publish(message(shard, channel, payload));

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use miraft_tests::python::python;
 use redis::{AsyncCommands as _, cluster::ClusterClient};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 
@@ -26,6 +26,7 @@ async fn three_patient_servers() -> Hosts {
     hosts
 }
 
+// covers: T21
 #[tokio::test]
 async fn a_running_redis_py_finds_all_keys_after_spreading() {
     let mut command = tokio::process::Command::new(python());
@@ -35,9 +36,14 @@ async fn a_running_redis_py_finds_all_keys_after_spreading() {
     })
     .await;
     command.arg(test_kit::repository_path("tests/python/spread.py")).arg(hosts.address(1));
-    let mut client = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     client.stdout.as_mut().unwrap().read_u8().await.expect("the client is ready");
     cluster(&hosts, 1, "grow --spread --no-plain-clients --yes").await;
+    for host in 1..=3 {
+        let is_spread = async || reply(&hosts, host, "CLUSTER NODES").await.matches("master - ").count() == 3;
+        wait::until_true("each server is a master", TIMEOUT, is_spread).await;
+    }
+    client.stdin.as_mut().unwrap().write_all(b"\n").await.unwrap();
     assert!(client.wait().await.unwrap().success());
 }
 
@@ -57,6 +63,15 @@ async fn spreading_needs_consent_and_gives_every_server_some_keys() {
     assert_eq!(plan["moves"], Value::Array(Vec::new()), "three servers keep one group");
     assert_eq!(plan["outlook"]["loses"][0]["who"], "plain-clients");
 
+    wait::until("the plan names the listeners and their clients", TIMEOUT, async || {
+        let shown = miraft(["cluster", "grow", "--spread", "--dry-run", "--meta", &hosts.meta(1)])?;
+        let named = [
+            format!("Redis Cluster: {}:6379 (0 clients), ", hosts.address(1)),
+            format!("all keys: {} (1 client), ", hosts.plain(1)),
+        ];
+        if named.iter().all(|words| shown.contains(words)) { Ok(()) } else { Err(shown) }
+    })
+    .await;
     wait::until_true("it asks for consent", TIMEOUT, async || {
         ask(&hosts, 1, "cluster grow --spread --groups 2 --yes").unwrap_err().contains("--no-plain-clients")
     })

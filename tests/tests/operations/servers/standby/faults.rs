@@ -148,7 +148,9 @@ async fn a_new_history_of_the_origin_is_copied_without_an_operator() {
     west.follow(&east).await;
     play(&mut west.hosts.client(1).await, "DBSIZE => 100").await;
     // One of several masters flushes only its own slots, which no command can repeat.
-    play(&mut east.hosts.client(2).await, "FLUSHALL => OK").await;
+    let mut master = east.hosts.client(2).await;
+    run(&mut master, "CLUSTER SLOTS").await;
+    play(&mut master, "FLUSHALL => OK").await;
     let left = run(&mut plain, "DBSIZE").await;
     assert!((1..100).contains(&left.parse::<u32>().unwrap()));
     west.until_reply(1, "DBSIZE", &left).await;

@@ -1,0 +1,152 @@
+//! Tests that a client of the cluster listener gets all keys or an error, however the announced masters change.
+
+use miraft_tests::{
+    hosts::Hosts,
+    resp::{Connection, play, run, send_all},
+    wait,
+};
+
+use super::support::{TIMEOUT, ask, expect, flat};
+
+const KEYS: i64 = 90;
+const UNREAD: &str = "CLUSTERDOWN This node answers for only a part of the keys";
+
+/// Starts the three founders of a cluster with one master, and fills it.
+async fn start() -> Hosts {
+    let mut hosts = Hosts::new(3);
+    (1..=3).for_each(|host| start_host(&mut hosts, host));
+    for host in 1..=3 {
+        hosts.wait_for_vote(host).await;
+    }
+    send_all(&mut hosts.client(1).await, (0..KEYS).map(|number| format!("SET key:{number} v"))).await;
+    hosts
+}
+
+fn start_host(hosts: &mut Hosts, host: u8) {
+    let mut server = hosts.server(host);
+    server.env("MIRAFT_PROXY_DEADLINE_MS", "60000").env("MIRAFT_META_PROXY_LEASE_MS", "20000");
+    hosts.spawn(host, server);
+}
+
+/// Opens a connection to a cluster listener. Those with the same library count as one client.
+async fn open(hosts: &Hosts, host: u8, library: &str) -> Connection {
+    let mut client = hosts.client(host).await;
+    play(&mut client, &format!("CLIENT SETINFO LIB-NAME {library} => OK")).await;
+    client
+}
+
+/// Waits until each of the hosts shows so many masters.
+async fn until_masters(hosts: &Hosts, among: &[u8], count: usize) {
+    for &host in among {
+        let mut watcher = open(hosts, host, "watcher").await;
+        wait::until_true("the masters are announced", TIMEOUT, async || {
+            run(&mut watcher, "CLUSTER NODES").await.matches("master - ").count() == count
+        })
+        .await;
+    }
+}
+
+async fn announce(hosts: &Hosts, mode: &str, masters: usize) {
+    wait::until(mode, TIMEOUT, async || ask(hosts, 1, &format!("cluster announce {mode}"))).await;
+    until_masters(hosts, &[1, 2, 3], masters).await;
+}
+
+/// Returns the sum of DBSIZE at some masters, each on a new connection, or the first error.
+async fn sum(hosts: &Hosts, masters: &[u8], library: &str) -> Result<i64, String> {
+    let mut sum = 0;
+    for &host in masters {
+        let reply = open(hosts, host, library).await.run("DBSIZE").await.unwrap();
+        sum += reply.int().ok_or_else(|| flat(&reply))?;
+    }
+    Ok(sum)
+}
+
+/// Reads the slots at the first host, and then expects all keys from the masters.
+async fn read_and_count(hosts: &Hosts, masters: &[u8], library: &str) {
+    open(hosts, 1, library).await.run("CLUSTER SLOTS").await.unwrap();
+    let counted =
+        wait::until("all proxies know of it", TIMEOUT, async || sum(hosts, masters, library).await).await;
+    assert_eq!(counted, KEYS);
+}
+
+// covers: T21
+#[tokio::test]
+async fn a_client_that_has_not_read_the_slots_gets_no_part_of_the_keys() {
+    let hosts = start().await;
+    let mut old = open(&hosts, 2, "plain").await;
+    let mut queued = open(&hosts, 2, "plain").await;
+    let mut subscriber = open(&hosts, 2, "plain").await;
+    let mut sibling = open(&hosts, 2, "cluster").await;
+    expect(&mut queued, &[("MULTI", "OK"), ("SCAN 0", "QUEUED")]).await;
+    expect(&mut subscriber, &[("PSUBSCRIBE __key*__:*", "psubscribe")]).await;
+    let cursor = old.run("SCAN 0 COUNT 5").await.unwrap().items()[0].text();
+    announce(&hosts, "all-masters", 3).await;
+
+    subscriber.closed().await.unwrap();
+    expect(&mut queued, &[("EXEC", "EXECABORT")]).await;
+    expect(&mut old, &[(&format!("SCAN {cursor}"), "ERR The slots were reassigned")]).await;
+    let script = "EVAL redis.call('SET',KEYS[1],1)return(redis.call('KEYS','*')) 1 written";
+    for mut plain in [old, open(&hosts, 3, "plain").await] {
+        for command in [
+            "DBSIZE",
+            "KEYS *",
+            "SCAN 0",
+            "RANDOMKEY",
+            "FLUSHALL",
+            "FLUSHDB",
+            "SYNC",
+            "SUBSCRIBE __keyevent@0__:del",
+            script,
+        ] {
+            expect(&mut plain, &[(command, UNREAD)]).await;
+        }
+        expect(&mut plain, &[("MULTI", "OK"), ("FLUSHDB", UNREAD), ("EXEC", "EXECABORT")]).await;
+        expect(&mut plain, &[("MULTI", "OK"), (script, "QUEUED"), ("EXEC", UNREAD)]).await;
+        expect(&mut plain, &[("EVAL return(7) 0", "7"), ("FT._LIST", "")]).await;
+    }
+    assert!(
+        sum(&hosts, &[3], "plain")
+            .await
+            .unwrap_err()
+            .ends_with(&format!("plain listener at {}", hosts.plain(3)))
+    );
+
+    read_and_count(&hosts, &[1, 2, 3], "cluster").await;
+    assert!(
+        open(&hosts, 3, "cluster").await.run("EVAL return(redis.call('DBSIZE')) 0").await.unwrap().int()
+            > Some(0)
+    );
+    // The reading may be that of another process, so a connection from before the change is refused once.
+    expect(&mut sibling, &[("DBSIZE", UNREAD)]).await;
+    assert!(sibling.run("DBSIZE").await.unwrap().int() < Some(KEYS));
+
+    // On the way back, each former master would answer for all keys.
+    announce(&hosts, "one-master", 1).await;
+    assert!(sum(&hosts, &[1, 2, 3], "cluster").await.unwrap_err().starts_with("CLUSTERDOWN One master"));
+    assert_eq!(sum(&hosts, &[1], "cluster").await, Ok(KEYS));
+    assert_eq!(sum(&hosts, &[3], "plain").await, Ok(KEYS));
+}
+
+// covers: T21
+#[tokio::test]
+async fn a_client_learns_of_a_further_master_and_a_restarted_one_knows_the_client() {
+    let mut hosts = start().await;
+    announce(&hosts, "all-masters", 3).await;
+    read_and_count(&hosts, &[1, 2, 3], "cluster").await;
+    let mut scanner = open(&hosts, 1, "cluster").await;
+    let cursor = scanner.run("SCAN 0 COUNT 5").await.unwrap().items()[0].text();
+
+    start_host(&mut hosts, 4);
+    until_masters(&hosts, &[1, 2, 3, 4], 4).await;
+    assert!(sum(&hosts, &[1, 2, 3], "cluster").await.unwrap_err().starts_with(UNREAD));
+    read_and_count(&hosts, &[1, 2, 3, 4], "cluster").await;
+    expect(&mut scanner, &[(&format!("SCAN {cursor}"), "ERR The slots were reassigned")]).await;
+
+    hosts.kill(4);
+    start_host(&mut hosts, 4);
+    until_masters(&hosts, &[1, 2, 3, 4], 4).await;
+    let counted =
+        wait::until("it has asked the others", TIMEOUT, async || sum(&hosts, &[1, 2, 3, 4], "cluster").await)
+            .await;
+    assert_eq!(counted, KEYS);
+}
