@@ -1,5 +1,6 @@
 //! `miraft cluster announce`: shows or changes whether one proxy or every proxy is announced as a master.
 
+use admin::listeners::{Listeners, listed};
 use serde::Serialize;
 use topology::Command;
 
@@ -49,13 +50,21 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         (false, false) if state.spread.is_some() => Mode::NearKeys,
         (false, false) => Mode::AllMasters,
     };
-    super::print(&args.target, &Report { announce }, || match announce {
+    let listeners = Listeners::of(&state, admin.recent_figures().await.as_ref());
+    let mode = match announce {
         Mode::OneMaster => {
-            "one-master: every cluster listener serves all keys, to any kind of client\n".to_owned()
+            "one-master: every cluster listener serves all keys, to any kind of client".to_owned()
         }
-        Mode::AllMasters => format!("all-masters: the proxies share the slots; {NEED_PLAIN}\n"),
-        Mode::NearKeys => format!("near-keys: the servers of each group share its slots; {NEED_PLAIN}\n"),
-        Mode::ByHand => format!("by-hand: CLUSTER commands have assigned the slots; {NEED_PLAIN}\n"),
+        Mode::AllMasters => format!("all-masters: the proxies share the slots; {NEED_PLAIN}"),
+        Mode::NearKeys => format!("near-keys: the servers of each group share its slots; {NEED_PLAIN}"),
+        Mode::ByHand => format!("by-hand: CLUSTER commands have assigned the slots; {NEED_PLAIN}"),
+    };
+    super::print(&args.target, &Report { announce }, || {
+        format!(
+            "{mode}\ncluster listeners: {}\nplain listeners: {}\n",
+            listed(&listeners.cluster),
+            listed(&listeners.plain)
+        )
     })?;
     Ok(Outcome::Fine)
 }

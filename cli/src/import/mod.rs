@@ -1,6 +1,7 @@
 //! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster, or follows a running server.
 
 mod live;
+mod local_server;
 mod regions;
 mod report;
 pub(crate) mod standby;
@@ -18,9 +19,6 @@ use crate::{
     progress::Transfer,
     target::{DEFAULT_DIR, parse_address},
 };
-
-/// The second port of `miraft server` on this machine. At the first, the Redis that is replaced may still run.
-const SERVER: &str = "127.0.0.1:6380";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -51,7 +49,7 @@ pub(crate) struct Args {
 /// The proxy that a command talks to, and the login there.
 #[derive(Debug, clap::Args)]
 struct Proxy {
-    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
+    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else that of the server on this machine].
     #[arg(long, value_parser = parse_address)]
     to: Option<String>,
     /// The directory of a running `miraft dev` [default: miraft-data].
@@ -69,12 +67,14 @@ impl Proxy {
         let dir = self.dir.clone().unwrap_or_else(|| DEFAULT_DIR.into());
         let nodes = Manifest::read(&dir).map(|manifest| manifest.nodes).unwrap_or_default();
         let plain = nodes.iter().find_map(|node| node.addresses.get(&Listener::Plain).cloned());
-        plain.or_else(|| self.dir.is_none().then(|| SERVER.to_owned())).with_context(|| {
-            format!(
-                "no cluster runs in {}: start one with `miraft dev`, or name a proxy with --to",
-                dir.display()
-            )
-        })
+        plain.or_else(|| self.dir.is_none().then(|| local_server::plain_listener(&self.login))).with_context(
+            || {
+                format!(
+                    "no cluster runs in {}: start one with `miraft dev`, or name a proxy with --to",
+                    dir.display()
+                )
+            },
+        )
     }
 }
 

@@ -10,6 +10,7 @@ use topology::{AcrossGroups, ClusterState, SlotSet, host_of, moves::plan::BUSY_P
 use crate::{
     Admin, AdminError, Health,
     activity::{History, NamedFigure, Sample},
+    listeners::Listeners,
 };
 
 /// The least number of commands from which traffic is judged.
@@ -23,6 +24,7 @@ const SEVERAL_KEYS: &str = "mget mset msetnx del unlink exists exec eval evalsha
 /// The facts about a cluster from which its growth is planned.
 pub struct Situation {
     pub state: ClusterState,
+    pub listeners: Listeners,
     health: Option<Health>,
     traffic: Option<Traffic>,
 }
@@ -94,7 +96,13 @@ impl Admin {
     pub async fn situation(&self) -> Result<Situation, AdminError> {
         let state = self.settled().await?.state;
         let health = self.health().await.ok().flatten();
-        Ok(Situation { state, health, traffic: self.recent_history().await.as_ref().and_then(Traffic::of) })
+        let listeners = Listeners::of(&state, self.recent_figures().await.as_ref());
+        Ok(Situation {
+            state,
+            listeners,
+            health,
+            traffic: self.recent_history().await.as_ref().and_then(Traffic::of),
+        })
     }
 }
 
@@ -141,7 +149,7 @@ impl Situation {
 
     /// Returns the effects of adding `new_groups`, and with `spread` of announcing slots near their keys.
     pub fn outlook(&self, new_groups: usize, spread: bool) -> Outlook {
-        let Self { state, health, traffic } = self;
+        let Self { state, health, traffic, .. } = self;
         let leaders = state.groups.keys().filter_map(|&id| health.as_ref()?.leader_of(id));
         let leader_percent = leaders.map(|it| it.thread_percent).max().unwrap_or(0);
         let hosts: BTreeSet<_> = state.live_proxies().map(|(_, it)| &it.announce_host).collect();
@@ -229,7 +237,12 @@ mod tests {
             samples: vec![Sample::default(), busy],
             breakdowns: vec![parts],
         };
-        Situation { state, health: seen.health, traffic: Traffic::of(&history) }
+        Situation {
+            state,
+            listeners: Listeners::default(),
+            health: seen.health,
+            traffic: Traffic::of(&history),
+        }
     }
 
     fn shares(all: &[Affected]) -> Vec<(Who, u32)> {

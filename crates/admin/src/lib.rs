@@ -9,6 +9,7 @@ pub mod diagnostics;
 pub mod erase;
 pub mod growth;
 pub mod integrity;
+pub mod listeners;
 pub mod moves;
 pub mod names;
 mod overview;

@@ -2,6 +2,7 @@
 
 use admin::{
     growth::{Advice, Affected, Outlook, Who},
+    listeners::{Listener, Listeners, listed},
     moves::Plan,
     names, redis_replicas,
 };
@@ -13,17 +14,6 @@ use super::{How, check_none_cancelled, has_new_moves, text};
 use crate::{Outcome, cluster, confirm::confirmed};
 
 const SPREADS: &str = "Each group's slots are announced at its own servers. Cluster clients go there once they reload the slots.\n";
-const ENDS_ONE_MASTER: &str = "\
-The cluster listener (port 6379 by default) then follows the rules of a Redis Cluster:
-- SELECT fails there, and so do most commands with keys in several slots.
-- KEYS, SCAN, DBSIZE, FLUSHDB and keyspace notifications cover only the slots of one server, without an error.
-- Connected clients get MOVED, beginning with a single command. Until a client has reloaded the slots, it takes one server
-  for all. So restart those that are idle, or send only SCAN, pipelines and transactions.
-- The plain listener (port 6380 by default) keeps serving all keys. `miraft cluster announce one-master` is the way back.
-";
-const NEEDS_CONSENT: &str = "nothing was changed, because plain clients at the cluster listener would see only a part of the keys. \
-    `CLIENT LIST LADDR HOST:PORT` shows who is connected there. Move plain clients and Redis replicas to the plain \
-    listener, and then add --no-plain-clients";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Grow {
@@ -46,6 +36,7 @@ struct Report<'a> {
     #[serde(flatten)]
     plan: &'a Plan,
     outlook: &'a Outlook,
+    listeners: &'a Listeners,
 }
 
 impl Grow {
@@ -72,15 +63,16 @@ impl Grow {
             eprintln!("There is a group for each host. Add servers first, or ask for more with `--groups`.");
         }
         let outlook = situation.outlook(plan.new_groups.len(), spread);
-        let shown = text::plan(&plan) + &describe(&outlook, spread);
+        let listeners = &situation.listeners;
+        let shown = text::plan(&plan) + &describe(&outlook, listeners, spread);
         if how.dry_run {
-            cluster::print(&how.target, &Report { plan: &plan, outlook: &outlook }, || shown)?;
+            cluster::print(&how.target, &Report { plan: &plan, outlook: &outlook, listeners }, || shown)?;
             return Ok(Outcome::Fine);
         }
         if has_new_moves(&plan) || outlook.spreads_clients {
             eprint!("{shown}");
             redis_replicas::check(&plan.dropped_replicas, how.drop_replicas)?;
-            ensure!(no_plain_clients || !outlook.ends_one_master, "{NEEDS_CONSENT}");
+            ensure!(no_plain_clients || !outlook.ends_one_master, "{}", needs_consent(listeners));
             ensure!(confirmed(how.yes)?, "nothing was changed");
         }
         // The moves come first, so that their refusal changes nothing for clients.
@@ -90,21 +82,47 @@ impl Grow {
             announced.context("the clients may not be spread yet; run this command again")?;
         }
         let plan = how.wait(&admin, plan).await?;
-        cluster::print(&how.target, &Report { plan: &plan, outlook: &outlook }, || {
+        cluster::print(&how.target, &Report { plan: &plan, outlook: &outlook, listeners }, || {
             text::outcome(&plan.moves) + if spread { SPREADS } else { "" }
         })?;
         check_none_cancelled(&plan)
     }
 }
 
-fn describe(outlook: &Outlook, spread: bool) -> String {
+fn ends_one_master(listeners: &Listeners) -> String {
+    format!(
+        "The cluster listeners then follow the rules of a Redis Cluster: {}.\n\
+         - SELECT fails there, and so do most commands with keys in several slots.\n\
+         - KEYS, SCAN, DBSIZE, FLUSHDB and keyspace notifications fail there until a client has read the new slots.\n\
+           It must then ask every master, which redis-py's keys() and dbsize() do only with target_nodes.\n\
+         The plain listeners keep serving all keys: {}.\n\
+         `miraft cluster announce one-master` is the way back.\n",
+        listed(&listeners.cluster),
+        listed(&listeners.plain)
+    )
+}
+
+fn needs_consent(listeners: &Listeners) -> String {
+    let addresses = |all: &[Listener]| names::list(all.iter().map(|it| it.address.clone()));
+    let target = match &listeners.plain[..] {
+        [] => "a plain listener, which the option `plain_listen` opens".to_owned(),
+        plain => addresses(plain),
+    };
+    format!(
+        "nothing was changed, because plain clients at {} would get errors. `CLIENT LIST LADDR HOST:PORT` shows who is \
+         connected there. Move plain clients and Redis replicas to {target}, and then add --no-plain-clients",
+        addresses(&listeners.cluster)
+    )
+}
+
+fn describe(outlook: &Outlook, listeners: &Listeners, spread: bool) -> String {
     let Outlook { groups_before, recommended_groups, leader_percent, .. } = *outlook;
     let mut text = String::new();
     if outlook.spreads_clients {
         text += SPREADS;
     }
     if outlook.ends_one_master {
-        text += ENDS_ONE_MASTER;
+        text += &ends_one_master(listeners);
     }
     if let Some(traffic) = outlook.traffic {
         text += &format!(
