@@ -23,16 +23,16 @@ def is_refused(client: redis.Redis) -> bool:
 
 
 def wait_until_no_reading_counts() -> None:
-    """Waits until a new plain client is refused, although a cluster client of its host and library has read the slots."""
+    """Waits until a new plain client is refused, although a cluster client on its host has read the slots."""
     deadline = time.monotonic() + TIMEOUT_S
-    while not is_refused(redis.Redis(HOST, 6379)):
+    while not is_refused(redis.Redis(HOST, 6379, socket_timeout=TIMEOUT_S)):
         assert time.monotonic() < deadline, "a plain client keeps getting a part of the keys"
         time.sleep(0.1)
 
 
 def main() -> None:
-    pooled, reconnected, flushing, busy = (redis.RedisCluster(HOST, 6379) for _ in range(4))
-    plain = redis.Redis(HOST, 6379)
+    pooled, reconnected, flushing, busy = (redis.RedisCluster(HOST, 6379, socket_timeout=TIMEOUT_S) for _ in range(4))
+    plain = redis.Redis(HOST, 6379, socket_timeout=TIMEOUT_S)
     for key in KEYS:
         pooled.set(key, "value")
     assert len(pooled.get_primaries()) == 1, "the cluster does not begin with one master"
@@ -41,7 +41,7 @@ def main() -> None:
     sys.stdin.readline()
 
     assert is_refused(plain) and is_refused(plain)
-    fresh = redis.RedisCluster(HOST, 6379)
+    fresh = redis.RedisCluster(HOST, 6379, socket_timeout=TIMEOUT_S)
     assert sorted(pooled.scan_iter(count=10)) == KEYS
     assert sorted(fresh.keys(target_nodes=fresh.PRIMARIES)) == KEYS
 
@@ -56,7 +56,7 @@ def main() -> None:
 
     wait_until_no_reading_counts()
     assert flushing.flushall()
-    assert redis.Redis(HOST, 6380).dbsize() == 0
+    assert redis.Redis(HOST, 6380, socket_timeout=TIMEOUT_S).dbsize() == 0
 
 
 if __name__ == "__main__":
