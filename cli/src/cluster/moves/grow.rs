@@ -94,7 +94,7 @@ fn ends_one_master(listeners: &Listeners) -> String {
         "The cluster listeners then follow the rules of a Redis Cluster: {}.\n\
          - SELECT fails there, and so do most commands with keys in several slots.\n\
          - KEYS, SCAN, DBSIZE, FLUSHDB and keyspace notifications fail there until a client has read the new slots.\n\
-           It must then ask every master, which redis-py's keys() and dbsize() do only with target_nodes.\n\
+         - That client must then ask every master, which redis-py's keys() and dbsize() do only with target_nodes.\n\
          The plain listeners keep serving all keys: {}.\n\
          `miraft cluster announce one-master` is the way back.\n",
         listed(&listeners.cluster),
