@@ -204,7 +204,7 @@ impl Roles {
         let tables = [
             self.meta.as_ref().map(|options| table(options, logging)),
             self.storage.as_ref().map(|options| table(options, logging)),
-            self.proxy.as_ref().map(|options| table(options, logging)),
+            self.proxy.as_ref().map(|options| table(&options.without_overrides(), logging)),
         ];
         tables.into_iter().flatten().collect()
     }

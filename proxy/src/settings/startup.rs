@@ -2,8 +2,8 @@
 
 use topology::Setting;
 
-use super::{Kind, SetError, Settings, cluster_wide, parameters};
-use crate::options::Options;
+use super::{Kind, Number, SetError, Settings, cluster_wide, parameters};
+use crate::options::{Options, UserField};
 
 /// The options that have a default and stand for a CONFIG parameter, each with the name of that parameter.
 const OPTIONS_WITH_DEFAULTS: [(&str, &str); 8] = [
@@ -53,6 +53,12 @@ pub fn password_hash(password: &str) -> String {
     user.passwords().collect()
 }
 
+/// Returns the lower-case name and the value in a line of `config_set`.
+fn split(line: &str) -> (String, String) {
+    let (name, value) = line.split_once(' ').unwrap_or((line, ""));
+    (name.to_lowercase(), value.trim().to_owned())
+}
+
 impl Options {
     /// Returns the lower-case name and the value of each CONFIG parameter that these options set. A later one
     /// overrides an earlier one.
@@ -67,8 +73,48 @@ impl Options {
             ("audit-keys", Some(self.audit_keys.join(" ")).filter(|patterns| !patterns.is_empty())),
         ];
         let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let listed = self.config_set.iter().map(|line| line.split_once(' ').unwrap_or((line, "")));
-        own.chain(listed.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))).collect()
+        own.chain(self.config_set.iter().map(|line| split(line))).collect()
+    }
+
+    /// Returns equivalent options in which each line of `config_set` that stands for an option has moved into that option.
+    pub fn without_overrides(&self) -> Self {
+        let mut moved = self.clone();
+        let settings = Settings::new(self);
+        let size = |number| settings.limit(number);
+        let small = |number| settings.number(number).try_into().unwrap_or(u32::MAX);
+        let is_set = |number| settings.number(number) != 0;
+        moved.maxclients = small(Number::MaxClients);
+        moved.timeout_s = small(Number::TimeoutS);
+        moved.proto_max_bulk_bytes = size(Number::BulkBytesMax);
+        moved.query_buffer_bytes = size(Number::QueryBytesMax);
+        moved.output_buffer_bytes = size(Number::OutputBytesMax);
+        moved.slowlog_slower_us = settings.number(Number::SlowlogSlowerUs);
+        moved.slowlog_len = size(Number::SlowlogLen);
+        moved.protected_mode = is_set(Number::ProtectedMode);
+        moved.cluster_wide_clients = is_set(Number::ClusterWideClients);
+        moved.audit_logins = is_set(Number::AuditLogins);
+        moved.config_set.clear();
+        for line in &self.config_set {
+            let (name, value) = split(line);
+            match (&*name, cluster_wide::parse(&name, value.as_bytes())) {
+                (_, Some(Ok(Setting::Maxmemory(bytes)))) => moved.maxmemory = Some(bytes),
+                (_, Some(Ok(Setting::MaxmemoryPolicy(policy)))) => moved.maxmemory_policy = Some(policy),
+                (_, Some(Ok(Setting::Databases(count)))) => moved.databases = Some(count.into()),
+                ("notify-keyspace-events", _) => moved.notify_keyspace_events = Some(value),
+                ("audit-keys", _) => moved.audit_keys = value.split_whitespace().map(str::to_owned).collect(),
+                ("tls-auth-clients-user", _) if value.eq_ignore_ascii_case("cn") => {
+                    moved.tls_auth_clients_user = UserField::CommonName
+                }
+                ("tls-auth-clients-user", _) => moved.tls_auth_clients_user = UserField::Off,
+                // The line also has the limits for subscribers.
+                ("client-output-buffer-limit", _) => moved.config_set.push(line.clone()),
+                ("cluster-wide-clients" | "audit-logins", _) => {}
+                ("commandlog-execution-slower-than" | "commandlog-slow-execution-max-len", _) => {}
+                _ if OPTIONS_WITH_DEFAULTS.iter().any(|(_, parameter)| *parameter == name) => {}
+                _ => moved.config_set.push(line.clone()),
+            }
+        }
+        moved
     }
 
     /// Returns the names of the CONFIG parameters for which the configuration has a line, whatever its value.
