@@ -65,5 +65,5 @@ mod worker;
 
 pub use options::{Options, PortTls};
 pub use renames::Renames;
-pub use server::Addresses;
+pub use server::{Addresses, FirstClient, Switches};
 pub use settings::{Effect, check_parameter, parse_memory, password_hash};

@@ -6,7 +6,10 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use client::{Connection, Limits, Reply};
 use commands::{CommandError, Id, error::NamespaceError, journal};
-use daemon::{env::Env, tls::Connector};
+use daemon::{
+    env::{BoxIo, Env},
+    tls::Connector,
+};
 use datatypes::{
     Field,
     rdb::{self, Value, file::Key},
@@ -72,7 +75,19 @@ impl Destination {
             let secured = runtime.block_on(connection.secure(&tls, address));
             connection = secured.with_context(|| format!("cannot connect to {address} with TLS"))?;
         }
-        Ok(Self {
+        Ok(Self::new(address, connection, runtime, replace))
+    }
+
+    /// Uses a connection to the proxy of this process, which needs no login.
+    pub fn of_process(io: BoxIo) -> anyhow::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let connection = Connection::new(io, Limits { timeout: REPLY_TIMEOUT, ..LIMITS });
+        let mut destination = Self::new("the proxy", connection, runtime, false);
+        destination.give_up_order().map(|()| destination)
+    }
+
+    fn new(address: &str, connection: Connection, runtime: Runtime, replace: bool) -> Self {
+        Self {
             address: address.to_owned(),
             connection,
             runtime,
@@ -82,7 +97,20 @@ impl Destination {
             batch_bytes: 0,
             restored: 0,
             kept: None,
-        })
+        }
+    }
+
+    /// Returns true if any database has a key.
+    pub fn has_keys(&mut self) -> anyhow::Result<bool> {
+        let keyspace = self.call(&[b"INFO", b"keyspace"])?;
+        ensure!(!keyspace.contains("miraft_keyspace:unknown"), "a group does not answer");
+        Ok(keyspace.contains("keys="))
+    }
+
+    /// Deletes all keys, search indexes and function libraries.
+    pub fn clear(&mut self) -> anyhow::Result<()> {
+        self.call(&[b"FLUSHALL"])?;
+        self.call(&[b"FUNCTION", b"FLUSH"]).map(drop)
     }
 
     /// Authenticates if there is a password, and checks that the peer then executes commands.
@@ -292,7 +320,7 @@ impl Destination {
                     true => {
                         format!("cannot select database {db}; name the plain listener of a proxy with --to")
                     }
-                    false => format!("cannot select database {db}; raise `databases` with CONFIG SET first"),
+                    false => format!("cannot select database {db}; raise the setting `databases` first"),
                 }
             })?;
             self.db = db;

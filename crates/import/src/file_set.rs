@@ -18,7 +18,7 @@ pub struct FileSet {
 
 impl FileSet {
     /// Returns the set of one file, or of the files that a manifest lists.
-    pub(crate) fn of_file(path: &Path) -> anyhow::Result<Self> {
+    pub fn of_file(path: &Path) -> anyhow::Result<Self> {
         let files = match manifest::is_manifest(path) {
             true => Manifest::read(path)?.files(path)?,
             false => vec![path.to_owned()],

@@ -61,6 +61,11 @@ pub struct Imported {
     pub expired: u64,
 }
 
+/// The context of an error that has stopped an import after this number of keys.
+#[derive(Debug, thiserror::Error)]
+#[error("stopped after {0} keys; remove the cause and repeat with --replace")]
+pub struct Stopped(pub u64);
+
 impl Import {
     pub fn new(now_ms: u64) -> Self {
         Self { sources: Vec::new(), now_ms }
@@ -97,12 +102,7 @@ impl Import {
         }
         let library_count = libraries.len();
         let catalogs = Vec::from_iter(self.sources.iter().filter_map(|(_, replay)| replay.indexes()));
-        let expired = self.write_keys(&mut destination).with_context(|| {
-            format!(
-                "stopped after {} keys; remove the cause and repeat with --replace",
-                destination.restored()
-            )
-        })?;
+        let expired = self.write_keys(&mut destination).with_context(|| Stopped(destination.restored()))?;
         let mut indexes = 0;
         for catalog in catalogs {
             indexes += destination.add_indexes(&catalog, &|_| true)?;

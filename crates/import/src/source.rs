@@ -27,7 +27,8 @@ const READ_BYTES_MIN: usize = 1 << 20;
 /// a file, but cannot take it back from a pipe.
 const END_MARK_BYTES: usize = 40;
 
-const INCOMPLETE: &str = "the last command or transaction is incomplete and is left out, as Redis would";
+pub(crate) const INCOMPLETE: &str =
+    "the last command or transaction is incomplete and is left out, as Redis would";
 const ONLY_BASE: &str = "this is only the base of an appendonlydir: the later writes are in that directory, so import it if you have it";
 
 /// The receiver of the bytes that one pass has read, and of all bytes known so far. It is dropped when the pass ends.

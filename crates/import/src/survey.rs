@@ -16,6 +16,7 @@ use crate::{
     Record, Records,
     action::{Action, action},
     printable,
+    source::INCOMPLETE,
 };
 
 /// The findings of the first pass.
@@ -52,6 +53,11 @@ impl Survey {
     /// Returns true if a command may use the key with this name.
     pub(crate) fn is_used(&self, key: &[u8]) -> bool {
         self.uses_all_keys || self.used_keys.contains(key)
+    }
+
+    /// Returns true if the source ends in the middle of a command or a transaction, which is left out.
+    pub fn is_cut_off(&self) -> bool {
+        self.remarks.iter().any(|remark| remark == INCOMPLETE)
     }
 
     /// Fails if the source has unsupported types or commands that `skip` does not name.

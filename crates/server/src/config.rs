@@ -13,6 +13,7 @@ use crate::{
     hosts::{self, Host},
     options::Options,
     redis::{self, CommandLine, RedisSettings},
+    redis_data::RedisData,
     roles::{self, ConfigSources, Roles},
 };
 
@@ -64,14 +65,16 @@ impl Config {
         Ok(Self { action, logging, options, given: ConfigSources { file, variables, redis } })
     }
 
-    /// Returns the warnings about settings of Redis that have no effect, and about its data that is not loaded.
+    /// Returns the warnings about settings of Redis that have no effect.
     pub fn warnings(&self) -> Vec<String> {
         self.given.redis.warnings(&self.options)
     }
 
     /// Fails if anything in the roles' options would stop the start, for `--check-config`.
     pub async fn check(&self) -> anyhow::Result<()> {
-        Ok(self.roles().await?.inspect(Action::Check)?)
+        let roles = self.roles().await?;
+        roles.inspect(Action::Check)?;
+        RedisData::of(&self.options, &roles, &self.given.redis).to_load().map(drop)
     }
 
     /// Renders the effective configuration as TOML with the roles' tables, for `--dump-config`.

@@ -124,7 +124,7 @@ fn directories(options: &Options, roles: &Roles) -> Vec<PathBuf> {
     [&options.data_dir].into_iter().chain(of_roles.into_iter().flatten()).cloned().collect()
 }
 
-fn has_data(roles: &Roles) -> bool {
+pub(crate) fn has_data(roles: &Roles) -> bool {
     roles.storage.as_ref().is_some_and(|storage| storage_node::cluster_of(&storage.data_dir).is_some())
         || roles.meta.as_ref().is_some_and(meta::combined::has_directory)
 }

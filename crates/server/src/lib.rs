@@ -13,6 +13,7 @@ mod options;
 mod port_defaults;
 mod ready;
 mod redis;
+mod redis_data;
 mod retirement;
 mod roles;
 mod running;

@@ -22,6 +22,7 @@ use crate::{
     hosts,
     membership::{self, Membership},
     ready::{self, Ready},
+    redis_data::RedisData,
     retirement::{Retired, Retirement},
     roles::Roles,
 };
@@ -86,6 +87,8 @@ async fn run(
     }
     roles.inspect(Action::Run)?;
     disks::warn_of_data_elsewhere(&options, &roles);
+    let checking = RedisData::of(&options, &roles, &given.redis).prepare(&env);
+    let Some(of_proxy) = stop.run_until_cancelled(checking).await.transpose()? else { return Ok(()) };
     given
         .redis
         .port_defaults
@@ -131,7 +134,7 @@ async fn run(
     };
     let (listening, is_listening) = oneshot::channel();
     let announcing = ready::announce(&roles, &options, env.clone(), is_listening, started);
-    let mut running = Running::start(roles, membership.server.clone(), env, switches, listening)?;
+    let mut running = Running::start(roles, membership.server.clone(), env, switches, of_proxy, listening)?;
     let end = tokio::select! {
         biased;
         exchanged = directories.until_exchanged(process_restart.is_some()) => start_anew_with(&exchanged),
@@ -176,6 +179,7 @@ impl Running {
         server: combined::Server,
         env: Env,
         switches: Switches,
+        of_proxy: proxy::Switches,
         listening: oneshot::Sender<()>,
     ) -> anyhow::Result<Self> {
         let mut running = Self { env: env.clone(), single_thread: switches.single_thread, roles: Vec::new() };
@@ -191,7 +195,7 @@ impl Running {
             running.add("storage node", options, switches.storage, drop)?;
         }
         if let Some(options) = roles.proxy {
-            running.add("proxy", options, (), |_| {
+            running.add("proxy", options, of_proxy, |_| {
                 // The receiver is gone if the server is already stopping.
                 let _ = listening.send(());
             })?;

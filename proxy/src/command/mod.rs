@@ -25,7 +25,8 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
     }
     let renamed: Vec<&[u8]>;
     let renames = &ctx.worker.shared.settings.renames;
-    let argv = match (!renames.is_empty()).then(|| renames.original(argv[0])) {
+    let has_renames = !renames.is_empty() && !ctx.session.access.is_of_process();
+    let argv = match has_renames.then(|| renames.original(argv[0])) {
         Some(Some(name)) if name != argv[0] => {
             renamed = [&[name], &argv[1..]].concat();
             &renamed

@@ -1,13 +1,14 @@
 //! BGSAVE, SAVE and LASTSAVE. In a cluster with an archive, a save is a copy of the whole cluster (ADR 40).
 //! Without one they succeed and only log a warning: every acknowledged write is already durable, and programs that
-//! save as a habit must keep working.
+//! save as a habit must keep working. They fail only beside the dump file of an earlier Redis, which would pass for their result.
 //!
 //! All that they report comes from the cluster state. Meta confirms a request only once every proxy has it, so a
 //! script may poll any proxy right after the reply to BGSAVE.
 
 use std::{
+    path::Path,
     sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use commands::Id;
@@ -84,6 +85,13 @@ async fn has_archive(worker: &Worker) -> Result<bool, Reply> {
     while worker.cluster.backups().is_none() {
         let has_leaders = !worker.cluster.topologies().newest().leaders.is_empty();
         if has_leaders && worker.shared.now_ms() >= REPORTED_AFTER_MS {
+            if let Some((path, _)) = redis_dump(worker) {
+                return Err(Reply::error(format!(
+                    "ERR Nothing was saved, and {} keeps the old data of Redis: move that file away, and make backups with \
+                     `miraft backup` or `redis-cli --rdb`",
+                    path.display().to_string().replace(['\r', '\n'], " ")
+                )));
+            }
             let minute = worker.shared.env.clock.now_ms() / 60_000;
             if WARNED_IN_MINUTE.swap(minute, Ordering::Relaxed) != minute {
                 tracing::warn!(
@@ -120,12 +128,21 @@ async fn save(worker: &Worker) -> Result<(), Reply> {
     }
 }
 
-pub fn last_save(worker: &Worker) -> Reply {
-    Reply::Int(last_save_s(worker.cluster.backups().as_ref(), worker.shared.env.clock.now_ms()).cast_signed())
+/// Returns the dump file of the Redis that this server has replaced, and its Unix time in milliseconds, while it is there.
+fn redis_dump(worker: &Worker) -> Option<(&Path, u64)> {
+    let path = worker.shared.redis_dump.as_deref()?;
+    let age = path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    Some((path, age.as_millis() as u64))
 }
 
-/// Returns the Unix time of the last save in seconds: the end of the last complete copy, or now if there is no
-/// archive. Before the first copy it is 1, because some clients turn 0 into a null value.
-pub fn last_save_s(backups: Option<&Backups>, now_ms: u64) -> u64 {
-    (backups.map_or(now_ms, |backups| backups.completed_ms) / 1000).max(1)
+pub fn last_save(worker: &Worker) -> Reply {
+    Reply::Int(last_save_s(worker, worker.cluster.backups().as_ref()).cast_signed())
+}
+
+/// Returns the Unix time of the last save in seconds: the end of the last complete copy. Without an archive it is the time of
+/// Redis's dump file, or else now. Before the first copy it is 1, because some clients turn 0 into a null value.
+pub fn last_save_s(worker: &Worker, backups: Option<&Backups>) -> u64 {
+    let without_archive =
+        || redis_dump(worker).map_or_else(|| worker.shared.env.clock.now_ms(), |(_, ms)| ms);
+    (backups.map_or_else(without_archive, |backups| backups.completed_ms) / 1000).max(1)
 }

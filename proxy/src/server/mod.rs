@@ -4,6 +4,7 @@
 //! client. Workers share only the topology and [`Shared`].
 
 mod activity;
+mod first_client;
 mod listener;
 mod metrics;
 mod moving;
@@ -14,6 +15,7 @@ mod tls;
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
+    path::PathBuf,
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -30,10 +32,15 @@ use daemon::{
     service::{Service, Serving, Started},
 };
 use prometheus_client::registry::Registry;
-use tokio::{sync::mpsc, task::spawn_local, time::sleep};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::spawn_local,
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 use topology::ClusterState;
 
+pub use self::first_client::FirstClient;
 use self::{listener::Port, metrics::ProxyMetrics, sockets::Socket, tls::ClientTls};
 use crate::{
     authorization,
@@ -74,18 +81,28 @@ pub struct Addresses {
     pub http: Option<SocketAddr>,
 }
 
+/// The settings of a proxy whose server has taken the place of a Redis.
+#[derive(Default)]
+pub struct Switches {
+    /// The receiver of a connection whose work must succeed before any other client is accepted.
+    pub first_client: Option<oneshot::Sender<FirstClient>>,
+    /// The place of that Redis's dump file, which a backup script would take for the result of a save.
+    pub redis_dump: Option<PathBuf>,
+}
+
 impl Service for Options {
     type Addresses = Addresses;
-    type Switches = ();
+    type Switches = Switches;
 
-    fn run(self, env: Env, (): (), started: Started<Self>, stop: CancellationToken) -> Serving {
-        Box::pin(run_until_stopped(self, env, started, stop))
+    fn run(self, env: Env, switches: Switches, started: Started<Self>, stop: CancellationToken) -> Serving {
+        Box::pin(run_until_stopped(self, env, switches, started, stop))
     }
 }
 
 async fn run_until_stopped(
     mut options: Options,
     env: Env,
+    switches: Switches,
     started: Started<Options>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -94,7 +111,7 @@ async fn run_until_stopped(
     }
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     daemon::diagnostics::note_options(&env, &options);
-    let shared = Arc::new(Shared::new(&options, env.clone()));
+    let shared = Arc::new(Shared { redis_dump: switches.redis_dump, ..Shared::new(&options, env.clone()) });
     shared.connect_own.get_or_init(|| listener::connect_own);
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
@@ -150,7 +167,6 @@ async fn run_until_stopped(
         let bound = env.serve(site, addr, closing.clone()).await;
         addresses.http = Some(bound.with_context(|| format!("http_listen: cannot bind {addr}"))?);
     }
-    spawn_local(follow_readiness(readiness, topologies.clone(), shared.health.clone(), stop.clone()));
     spawn_local(identity::warn_if_local(options.clone(), identity.clone(), topologies.clone()));
     spawn_local(shared.audit.start(
         &env,
@@ -191,6 +207,19 @@ async fn run_until_stopped(
         spawn_local(setup.clone().spawn_when_needed(number, arrivals, ended.clone()));
     }
     drop(ended);
+    let follow = |readiness| {
+        follow_readiness(readiness, setup.topologies.clone(), shared.health.clone(), stop.clone())
+    };
+    if let Some(taker) = switches.first_client {
+        let serves = Readiness::default();
+        let on_failure = closing.clone().drop_guard();
+        tokio::select! {
+            () = follow(serves.clone()) => return Ok(()),
+            served = first_client::serve(&first, &serves, taker) => served?,
+        }
+        on_failure.disarm();
+    }
+    spawn_local(follow(readiness));
     spawn_local(crate::local::import::sweep::sweep_spool(first.clone()));
     spawn_local(crate::local::import::standby::attend(first.clone()));
     spawn_local(crate::local::import::regions::attend(first.clone()));
@@ -418,7 +447,7 @@ mod tests {
     use test_kit::lockstep::Lockstep;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
-        sync::{oneshot, watch},
+        sync::watch,
         task::{LocalSet, yield_now},
     };
     use topology::{Group, GroupId, ProxyId, SlotSet, Version};
@@ -464,7 +493,12 @@ mod tests {
             ..Options::default()
         };
         let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
-        let running = options.run(Env::real(), (), Box::new(|at| started.send(at).unwrap()), stop.clone());
+        let running = options.run(
+            Env::real(),
+            Switches::default(),
+            Box::new(|at| started.send(at).unwrap()),
+            stop.clone(),
+        );
         let clients = async {
             let address = addresses.await.unwrap().cluster.to_string();
             stop.cancel();

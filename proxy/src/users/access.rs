@@ -99,6 +99,11 @@ impl Access {
         (self.account, self.login, self.is_restricted) = (Account::of_standby().clone(), Login::Done, false);
     }
 
+    /// Returns true if the client is the process's own work, and acts for no user.
+    pub fn is_of_process(&self) -> bool {
+        Arc::ptr_eq(&self.account, Account::of_standby())
+    }
+
     fn log_in_if(&mut self, users: &UserStore, name: &[u8], admits: impl Fn(&User) -> bool) -> bool {
         let generation = users.generation();
         let table = users.table();

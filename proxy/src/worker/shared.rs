@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    path::PathBuf,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
@@ -70,6 +71,8 @@ pub struct Shared {
     pub last_marker: Mutex<Option<Arc<proto::v1::MarkerState>>>,
     /// The bound addresses of the plain listener, without and with TLS.
     pub plain_addresses: OnceLock<[Option<SocketAddr>; 2]>,
+    /// The place of the dump file of a Redis that this server has replaced, if the file was there at the start.
+    pub redis_dump: Option<PathBuf>,
 }
 
 impl Shared {
@@ -107,6 +110,7 @@ impl Shared {
             connect_own: OnceLock::new(),
             last_marker: Mutex::default(),
             plain_addresses: OnceLock::new(),
+            redis_dump: None,
         }
     }
 

@@ -72,10 +72,8 @@ impl RedisSettings {
                 self.add_parameter(name, one()?)?;
                 self.set_for_proxy("tls_auth_clients", one()?.to_lowercase());
             }
-            "dbfilename" | "appenddirname" | "appendfilename" => {
-                self.data_files.extend(args.iter().filter(|file| !file.is_empty()).cloned());
-                self.ignore(name);
-            }
+            // These only tell `files` what to load.
+            "dbfilename" | "appenddirname" | "appendfilename" => {}
             "replicaof" | "slaveof" if is("no one") => self.ignore(name),
             "tls-cluster" | "tls-replication" if is("no") => self.ignore(name),
             "tls-protocols" if args.join(" ").to_lowercase().contains("tlsv1.2") => self.ignore(name),

@@ -3,6 +3,7 @@
 //! Each directive is applied, listed as having no effect, or refused. None is dropped silently.
 
 mod directives;
+mod files;
 mod flags;
 mod source;
 #[cfg(test)]
@@ -18,8 +19,11 @@ use std::{
 use daemon::config::{ConfigError, Options as _, Origin, Problem};
 use proxy::PortTls;
 
-pub(crate) use self::flags::{CommandLine, HELP};
 use self::source::Directive;
+pub(crate) use self::{
+    files::RedisFiles,
+    flags::{CommandLine, HELP},
+};
 use crate::{Options, hosts::Host, port_defaults::PortDefaults};
 
 /// The port of redis-server, and that of a server's other listener for clients.
@@ -50,8 +54,8 @@ pub(crate) struct RedisSettings {
     bind: Vec<String>,
     /// The names of the directives that have no effect here, each once.
     ignored: Vec<String>,
-    /// The names of Redis's dump file and append-only directory, if they are not the usual ones.
-    data_files: Vec<String>,
+    /// The directives in force, by which Redis's files are found.
+    directives: Vec<Directive>,
 }
 
 impl RedisSettings {
@@ -117,7 +121,7 @@ impl RedisSettings {
             });
         }
         if problems.is_empty() {
-            Ok(settings)
+            Ok(Self { directives, ..settings })
         } else {
             Err(ConfigError { program: Options::PROGRAM, problems })
         }
@@ -223,7 +227,7 @@ impl RedisSettings {
         }
     }
 
-    /// Returns the warnings for the start: the directives without effect, and data of Redis that is not loaded.
+    /// Returns the warnings for the start: the directives without effect, or with only a part of it.
     pub fn warnings(&self, options: &Options) -> Vec<String> {
         let (mut warnings, in_force) = (self.notices.clone(), self.port_defaults.in_force(&options.data_dir));
         if self.port_defaults.standalone && !in_force.standalone && !options.standalone {
@@ -236,16 +240,6 @@ impl RedisSettings {
         if !self.ignored.is_empty() {
             warnings
                 .push(format!("these settings of Redis have no effect here: {}", self.ignored.join(", ")));
-        }
-        let names = ["dump.rdb", "appendonlydir", "appendonly.aof"]
-            .into_iter()
-            .chain(self.data_files.iter().map(String::as_str));
-        let found: Option<PathBuf> = names.map(|name| options.data_dir.join(name)).find(|path| path.exists());
-        if let Some(path) = found.filter(|_| !options.data_dir.join("storage").exists()) {
-            let (path, dir) = (path.display(), options.data_dir.display());
-            warnings.push(format!(
-                "{path} of Redis is not loaded: once the server is ready, run `miraft import {dir}`"
-            ));
         }
         warnings
     }

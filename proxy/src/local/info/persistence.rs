@@ -43,7 +43,7 @@ pub fn persistence(worker: &Worker) -> Fields {
     // Applications that set `appendonly` expect `aof_enabled` to reflect it.
     let has_aof = setting(shared, "appendonly") == "yes";
     let mut shown = zeros(&IDLE);
-    shown.extend(saves(worker.cluster.backups(), shared.env.clock.now_ms()));
+    shown.extend(saves(worker));
     shown.extend(fields([
         ("current_fork_perc", "0.00".to_owned()),
         ("aof_enabled", u8::from(has_aof).to_string()),
@@ -57,8 +57,10 @@ pub fn persistence(worker: &Worker) -> Fields {
     shown
 }
 
-fn saves(backups: Option<Backups>, now_ms: u64) -> Fields {
-    let last_save_s = last_save_s(backups.as_ref(), now_ms);
+fn saves(worker: &Worker) -> Fields {
+    let backups = worker.cluster.backups();
+    let now_ms = worker.shared.env.clock.now_ms();
+    let last_save_s = last_save_s(worker, backups.as_ref());
     let kind = match &backups {
         None => "none",
         Some(Backups { policy: None, .. }) => "on_request",

@@ -20,6 +20,7 @@ mod one_redis;
 mod parts;
 mod password_files;
 mod placement;
+mod redis_files;
 mod redis_settings;
 mod report;
 mod resources;

@@ -15,7 +15,7 @@ use test_kit::tool;
 
 use super::support::{ask, expect, until_logged};
 
-fn server(arguments: &[&str]) -> Command {
+pub(super) fn server(arguments: &[&str]) -> Command {
     let mut command = Command::new(binary("miraft"));
     command.arg("server").args(arguments);
     command
@@ -25,7 +25,7 @@ fn free_port() -> String {
     miraft_tests::free_port().to_string()
 }
 
-fn said(output: Output) -> String {
+pub(super) fn said(output: Output) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
@@ -33,8 +33,6 @@ fn said(output: Output) -> String {
 async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
     let mut hosts = Hosts::new(1);
     let (port, dir, extra) = (free_port(), hosts.dir().display().to_string(), hosts.address(9));
-    fs::create_dir(hosts.data_dir(1)).unwrap();
-    fs::write(hosts.data_dir(1).join("dump.rdb"), "").unwrap();
     fs::write(format!("{dir}/memory.conf"), "maxmemory 256MiB\nMAXMEMORY-POLICY allkeys-lfu\n").unwrap();
     let conf = format!(
         "bind 127.0.0.1 {extra} -198.51.100.1\nport 1\ndir {dir}/1\nrequirepass \"two words\"\ndaemonize yes\nsave 900 1\n\
@@ -50,7 +48,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
         log.contains("these settings of Redis have no effect here: daemonize, save, appendonly\n"),
         "{log}"
     );
-    assert!(log.contains("dump.rdb of Redis is not loaded") && !log.contains("two words"), "{log}");
+    assert!(!log.contains("two words"), "{log}");
 
     let mut client = Connection::open(&format!("{extra}:{port}")).await.unwrap();
     expect(&mut client, &[("GET a", "NOAUTH"), ("AUTH app a,b", "OK"), ("GET a", "NOPERM")]).await;
@@ -121,6 +119,15 @@ fn settings_of_other_servers_get_our_name_or_a_reason() {
     for line in ["maxmemory = 4294967296", "deadline_ms = 10000", "block_cache_bytes = 268435456"] {
         assert!(dump.contains(line), "{dump}");
     }
+    let lines = "maxclients 77\ntimeout 5\nprotected-mode no\nmaxmemory 1mb\ndatabases 20\nhz 20\n\
+                 commandlog-slow-execution-max-len 9\nclient-output-buffer-limit normal 2mb 0 0";
+    let dump = check("redis.conf", lines, &["--dump-config"]);
+    let options = "maxclients = 77; timeout_s = 5; protected_mode = false; maxmemory = 1048576; databases = 20; \
+                   slowlog_len = 9; output_buffer_bytes = 2097152";
+    for line in options.split("; ") {
+        assert!(dump.contains(&format!("\n{line}\n")), "{line} in {dump}");
+    }
+    assert!(dump.contains("hz 20") && !dump.contains("maxclients 77"), "{dump}");
     assert!(check("miraft.toml", "[proxy]\nmaxmemory = '4xb'", &[]).contains("a size such as 256mb"));
     assert!(
         check("redis.conf", "\nloadmodule redistimeseries.so", &[]).contains("redis.conf:2: `loadmodule`: ")

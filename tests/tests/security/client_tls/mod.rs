@@ -485,7 +485,8 @@ async fn with_remote_clients(
     };
     let env = Env { net: Arc::new(Remote(Env::real().net)), ..Env::real() };
     let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
-    let running = options.run(env, (), Box::new(|at| started.send(at).unwrap()), stop.clone());
+    let running =
+        options.run(env, proxy::Switches::default(), Box::new(|at| started.send(at).unwrap()), stop.clone());
     let clients = async {
         clients(&addresses.await.unwrap().cluster.to_string()).await;
         stop.cancel();

@@ -1,0 +1,175 @@
+//! Finds the files that a Redis with these settings would load at its start (ADR 105).
+//!
+//! Redis loads its append-only files with `appendonly yes`, and otherwise its dump file. Where that rule would pass data over,
+//! nothing is chosen.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, bail};
+use import::FileSet;
+
+use super::RedisSettings;
+use crate::Options;
+
+/// The places of a Redis's files, and the settings that say how to load them.
+pub(crate) struct RedisFiles {
+    pub dir: PathBuf,
+    /// True if `dir` is only the working directory, in which other files than the named ones mean nothing.
+    is_dir_assumed: bool,
+    pub dump: PathBuf,
+    /// The append-only directory of Redis 7 and later, and the manifest in it.
+    log_dir: PathBuf,
+    manifest: PathBuf,
+    /// The append-only file of an older Redis.
+    log: PathBuf,
+    /// The value of `appendonly`, if it is given.
+    is_append_only: Option<bool>,
+    /// The value of `aof-load-truncated`.
+    pub may_be_cut_off: bool,
+    /// The value of `cluster-enabled`.
+    pub is_of_cluster: bool,
+}
+
+impl RedisSettings {
+    /// Returns the places of Redis's files. Without `dir` or `data_dir` they are in the working directory, as for Redis.
+    pub fn files(&self, options: &Options) -> RedisFiles {
+        let last = |name: &str| {
+            let directive = self.directives.iter().rfind(|it| it.name == name)?;
+            super::values::unquoted(name, &directive.args).into_iter().next().filter(|it| !it.is_empty())
+        };
+        let is_yes = |name: &str| last(name).map(|value| value.eq_ignore_ascii_case("yes"));
+        let is_dir_assumed = last("dir").is_none()
+            && !self.directives.is_empty()
+            && options.data_dir == Options::default().data_dir;
+        let dir = match last("dir") {
+            Some(dir) => PathBuf::from(dir),
+            None if is_dir_assumed => PathBuf::from("."),
+            None => options.data_dir.clone(),
+        };
+        let log = last("appendfilename").unwrap_or_else(|| "appendonly.aof".to_owned());
+        let log_dir = dir.join(last("appenddirname").as_deref().unwrap_or("appendonlydir"));
+        RedisFiles {
+            is_dir_assumed,
+            dump: dir.join(last("dbfilename").as_deref().unwrap_or("dump.rdb")),
+            manifest: log_dir.join(format!("{log}.manifest")),
+            log: dir.join(log),
+            log_dir,
+            dir,
+            is_append_only: is_yes("appendonly"),
+            may_be_cut_off: is_yes("aof-load-truncated").unwrap_or(true),
+            is_of_cluster: self.cluster_enabled.is_some(),
+        }
+    }
+}
+
+impl RedisFiles {
+    /// Returns those of the dump file, the append-only file and the append-only directory that exist.
+    pub fn present(&self) -> Vec<&Path> {
+        let all = [&self.dump, &self.log, &self.log_dir].into_iter().map(PathBuf::as_path);
+        all.filter(|path| path.symlink_metadata().is_ok()).collect()
+    }
+
+    /// Returns the files to load, or `None` if the directory has no data of Redis. Fails if the operator must choose.
+    pub fn choose(&self) -> anyhow::Result<Option<FileSet>> {
+        let dump = exists(&self.dump)?.then_some(&self.dump);
+        let log = if exists(&self.manifest)? {
+            Some(&self.manifest)
+        } else {
+            exists(&self.log)?.then_some(&self.log)
+        };
+        // Redis makes its append-only files before the first write.
+        let log = log
+            .filter(|path| !FileSet::of_file(path).is_ok_and(|set| set.files.iter().all(|it| is_empty(it))));
+        let others = self.others()?;
+        let chosen = match (self.is_append_only, dump, log) {
+            (Some(true), _, Some(log)) => log,
+            (Some(false), Some(dump), _) => dump,
+            (None, Some(dump), None) if !others.iter().any(|path| path.is_dir()) => dump,
+            (None, Some(dump), Some(log)) => bail!(
+                "{} and {} may have different data of Redis: add `--appendonly no` to load the first, or `--appendonly yes` \
+                 to load the second",
+                dump.display(),
+                log.display()
+            ),
+            (_, None, Some(log)) => bail!(passed_over(log, "add `--appendonly yes`")),
+            (_, dump, _) => match (others.first(), dump) {
+                (Some(other), _) if other.is_dir() => {
+                    bail!(passed_over(
+                        other,
+                        "correct `appenddirname` and `appendfilename`, or put its manifest back,"
+                    ))
+                }
+                (_, Some(dump)) => bail!(passed_over(dump, "add `--appendonly no`")),
+                (Some(other), None) => {
+                    bail!(passed_over(other, "name it in `dbfilename` or `appendfilename`"))
+                }
+                (None, None) => return Ok(None),
+            },
+        };
+        FileSet::of_file(chosen).map(Some)
+    }
+
+    /// Returns the files and directories that look like data of Redis, and that the settings do not lead to.
+    fn others(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let is_data = |path: &Path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let has_ending = [".rdb", ".aof"].iter().any(|ending| name.ends_with(ending));
+            has_ending && !name.starts_with("temp-") && !is_empty(path)
+        };
+        let is_log_dir = |path: &Path| {
+            let is_part = |file: &PathBuf| {
+                [".base.", ".incr."].iter().any(|part| file.to_string_lossy().contains(part)) && is_data(file)
+            };
+            entries(path).unwrap_or_default().iter().any(is_part)
+        };
+        let mut paths = match self.is_dir_assumed {
+            true => vec![self.log_dir.clone()],
+            false => entries(&self.dir).with_context(|| unreadable(&self.dir))?,
+        };
+        paths.retain(|path| match path.is_dir() {
+            true => is_log_dir(path) && !(*path == self.log_dir && self.manifest.exists()),
+            false => path.is_file() && is_data(path) && *path != self.dump && *path != self.log,
+        });
+        paths.sort_by_key(|path| (!path.is_dir(), path.clone()));
+        Ok(paths)
+    }
+}
+
+fn passed_over(path: &Path, remedy: &str) -> String {
+    format!(
+        "with these settings the server would begin without the data of Redis in {}: {remedy} to load it, or move it \
+         away to do without it",
+        path.display()
+    )
+}
+
+fn unreadable(path: &Path) -> String {
+    format!("cannot look for data of Redis at {}: let this user read there", path.display())
+}
+
+/// Returns true if there is a file, or a link that leads nowhere, at a path.
+fn exists(path: &Path) -> anyhow::Result<bool> {
+    match path.symlink_metadata() {
+        Err(error) if is_absent(&error) => Ok(false),
+        found => found.map(|_| true).with_context(|| unreadable(path)),
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+fn is_empty(file: &Path) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.len() == 0)
+}
+
+/// Returns the entries of a directory, or none if it does not exist.
+fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(dir) {
+        Err(error) if is_absent(&error) => Ok(Vec::new()),
+        listed => listed?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}

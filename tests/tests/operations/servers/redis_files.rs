@@ -1,0 +1,193 @@
+//! A new `miraft server` in the directory of a Redis loads that Redis's files, or does not start.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use miraft_tests::{
+    free_port,
+    hosts::{Hosts, text},
+    real_redis::RealRedis,
+    resp::{Connection, encode, play, run},
+    wait,
+};
+
+use super::{
+    redis_settings::{said, server},
+    support::{TIMEOUT, expect, until_logged},
+};
+
+/// A directory of Redis, and the server that takes its place.
+struct Place {
+    hosts: Hosts,
+    dir: PathBuf,
+    port: String,
+}
+
+impl Place {
+    fn new() -> Self {
+        let hosts = Hosts::new(1);
+        let dir = hosts.data_dir(1);
+        fs::create_dir(&dir).unwrap();
+        Self { hosts, dir, port: free_port().to_string() }
+    }
+
+    /// Starts a Redis in the directory, and returns it with a client.
+    async fn redis(&self, flags: &str) -> (RealRedis, Connection) {
+        let place = ["--dir", self.dir.to_str().unwrap()].into_iter();
+        let redis = RealRedis::start(&Vec::from_iter(place.chain(flags.split_whitespace()))).await;
+        let client = Connection::open(&redis.address).await.unwrap();
+        (redis, client)
+    }
+
+    fn spawn(&mut self, flags: &str) {
+        let _there_may_be_none = fs::remove_file(self.hosts.log(1));
+        let mut command = server(&["--port", &self.port, "--dir", self.dir.to_str().unwrap()]);
+        command.args(flags.split_whitespace());
+        self.hosts.spawn(1, command);
+    }
+
+    /// Connects as soon as the port is open.
+    async fn connect(&self) -> Connection {
+        let address = format!("127.0.0.1:{}", self.port);
+        wait::until("the port is open", TIMEOUT, async || {
+            Connection::open(&address).await.map_err(|error| format!("{error}: {}", text(&self.hosts.log(1))))
+        })
+        .await
+    }
+
+    async fn start(&mut self, flags: &str) -> Connection {
+        self.spawn(flags);
+        until_logged(&self.hosts, 1, "ready: redis-cli").await;
+        self.connect().await
+    }
+
+    /// Checks that a start fails with these words.
+    async fn assert_fails(&mut self, flags: &str, words: &str) {
+        self.spawn(flags);
+        assert_eq!(self.hosts.ended(1).await, Some(1));
+        let log = text(&self.hosts.log(1));
+        assert!(log.contains(words) && !log.contains("ready: redis-cli"), "{words:?} in {log}");
+    }
+
+    /// Checks that a start fails with these words, and leaves the directory as it was.
+    async fn assert_refused(&mut self, flags: &str, words: &str) {
+        let before = names(&self.dir);
+        self.assert_fails(flags, words).await;
+        assert_eq!(names(&self.dir), before);
+    }
+}
+
+fn names(dir: &Path) -> Vec<PathBuf> {
+    let mut names = Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()));
+    names.sort();
+    names
+}
+
+// covers: D11
+#[tokio::test]
+async fn a_dump_is_loaded_once_and_never_passes_for_a_backup() {
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("--dbfilename shop.rdb").await;
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    old.call(["FUNCTION", "LOAD", library]).await.unwrap();
+    play(&mut old, "SET counter 5000 => OK\nSELECT 3 => OK\nRPUSH list a b => 2\nSAVE => OK").await;
+    let flags = "--dbfilename shop.rdb --requirepass hush --rename-command RESTORE hidden";
+    place.assert_refused(flags, "a Redis still runs").await;
+    drop(redis);
+    place.assert_refused("", "name it in `dbfilename`").await;
+
+    let mut new = place.start(flags).await;
+    let script =
+        "AUTH hush => OK\nINCR counter => 5001\nFCALL one 0 => 1\nSELECT 3 => OK\nLLEN list => 2\nSAVE => OK";
+    play(&mut new, script).await;
+    expect(&mut new, &[("RESTORE a 0 b", "ERR unknown command")]).await;
+    let dump = place.dir.join("shop.rdb");
+    assert!(!dump.exists());
+
+    place.hosts.kill(1);
+    fs::rename(place.dir.join("loaded-from-redis/shop.rdb"), &dump).unwrap();
+    let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1000);
+    fs::File::open(&dump).unwrap().set_modified(long_ago).unwrap();
+    let mut new = place.start(flags).await;
+    play(&mut new, "AUTH hush => OK\nINCR counter => 5002\nLASTSAVE => 1000").await;
+    expect(&mut new, &[("BGSAVE", "ERR Nothing was saved"), ("SAVE", "ERR Nothing was saved")]).await;
+    fs::remove_file(dump).unwrap();
+    play(&mut new, "SAVE => OK").await;
+}
+
+#[tokio::test]
+async fn the_settings_choose_between_the_dump_and_the_append_only_files() {
+    for (flags, expected) in [("--appendonly yes", "2"), ("--appendonly no", "1")] {
+        let mut place = Place::new();
+        let (redis, mut old) = place.redis("--appendonly yes --appendfsync always").await;
+        play(&mut old, "INCR n => 1\nSAVE => OK\nINCR n => 2").await;
+        drop(redis);
+        place.assert_refused("", "`--appendonly no` to load the first").await;
+        assert_eq!(run(&mut place.start(flags).await, "GET n").await, expected);
+        assert!(!place.dir.join("dump.rdb").exists() && !place.dir.join("appendonlydir").exists());
+    }
+}
+
+#[tokio::test]
+async fn files_that_would_be_passed_over_or_loaded_in_part_stop_the_start() {
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("").await;
+    play(&mut old, "SET a 1 => OK\nSAVE => OK").await;
+    drop(redis);
+    place.assert_refused("--appendonly yes", "add `--appendonly no`").await;
+    place.assert_refused("--cluster-enabled yes", "one node of Redis").await;
+    let joined = said(place.hosts.server(1).arg("--check-config").output().unwrap());
+    assert!(joined.contains("only a server without `join`"), "{joined}");
+
+    let dump = place.dir.join("dump.rdb");
+    let whole = fs::read(&dump).unwrap();
+    fs::write(&dump, &whole[..whole.len() - 12]).unwrap();
+    place.assert_refused("", "cut off").await;
+    fs::remove_file(dump).unwrap();
+
+    let log = place.dir.join("appendonly.aof");
+    let set = encode(["SET", "a", "2"]);
+    fs::write(&log, [&set[..], &encode(["TS.ADD", "series", "1", "1"])].concat()).unwrap();
+    place.assert_refused("", "add `--appendonly yes`").await;
+    place.assert_refused("--appendonly yes", "TS.ADD").await;
+    fs::write(&log, [&set[..], &set[..9]].concat()).unwrap();
+    place.assert_refused("--appendonly yes --aof-load-truncated no", "middle of a command").await;
+    play(&mut place.start("--appendonly yes").await, "GET a => 2").await;
+}
+
+#[tokio::test]
+async fn an_interrupted_load_begins_again_and_no_client_sees_a_part() {
+    const KEYS: usize = 10_000;
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("--databases 20 --enable-debug-command yes").await;
+    let script = format!("DEBUG POPULATE {KEYS} => OK\nSELECT 19 => OK\nSET last 1 => OK\nSAVE => OK");
+    play(&mut old, &script).await;
+    drop(redis);
+    // This fails after the keys of the first database.
+    place.assert_fails("", "raise the setting `databases`").await;
+    let [dump, hidden] = ["dump.rdb", "hidden"].map(|name| place.dir.join(name));
+    fs::rename(&dump, &hidden).unwrap();
+    place.assert_refused("", "only a part of the data").await;
+    fs::rename(&hidden, &dump).unwrap();
+
+    let flags = "--databases 20 --rename-command FLUSHALL hidden";
+    place.spawn(flags);
+    until_logged(&place.hosts, 1, "importing").await;
+    place.hosts.kill(1);
+    place.spawn(flags);
+    play(&mut place.connect().await, &format!("DBSIZE => {KEYS}\nSELECT 19 => OK\nINCR last => 2")).await;
+}
+
+#[tokio::test]
+async fn the_mark_of_a_load_harms_no_other_cluster() {
+    let mut place = Place::new();
+    play(&mut place.start("").await, "SET a own => OK").await;
+    place.hosts.kill(1);
+    let (redis, mut old) = place.redis("").await;
+    play(&mut old, "SET a old => OK\nSAVE => OK").await;
+    drop(redis);
+    fs::write(place.dir.join("redis-files.loading"), "another").unwrap();
+    play(&mut place.start("").await, "GET a => own").await;
+}
