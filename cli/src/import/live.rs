@@ -45,6 +45,9 @@ pub(super) struct Args {
     /// The host:port at which the origin reaches a proxy after `cutover` [default: that of --to].
     #[arg(long, value_parser = parse_address, value_name = "ADDRESS")]
     back_to: Option<String>,
+    /// Let `cutover` and `back` make an origin that uses TLS follow the cluster in plain text.
+    #[arg(long)]
+    back_without_tls: bool,
     /// Confirm to `cutover` that no application writes to the origin any more.
     #[arg(long)]
     writers_stopped: bool,
@@ -228,6 +231,7 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
             let settings = Cutover {
                 back_to: live.back_to.clone().unwrap_or(to),
                 uses_tls: args.proxy.login.tls,
+                accepts_plain_text: live.back_without_tls,
                 has_no_writers: live.writers_stopped,
                 is_forced: live.yes,
                 keeps_file: live.no_config_rewrite,

@@ -105,7 +105,9 @@ pub(super) fn status(status: &Status, seen: Option<&str>, as_json: bool) -> Outc
             println!("{skipped} keys and commands were left out, as asked");
         }
         if status.has_skipped() && status.way_back().is_some() {
-            println!("note: {SKIPPED_DATA}");
+            let unprotected = "the way back was opened by an earlier version, and can destroy the skipped data: repeat \
+                               `miraft import cutover`, which protects it";
+            println!("note: {}", if status.notes.spares { SKIPPED_DATA } else { unprotected });
         }
         if *stray_writes > 0 && problem.is_none() {
             println!(

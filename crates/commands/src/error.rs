@@ -99,6 +99,8 @@ pub enum CommandError {
     AwaitsStandby,
     /// The server to which the way back leads lacks this command, or has only one database.
     NoWayBack(&'static str),
+    /// The way back would change data that the import has left out.
+    OnlyAtOrigin,
     /// A restore has begun to fill the group and has not ended.
     Loading,
     /// The stored data exceeds `maxmemory`, and no key can be evicted.
@@ -284,6 +286,7 @@ impl CommandError {
                 | Self::Fenced
                 | Self::AwaitsStandby
                 | Self::NoWayBack(_)
+                | Self::OnlyAtOrigin
                 | Self::Store(_)
                 | Self::TooMuchAtOnce
                 | Self::OverMemoryLimit(_)
@@ -414,6 +417,9 @@ impl CommandError {
                 let advice =
                     b"', so this write would end the way back to it: run `miraft import close` first";
                 return one_line([b"ERR The old server lacks '", name.as_bytes(), advice]);
+            }
+            Self::OnlyAtOrigin => {
+                "ERR The way back would repeat this write on skipped data, which only the old server has: run `miraft import close` first"
             }
             Self::Loading => "LOADING The cluster is restoring a backup",
             Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",

@@ -83,6 +83,6 @@ pub use record::{Record, StringForm, Type};
 pub use string::{Text, TextEdit};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
 pub use view::{
-    Accesses, Admitted, Borrowed, Coverage, Events, Journal, ReadView, ScanContext, TransactionView, Usage,
-    WriteRules, WriteView,
+    Accesses, Admitted, Borrowed, Coverage, Events, Journal, ReadView, ScanContext, Spared, TransactionView,
+    Usage, WriteRules, WriteView,
 };

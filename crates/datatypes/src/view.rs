@@ -123,6 +123,23 @@ pub trait Journal {
     fn journal_refuses(&self, _id: u16) -> bool {
         false
     }
+
+    /// Returns true if only such a server has this data, so that no command of the journal may reach it.
+    fn journal_spares(&self, _data: Spared<'_>) -> bool {
+        false
+    }
+}
+
+/// A part of another server's data, about which [`Journal::journal_spares`] is asked.
+#[derive(Debug, Clone, Copy)]
+pub enum Spared<'a> {
+    Anything,
+    /// A key, with the number under which clients select its database.
+    Key {
+        db: u8,
+        name: &'a [u8],
+    },
+    Indexes,
 }
 
 /// The part of the cluster that a database-wide command covers.

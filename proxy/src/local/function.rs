@@ -194,19 +194,48 @@ impl FunctionExecutor {
         Ok(match status.access {
             _ if status.is_unfinished() && (status.skips_libraries() || deletes_own) => None,
             ImportPhase::ImportLoading => Some(CommandError::Importing),
+            ImportPhase::ImportFinished if self.reaches_spared(change, &status).await? => {
+                Some(CommandError::OnlyAtOrigin)
+            }
             phase => phase.is_read_only().then_some(CommandError::ReadOnly).or_else(|| role::fence(&marker)),
         })
     }
 
     /// Returns true if a change would succeed and leave the libraries as they are.
     async fn changes_nothing(&self, change: &LibraryChange) -> Result<bool, Reply> {
+        Ok(self.libraries().await?.apply(change) == Ok(false))
+    }
+
+    /// Returns true if the way back would repeat a change on a library that only the origin has, or on its functions.
+    async fn reaches_spared(&self, change: &LibraryChange, status: &Status) -> Result<bool, Reply> {
+        let notes = &status.notes;
+        if notes.spared_libraries.is_empty() {
+            return Ok(false);
+        }
+        let before = self.libraries().await?;
+        let mut after = before.clone();
+        // Meta gives a change that is not possible its own error.
+        if after.apply(change).is_err() {
+            return Ok(false);
+        }
+        let is_taken = |name: &String| notes.spared_functions.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let mut deleted = before.iter().filter(|old| after.iter().all(|new| new.name != old.name));
+        let mut loaded = after.iter().filter(|new| before.iter().all(|old| old != *new));
+        Ok(deleted.any(|it| notes.spared_libraries.contains(&it.name))
+            || loaded
+                .any(|it| notes.spared_libraries.contains(&it.name) || it.functions.iter().any(is_taken)))
+    }
+
+    /// Returns the libraries that the cluster has now.
+    async fn libraries(&self) -> Result<Libraries, Reply> {
         let Reply::Bulk(payload) = self.read(Id::DumpLibraries, Vec::new()).await? else {
             return Err(malformed_reply());
         };
         let present =
             LibraryChange::Restore { libraries: self.records(payload).await?, policy: RestorePolicy::Flush };
         let mut libraries = Libraries::default();
-        Ok(libraries.apply(&present).is_ok() && libraries.apply(change) == Ok(false))
+        libraries.apply(&present).map_err(|_| malformed_reply())?;
+        Ok(libraries)
     }
 
     /// Lets a group compile the libraries of a FUNCTION DUMP payload.

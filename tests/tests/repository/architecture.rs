@@ -37,7 +37,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("meta", "acl admin audit daemon proto raft-rocks scripting topology"),
     ("restore", "admin archive client daemon proto storage-node topology"),
     ("import", "client commands search daemon datatypes planted proto resp topology"),
-    ("server", "client commands daemon meta proto proxy resp storage-node topology"),
+    ("server", "client commands daemon import meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",

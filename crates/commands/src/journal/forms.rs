@@ -1,6 +1,6 @@
 //! The form that each writing command has in the journal.
 
-use datatypes::{Elements, Reader, Record};
+use datatypes::{Elements, Reader, Record, Spared};
 use resp::Reply;
 use search::Catalog;
 
@@ -151,8 +151,12 @@ impl Recorder<'_> {
         }
     }
 
-    /// Records each index and alias in the first form that the other server has. One without search gets nothing.
+    /// Records each index and alias in the first form that the other server has. One without search gets nothing, and neither
+    /// does one whose indexes were skipped.
     fn indexes(&mut self) -> Result<(), CommandError> {
+        if self.kv.journal_spares(Spared::Indexes) {
+            return Ok(());
+        }
         let (catalog, db) = (Catalog::read(self.kv)?, self.kv.databases().stored(0));
         let known = |forms: [Id; 2]| forms.into_iter().find(|id| !self.kv.journal_refuses(*id as u16));
         let Some(create) = known([Id::FtCreateifnx, Id::FtCreate]) else { return Ok(()) };

@@ -9,9 +9,10 @@ mod near_expiry;
 mod streams;
 mod values;
 
-use datatypes::{Reader, Type, WriteRules, WriteView, database, expiry::expire_key, key, slot_of};
+use datatypes::{Reader, Spared, Type, WriteRules, WriteView, database, expiry::expire_key, key, slot_of};
 use resp::{Protocol, Reply};
 use smallvec::SmallVec;
+use topology::namespace::name_of;
 
 use self::{forms::Form, near_expiry::NearExpiry};
 pub use self::{
@@ -176,7 +177,8 @@ impl Recorder<'_> {
         self.put_in(self.cx.db, id, args)
     }
 
-    /// Appends a command in the stored database `db`, unless the server at the end of the way back could not apply it.
+    /// Appends a command in the stored database `db`, unless the server at the end of the way back could not apply it,
+    /// or would lose data by it.
     fn put_in(&mut self, db: u8, id: Id, args: &[&[u8]]) -> Result<(), CommandError> {
         let spec = id.spec();
         if self.kv.journal_refuses(id as u16) {
@@ -191,6 +193,9 @@ impl Recorder<'_> {
         if self.rules.databases != 0 && highest >= self.rules.databases {
             return Err(CommandError::NoWayBack("this database"));
         }
+        if self.kv.journal_spares(Spared::Anything) && self.reaches_skipped(selected, spec, args) {
+            return Err(CommandError::OnlyAtOrigin);
+        }
         let name: SmallVec<[u8; 32]> =
             spec.container().bytes().map(|byte| byte.to_ascii_uppercase()).collect();
         let mut words = SmallVec::<[&[u8]; 8]>::with_capacity(1 + args.len());
@@ -198,6 +203,21 @@ impl Recorder<'_> {
         words.extend_from_slice(args);
         self.kv.append_to_journal(db, id as u16, &words);
         Ok(())
+    }
+
+    /// Returns true if a command would read or change data that only the server at the end of the way back has. A read would
+    /// give its other keys different values there.
+    fn reaches_skipped(&self, selected: u8, spec: &Spec, args: &[&[u8]]) -> bool {
+        if spec.is_search() {
+            return self.kv.journal_spares(Spared::Indexes);
+        }
+        let db = selected & !database::shards_of(0);
+        let named = spec.key_positions(args).map(|at| match database::is_shards(selected) {
+            true => (db, name_of(args[at]).unwrap_or(args[at])),
+            false => (db, args[at]),
+        });
+        let mut keys = named.chain(key_elsewhere(spec, args));
+        spec.is_database_wide() || keys.any(|(db, name)| self.kv.journal_spares(Spared::Key { db, name }))
     }
 }
 

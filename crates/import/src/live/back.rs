@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     Cluster, Halt,
-    batch::{OWN_KEYS, TYPES, skips_key, skips_name},
+    batch::{OWN_KEYS, copies_type, skips_key},
     cluster::IMPORT,
     dialect::Dialect,
     indexes,
@@ -162,9 +162,7 @@ impl Back<'_> {
                 .run(&Vec::from_iter(names.iter().map(|name| Routed::new(db, "TYPE", name, &[]))))
                 .await?;
             let mut kinds = kinds.into_iter().map(accepted).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
-            let is_copied =
-                |kind: &str| TYPES.contains(&kind) && !(kind == "vectorset" && skips_name(plan, kind));
-            names.retain(|_| kinds.next().map(|kind| text(&kind)).is_some_and(|kind| is_copied(&kind)));
+            names.retain(|_| kinds.next().is_some_and(|kind| copies_type(plan, &text(&kind))));
         }
         Ok(names.into_iter().map(|name| (db, name)).collect())
     }

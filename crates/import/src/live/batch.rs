@@ -34,6 +34,11 @@ pub(super) fn skips_key(plan: &ImportPlan, key: &[u8]) -> bool {
     plan.skipped_keys.iter().any(|pattern| commands::glob::matches(pattern, key))
 }
 
+/// Returns true if keys are copied for which TYPE gives this reply.
+pub(super) fn copies_type(plan: &ImportPlan, kind: &str) -> bool {
+    TYPES.contains(&kind) && !(kind == "vectorset" && skips_name(plan, kind))
+}
+
 /// The effect that the skipped keys have on a writing command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Skipping<'a> {

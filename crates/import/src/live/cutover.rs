@@ -26,6 +26,7 @@ use super::{
     notifications::own_key,
     role::{self, Login, NO_ONE, NOBODY, PAUSE_WRITES},
     sides::{APPROACH, PAUSE, Sides, until},
+    spared::Spared,
     warnings::{SKIPPED_DATA, UNCHECKED_LIBRARIES, lacking_for_fence},
 };
 
@@ -34,9 +35,6 @@ const QUIET: Duration = Duration::from_secs(3);
 const UNREACHED: &str =
     "the origin cannot reach the cluster: repeat `miraft import cutover` with --back-to HOST:PORT";
 const UNDECIDED: &str = "neither side may take writes now: repeat `miraft import cutover`";
-const UNENCRYPTED: &str = "the origin follows with `tls-replication no`, so its `masterauth` and the cluster's writes travel in \
-                           plain text: to encrypt them, run `miraft import back` with --tls and --cacert at a proxy whose \
-                           certificate the origin trusts";
 
 /// The settings of a cut-over.
 #[derive(Default)]
@@ -44,6 +42,8 @@ pub struct Cutover {
     /// The address at which the origin reaches the cluster.
     pub back_to: String,
     pub uses_tls: bool,
+    /// True if the operator accepts a way back in plain text from an origin that uses TLS.
+    pub accepts_plain_text: bool,
     /// True if the operator has confirmed that no application writes to the origin.
     pub has_no_writers: bool,
     /// True if the operator accepts an origin that cannot reach the cluster.
@@ -76,12 +76,19 @@ pub async fn cut_over(
     }
     let fence = sides.fence(settings).await?;
     let way = rules::cut_over(&sides.status, &sides.seen, fence)?;
+    if way == Way::Replica && !settings.uses_tls && !settings.accepts_plain_text {
+        sides.check_plain_text().await?;
+    }
+    let mut spared = Spared::default();
     if sides.status.is_unfinished() {
+        spared = sides.find_spared().await?;
         sides.check_ready().await?;
+    } else {
+        sides.spare_later().await?;
     }
     let mut switched = match way {
-        Way::Replica => sides.switch_to_replica(settings).await?,
-        Way::Client => sides.switch_to_client().await?,
+        Way::Replica => sides.switch_to_replica(settings, &spared).await?,
+        Way::Client => sides.switch_to_client(&spared).await?,
     };
     switched.warnings.extend(sides.status.has_skipped().then(|| SKIPPED_DATA.to_owned()));
     let is_unchecked = sides.hides_libraries().await.unwrap_or(true);
@@ -143,7 +150,7 @@ impl Sides<'_> {
         finished.map(drop).context(UNDECIDED)
     }
 
-    async fn switch_to_replica(&mut self, settings: &Cutover) -> anyhow::Result<Switched> {
+    async fn switch_to_replica(&mut self, settings: &Cutover, spared: &Spared) -> anyhow::Result<Switched> {
         let is_first = self.status.is_unfinished();
         if !is_first {
             rules::resume_replica(&self.status, &self.seen[0], self.origin.plan.accepts_empty)?;
@@ -159,7 +166,7 @@ impl Sides<'_> {
             self.link().call(&PAUSE_WRITES).await?;
         }
         let unsaved = match is_first {
-            true => self.take_over(settings, &login, way_back).await,
+            true => self.take_over(settings, &login, way_back, spared).await,
             false => self.attach_again(settings, &login).await,
         };
         self.unpause().await;
@@ -171,12 +178,7 @@ impl Sides<'_> {
                 NOBODY.join(" ")
             )
         });
-        let mut warnings = Vec::from_iter(warning);
-        let had_tls = self.origin.address.uses_tls
-            || self.status.notes.parameters.iter().any(|it| it == "tls-replication=yes");
-        if had_tls && !settings.uses_tls {
-            warnings.push(UNENCRYPTED.to_owned());
-        }
+        let warnings = Vec::from_iter(warning);
         Ok(Switched { paused, warnings, trouble: self.await_replica(&login).await.err() })
     }
 
@@ -186,8 +188,10 @@ impl Sides<'_> {
         settings: &Cutover,
         login: &Login,
         way_back: WayBack,
+        spared: &Spared,
     ) -> anyhow::Result<Option<String>> {
-        if self.seen[0].role != Role::Master {
+        let was_demoted = self.seen[0].role != Role::Master;
+        if was_demoted {
             self.demote(login, false).await?;
             self.check_vector_sets().await.context("send the origin REPLICAOF NO ONE first")?;
         } else if let Err(error) = self.check_paused().await {
@@ -196,6 +200,11 @@ impl Sides<'_> {
             return Err(error.context(self.give_up(true).await.unwrap_or(UNDECIDED)));
         }
         let position = self.seen[0].position.clone();
+        let (skipped, mut notes) = match self.settle_spared(spared).await {
+            Ok(settled) => settled,
+            Err(error) if was_demoted => return Err(error.context(UNDECIDED)),
+            Err(error) => return Err(error.context(self.give_up(true).await.unwrap_or(UNDECIDED))),
+        };
         self.note([Note::Finishing(position.id.clone())]).await?;
         ensure!(
             self.status.notes.undoing != position.id,
@@ -203,16 +212,17 @@ impl Sides<'_> {
              shows no way back, send the origin REPLICAOF NO ONE, and repeat the cut-over"
         );
         let unsaved = self.save_first_role(settings.keeps_file).await?;
-        let way_back = WayBack { replication_id: position.id.clone(), offset: position.offset, ..way_back };
+        let way_back =
+            WayBack { replication_id: position.id.clone(), offset: position.offset, skipped, ..way_back };
         let sent = Note::Sent(Some(position.clone()));
         let source = Source { written: Some(position.offset), position, ..Source::default() };
-        let notes = vec![
+        notes.extend([
             Note::Source(self.layout.masters[0].name(), source),
             sent,
             Note::Acknowledged(way_back.offset),
             rules::evictions_begin(&self.seen),
             self.failures().await?,
-        ];
+        ]);
         self.finish(way_back, notes).await.map(|()| unsaved)
     }
 
@@ -313,7 +323,7 @@ impl Sides<'_> {
         self.catch_up(APPROACH).await
     }
 
-    async fn switch_to_client(&mut self) -> anyhow::Result<Switched> {
+    async fn switch_to_client(&mut self, spared: &Spared) -> anyhow::Result<Switched> {
         let notice = match rules::writes(&self.seen) {
             Some(_) => "`miraft import status` would report",
             None => "go unnoticed because it has no `INFO commandstats`",
@@ -334,7 +344,7 @@ impl Sides<'_> {
         sleep(QUIET).await;
         self.check_unwritten(&before).await?;
         let began = Instant::now();
-        let finished = self.take_over_unfenced(&before, way_back).await;
+        let finished = self.take_over_unfenced(&before, way_back, spared).await;
         if !self.status.is_scan() {
             self.unpause().await;
         }
@@ -378,7 +388,12 @@ impl Sides<'_> {
     }
 
     /// Finishes the import of an origin whose writers have stopped, unless it has taken writes since it was seen `before`.
-    async fn take_over_unfenced(&mut self, before: &[Server], way_back: WayBack) -> anyhow::Result<()> {
+    async fn take_over_unfenced(
+        &mut self,
+        before: &[Server],
+        way_back: WayBack,
+        spared: &Spared,
+    ) -> anyhow::Result<()> {
         const UNCHANGED: &str = "the cluster does not take writes yet";
         for link in self.servers.links().filter(|_| !self.status.is_scan()) {
             // The pause keeps keys from expiring. An origin may lack it.
@@ -398,15 +413,16 @@ impl Sides<'_> {
         self.check_indexes().await.context(UNCHANGED)?;
         self.check_vector_sets().await.context(UNCHANGED)?;
         self.check_libraries().await.context(UNCHANGED)?;
+        let (skipped, mut notes) = self.settle_spared(spared).await.context(UNCHANGED)?;
         self.status = self.cluster.keep_copy(&self.status).await?;
         let deletions = if self.status.is_scan() { self.delete_own_keys().await? } else { 0 };
         let since = cursor::stamp_at(self.origin.env.clock.now_ms());
-        let mut notes = rules::client_begins(&self.seen).to_vec();
+        notes.extend(rules::client_begins(&self.seen));
         notes.extend([
             Note::Writes(rules::writes(before).map(|count| count + deletions)),
             Note::Cursor(Some(cursor::after(since))),
         ]);
-        self.finish(WayBack { since, ..way_back }, notes).await
+        self.finish(WayBack { since, skipped, ..way_back }, notes).await
     }
 
     /// Deletes the keys that a scan has written to the origin. Returns the number of the commands for that.

@@ -14,6 +14,7 @@ use super::{
     Cluster, Halt, Status,
     batch::skips_name,
     cluster::IMPORT,
+    dialect::probe,
     link::{Refused, bytes, items, text},
     machine::{Note, rules},
     servers::Servers,
@@ -24,7 +25,7 @@ use super::{
 use crate::replay::named;
 
 /// The name by which `--skip` leaves the libraries out.
-const FUNCTION: &str = "function";
+pub(super) const FUNCTION: &str = "function";
 /// The number of times that libraries which seem to differ are read again.
 const ROUNDS: usize = 2;
 
@@ -45,14 +46,19 @@ fn field(pairs: &[Reply], name: &str) -> Reply {
 /// Returns the libraries that FUNCTION LIST shows with these options.
 async fn in_cluster(cluster: &mut Cluster, options: &[&str]) -> anyhow::Result<BTreeMap<String, Library>> {
     let words = Vec::from_iter(["FUNCTION", "LIST"].iter().chain(options).map(|word| word.as_bytes()));
+    Ok(listed(cluster.call(&words).await?))
+}
+
+/// Reads a reply to FUNCTION LIST.
+fn listed(reply: Reply) -> BTreeMap<String, Library> {
     let mut libraries = BTreeMap::new();
-    for pairs in items(cluster.call(&words).await?).into_iter().map(items) {
+    for pairs in items(reply).into_iter().map(items) {
         let described = items(field(&pairs, "functions"));
         let functions = described.into_iter().map(|it| text(&field(&items(it), "name"))).collect();
         let code = bytes(&field(&pairs, "library_code"));
         libraries.insert(text(&field(&pairs, "library_name")), Library { code, functions });
     }
-    Ok(libraries)
+    libraries
 }
 
 /// Returns the names of a cluster's libraries, each with its code.
@@ -255,6 +261,23 @@ impl Work {
 }
 
 impl Sides<'_> {
+    /// Returns the notes with the origin's libraries that were not imported, and with their functions.
+    pub async fn spared_libraries(&mut self) -> anyhow::Result<Vec<Note>> {
+        if !self.status.skips_libraries() && !self.refuses_dump {
+            return Ok(Vec::new());
+        }
+        let mut theirs = BTreeMap::new();
+        for link in self.servers.links() {
+            theirs.extend(probe(link, &["FUNCTION", "LIST"]).await?.map(listed).unwrap_or_default());
+        }
+        if !self.status.skips_libraries() {
+            let ours = in_cluster(self.cluster, &[]).await?;
+            theirs.retain(|name, _| !ours.contains_key(name));
+        }
+        let functions = theirs.values().flat_map(|library| library.functions.clone()).collect();
+        Ok(vec![Note::SparedLibraries(theirs.into_keys().collect()), Note::SparedFunctions(functions)])
+    }
+
     /// Returns true if the origin may have libraries, and has not shown them to the last comparison.
     pub async fn hides_libraries(&mut self) -> anyhow::Result<bool> {
         if !self.refuses_dump {

@@ -41,6 +41,7 @@ mod saved;
 mod scan;
 mod servers;
 mod sides;
+mod spared;
 mod spool;
 pub mod standby;
 mod steps;

@@ -44,6 +44,19 @@ pub(super) async fn delete_users(cluster: &mut Cluster, kept: Option<&str>) -> a
 }
 
 impl Sides<'_> {
+    /// Fails if a way back in plain text would take TLS from the origin. One that already follows in plain text loses nothing.
+    pub async fn check_plain_text(&mut self) -> anyhow::Result<()> {
+        let replicates_with_tls =
+            parameter(self.link(), "tls-replication").await?.is_some_and(|it| it == "yes");
+        let follows = self.status.way_back().is_some() && self.own_user().await?.is_some();
+        ensure!(
+            !replicates_with_tls && (follows || !self.origin.address.uses_tls),
+            "the origin uses TLS, but its `masterauth` and the cluster's writes would travel in plain text: add --tls and \
+             --cacert for a proxy whose certificate the origin trusts, or accept that with --back-without-tls"
+        );
+        Ok(())
+    }
+
     /// Creates the origin's user in the cluster, and records what is needed to undo the change of its role.
     pub async fn prepare_login(&mut self, back_to: &str, uses_tls: bool) -> anyhow::Result<Login> {
         let read_only = parameter(self.link(), "replica-read-only").await;

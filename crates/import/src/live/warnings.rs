@@ -30,10 +30,9 @@ const FENCE: [(&str, &[&str], &[&str]); 3] = [
     ("REPLICAOF", &["REPLICAOF", "", "check"], &["not an integer", "master port", "primary port"]),
 ];
 
-/// The warning for an import that leaves something out.
-pub const SKIPPED_DATA: &str = "only the origin has the skipped data, and the way back repeats the cluster's commands there: \
-    FLUSHDB, FLUSHALL, SWAPDB or a write to a skipped name in the cluster changes that data too, so deny those to the \
-    cluster's users until `miraft import close`";
+/// The note for an import that leaves something out.
+pub const SKIPPED_DATA: &str = "only the origin has the skipped data, so between the cut-over and `miraft import close` the \
+    cluster refuses the writes that the way back would repeat on it, such as FLUSHDB";
 pub(super) const UNCHECKED_LIBRARIES: &str = "the origin's function libraries were not checked, because it refuses FUNCTION DUMP: \
     load any that the cluster lacks";
 
@@ -174,7 +173,7 @@ async fn as_replica(origin: &mut Link, info: &Info) -> anyhow::Result<Vec<String
         sentences.push("after the cut-over the origin is a replica, which ignores its `maxmemory`: bound the cluster's data, or leave the origin room for all of it".to_owned());
     }
     if setting(origin, "tls-replication").await?.as_deref() == Some("yes") {
-        sentences.push("a cut-over without --tls turns the origin's `tls-replication` off, so its `masterauth` and the cluster's writes would travel in plain text: cut over with --tls at a proxy whose certificate the origin trusts".to_owned());
+        sentences.push("the origin has `tls-replication yes`, so the cut-over needs --tls at a proxy whose certificate the origin trusts, or else --back-without-tls for plain text".to_owned());
     }
     sentences.push(match super::role::obstacle_to_saving(origin).await? {
         Some(obstacle) => format!("the origin cannot keep its role as a replica over a restart, because {obstacle}: after the cut-over, add `--replicaof 127.0.0.1 0` to the command that starts it"),

@@ -52,6 +52,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("miraft_cluster_id", info.worker.cluster.routes().state.cluster_id.clone()),
         ("miraft_groups", info.worker.backend.groups().len().to_string()),
         ("miraft_plain_listener", plain.map(|address| address.to_string()).unwrap_or_default()),
+        ("miraft_format", info.worker.cluster.routes().state.format.to_string()),
         ("valkey_version", ::commands::VALKEY_VERSION.to_owned()),
         ("redis_mode", info.client.listener.mode().to_owned()),
         ("os", system()),

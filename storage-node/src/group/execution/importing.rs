@@ -104,6 +104,12 @@ impl Execution<'_> {
         if matches!(request.step, Some(Step::Begin(_) | Step::Fence(_))) && self.pending.is_moving() {
             return (Ok(Reply::error(IS_MOVING)), 0);
         }
+        if let Some(Step::Change(PhaseChange { way_back: Some(way_back), .. })) = &request.step
+            && way_back.skipped.is_some()
+            && !self.facts.format.allows(Feature::SkippedKeys)
+        {
+            return (Err(CommandError::NeedsUpgrade(Feature::SkippedKeys)), 0);
+        }
         let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
         let (has_lent, replication) =
             (self.pending.has_lent(), Head::applied(self.state).map(|head| head.end()));
@@ -170,7 +176,11 @@ impl Execution<'_> {
             && change.from() == ImportFinished
             && let Some(way_back) = &change.way_back
         {
-            self.pending.journal_and_effects().0.limit_databases(way_back.databases);
+            let journal = self.pending.journal_and_effects().0;
+            match &way_back.skipped {
+                Some(skipped) => journal.spare(skipped),
+                None => journal.limit_databases(way_back.databases),
+            }
         }
         if evaluated.0.is_ok() && before.is_some() {
             self.follow_regions(&regions, None);

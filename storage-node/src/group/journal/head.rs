@@ -4,7 +4,8 @@
 //! FF 11 00                             →  clock  lost_through  history  history_byte  shift  first_byte  end_byte
 //!                                         change_stream_bytes  replicas_until_ms  first  end  len previous_id
 //!                                         way_back  n × (group first end)  [standby_seen_ms]
-//!   way_back                           := 0 | (1 + is_for_client + 2 × is_for_cluster + 4 × databases)  n × command id
+//!   way_back                           := 0 | (1 + is_for_client + 2 × is_for_cluster + 4 × databases + 1024 × has_skipped)
+//!                                              n × command id  [skipped]
 //! FF 11 01 group:u64be number:u64be    →  a record, or a part of one
 //! ```
 
@@ -12,8 +13,9 @@ use std::collections::BTreeMap;
 
 use commands::Id;
 use commands::wire::{put_bytes, take_bytes};
-use datatypes::{StoreError, System, WriteRules, varint};
+use datatypes::{Spared, StoreError, System, WriteRules, varint};
 
+use super::skipped::Skipped;
 use crate::group::store::state::GroupState;
 
 pub const HEAD_KEY: &[u8] = &System::Journal.key(0);
@@ -25,6 +27,8 @@ pub(super) const REPLICAS_MS: u64 = 3_600_000;
 const MESSAGES_MS: u64 = 60_000;
 /// The time for which the journal is kept after the last sign of a standby.
 pub(super) const STANDBY_MS: u64 = 7 * 24 * 3_600_000;
+/// The flag of a stored way back that [`Skipped`] follows.
+const HAS_SKIPPED: u64 = 1 << 10;
 
 pub(super) fn record_key(group: u64, number: u64) -> Vec<u8> {
     [&System::Journal.key(1)[..], &group.to_be_bytes(), &number.to_be_bytes()].concat()
@@ -46,6 +50,8 @@ pub struct WayBack {
     pub(super) databases: u8,
     /// The ids of the commands that it lacks, ascending.
     pub(super) lacking: Vec<u16>,
+    /// The data that only this server has.
+    pub(super) skipped: Option<Skipped>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -133,6 +139,12 @@ impl Head {
             .is_some_and(|it| lacks(it, id) || is_newer && !lacks(it, Id::DropIndexes as u16))
     }
 
+    /// Returns true if only the server at the end of the way back has this data.
+    #[inline]
+    pub fn spares(&self, data: Spared<'_>) -> bool {
+        self.way_back.as_ref().and_then(|it| it.skipped.as_ref()).is_some_and(|it| it.contains(data))
+    }
+
     /// Changes the replication id, so that replicas begin with a new copy.
     pub fn begin_history(&mut self) {
         self.history = datatypes::Random::new(self.history ^ self.clock).next_u64();
@@ -161,14 +173,19 @@ impl Head {
         let mut out = Vec::new();
         self.numbers().into_iter().for_each(|number| varint::put(&mut out, *number));
         put_bytes(&mut out, self.previous_id.as_bytes());
-        let mut put = |number: u64| varint::put(&mut out, number);
-        put(self.way_back.as_ref().map_or(0, |it| {
-            1 + u64::from(it.is_for_client) + 2 * u64::from(it.is_for_cluster) + 4 * u64::from(it.databases)
-        }));
-        if let Some(WayBack { lacking, .. }) = &self.way_back {
-            put(lacking.len() as u64);
-            lacking.iter().for_each(|&id| put(id.into()));
+        let flags = self.way_back.as_ref().map_or(0, |it| {
+            let kind = u64::from(it.is_for_client) + 2 * u64::from(it.is_for_cluster);
+            1 + kind + 4 * u64::from(it.databases) + HAS_SKIPPED * u64::from(it.skipped.is_some())
+        });
+        varint::put(&mut out, flags);
+        if let Some(WayBack { lacking, skipped, .. }) = &self.way_back {
+            varint::put(&mut out, lacking.len() as u64);
+            lacking.iter().for_each(|&id| varint::put(&mut out, id.into()));
+            if let Some(skipped) = skipped {
+                skipped.encode(&mut out);
+            }
         }
+        let put = |number: u64| varint::put(&mut out, number);
         let tracks = self.inherited.iter().flat_map(|(&group, track)| [group, track.first, track.end]);
         tracks.chain(Some(self.standby_seen_ms).filter(|&ms| ms > 0)).for_each(put);
         out
@@ -183,13 +200,16 @@ impl Head {
         let mut take = || varint::take(&mut rest);
         if let Some(flags) = take()?.checked_sub(1) {
             let lacking = (0..take()?).map(|_| take()?.try_into().ok()).collect::<Option<_>>()?;
+            let skipped = if flags & HAS_SKIPPED != 0 { Some(Skipped::decode(&mut rest)?) } else { None };
             head.way_back = Some(WayBack {
                 is_for_client: flags & 1 != 0,
                 is_for_cluster: flags & 2 != 0,
                 databases: (flags >> 2) as u8,
                 lacking,
+                skipped,
             });
         }
+        let mut take = || varint::take(&mut rest);
         while let Some(number) = take() {
             match take() {
                 Some(first) => drop(head.inherited.insert(number, Track { first, end: take()? })),
@@ -211,6 +231,11 @@ mod tests {
             is_for_cluster: true,
             databases: 100,
             lacking: vec![7, 300],
+            skipped: Some(Skipped {
+                has_indexes: true,
+                patterns: vec![b"a*".to_vec(), Vec::new()],
+                keys: vec![(3, b"b".to_vec())],
+            }),
         });
         let inherited = [(9, Track { first: 3, end: 5 })].into();
         let mut head = Head { previous_id: "ab".into(), way_back, inherited, ..Head::default() };

@@ -5,6 +5,7 @@ use proto::v1::{self, RecordPlace, ReplicationPosition};
 use super::{
     head::{Head, WayBack},
     record::Place,
+    skipped::Skipped,
 };
 
 impl From<&v1::WayBack> for WayBack {
@@ -16,6 +17,17 @@ impl From<&v1::WayBack> for WayBack {
             is_for_cluster: way_back.is_cluster,
             databases: way_back.databases.try_into().unwrap_or(0),
             lacking,
+            skipped: way_back.skipped.as_ref().map(Into::into),
+        }
+    }
+}
+
+impl From<&v1::SkippedData> for Skipped {
+    fn from(v1::SkippedData { patterns, keys, has_indexes }: &v1::SkippedData) -> Self {
+        Self {
+            has_indexes: *has_indexes,
+            patterns: patterns.iter().map(|pattern| pattern.to_vec()).collect(),
+            keys: keys.iter().map(|key| (key.db.into(), key.name.to_vec())).collect(),
         }
     }
 }

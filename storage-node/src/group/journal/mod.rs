@@ -10,11 +10,12 @@ mod head;
 mod messages;
 pub mod read;
 mod record;
+mod skipped;
 mod standby;
 
 use commands::{Id, journal::cursor::stamp_at};
 use planted::Planted;
-use proto::v1::{ChangeStream, JournalPart, Publication, WayBack};
+use proto::v1::{ChangeStream, JournalPart, Publication, SkippedData, WayBack};
 use resp::encode::{put_bulk, put_head};
 use topology::{Feature, Format, GroupId};
 
@@ -273,6 +274,13 @@ impl Journal {
     pub fn limit_databases(&mut self, count: u32) {
         if let Some(way_back) = &mut self.edit().way_back {
             way_back.databases = count.try_into().unwrap_or(0);
+        }
+    }
+
+    /// Makes a way back that is open leave this data alone.
+    pub fn spare(&mut self, skipped: &SkippedData) {
+        if let Some(way_back) = &mut self.edit().way_back {
+            way_back.skipped = Some(skipped.into());
         }
     }
 

@@ -1,7 +1,7 @@
 //! Appends to the journal what a view's commands have changed, and what has expired or was evicted.
 
 use commands::Id;
-use datatypes::{Event, Journal, Kv as _, ScanContext as _, WriteRules, database, event};
+use datatypes::{Event, Journal, Kv as _, ScanContext as _, Spared, WriteRules, database, event};
 use planted::Bug;
 use topology::{SLOT_COUNT, namespace::name_of};
 
@@ -44,6 +44,12 @@ impl View<'_> {
 
     /// Appends the deletion that an event stands for, if no command has asked for it.
     pub(super) fn append_event(&mut self, db: u8, key: &[u8], event: Event, fields: &[&[u8]]) {
+        // A key that was copied before it was skipped has long been another than the origin's.
+        if self.journal_spares(Spared::Anything)
+            && self.journal_spares(Spared::Key { db: self.databases().selected(db), name: key })
+        {
+            return;
+        }
         if event == event::EXPIRED
             || event == event::EVICTED && !self.changes.journal.planted.has(Bug::UnjournalledEviction)
         {
@@ -76,5 +82,9 @@ impl Journal for View<'_> {
 
     fn journal_refuses(&self, id: u16) -> bool {
         self.changes.journal.head.refuses(id)
+    }
+
+    fn journal_spares(&self, data: Spared<'_>) -> bool {
+        self.changes.journal.head.spares(data)
     }
 }

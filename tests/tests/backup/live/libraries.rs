@@ -6,7 +6,9 @@ use miraft_tests::{
     resp::{Connection, play, run},
 };
 
-use super::{assert_refused, await_problem, await_reply, connect, import, importing, origin};
+use super::{
+    assert_refused, await_problem, await_reply, connect, import, importing, origin, skipped::REFUSAL,
+};
 
 /// Loads a library whose one function returns the library's name.
 async fn load(client: &mut Connection, name: &str, function: &str) -> String {
@@ -78,10 +80,20 @@ async fn a_library_of_the_cluster_gives_way_only_when_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn clients_load_libraries_if_those_of_the_origin_are_skipped() {
+async fn clients_load_libraries_if_those_of_the_origin_are_skipped_and_never_replace_those() {
     let (_redis, cluster) = copied("", " --skip function").await;
-    assert_eq!(load(&mut connect(&cluster.plain()).await, "ported", "f").await, "ported");
+    let new = &mut connect(&cluster.plain()).await;
+    assert_eq!(load(new, "first", "ported").await, "first");
     import(&cluster.plain(), "cutover").await.unwrap();
+    // From here on, a change would reach the origin's libraries.
+    assert_eq!(load(new, "first", "ported").await, "first");
+    for (library, function) in [("first", "changed"), ("gone", "new"), ("new", "G")] {
+        assert!(load(new, library, function).await.contains(REFUSAL), "{library}");
+    }
+    for command in ["FUNCTION DELETE first", "FUNCTION FLUSH"] {
+        assert!(run(new, command).await.contains(REFUSAL), "{command}");
+    }
+    play(new, "FUNCTION DELETE own => OK\nFLUSHALL => OK").await;
 }
 
 #[tokio::test]

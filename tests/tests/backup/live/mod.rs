@@ -14,6 +14,7 @@ mod refusals;
 mod replicas;
 mod returns;
 mod second_copy;
+mod skipped;
 mod upgrade;
 
 use std::{collections::BTreeMap, process::Command};

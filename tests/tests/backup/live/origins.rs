@@ -388,10 +388,17 @@ async fn an_origin_is_reached_with_tls_and_its_password_leaves_the_process_list(
     play(&mut connect(&proxy).await, "GET a => 1").await;
 
     play(old, &format!("CONFIG SET tls-ca-cert-file {ca} tls-replication yes => OK")).await;
-    for step in ["check", "cutover"] {
-        let report = import(&proxy, &format!("{step} {url} --origin-cacert {ca}")).await.unwrap();
-        assert!(report.contains("plain text"), "{report}");
+    let step = async |words: &str| import(&proxy, &format!("{words} {url} --origin-cacert {ca}")).await;
+    assert!(step("check").await.unwrap().contains("--back-without-tls"));
+    for has_tls in ["no", "yes"] {
+        play(old, &format!("CONFIG SET tls-replication {has_tls} => OK")).await;
+        assert_refused(step("cutover").await, "--back-without-tls");
+        play(old, &format!("CONFIG GET tls-replication => [tls-replication {has_tls}]\nSET a 2 => OK")).await;
     }
+    step("cutover --back-without-tls").await.unwrap();
+    step("back").await.unwrap();
+    play(old, "CONFIG SET tls-replication yes => OK").await;
+    assert_refused(step("back").await, "--back-without-tls");
     play(old, "CONFIG SET tls-auth-clients yes => OK").await;
     assert_refused(import(&proxy, &format!("compare {url} --origin-cacert {ca}")).await, "--origin-key");
 }

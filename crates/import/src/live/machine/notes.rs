@@ -220,6 +220,12 @@ notes! {
     Failures failures: u64,
     /// The number of databases to which clients may write since the cut-over. Miraft 0.12 has not noted it.
     Databases databases: u64,
+    /// True if the cluster refuses the writes that would reach skipped data. Miraft 0.13 has not made it do so.
+    Spares spares: bool,
+    /// The names of the function libraries that only the origin had at the cut-over.
+    SparedLibraries spared_libraries: Vec<String>,
+    /// The names of the functions of those libraries.
+    SparedFunctions spared_functions: Vec<String>,
     /// The RDB version of a full copy to the origin; 0 if the data decides it.
     RdbVersion rdb_version: u64,
     /// The number of keys that the origin had evicted when it began to follow. Miraft 0.12 has not noted it.
