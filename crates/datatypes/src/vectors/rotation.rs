@@ -1,6 +1,9 @@
 //! The fixed rotation that spreads a vector evenly over its dimensions, so that each sign of the result tells as much as any other.
 //!
 //! It alternates random changes of sign with Hadamard transforms (Ailon, Chazelle: "The fast Johnson-Lindenstrauss transform", 2009).
+//! The four rounds, the alternating blocks and the step over both halves are the design of `FhtKacRotator` in the RaBitQ Library
+//! (Apache-2.0; `docs/docs/rabitq/rotator.md` in github.com/VectorDB-NTU/RaBitQ-Library, at commit 0cb67e54).
+//!
 //! Stored codes depend on it, so it must never change.
 
 use std::f32::consts::FRAC_1_SQRT_2;
