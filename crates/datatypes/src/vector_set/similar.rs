@@ -28,7 +28,7 @@ impl VectorSet {
         check: &mut dyn FnMut() -> Result<(), E>,
     ) -> Result<Vec<(f64, Member)>, E> {
         let (direction, mut best) = (self.shape.direction(query), Best::new(wanted.count));
-        // Returns the filter's verdict, unless the element is too far to need one.
+        // Returns the distance, and the filter's verdict unless the element is too far to need one.
         let offer = |best: &mut Best<_, _>, member: Member, check: &mut dyn FnMut() -> Result<(), E>| {
             check()?;
             let distance = self.shape.distance((query, &direction), &member.vector);
@@ -38,7 +38,7 @@ impl VectorSet {
             if passes == Some(true) {
                 best.offer(distance, member.name.clone(), member);
             }
-            Ok::<_, E>(passes)
+            Ok::<_, E>((distance, passes))
         };
         match wanted
             .effort
@@ -51,7 +51,9 @@ impl VectorSet {
                 while refused < wanted.refused_max
                     && let Some(id) = search.next(kv, best.limit(), &mut |_| check())?
                 {
-                    if let Some(passes) = offer(&mut best, self.by_id(kv, &id)?, check)? {
+                    let (distance, passes) = offer(&mut best, self.by_id(kv, &id)?, check)?;
+                    search.note(distance);
+                    if let Some(passes) = passes {
                         search.judge(passes);
                         refused += usize::from(!passes);
                     }

@@ -19,6 +19,10 @@ const LEVEL_MAX: u8 = (1 << PLANES) - 1;
 const KEPT: f32 = 0.963;
 /// The standard error of the estimated product of two unit vectors, times the square root of their dimensions.
 const ERROR: f32 = 0.8;
+/// The most by which rounding to single precision and the rotation move two vectors apart, as a share of their length.
+const ROUNDING: f32 = 1.0 / (1 << 20) as f32;
+/// Two codes are alike if their lengths and their signs differ by at most one part in so many.
+const ALIKE: u8 = 16;
 
 /// Returns the length of the code of a rotated vector with so many dimensions.
 pub fn bytes(dimensions: usize) -> usize {
@@ -48,6 +52,25 @@ pub fn encode(vector: &[f32], centre: &[f32], out: &mut Vec<u8>) {
     }
 }
 
+/// Returns true if two codes describe nearly the same residual, so that their estimates cannot tell the vectors apart.
+pub fn are_alike(a: &[u8], b: &[u8]) -> bool {
+    let start = |code: &[u8]| {
+        let (length, signs) = (code.first_chunk()?, code.get(8..)?.first_chunk()?);
+        Some((f32::from_le_bytes(*length), u64::from_le_bytes(*signs)))
+    };
+    start(a).zip(start(b)).is_some_and(|((length, signs), (other_length, other_signs))| {
+        (signs ^ other_signs).count_ones() <= u64::BITS / u32::from(ALIKE)
+            && (length - other_length).abs() <= length / f32::from(ALIKE)
+    })
+}
+
+/// Returns the *blur* of a page, which is the most by which rounding misleads about its vectors. It is a length for L2, and
+/// otherwise a distance.
+pub fn blur(metric: Metric, query: &[f32], centre: &[f32]) -> f32 {
+    let [query, centre] = [query, centre].map(|vector| product(vector, vector).sqrt());
+    ROUNDING * if metric == Metric::L2 { query.max(centre) } else { 1.0 + query * centre }
+}
+
 /// The estimate of the distances between a query and the vectors of one page.
 pub struct Estimate<'a> {
     /// The metric, which is not the cosine.
@@ -56,6 +79,8 @@ pub struct Estimate<'a> {
     pub centre: &'a [f32],
     /// The number of standard errors that is taken off each distance.
     pub margin: f32,
+    /// The [`blur`] that is taken off each distance too.
+    pub blur: f32,
     /// The entries of the page, each of which is an id and a code.
     pub entries: &'a [u8],
     pub id_bytes: usize,
@@ -88,9 +113,11 @@ impl WithSimd for Estimate<'_> {
             }
             planes.push(std::array::from_fn(|bit| plane(&levels, bit)));
         }
-        let (base, own, weight) =
-            if is_l2 { (square, 1.0, 2.0) } else { (1.0 - product(self.query, self.centre), 0.0, 1.0) };
-        let slack = weight * self.margin * ERROR * deviation;
+        let (base, own, weight) = match is_l2 {
+            true => (square - self.blur * (2.0 * square.sqrt() + self.blur), 1.0, 2.0),
+            false => (1.0 - product(self.query, self.centre) - self.blur, 0.0, 1.0),
+        };
+        let slack = weight * (self.margin * ERROR * deviation + own * self.blur);
         let gain = weight * STEP * deviation / KEPT;
         let middle = f32::from(LEVEL_MAX) * probe.len() as f32 / 2.0;
 
@@ -127,8 +154,16 @@ mod tests {
         vectors.iter().for_each(|vector| encode(vector, &centre, &mut entries));
         for metric in [Metric::L2, Metric::InnerProduct] {
             let [low, high] = [2.0, -2.0].map(|margin| {
-                Estimate { metric, query: &query, centre: &centre, margin, entries: &entries, id_bytes: 0 }
-                    .distances()
+                Estimate {
+                    metric,
+                    query: &query,
+                    centre: &centre,
+                    margin,
+                    blur: 0.0,
+                    entries: &entries,
+                    id_bytes: 0,
+                }
+                .distances()
             });
             let exact = vectors.iter().map(|vector| metric.distance(&query, vector) as f32);
             let inside =

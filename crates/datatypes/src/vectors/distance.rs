@@ -1,6 +1,12 @@
 //! The exact distances between vectors, with the widest SIMD instructions that the processor has.
 
+use std::ops::RangeInclusive;
+
 use pulp::{Arch, Simd, WithSimd};
+
+/// The sums of squares of single precision that have neither overflowed, nor lost digits because their terms were too small.
+const SQUARES: RangeInclusive<f32> = 1e-30..=f32::MAX;
+const LANES: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
@@ -14,18 +20,69 @@ pub enum Metric {
 
 impl Metric {
     /// Returns the distance between two vectors of the same length. One that contains NaN is infinitely far.
+    ///
+    /// The sums have single precision, unless they leave its range.
     pub fn distance(self, a: &[f32], b: &[f32]) -> f64 {
-        let inner = |a, b| f64::from(product(a, b));
+        let in_range = |sum: f32| SQUARES.contains(&sum).then_some(f64::from(sum));
+        let single = match self {
+            Self::L2 => in_range(squared_distance(a, b)),
+            Self::InnerProduct => Some(1.0 - f64::from(product(a, b))).filter(|it| it.is_finite()),
+            Self::Cosine => in_range(product(a, a))
+                .zip(in_range(product(b, b)))
+                .map(|(first, second)| cosine_distance(product(a, b).into(), first * second)),
+        };
+        single.unwrap_or_else(|| {
+            let [a, b] = [a, b].map(|vector| Vec::from_iter(vector.iter().copied().map(f64::from)));
+            self.double_distance(&a, &b)
+        })
+    }
+
+    /// Returns the distance like [`Self::distance`], but in double precision.
+    pub fn double_distance(self, a: &[f64], b: &[f64]) -> f64 {
+        let inner = |a: &[f64], b: &[f64]| sum(a, b, |a, b| a * b);
         let distance = match self {
-            Self::L2 => squared_distance(a, b).into(),
+            Self::L2 => sum(a, b, |a, b| (a - b) * (a - b)),
             Self::InnerProduct => 1.0 - inner(a, b),
-            Self::Cosine => match (inner(a, a) * inner(b, b)).sqrt() {
-                0.0 => 1.0,
-                lengths => (1.0 - inner(a, b) / lengths).clamp(0.0, 2.0),
+            Self::Cosine => match [inner(a, a), inner(b, b)] {
+                [first, second] if [first, second, first * second].iter().all(|it| it.is_normal()) => {
+                    cosine_distance(inner(a, b), first * second)
+                }
+                _ => {
+                    let [a, b] = [a, b].map(scaled_to_one);
+                    cosine_distance(inner(&a, &b), inner(&a, &a) * inner(&b, &b))
+                }
             },
         };
         if distance.is_nan() { f64::INFINITY } else { distance }
     }
+}
+
+/// Returns the cosine distance of two vectors with this inner product, whose squared lengths multiply to `squares`.
+fn cosine_distance(inner: f64, squares: f64) -> f64 {
+    if squares == 0.0 { 1.0 } else { (1.0 - inner / squares.sqrt()).clamp(0.0, 2.0) }
+}
+
+/// Returns the largest absolute value of some numbers.
+pub fn magnitude(numbers: &[f64]) -> f64 {
+    numbers.iter().fold(0.0, |largest, number| number.abs().max(largest))
+}
+
+/// Returns the vector of the same direction whose magnitude is 1. A zero vector stays one.
+pub fn scaled_to_one(vector: &[f64]) -> Vec<f64> {
+    let divisor = magnitude(vector).max(f64::MIN_POSITIVE);
+    vector.iter().map(|number| number / divisor).collect()
+}
+
+/// Adds a term for each dimension, in independent lanes that the compiler turns into SIMD instructions.
+fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+    let [(a, a_rest), (b, b_rest)] = [a, b].map(<[f64]>::as_chunks::<LANES>);
+    let mut sums = [0.0; LANES];
+    for (a, b) in a.iter().zip(b) {
+        for ((sum, a), b) in sums.iter_mut().zip(a).zip(b) {
+            *sum += term(*a, *b);
+        }
+    }
+    sums.into_iter().chain(a_rest.iter().zip(b_rest).map(|(a, b)| term(*a, *b))).sum()
 }
 
 /// Returns the inner product.

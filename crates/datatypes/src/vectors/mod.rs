@@ -9,7 +9,7 @@ mod partitions;
 mod rotation;
 
 pub use best::Best;
-pub use distance::{Metric, product, squared_distance};
+pub use distance::{Metric, magnitude, product, scaled_to_one, squared_distance};
 pub use partitions::{Changes, Editor, Fetch, Partitions, Search};
 pub(crate) use rotation::hadamard;
 

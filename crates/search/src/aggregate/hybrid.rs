@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use datatypes::StoreError;
 use resp::Reply;
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
 };
 use crate::{
     budget::Budget,
-    codec::wire,
+    codec::{Decoder, Encoder, Wire},
     definition::{Field, Kind},
     error::{Error, check_limit},
     find::{Context, Formula, Hit, Wanted, find},
@@ -74,10 +75,28 @@ pub struct Contender {
     id: DocumentId,
     key: Bytes,
     scores: [Option<f64>; 2],
+    /// The distance of the vector, which orders those that are too near to differ in their score.
+    distance: Option<f64>,
     row: Row,
 }
 
-wire!(Contender { id, key, scores, row });
+impl Wire for Contender {
+    fn put(&self, encoder: &mut Encoder) {
+        (self.id, self.key.clone()).put(encoder);
+        self.scores[0].put(encoder);
+        // A proxy of format 13 reads the last number of this list, and a group of that format sends no distance.
+        Vec::from_iter(self.distance.into_iter().chain(self.scores[1])).put(encoder);
+        self.row.put(encoder);
+    }
+
+    fn take(decoder: &mut Decoder<'_>) -> Result<Self, StoreError> {
+        let (id, key) = Wire::take(decoder)?;
+        let of_text = Wire::take(decoder)?;
+        let mut of_vector = Vec::<f64>::take(decoder)?;
+        let scores = [of_text, of_vector.pop()];
+        Ok(Self { id, key, scores, distance: of_vector.pop(), row: Wire::take(decoder)? })
+    }
+}
 
 impl Hybrid {
     pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {
@@ -244,15 +263,19 @@ impl Hybrid {
             let similarity =
                 if metric == Metric::L2 { 1.0 / (1.0 + hit.distance) } else { 1.0 - hit.distance / 2.0 };
             if hit.distance <= self.radius {
-                best.entry(hit.id).or_insert(([None; 2], hit)).0[1] = Some(similarity);
+                let distance = hit.distance;
+                let (scores, kept) = best.entry(hit.id).or_insert(([None; 2], hit));
+                scores[1] = Some(similarity);
+                kept.distance = distance;
             }
             Ok(())
         })?;
         let mut bytes = 0;
         let contenders = best.into_iter().map(|(id, (scores, hit))| {
+            let distance = scores[1].map(|_| hit.distance);
             let (key, row) = (cx.key_of(index, &hit)?, self.aggregation.row(cx, index, &loads, hit)?);
             cx.budget.hold(&mut bytes, row.bytes())?;
-            Ok(Contender { id, key, scores, row })
+            Ok(Contender { id, key, scores, distance, row })
         });
         contenders.collect()
     }
@@ -266,7 +289,14 @@ impl Hybrid {
         let mut ranked = Vec::from_iter(contenders.into_iter().map(|contender| (0.0, contender)));
         for (side, depth) in self.depths().into_iter().enumerate() {
             let score = |it: &Contender| it.scores[side].map_or(Value::Null, Value::Number);
-            ranked.sort_by(|(_, a), (_, b)| score(a).order(&score(b), true).then(a.id.cmp(&b.id)));
+            let distance =
+                |it: &Contender| it.distance.filter(|_| side == 1).map_or(Value::Null, Value::Number);
+            ranked.sort_by(|(_, a), (_, b)| {
+                score(a)
+                    .order(&score(b), true)
+                    .then(distance(a).order(&distance(b), false))
+                    .then(a.id.cmp(&b.id))
+            });
             for (rank, (fused, contender)) in (1..).zip(&mut ranked) {
                 contender.scores[side].take_if(|_| rank > depth);
                 *fused += contender.scores[side].map_or(0.0, |score| match self.fusion {

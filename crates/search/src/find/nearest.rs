@@ -23,7 +23,7 @@ use crate::{
         vectors::parse_vector_id,
     },
     query::{Node, Origin},
-    vector::Ruler,
+    vector::{Element, Ruler},
 };
 
 /// A search is exact among so many candidates, so many for each neighbour, and so many times the square root of all documents.
@@ -52,13 +52,21 @@ impl<'a> Finder<'a, '_> {
         let (field, kind, ruler) = self.field(origin);
         let documents = self.index.totals(self.cx.kv)?.documents as usize;
         let few = EXACT_MAX.max(EXACT_FOR_EACH.saturating_mul(count)).max(EXACT_FOR_ROOT * documents.isqrt());
-        let approximate =
-            self.index.partitions(field).zip(kind.effort(origin.effort)).filter(|_| documents > few);
+        let effort =
+            kind.effort(origin.effort).filter(|_| documents > few && !ruler.has_out_of_range(&origin.vector));
+        let approximate = self.index.partitions(field).zip(effort);
         self.need_check = keys.is_some() || !matches!(self.query.root, Node::All);
         let most = if approximate.is_some() { few } else { usize::MAX };
         let candidates = if self.need_check { self.candidates(keys, most)? } else { None };
         if let Some((partitions, effort)) = approximate.filter(|_| candidates.is_none()) {
-            return self.search(origin, count, partitions.search(&ruler.origin, count, effort));
+            let mut search =
+                partitions.search(&kind.element.rounded(kind.metric, &origin.vector), count, effort);
+            search.is_rounded = kind.element == Element::Float64;
+            if let Some(hits) = self.search(origin, count, search)? {
+                return Ok(hits);
+            }
+            // The search has used up the documents that are due.
+            self.derive_due()?;
         }
         let measured = self.measure(origin, candidates.as_deref())?.into_iter();
         // Distances may be negative, so they need the same encoding as numbers do in postings.
@@ -72,13 +80,19 @@ impl<'a> Finder<'a, '_> {
         Ok(hits)
     }
 
-    /// Measures and checks the candidates that a search in the partitions proposes.
-    fn search(&mut self, origin: &Origin, count: usize, mut search: Search<'_>) -> Result<Vec<Hit>, Error> {
+    /// Measures and checks the candidates that a search in the partitions proposes. Returns `None` if a neighbour is out of
+    /// their range, because they may then have missed nearer ones.
+    fn search(
+        &mut self,
+        origin: &Origin,
+        count: usize,
+        mut search: Search<'_>,
+    ) -> Result<Option<Vec<Hit>>, Error> {
         let (field, _, mut ruler) = self.field(origin);
         let (mut best, mut seen) = (Best::new(count), BTreeSet::from_iter(self.due.keys().copied()));
         for (id, distance) in self.measure_due(field, &mut ruler, None)? {
             if let Some(hit) = self.examine(id, distance)? {
-                best.offer(distance, id, hit);
+                best.offer(distance, id, (hit, false));
             }
         }
         loop {
@@ -88,16 +102,21 @@ impl<'a> Finder<'a, '_> {
             if !self.cx.slots.contains(id.slot) || !seen.insert(id) {
                 continue;
             }
-            let distance = ruler.distance(&self.vectors(field, id)?.ok_or(CORRUPT)?);
+            let vectors = self.vectors(field, id)?.ok_or(CORRUPT)?;
+            let distance = ruler.distance(&vectors);
+            search.note(distance);
             if distance <= best.limit() {
                 let hit = self.examine(id, distance)?;
                 search.judge(hit.is_some());
                 if let Some(hit) = hit {
-                    best.offer(distance, id, hit);
+                    best.offer(distance, id, (hit, ruler.has_out_of_range(&vectors)));
                 }
             }
         }
-        Ok(best.into_sorted().map(|(_, _, hit)| hit).collect())
+        Ok(best
+            .into_sorted()
+            .map(|(_, _, (hit, is_out_of_range))| (!is_out_of_range).then_some(hit))
+            .collect())
     }
 
     fn vectors(&mut self, field: &Field, id: DocumentId) -> Result<Option<Bytes>, Error> {

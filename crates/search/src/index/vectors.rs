@@ -47,10 +47,9 @@ impl Index {
         kind: &VectorKind,
         id: &[u8],
     ) -> Result<Vec<f32>, StoreError> {
-        let ((id, ordinal), mut vector) = (parse_vector_id(id)?, Vec::new());
+        let (id, ordinal) = parse_vector_id(id)?;
         let all = kv.get(&self.keys().vectors(field.number, id))?.ok_or(CORRUPT)?;
-        kind.element.decode(all.chunks_exact(kind.bytes()).nth(ordinal).ok_or(CORRUPT)?, &mut vector);
-        Ok(vector)
+        Ok(kind.element.rounded(kind.metric, all.chunks_exact(kind.bytes()).nth(ordinal).ok_or(CORRUPT)?))
     }
 
     /// [Renews the centre](datatypes::vectors::Editor::renew_centre) of the next page of vectors. `last` and the result are the

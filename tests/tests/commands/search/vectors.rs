@@ -1,5 +1,6 @@
 //! Tests approximate searches and vector sets through a split and a crash.
 
+use miraft_tests::rng::Rng;
 use test_kit::by_tier;
 
 use super::*;
@@ -64,6 +65,46 @@ async fn vectors_are_found_after_removals_a_split_and_a_crash() {
     check(&mut cluster.connect().await, count / 6, count).await;
     cluster.miraft("cluster verify").unwrap();
     assert!(!cluster.miraft("doctor").unwrap_or_else(|findings| findings).contains("search index"));
+}
+
+#[tokio::test]
+async fn vectors_of_double_precision_have_exact_neighbours_in_the_pages() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let mut client = cluster.connect().await;
+    play(&mut client, "FT.CREATE times SCHEMA t VECTOR HNSW 6 TYPE FLOAT64 DIM 1 DISTANCE_METRIC L2 => OK")
+        .await;
+    let time = |seconds: f64| (1.7e9 + seconds).to_le_bytes().to_vec();
+    let write =
+        |at: u16| encode([b"HSET".to_vec(), at.to_string().into_bytes(), b"t".to_vec(), time(at.into())]);
+    client.pipeline(&Vec::from_iter((0..2100).map(write))).await.unwrap();
+    let query = "FT.SEARCH|times|*=>[KNN 2 @t $q AS d]|RETURN|1|d|DIALECT|2|PARAMS|2|q".split('|');
+    let found = client.call(query.map(Vec::from).chain([time(1040.25)])).await.unwrap();
+    assert_eq!(found.to_string(), "[2 1040 [d 0.0625] 1041 [d 0.5625]]");
+}
+
+#[tokio::test]
+async fn zero_vectors_do_not_hide_the_neighbours_in_a_set() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let (mut client, mut rng) = (cluster.connect().await, Rng::new(0, "directions"));
+    let mut direction = || String::from_iter((0..32).map(|_| *rng.pick(&[" -2", " -1", " 1", " 2"])));
+    for first in (0..800).step_by(200) {
+        let lines = (first..first + 200).flat_map(|at| {
+            let vectors = [direction(), " 0".repeat(32), " 0".repeat(32), " 0".repeat(32)];
+            vectors
+                .into_iter()
+                .zip(0..)
+                .map(move |(vector, copy)| format!("VADD set VALUES 32{vector} {at}.{copy}"))
+        });
+        send_all(&mut client, Vec::from_iter(lines)).await;
+    }
+    let mut right = 0;
+    for _ in 0..10 {
+        let query = format!("VSIM set VALUES 32{}", direction());
+        let found = client.run(&query).await.unwrap();
+        let exact = client.run(&format!("{query} TRUTH")).await.unwrap();
+        right += found.items().iter().filter(|name| exact.items().contains(name)).count();
+    }
+    assert!(right >= 90, "{right} of 100");
 }
 
 #[tokio::test]

@@ -5,10 +5,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::{
-    CENTRE, CORRUPT, Changes, HEADER, Header, LOCATION, PAGE, Partitions, Records, Shape,
-    nearest::Probe,
-    number,
-    split::{Member, mean},
+    CENTRE, CORRUPT, Changes, HEADER, Header, LOCATION, PAGE, Partitions, Records, Shape, nearest::Probe,
+    number, split::Member,
 };
 use crate::{
     Kv, StoreError,
@@ -92,7 +90,7 @@ impl Editor<'_> {
         };
         let mut page = self.open(level, number(name)?, Vec::new())?;
         let members = Some(self.members(&page)?).filter(|members| !members.is_empty()).ok_or(CORRUPT)?;
-        let centre = mean(&members);
+        let centre = self.centre_of(&members);
         self.set_centre(page.number, &centre, false);
         page.entries.clear();
         for (id, vector) in &members {
@@ -124,11 +122,17 @@ impl Editor<'_> {
             self.records.header.root = page.number;
             page
         } else {
-            let probe = Probe { vector: &vector, metric: Metric::L2, breadth: BREADTH, margin: MARGIN };
-            let mut nearest =
-                self.records.nearest_pages(level, probe, 1, &mut |_| Ok::<_, StoreError>(()))?;
-            let (number, centre) = nearest.pop().ok_or(CORRUPT)?;
-            self.open(level, number, centre)?
+            let probe = Probe {
+                vector: &vector,
+                metric: Metric::L2,
+                breadth: BREADTH,
+                margin: MARGIN,
+                passes_crowds: false,
+            };
+            let spend = &mut |_| Ok::<_, StoreError>(());
+            let mut pages = self.records.near_pages(level, probe, spend)?;
+            let nearest = self.records.next_page(&mut pages, probe, spend)?.ok_or(CORRUPT)?;
+            self.open(level, nearest.number, nearest.centre)?
         };
         self.add(&mut page, id, &vector, false);
         if page.len() > page.shape.capacity() {

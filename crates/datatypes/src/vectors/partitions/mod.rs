@@ -12,6 +12,7 @@
 //! Invariants: each id is in exactly one page, which its location names. The root is the only page of the highest level. The
 //! centre of a page changes only together with its codes. No vector means no record.
 
+mod candidates;
 mod edit;
 mod nearest;
 mod search;
@@ -42,6 +43,8 @@ const CAPACITY_MAX: usize = if cfg!(test) { CAPACITY_MIN } else { 256 };
 const PAGE_BYTES: usize = 64 << 10;
 /// The largest magnitude of a number. Sums of the squares of larger ones could overflow.
 const MAGNITUDE_MAX: f32 = 1e15;
+/// The least magnitude of a vector whose differences from its neighbours have squares in single precision.
+const MAGNITUDE_MIN: f32 = 1e-12;
 
 /// The partitions whose store keys begin with one prefix.
 #[derive(Debug, Clone)]
@@ -60,6 +63,13 @@ impl Partitions {
         self.shape(0).ids(if is_leaf { value } else { &[] })
     }
 
+    /// Returns true if a vector of this [magnitude](super::magnitude) is too long or too short to be placed by its value.
+    pub fn is_out_of_range(magnitude: f64) -> bool {
+        magnitude > 0.0
+            && magnitude.is_finite()
+            && !(f64::from(MAGNITUDE_MIN)..=f64::from(MAGNITUDE_MAX)).contains(&magnitude)
+    }
+
     fn key(&self, kind: &[u8], rest: &[u8]) -> Vec<u8> {
         [&self.prefix, kind, rest].concat()
     }
@@ -69,11 +79,11 @@ impl Partitions {
         Shape { id_bytes, entry_bytes: id_bytes + code::bytes(rotation::padded(self.dimensions)) }
     }
 
-    /// Returns a vector in the form that centres have. Unit vectors stand in for angles.
+    /// Returns a vector in the form that centres have. Unit vectors stand in for angles, and the zero vector for any with NaN
+    /// or an infinity.
     fn prepare(&self, vector: &[f32]) -> Vec<f32> {
-        let finite =
-            vector.iter().map(|it| if it.is_nan() { 0.0 } else { it.clamp(-MAGNITUDE_MAX, MAGNITUDE_MAX) });
-        let mut vector = Vec::from_iter(finite);
+        let numbers = if vector.iter().all(|number| number.is_finite()) { vector } else { &[] };
+        let mut vector = Vec::from_iter(numbers.iter().map(|it| it.clamp(-MAGNITUDE_MAX, MAGNITUDE_MAX)));
         vector.resize(self.dimensions, 0.0);
         if self.metric == Metric::Cosine {
             let scale = product(&vector, &vector).max(f32::MIN_POSITIVE).sqrt().recip();
@@ -97,6 +107,10 @@ impl Shape {
 
     fn ids(self, entries: &[u8]) -> impl Iterator<Item = &[u8]> {
         entries.chunks_exact(self.entry_bytes).map(move |entry| &entry[..self.id_bytes])
+    }
+
+    fn codes(self, entries: &[u8]) -> impl ExactSizeIterator<Item = &[u8]> {
+        entries.chunks_exact(self.entry_bytes).map(move |entry| &entry[self.id_bytes..])
     }
 }
 

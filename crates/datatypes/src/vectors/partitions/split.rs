@@ -3,17 +3,19 @@
 use super::{Editor, edit::Page};
 use crate::{
     StoreError,
-    vectors::{product, squared_distance},
+    vectors::{Metric, product, squared_distance},
 };
 
 const ROUNDS: usize = 6;
 /// A split leaves each page at least its capacity divided by this.
 const SMALLEST: usize = 4;
+/// A member is an outlier if its squared distance from the mean is so many times that of the median member.
+const OUTLYING: f32 = 16.0;
 
 /// An id and its rotated vector.
 pub(super) type Member = (Vec<u8>, Vec<f32>);
 
-pub(super) fn mean(members: &[Member]) -> Vec<f32> {
+fn mean(members: &[Member]) -> Vec<f32> {
     let mut mean = vec![0.0; members[0].1.len()];
     for (_, vector) in members {
         mean.iter_mut().zip(vector).for_each(|(sum, number)| *sum += number);
@@ -45,10 +47,27 @@ fn bisect(mut members: Vec<Member>, least: usize) -> [Vec<Member>; 2] {
 }
 
 impl Editor<'_> {
+    /// Returns the centre for a page with these members. Under L2 it leaves out outliers, which would pull the page away from
+    /// the queries for all others. Under the inner product, those are the best matches.
+    pub(super) fn centre_of(&self, members: &[Member]) -> Vec<f32> {
+        let centre = mean(members);
+        if self.records.partitions.metric != Metric::L2 {
+            return centre;
+        }
+        let distances = Vec::from_iter(members.iter().map(|(_, vector)| squared_distance(&centre, vector)));
+        let median = *distances.clone().select_nth_unstable_by(members.len() / 2, f32::total_cmp).1;
+        let is_inside = |distance: &f32| *distance <= OUTLYING * median;
+        if median.is_nan() || distances.iter().all(is_inside) {
+            return centre;
+        }
+        let inside = members.iter().zip(&distances).filter(|(_, distance)| is_inside(distance));
+        self.centre_of(&Vec::from_iter(inside.map(|(member, _)| member.clone())))
+    }
+
     pub(super) fn split(&mut self, old: &Page) -> Result<(), StoreError> {
         let (level, was_root) = (old.level, self.records.header.is_top(old.level));
         for members in bisect(self.members(old)?, old.shape.capacity() / SMALLEST) {
-            let mut page = self.create(level, mean(&members));
+            let mut page = self.create(level, self.centre_of(&members));
             members.iter().for_each(|(id, vector)| self.add(&mut page, id, vector, true));
             let id = page.number.to_be_bytes();
             self.save(page);

@@ -1,7 +1,5 @@
 //! Tests that partitions keep their invariants through any changes, and find the nearest vectors in few of their pages.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::{Random, mem::MemKv, vectors::Best};
 
@@ -72,18 +70,19 @@ impl Fixture {
         let [mut found, mut exact] = [(); 2].map(|()| Best::new(10));
         while let Some(id) = search.next(&mut self.kv, found.limit(), spend).unwrap() {
             spend(0).unwrap();
+            let distance = metric.distance(query, &self.vectors[&id[..]]);
+            search.note(distance);
             search.judge(passes(&id));
             if passes(&id) {
-                found.offer(metric.distance(query, &self.vectors[&id[..]]), id, ());
+                found.offer(distance, id, ());
             }
         }
         self.vectors
             .iter()
             .filter(|(id, _)| passes(*id))
             .for_each(|(id, vector)| exact.offer(metric.distance(query, vector), id.to_vec(), ()));
-        let [found, exact] =
-            [found, exact].map(|best| BTreeSet::from_iter(best.into_sorted().map(|it| it.1)));
-        (found.intersection(&exact).count() as f64 / exact.len().max(1) as f64, reads)
+        let right = found.into_sorted().filter(|(distance, ..)| *distance <= exact.limit()).count();
+        (right as f64 / exact.into_sorted().count().max(1) as f64, reads)
     }
 }
 
@@ -135,6 +134,59 @@ fn equal_and_odd_vectors_fill_pages_evenly() {
                 200
             );
         }
+    }
+}
+
+/// Returns a unit vector near one of many directions, like the embedding of a text.
+fn embedding(random: &mut Random) -> Vec<f32> {
+    let topic = point(&mut Random::new(random.below(60)), 48, 0.0);
+    let vector = Vec::from_iter(topic.iter().zip(point(random, 48, 0.0)).map(|(topic, own)| topic + own));
+    let length = product(&vector, &vector).sqrt();
+    vector.iter().map(|number| number / length).collect()
+}
+
+#[test]
+fn odd_vectors_do_not_hide_the_neighbours() {
+    use Metric::{Cosine, InnerProduct, L2};
+    // Format 13 has left outliers in the centres under L2, as the inner product still does.
+    for (built_by, metric, odd, count) in [
+        (Cosine, Cosine, 0.0, 600),
+        (Cosine, Cosine, f32::NAN, 200),
+        (L2, L2, 0.0, 600),
+        (L2, L2, f32::INFINITY, 200),
+        (L2, L2, f32::MAX, 100),
+        (InnerProduct, L2, f32::MAX, 40),
+        (InnerProduct, InnerProduct, 0.0, 200),
+    ] {
+        let (mut fixture, mut random) = (Fixture::new(built_by, 48), Random::new(3));
+        for id in 0..400 {
+            fixture.set(id, Some(embedding(&mut random)));
+            for copy in u32::from(id) * count / 400..u32::from(id + 1) * count / 400 {
+                fixture.set(1000 + copy as u16, Some(vec![odd; 48]));
+            }
+        }
+        fixture.partitions.metric = metric;
+        let results = Vec::from_iter((0..20).map(|_| fixture.search(&embedding(&mut random), |_| true)));
+        let recall = results.iter().map(|(recall, _)| recall).sum::<f64>() / 20.0;
+        let reads = results.iter().map(|(_, reads)| reads).sum::<usize>() / 20;
+        assert!(
+            recall >= 0.9 && reads < 320,
+            "{built_by:?} {metric:?} with {count} of {odd}: {recall} in {reads} reads"
+        );
+    }
+}
+
+#[test]
+fn an_outlier_takes_no_other_vector_out_of_reach() {
+    let (mut fixture, mut random) = (Fixture::new(Metric::L2, 4), Random::new(4));
+    for id in 0..500 {
+        fixture.set(id, Some(point(&mut random, 4, if id == 100 { 1e6 } else { 0.0 })));
+    }
+    for (id, vector) in fixture.vectors.iter().filter(|(_, vector)| vector[0] < 1e3) {
+        let mut search = fixture.partitions.search(vector, 1, 1.0);
+        let spend = &mut |_| Ok::<_, StoreError>(());
+        let mut proposed = std::iter::from_fn(|| search.next(&mut fixture.kv, 1e-3, spend).unwrap());
+        assert!(proposed.any(|found| found == id), "{vector:?}");
     }
 }
 
