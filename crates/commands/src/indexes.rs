@@ -34,6 +34,7 @@ const OTHER_DATABASE: CommandError = CommandError::Specific("Cannot create index
 
 /// Parses a command that reads indexes.
 pub fn inquiry(id: Id, args: &[&[u8]]) -> Result<Inquiry, Error> {
+    search::check_size(args)?;
     let owned = Bytes::copy_from_slice;
     Ok(match (id, args) {
         (Id::FtSearch, _) => Inquiry::Search(Search::parse(args)?.into()),

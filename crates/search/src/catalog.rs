@@ -27,6 +27,8 @@ const INDEXES_MAX: usize = 1000;
 const ALIASES_MAX: usize = 10_000;
 const ALIAS_BYTES_MAX: usize = 1024;
 const BYTES_MAX: usize = 2 << 20;
+/// The most terms in the filters of all indexes, which each thread keeps in their parsed form.
+const FILTER_TERMS_MAX: usize = 100_000;
 
 thread_local! {
     /// The record that this thread has parsed last, and its catalog.
@@ -140,6 +142,17 @@ impl Catalog {
 
     /// Executes FT.CREATE.
     pub fn create(&mut self, definition: Definition) -> Result<(), Error> {
+        let has_filter = definition.filter.is_some();
+        self.add(definition)?;
+        let terms = self.indexes.iter().filter(|_| has_filter).map(|index| index.definition.filter_terms());
+        check_limit(
+            terms.sum(),
+            FILTER_TERMS_MAX,
+            "terms in the FILTERs of all indexes: shorten it, or drop an index",
+        )
+    }
+
+    fn add(&mut self, definition: Definition) -> Result<(), Error> {
         if self.index(&definition.name).is_ok() {
             return Err(Error::IndexExists);
         }
@@ -180,7 +193,7 @@ impl Catalog {
     pub fn add_missing(&mut self, other: &Self) -> Result<(), Error> {
         for Index { definition, .. } in &other.indexes {
             if self.index(&definition.name).is_err() {
-                self.create(Definition { skips_initial_scan: false, ..(**definition).clone() })?;
+                self.add(Definition { skips_initial_scan: false, ..(**definition).clone() })?;
                 let aliases = other.aliases_of(&definition.name)?;
                 for alias in Vec::from_iter(aliases.into_iter().filter(|alias| self.index(alias).is_err())) {
                     self.set_alias(&alias, &definition.name, false)?;

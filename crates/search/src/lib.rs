@@ -46,3 +46,4 @@ pub use find::{Basis, Context};
 pub use index::{Index, Totals, first_number, keys::is_posting};
 pub use inquiry::{Answer, Finished, Inquiry, Round, Share};
 pub use request::Search;
+pub use words::check_size;

@@ -9,6 +9,7 @@ use crate::{
     codec::wire,
     definition::{Definition, Field, Kind},
     error::{Error, check_limit},
+    expression::check_properties,
     find::{Context, Formula, Hit, Scoring, Wanted, find},
     index::{Index, keys::DocumentId},
     query::{self, Query, Syntax},
@@ -21,6 +22,10 @@ use crate::{
 pub const ROWS_MAX: usize = 1_000_000;
 /// The number of rows beyond twice the needed ones at which the worst are dropped.
 const SPARE_ROWS: usize = 256;
+/// The most bytes of a hash field's name or a JSON path that is read from each key.
+const IDENTIFIER_BYTES_MAX: usize = 8 << 10;
+/// The bytes of such a path whose compilation counts as one unit of work.
+const IDENTIFIER_BYTES_PER_WORK: usize = 16;
 
 /// A condition that FILTER or GEOFILTER adds to the query.
 #[derive(Debug, Clone)]
@@ -97,11 +102,22 @@ impl Found {
 pub fn parse_projection(mut words: Words<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
     let mut projection = Vec::new();
     while !words.is_empty() {
+        check_properties(projection.len() + 1)?;
         let identifier = words.bytes()?;
+        check_identifier(&identifier)?;
         let name = if words.has("AS") { words.bytes()? } else { identifier.clone() };
         projection.push((identifier, name));
     }
     Ok(projection)
+}
+
+pub fn check_identifier(identifier: &[u8]) -> Result<(), Error> {
+    check_limit(identifier.len(), IDENTIFIER_BYTES_MAX, "bytes in a field's name or path: shorten it")
+}
+
+/// Returns the units of work in reading one more value of a key into a row.
+pub fn work_of_reading(identifier: &[u8], row: &Row) -> usize {
+    1 + row.0.len() + identifier.len() / IDENTIFIER_BYTES_PER_WORK
 }
 
 /// Returns the name of a property without its `@`.
@@ -240,9 +256,8 @@ impl Search {
                 .map_or(Value::Null, |number| Value::Number(*number)));
         }
         let text = cx.source(index, document.key.clone())?.text(cx.kv, &field.name, false)?;
-        let is_normalized = field.is_sortable && !field.is_unnormalized;
         Ok(text.map_or(Value::Null, |text| {
-            Value::text(if is_normalized { lower(&text).into_owned() } else { text.to_vec() })
+            Value::text(if field.is_normalized() { lower(&text).into_owned() } else { text.to_vec() })
         }))
     }
 
@@ -297,7 +312,7 @@ impl Search {
             None => row.content.0 = [hit.distances.0, source.all(cx.kv, as_array)?.0].concat(),
             Some(returned) => {
                 for (identifier, name) in returned {
-                    cx.budget.spend(1 + row.content.0.len())?;
+                    cx.budget.spend(work_of_reading(identifier, &row.content))?;
                     cx.budget.check_room(0)?;
                     let value = match hit.distances.find(identifier) {
                         Some(distance) => Some(distance.clone()),

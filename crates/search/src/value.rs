@@ -47,6 +47,14 @@ impl Row {
         }
     }
 
+    /// Removes the first value of a name that has two.
+    pub fn unshadow(&mut self, name: &[u8]) {
+        let mut positions = (0..self.0.len()).filter(|at| self.0[*at].0 == name);
+        if let Some((first, _)) = positions.next().zip(positions.next()) {
+            self.0.remove(first);
+        }
+    }
+
     /// Returns the approximate memory of the row, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|(name, value)| size_of_val(name) + name.len() + value.bytes()).sum()

@@ -2,7 +2,17 @@
 
 use bytes::Bytes;
 
-use crate::error::{Error, Shown};
+use crate::error::{Error, Shown, check_limit};
+
+/// The most arguments of a command, and their most bytes. A proxy holds a copy of them for each group.
+const ARGUMENTS_MAX: usize = 100_000;
+const BYTES_MAX: usize = 8 << 20;
+
+/// Fails if a command is too large to be copied and parsed.
+pub fn check_size(arguments: &[&[u8]]) -> Result<(), Error> {
+    check_limit(arguments.len(), ARGUMENTS_MAX, "arguments: divide it into several")?;
+    check_limit(arguments.iter().map(|word| word.len()).sum(), BYTES_MAX, "bytes: divide it into several")
+}
 
 /// Parses a number of a command, a query or a hash field. Infinities are numbers, and NaN is none.
 pub fn parse_number(text: &[u8]) -> Option<f64> {

@@ -45,6 +45,9 @@ pub struct SearchClient {
 
 /// Executes a command on indexes outside a transaction. The client's later commands wait for it.
 pub fn forward_search(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if let Err(error) = search::check_size(args) {
+        return ctx.reply(&error.into());
+    }
     if call.spec.is_write() {
         ctx.worker
             .backend

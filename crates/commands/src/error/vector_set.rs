@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use datatypes::vector_set::Filter;
+
 use super::{CommandError, one_line};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,6 +14,7 @@ pub enum VectorSetError {
     ProjectedDimensions(usize, usize),
     /// The start of the wrong part of a filter.
     Filter(Vec<u8>),
+    LargeFilter,
 }
 
 impl VectorSetError {
@@ -25,6 +28,11 @@ impl VectorSetError {
                     "ERR Input dimension mismatch for projection - got {given} but projection expects {own}"
                 )
             }
+            Self::LargeFilter => format!(
+                "ERR the FILTER exceeds the limit of {} bytes or {} levels: shorten it",
+                Filter::BYTES_MAX,
+                Filter::DEPTH_MAX
+            ),
             Self::Filter(near) => {
                 return one_line([b"ERR syntax error in FILTER expression near: ", near, b""]);
             }

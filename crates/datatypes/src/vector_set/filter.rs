@@ -6,8 +6,6 @@ use std::borrow::Cow;
 
 use crate::{json::Json, number::parse_f64_like_c};
 
-const DEPTH_MAX: usize = 64;
-const BYTES_MAX: usize = 64 << 10;
 /// The bytes of attributes beyond which each use of a field may take long.
 const LONG_BYTES: usize = 1 << 10;
 
@@ -42,6 +40,8 @@ enum Value<'a> {
     Number(f64),
     Text(Cow<'a, [u8]>),
     List(Vec<Self>),
+    /// An array of the attributes, which an expression may have on its stack many times.
+    Array(&'a [Json]),
 }
 
 impl<'a> Value<'a> {
@@ -51,7 +51,9 @@ impl<'a> Value<'a> {
             Json::Null => Self::Null,
             Json::Bool(is_true) => Self::Number((*is_true).into()),
             Json::String(text) => Self::Text(text.as_bytes().into()),
-            Json::Array(elements) => Self::List(elements.iter().map(Self::of).collect::<Option<_>>()?),
+            Json::Array(elements) => {
+                elements.iter().all(|it| Self::of(it).is_some()).then_some(Self::Array(elements))?
+            }
             other => Self::Number(other.number()?),
         })
     }
@@ -60,7 +62,7 @@ impl<'a> Value<'a> {
         match self {
             Self::Number(number) => *number,
             Self::Text(text) => parse_f64_like_c(text).unwrap_or(0.0),
-            Self::Null | Self::List(_) => 0.0,
+            Self::Null | Self::List(_) | Self::Array(_) => 0.0,
         }
     }
 
@@ -69,7 +71,7 @@ impl<'a> Value<'a> {
             Self::Null => false,
             Self::Number(number) => *number != 0.0,
             Self::Text(text) => !text.is_empty(),
-            Self::List(_) => true,
+            Self::List(_) | Self::Array(_) => true,
         }
     }
 
@@ -85,6 +87,9 @@ impl<'a> Value<'a> {
     fn contains(&self, part: &Value<'_>) -> bool {
         match (self, part) {
             (Self::List(elements), _) => elements.iter().any(|element| element.equals(part)),
+            (Self::Array(elements), _) => {
+                elements.iter().filter_map(Value::of).any(|element| element.equals(part))
+            }
             (Self::Text(text), Value::Text(part)) => memchr::memmem::find(text, part).is_some(),
             _ => false,
         }
@@ -101,16 +106,29 @@ enum Step {
 /// A compiled expression.
 pub struct Filter(Vec<Step>);
 
+/// The reason why an expression cannot be compiled.
+#[derive(Debug, PartialEq, Eq)]
+pub enum FilterError {
+    /// The expression is wrong at this position.
+    Syntax(usize),
+    /// The expression exceeds [`Filter::BYTES_MAX`] or [`Filter::DEPTH_MAX`].
+    TooLarge,
+}
+
 impl Filter {
-    /// Compiles an expression. The error is the position at which it is wrong, or exceeds a limit.
-    pub fn parse(text: &[u8]) -> Result<Self, usize> {
-        let mut parser = Parser { rest: text, steps: Vec::new() };
-        match text.len() <= BYTES_MAX
-            && parser.expression(0, 0).is_some()
-            && parser.rest.trim_ascii().is_empty()
-        {
-            true => Ok(Self(parser.steps)),
-            false => Err(text.len() - parser.rest.len()),
+    pub const BYTES_MAX: usize = 64 << 10;
+    pub const DEPTH_MAX: usize = 64;
+
+    /// Compiles an expression. The command has had `earlier` bytes of others, which count towards the limit.
+    pub fn parse(text: &[u8], earlier: usize) -> Result<Self, FilterError> {
+        let mut parser = Parser { rest: text, steps: Vec::new(), is_too_deep: false };
+        if earlier + text.len() > Self::BYTES_MAX {
+            return Err(FilterError::TooLarge);
+        }
+        match parser.expression(0, 0) {
+            Some(()) if parser.rest.trim_ascii().is_empty() => Ok(Self(parser.steps)),
+            _ if parser.is_too_deep => Err(FilterError::TooLarge),
+            _ => Err(FilterError::Syntax(text.len() - parser.rest.len())),
         }
     }
 
@@ -156,6 +174,7 @@ impl Filter {
 struct Parser<'a> {
     rest: &'a [u8],
     steps: Vec<Step>,
+    is_too_deep: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -177,8 +196,10 @@ impl<'a> Parser<'a> {
 
     /// Compiles an operand and the operators from the precedence `least` on.
     fn expression(&mut self, least: u8, depth: usize) -> Option<()> {
-        (depth < DEPTH_MAX).then_some(())?;
-        if self.take("not") || self.take("!") {
+        self.is_too_deep = depth >= Filter::DEPTH_MAX;
+        if self.is_too_deep {
+            return None;
+        } else if self.take("not") || self.take("!") {
             self.expression(POWER + 1, depth + 1)?;
             self.steps.push(Step::Not);
         } else if self.take("(") {
@@ -243,12 +264,14 @@ mod tests {
 
     #[test]
     fn long_and_deep_expressions_need_no_deep_stack() {
-        let long = Filter::parse(format!("1{}", "+1".repeat(30_000)).as_bytes()).unwrap();
+        let long = Filter::parse(format!("1{}", "+1".repeat(30_000)).as_bytes(), 0).unwrap();
         assert_eq!(long.matches(b"x", &mut || Err("late")), Ok(true));
         assert_eq!(long.matches(&[b' '; 2 * LONG_BYTES], &mut || Err("late")), Err("late"));
         for nested in ["(", "!", "1**"] {
-            assert!(Filter::parse(format!("{}1", nested.repeat(20_000)).as_bytes()).is_err());
+            let refusal = Filter::parse(format!("{}1", nested.repeat(20_000)).as_bytes(), 0).err();
+            assert_eq!(refusal, Some(FilterError::TooLarge));
         }
+        assert_eq!(Filter::parse(b"1", Filter::BYTES_MAX).err(), Some(FilterError::TooLarge));
     }
 
     #[test]
@@ -263,7 +286,7 @@ mod tests {
             bytes_max: 500,
         }
         .run(|parts| {
-            let filters = Vec::from_iter(parts.iter().filter_map(|(_, text)| Filter::parse(text).ok()));
+            let filters = Vec::from_iter(parts.iter().filter_map(|(_, text)| Filter::parse(text, 0).ok()));
             filters
                 .iter()
                 .for_each(|filter| _ = filter.matches(br#"{"a":1,"b":["x",null],"c":"7"}"#, &mut || Err(())));

@@ -20,7 +20,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 pub use self::{
     edit::VectorSetEdit,
-    filter::Filter,
+    filter::{Filter, FilterError},
     similar::Wanted,
     vector::{DIMENSIONS_MAX, Quantization, Shape, Vector},
 };

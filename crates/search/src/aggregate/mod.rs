@@ -4,7 +4,7 @@ mod hybrid;
 mod reducer;
 mod steps;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use resp::{Protocol, Reply};
@@ -19,20 +19,19 @@ use crate::{
     codec::wire,
     definition::Definition,
     error::{Error, check_limit},
-    expression::Expression,
+    expression::{Expression, check_properties, check_terms},
     find::{Context, Formula, Hit, Scoring, Wanted, find},
     index::Index,
     query::{Query, Syntax},
-    request::{ROWS_MAX, parse_projection, property, results_map},
+    request::{ROWS_MAX, check_identifier, parse_projection, property, results_map, work_of_reading},
+    text::lower,
     value::{Row, Value},
     words::Words,
 };
 
 const KEY: Bytes = Bytes::from_static(b"__key");
 const SCORE: Bytes = Bytes::from_static(b"__score");
-/// The most steps, and the most properties that an aggregation names.
 const STEPS_MAX: usize = 256;
-const PROPERTIES_MAX: usize = 1024;
 
 /// The options of WITHCURSOR.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,6 +47,24 @@ struct Load {
     name: Bytes,
     /// True if only a step has named it, so that it must be in the schema.
     is_implicit: bool,
+    /// True if `LOAD *` precedes that step.
+    follows_all: bool,
+    /// True if a LOAD after that step reads the value again.
+    is_read_again: bool,
+}
+
+impl Load {
+    fn new(identifier: Bytes, name: Bytes) -> Self {
+        Self { identifier, name, is_implicit: false, follows_all: false, is_read_again: false }
+    }
+
+    /// Returns true if steps see the value in lower case. As in Redis, that holds for a normalised field until LOAD reads it.
+    fn is_normalized(&self, definition: &Definition) -> bool {
+        let field = self.is_implicit.then(|| definition.field(&self.name)).flatten();
+        field.is_some_and(|field| {
+            field.is_normalized() && !(self.follows_all && field.identifier == self.name)
+        })
+    }
 }
 
 /// The arguments of FT.AGGREGATE.
@@ -65,8 +82,10 @@ pub struct Aggregation {
     loads: Vec<Load>,
     steps: Vec<Step>,
     /// The names of the properties after the steps so far, and true once a GROUPBY has made those the only ones.
-    known: Vec<Bytes>,
+    known: BTreeSet<Bytes>,
     is_grouped: bool,
+    /// The number of terms in all expressions, and of names in all other steps.
+    terms: usize,
 }
 
 /// The result of an aggregation in some slots.
@@ -148,7 +167,7 @@ impl Aggregation {
             {
                 self.parse_option(&option, &mut words)?;
             }
-            check_limit(self.steps.len(), STEPS_MAX, "steps in an aggregation")?;
+            check_limit(self.steps.len(), STEPS_MAX, "steps in an aggregation: use fewer")?;
         }
         Ok(())
     }
@@ -164,14 +183,18 @@ impl Aggregation {
                 cursor.idle_ms_max = Some(words.count()? as u64)
             }
             "LOAD" if self.is_grouped => return Err(words.bad("no GROUPBY before it")),
-            "LOAD" if words.has("*") => self.loads_all = true,
+            "LOAD" if words.has("*") => {
+                self.reveal(|_| true);
+                self.loads_all = true;
+            }
             "LOAD" => {
+                let mut names = BTreeSet::new();
                 for (identifier, name) in parse_projection(words.counted()?)? {
-                    self.load(Load {
-                        identifier: property(identifier),
-                        name: property(name),
-                        is_implicit: false,
-                    })?;
+                    names.insert(property(name.clone()));
+                    self.load(Load::new(property(identifier), property(name)))?;
+                }
+                if !names.is_empty() {
+                    self.reveal(|name| names.contains(name));
                 }
             }
             "APPLY" => {
@@ -186,23 +209,12 @@ impl Aggregation {
                 self.steps.push(Step::Filter(expression));
             }
             "GROUPBY" => self.parse_group(words)?,
-            "SORTBY" => {
-                let order = Order::parse(&mut words.counted()?)?;
-                self.need(order.properties())?;
-                let count = if words.has("MAX") { words.count()? } else { 0 };
-                self.steps.push(Step::Arrange {
-                    order,
-                    offset: 0,
-                    count: if count == 0 { usize::MAX } else { count },
-                });
-            }
+            "SORTBY" => self.parse_order(words)?,
             "LIMIT" => {
                 let limit = (words.count()?, words.count()?);
                 check_limit(limit.0.saturating_add(limit.1), ROWS_MAX, "rows in LIMIT")?;
-                match self.steps.last_mut() {
-                    Some(Step::Arrange { offset: offset @ 0, count, .. }) => {
-                        (*offset, *count) = (limit.0, limit.1.min(count.saturating_sub(limit.0)));
-                    }
+                match self.arrangement().map(|at| &mut self.steps[at]) {
+                    Some(Step::Arrange { offset, count, .. }) => (*offset, *count) = limit,
                     _ => self.steps.push(Step::Arrange {
                         order: Order::default(),
                         offset: limit.0,
@@ -216,49 +228,108 @@ impl Aggregation {
         Ok(())
     }
 
+    /// Returns the position of the step that a SORTBY or LIMIT has made since the last GROUPBY. As in Redis, the two are one step
+    /// in either order, which stands at the place of the first.
+    fn arrangement(&self) -> Option<usize> {
+        let at = self.steps.iter().rposition(|step| matches!(step, Step::Arrange { .. } | Step::Group(..)));
+        at.filter(|at| matches!(self.steps[*at], Step::Arrange { .. }))
+    }
+
+    /// Parses what follows SORTBY. MAX counts only without a LIMIT, and a second SORTBY begins a step of its own.
+    fn parse_order(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
+        let order = Order::parse(&mut words.counted()?)?;
+        self.need(order.properties())?;
+        let most = if words.has("MAX") { words.count()? } else { 0 };
+        let mut page = (0, if most == 0 { usize::MAX } else { most });
+        let mut place = self.steps.len();
+        if let Some(at) = self.arrangement()
+            && let Step::Arrange { order: earlier, offset, count } = &self.steps[at]
+            && earlier.is_empty()
+        {
+            page = (*offset, *count);
+            self.steps.remove(at);
+            // Rows cannot be sorted by a property before APPLY has computed it.
+            let changes_order = |step: &Step| matches!(step, Step::Apply(_, name) if order.properties().any(|own| own == *name));
+            place = if self.steps[at..].iter().any(changes_order) { self.steps.len() } else { at };
+        }
+        self.steps.insert(place, Step::Arrange { order, offset: page.0, count: page.1 });
+        Ok(())
+    }
+
     fn parse_group(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
-        let properties =
-            Vec::from_iter(words.counted()?.rest().iter().map(|name| property(Bytes::copy_from_slice(name))));
+        let names = words.counted()?.rest();
+        check_properties(names.len())?;
+        let properties = Vec::from_iter(names.iter().map(|name| property(Bytes::copy_from_slice(name))));
         let mut reducers = Vec::new();
         while words.has("REDUCE") {
             reducers.push(Reducer::parse(words)?);
+            check_properties(properties.len() + reducers.len())?;
         }
         self.need(properties.iter().cloned().chain(reducers.iter().flat_map(Reducer::properties)))?;
         self.known =
             properties.iter().chain(reducers.iter().map(|reducer| &reducer.alias)).cloned().collect();
-        check_limit(self.known.len(), PROPERTIES_MAX, "properties in an aggregation")?;
         self.is_grouped = true;
         self.steps.push(Step::Group(properties, reducers));
         Ok(())
     }
 
     fn expression(&mut self, text: &[u8]) -> Result<Expression, Error> {
-        let expression = Expression::parse(text)?;
+        let expression = Expression::parse(text, Some(self.terms))?;
+        // `need` counts each property once more.
+        self.terms += expression.terms - expression.properties.len();
         self.need(expression.properties.iter().cloned())?;
         Ok(expression)
     }
 
     fn know(&mut self, name: Bytes) -> Result<(), Error> {
-        self.known.push(name);
-        check_limit(self.known.len(), PROPERTIES_MAX, "properties in an aggregation")
+        self.known.insert(name);
+        check_properties(self.known.len())
     }
 
     fn load(&mut self, load: Load) -> Result<(), Error> {
         self.know(load.name.clone())?;
         self.loads.push(load);
-        Ok(())
+        check_properties(self.loads.len())
     }
 
     /// Makes sure that rows have these properties at the next step.
     fn need(&mut self, names: impl Iterator<Item = Bytes>) -> Result<(), Error> {
         for name in names {
+            self.terms += 1;
+            check_terms(self.terms)?;
             match self.known.contains(&name) {
                 true => {}
                 false if self.is_grouped => return Err(Error::UnknownProperty((&name).into())),
-                false => self.load(Load { identifier: name.clone(), name, is_implicit: true })?,
+                false => {
+                    check_identifier(&name)?;
+                    self.load(Load {
+                        is_implicit: true,
+                        follows_all: self.loads_all,
+                        ..Load::new(name.clone(), name)
+                    })?
+                }
             }
         }
         Ok(())
+    }
+
+    /// Lets the steps after a LOAD see the stored form of the properties that it `reads`, and that earlier steps have used.
+    fn reveal(&mut self, reads: impl Fn(&Bytes) -> bool) {
+        if self.loads_all {
+            return;
+        }
+        let is_computed =
+            |name: &Bytes| self.steps.iter().any(|step| matches!(step, Step::Apply(_, own) if own == name));
+        let mut names = Vec::new();
+        for load in &mut self.loads {
+            if load.is_implicit && !load.is_read_again && reads(&load.name) && !is_computed(&load.name) {
+                load.is_read_again = true;
+                names.push(load.name.clone());
+            }
+        }
+        if !names.is_empty() {
+            self.steps.push(Step::Reveal(names));
+        }
     }
 
     /// Returns the steps that each group of slots runs, and those that run on the merged rows.
@@ -323,8 +394,9 @@ impl Aggregation {
         if self.loads_all {
             row.0.append(&mut source.all(cx.kv, as_array)?.0);
         }
-        for Load { identifier, name, is_implicit } in loads {
-            cx.budget.spend(1 + row.0.len())?;
+        let mut shadows = Vec::new();
+        for load @ Load { identifier, name, is_implicit, .. } in loads {
+            cx.budget.spend(work_of_reading(identifier, &row))?;
             cx.budget.check_room(0)?;
             let value = match row.find(identifier).filter(|_| index.definition.field(identifier).is_none()) {
                 Some(computed) => computed.clone(),
@@ -332,11 +404,21 @@ impl Aggregation {
             };
             match value {
                 Value::Null => {}
+                Value::Text(text) if load.is_normalized(&index.definition) => {
+                    let normalized = Value::text(lower(&text).into_owned());
+                    if load.is_read_again {
+                        shadows.push((name.clone(), normalized));
+                        row.set(name, Value::text(text.to_vec()));
+                    } else {
+                        row.set(name, normalized);
+                    }
+                }
                 // The text would otherwise keep its whole hash in memory.
                 Value::Text(text) => row.set(name, Value::text(text.to_vec())),
                 value => row.set(name, value),
             }
         }
+        row.0.splice(..0, shadows);
         Ok(row)
     }
 

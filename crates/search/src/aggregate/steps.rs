@@ -22,6 +22,8 @@ use crate::{
 const GROUPS_PER_ROW_MAX: usize = 10_000;
 /// The least growth of the collected bytes after which they are measured again.
 const UNMEASURED_BYTES: usize = 1 << 20;
+/// The comparisons of two names that count as one unit of work.
+const NAMES_PER_WORK: usize = 64;
 
 /// The properties by which rows are sorted, each with true if it descends.
 #[derive(Debug, Clone, Default)]
@@ -34,6 +36,10 @@ impl Order {
             order.push((property(words.bytes()?), !words.has("ASC") && words.has("DESC")));
         }
         Ok(Self(order))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub fn properties(&self) -> impl Iterator<Item = Bytes> {
@@ -50,9 +56,9 @@ impl Order {
     }
 
     pub fn compare(&self, a: &[Value], b: &[Value]) -> Ordering {
-        let orders =
+        let mut orders =
             self.0.iter().zip(a.iter().zip(b)).map(|((_, is_descending), (a, b))| a.order(b, *is_descending));
-        orders.fold(Ordering::Equal, Ordering::then)
+        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
     }
 }
 
@@ -60,6 +66,8 @@ impl Order {
 pub enum Step {
     Apply(Expression, Bytes),
     Filter(Expression),
+    /// The normalised values that shadow these properties are dropped, so that later steps see what LOAD has read.
+    Reveal(Vec<Bytes>),
     Group(Vec<Bytes>, Vec<Reducer>),
     /// The rows are sorted, and `count` of them are kept after the first `offset`. A LIMIT alone has an empty order.
     Arrange {
@@ -67,6 +75,20 @@ pub enum Step {
         offset: usize,
         count: usize,
     },
+}
+
+impl Step {
+    /// Returns the most times that the step looks up a name in one row.
+    fn lookups(&self) -> usize {
+        match self {
+            Self::Apply(expression, _) | Self::Filter(expression) => expression.terms,
+            Self::Reveal(names) => names.len(),
+            Self::Group(properties, reducers) => {
+                properties.len() + reducers.iter().map(|reducer| reducer.properties().len()).sum::<usize>()
+            }
+            Self::Arrange { order, .. } => order.0.len(),
+        }
+    }
 }
 
 /// A row, with what places it among the others: its distance for KNN, and then the number of its document or group.
@@ -119,13 +141,19 @@ impl Collected {
 pub struct Stage<'a> {
     each: &'a [Step],
     last: Option<&'a Step>,
+    lookups: usize,
 }
 
 impl<'a> Stage<'a> {
     /// Returns the first stage of these steps, and the steps that follow it.
     pub fn first_of(steps: &'a [Step]) -> (Self, &'a [Step]) {
-        let count = steps.iter().take_while(|step| matches!(step, Step::Apply(..) | Step::Filter(_))).count();
-        (Self { each: &steps[..count], last: steps.get(count) }, steps.get(count + 1..).unwrap_or_default())
+        let count =
+            steps.iter().take_while(|step| !matches!(step, Step::Group(..) | Step::Arrange { .. })).count();
+        let lookups = steps.iter().take(count + 1).map(Step::lookups).sum();
+        (
+            Self { each: &steps[..count], last: steps.get(count), lookups },
+            steps.get(count + 1..).unwrap_or_default(),
+        )
     }
 
     /// Returns true if the number of rows can differ from that before the stage, whatever LIMIT keeps.
@@ -139,6 +167,7 @@ impl<'a> Stage<'a> {
         mut placed: Placed,
         budget: &mut Budget<'_>,
     ) -> Result<(), Error> {
+        budget.spend(self.lookups * (placed.row.0.len() + self.each.len()) / NAMES_PER_WORK)?;
         for step in self.each {
             match step {
                 Step::Apply(expression, name) => {
@@ -151,6 +180,7 @@ impl<'a> Stage<'a> {
                         return Ok(());
                     }
                 }
+                Step::Reveal(names) => names.iter().for_each(|name| placed.row.unshadow(name)),
                 Step::Group(..) | Step::Arrange { .. } => unreachable!("such a step ends its stage"),
             }
         }

@@ -153,7 +153,9 @@ impl Field {
             indexes_missing: false,
         };
         while field.parse_option(words)? {}
-        field.is_unnormalized |= field.is_sortable && key_type == KeyType::Json;
+        let keeps_case =
+            key_type == KeyType::Json || matches!(field.kind, Kind::Tag { is_case_sensitive: true, .. });
+        field.is_unnormalized |= field.is_sortable && keeps_case;
         Ok(field)
     }
 
@@ -182,6 +184,11 @@ impl Field {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Returns true if the field's text is sorted, grouped and compared in lower case.
+    pub fn is_normalized(&self) -> bool {
+        self.is_sortable && !self.is_unnormalized
     }
 
     pub fn has_stems(&self) -> bool {

@@ -68,6 +68,11 @@ pub fn is_path(text: &[u8]) -> bool {
 impl Definition {
     /// Parses the arguments of FT.CREATE.
     pub fn parse(arguments: &[&[u8]]) -> Result<Self, Error> {
+        Self::parse_from(arguments, false)
+    }
+
+    /// Parses the arguments of FT.CREATE. A definition that `is_stored` must open, so its FILTER may have any length.
+    fn parse_from(arguments: &[&[u8]], is_stored: bool) -> Result<Self, Error> {
         let mut words = Words::new("FT.CREATE", arguments);
         let mut definition = Self {
             name: words.bytes()?,
@@ -87,7 +92,7 @@ impl Definition {
         };
         definition.remember(arguments)?;
         while !words.has("SCHEMA") {
-            definition.parse_option(&mut words)?;
+            definition.parse_option(&mut words, is_stored)?;
         }
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Bytes::new());
@@ -96,7 +101,7 @@ impl Definition {
         Ok(definition)
     }
 
-    fn parse_option(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
+    fn parse_option(&mut self, words: &mut Words<'_>, is_stored: bool) -> Result<(), Error> {
         let missing = Error::BadArgument { option: "FT.CREATE".into(), expected: "SCHEMA" };
         match &*words.option().ok_or(missing)? {
             "ON" => self.key_type = words.choice(&KeyType::NAMES, "HASH or JSON")?,
@@ -105,7 +110,7 @@ impl Definition {
             }
             "FILTER" => {
                 let text = words.bytes()?;
-                self.filter = Some((text.clone(), Expression::parse(&text)?));
+                self.filter = Some((text.clone(), Expression::parse(&text, (!is_stored).then_some(0))?));
             }
             "LANGUAGE" => self.language = Language::named(words.word()?)?,
             "SCORE" => match words.number()? {
@@ -167,7 +172,7 @@ impl Definition {
     /// Parses the stored words of a definition.
     pub(crate) fn of_commands(commands: &[Vec<Bytes>]) -> Option<Self> {
         let mut commands = commands.iter().map(|words| Vec::from_iter(words.iter().map(|word| &word[..])));
-        let created = Self::parse(&commands.next()?).ok()?;
+        let created = Self::parse_from(&commands.next()?, true).ok()?;
         commands.try_fold(created, |definition, fields| definition.with_fields(&fields)).ok()
     }
 
@@ -182,6 +187,10 @@ impl Definition {
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub(crate) fn filter_terms(&self) -> usize {
+        self.filter.as_ref().map_or(0, |(_, filter)| filter.terms)
     }
 
     pub(crate) fn field(&self, name: &[u8]) -> Option<&Field> {

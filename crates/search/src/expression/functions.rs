@@ -16,6 +16,7 @@ use crate::{
 /// The longest text that a function may make of shorter ones.
 pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
 const TIME_FORMAT: &[u8] = b"%FT%TZ";
+const TIME_FORMAT_BYTES_MAX: usize = 64 << 10;
 
 /// The code of a function. `None` stands for null.
 #[derive(Debug, Clone, Copy)]
@@ -23,10 +24,12 @@ pub(super) enum Function {
     OfNumber(fn(f64) -> f64),
     OfTime(fn(DateTime<Utc>) -> Option<i64>),
     OfValues(fn(&[Value]) -> Option<Value>),
+    /// The function gets its first argument, and its second as the format of a time.
+    WithTimeFormat(fn(&Value, &str) -> Option<Value>),
     Format,
 }
 
-use Function::{OfNumber, OfTime, OfValues};
+use Function::{OfNumber, OfTime, OfValues, WithTimeFormat};
 
 /// The name, the numbers of arguments and the code of each function.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
@@ -53,8 +56,8 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("substr", 3..=3, OfValues(substring)),
     ("split", 1..=3, OfValues(split)),
     ("format", 1..=usize::MAX, Function::Format),
-    ("timefmt", 1..=2, OfValues(format_time)),
-    ("parsetime", 1..=2, OfValues(parse_time)),
+    ("timefmt", 1..=2, WithTimeFormat(format_time)),
+    ("parsetime", 1..=2, WithTimeFormat(parse_time)),
     ("minute", 1..=1, OfNumber(|seconds| (seconds / 60.0).floor() * 60.0)),
     ("hour", 1..=1, OfNumber(|seconds| (seconds / 3600.0).floor() * 3600.0)),
     ("day", 1..=1, OfTime(|time| Some(midnight(time.date_naive())))),
@@ -85,6 +88,12 @@ impl Function {
                 time_of(&values[0]).and_then(function).map(|number| Value::Number(number as f64))
             }
             OfValues(function) => function(values),
+            WithTimeFormat(function) => {
+                let format = values.get(1).map_or(Some(TIME_FORMAT.into()), Value::printed);
+                let bytes = format.as_ref().map_or(0, |format| format.len());
+                check_limit(bytes, TIME_FORMAT_BYTES_MAX, "bytes in a format of times: shorten it")?;
+                format.and_then(|format| function(&values[0], str::from_utf8(&format).ok()?))
+            }
             Self::Format => format(values)?,
         };
         if let Some(Value::Text(text)) = &value {
@@ -163,23 +172,19 @@ fn midnight(date: NaiveDate) -> i64 {
     date.and_time(NaiveTime::MIN).and_utc().timestamp()
 }
 
-fn time_format(values: &[Value]) -> Option<String> {
-    String::from_utf8(values.get(1).map_or(Some(TIME_FORMAT.into()), Value::printed)?.into()).ok()
-}
-
-fn format_time(values: &[Value]) -> Option<Value> {
+fn format_time(time: &Value, format: &str) -> Option<Value> {
     let mut text = String::new();
-    write!(text, "{}", time_of(&values[0])?.format(&time_format(values)?)).ok()?;
+    write!(text, "{}", time_of(time)?.format(format)).ok()?;
     Some(Value::text(text))
 }
 
-fn parse_time(values: &[Value]) -> Option<Value> {
-    let (text, format) = (values[0].printed()?, time_format(values)?);
+fn parse_time(text: &Value, format: &str) -> Option<Value> {
+    let text = text.printed()?;
     let text = str::from_utf8(&text).ok()?;
-    let seconds = DateTime::parse_from_str(text, &format)
+    let seconds = DateTime::parse_from_str(text, format)
         .map(|time| time.timestamp())
-        .or_else(|_| NaiveDateTime::parse_from_str(text, &format).map(|time| time.and_utc().timestamp()))
-        .or_else(|_| NaiveDate::parse_from_str(text, &format).map(midnight));
+        .or_else(|_| NaiveDateTime::parse_from_str(text, format).map(|time| time.and_utc().timestamp()))
+        .or_else(|_| NaiveDate::parse_from_str(text, format).map(midnight));
     Some(Value::Number(seconds.ok()? as f64))
 }
 

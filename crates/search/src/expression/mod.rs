@@ -19,6 +19,23 @@ use crate::{
 
 /// The most bytes of all values that one evaluation reads from its row or gets from functions.
 const VALUES_BYTES_MAX: usize = 16 << 20;
+/// The most properties that a row is given by name.
+const PROPERTIES_MAX: usize = 1024;
+const TERMS_MAX: usize = 10_000;
+
+/// Fails if a command names too many distinct properties.
+pub fn check_properties(count: usize) -> Result<(), Error> {
+    check_limit(count, PROPERTIES_MAX, "properties: name fewer")
+}
+
+/// Fails if the expressions and the steps of a command have too many terms together.
+pub fn check_terms(count: usize) -> Result<(), Error> {
+    check_limit(
+        count,
+        TERMS_MAX,
+        "terms in its expressions and steps: shorten them, or select the keys in the query",
+    )
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operator {
@@ -47,8 +64,10 @@ enum Term {
 #[derive(Debug, Clone)]
 pub struct Expression {
     root: Term,
-    /// The names of the properties that the expression reads.
+    /// The distinct names of the properties that the expression reads.
     pub properties: Vec<Bytes>,
+    /// The number of values, calls, signs and brackets.
+    pub terms: usize,
     /// The length of the expression's text, as a measure of the work on one row.
     work: usize,
 }
@@ -131,7 +150,7 @@ mod tests {
         let row =
             [("n", Value::Number(7.0)), ("digits", Value::text("10")), ("name", Value::text("Ann, Bo"))];
         let row = Row(row.map(|(name, value)| (name.into(), value)).into());
-        match Expression::parse(text.as_bytes())
+        match Expression::parse(text.as_bytes(), Some(0))
             .and_then(|expression| expression.evaluate(&row, &mut Budget::new(&|_| false)))
         {
             Ok(value) => {
@@ -177,7 +196,9 @@ mod tests {
         for deep in ["(", "!", "-", "abs(", "2^"] {
             assert!(evaluate(&deep.repeat(100_000)).contains("levels of nesting"), "{deep}");
         }
-        assert_eq!(evaluate(&["1"; 100_000].join("+")), "100000");
+        assert_eq!(evaluate(&["1"; TERMS_MAX].join("+")), "10000");
+        assert!(evaluate(&"1+".repeat(TERMS_MAX + 1)).contains("10000 terms"));
+        assert!(evaluate(&format!("timefmt(1, '{}')", "%c".repeat(40_000))).contains("format of times"));
         let long =
             format!("strlen(format('%s%s', '{0}', '{0}'))", "x".repeat(functions::TEXT_BYTES_MAX / 2 + 1));
         assert!(evaluate(&long).contains("bytes in a computed text"));

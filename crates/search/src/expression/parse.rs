@@ -1,10 +1,13 @@
 //! Parses an expression, by precedence climbing.
 
-use std::cmp::Ordering::{Equal, Greater, Less};
+use std::{
+    cmp::Ordering::{Equal, Greater, Less},
+    collections::BTreeSet,
+};
 
 use bytes::Bytes;
 
-use super::{Expression, Function, Operator, Term};
+use super::{Expression, Function, Operator, Term, check_properties, check_terms};
 use crate::{
     error::{Error, check_limit},
     text::{is_separator, take_term},
@@ -34,17 +37,30 @@ struct Parser<'a> {
     text: &'a [u8],
     rest: &'a [u8],
     depth: usize,
+    terms: usize,
+    earlier_terms: Option<usize>,
+    /// The distinct properties in the order of their first use, and as a set.
     properties: Vec<Bytes>,
+    known: BTreeSet<Bytes>,
 }
 
 impl Expression {
-    pub fn parse(text: &[u8]) -> Result<Self, Error> {
-        let mut parser = Parser { text, rest: text, depth: 0, properties: Vec::new() };
+    /// Parses an expression of a command that has had `earlier_terms`. A stored one has `None`, and no limit on its length.
+    pub fn parse(text: &[u8], earlier_terms: Option<usize>) -> Result<Self, Error> {
+        let mut parser = Parser {
+            text,
+            rest: text,
+            depth: 0,
+            terms: 0,
+            earlier_terms,
+            properties: Vec::new(),
+            known: BTreeSet::new(),
+        };
         let root = parser.chain(0)?;
         if !parser.rest.trim_ascii().is_empty() {
             return Err(parser.expected("an operator"));
         }
-        Ok(Self { root, properties: parser.properties, work: text.len() })
+        Ok(Self { root, properties: parser.properties, terms: parser.terms, work: text.len() })
     }
 }
 
@@ -74,7 +90,11 @@ impl Parser<'_> {
 
     fn unary(&mut self) -> Result<Term, Error> {
         self.depth += 1;
-        check_limit(self.depth, DEPTH_MAX, "levels of nesting")?;
+        check_limit(self.depth, DEPTH_MAX, "levels of nesting: use fewer brackets")?;
+        self.terms += 1;
+        if let Some(earlier) = self.earlier_terms {
+            check_terms(earlier + self.terms)?;
+        }
         let term = if self.take("!") {
             Term::Not(self.unary()?.into())
         } else if self.take("-") {
@@ -114,7 +134,12 @@ impl Parser<'_> {
         if name.is_empty() {
             return Err(self.expected("the name of a property"));
         }
-        self.properties.push(name.clone());
+        if self.known.insert(name.clone()) {
+            self.properties.push(name.clone());
+        }
+        if self.earlier_terms.is_some() {
+            check_properties(self.properties.len())?;
+        }
         Ok(Term::Property(name))
     }
 

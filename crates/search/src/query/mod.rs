@@ -17,6 +17,7 @@ pub use self::{
 use crate::{
     definition::{EFFORT_OPTIONS, TextFields, VectorKind},
     error::Error,
+    expression::check_properties,
     text::Language,
     words::{Words, parse_count},
 };
@@ -155,8 +156,9 @@ impl Syntax {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             "LANGUAGE" => self.language = Some(Language::named(words.word()?)?),
             "INFIELDS" => {
-                self.fields =
-                    Some(words.counted()?.rest().iter().map(|it| Bytes::copy_from_slice(it)).collect())
+                let names = words.counted()?.rest();
+                check_properties(names.len())?;
+                self.fields = Some(names.iter().map(|name| Bytes::copy_from_slice(name)).collect())
             }
             // A negative slop is none.
             "SLOP" => {

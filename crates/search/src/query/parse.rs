@@ -76,12 +76,16 @@ impl Parser<'_> {
 
     pub fn count_clause(&mut self) -> Result<(), Error> {
         self.clauses += 1;
-        check_limit(self.clauses, CLAUSES_MAX, "clauses in a query")
+        check_limit(self.clauses, CLAUSES_MAX, "clauses in a query: divide it into several")
     }
 
     pub fn count_patterns(&mut self, count: usize) -> Result<(), Error> {
         self.patterns += count;
-        check_limit(self.patterns, PATTERNS_MAX, "patterns in a query, where a fuzzy word counts as 32")
+        check_limit(
+            self.patterns,
+            PATTERNS_MAX,
+            "patterns in a query, where a fuzzy word counts as 32: divide it into several",
+        )
     }
 
     fn query(&mut self, fields: TextFields) -> Parsed {
@@ -126,7 +130,7 @@ impl Parser<'_> {
 
     fn unary(&mut self, fields: TextFields) -> Parsed {
         self.depth += 1;
-        check_limit(self.depth, DEPTH_MAX, "levels of nesting")?;
+        check_limit(self.depth, DEPTH_MAX, "levels of nesting: use fewer brackets")?;
         self.count_clause()?;
         self.scanner.peek_clause();
         let node = if !self.scanner.is_at_word() && self.scanner.take("-") {

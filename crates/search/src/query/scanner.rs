@@ -104,7 +104,7 @@ impl<'a> Scanner<'a> {
         check_limit(
             self.substituted,
             SUBSTITUTED_MAX,
-            "bytes of parameters in a query, where each use counts",
+            "bytes of parameters in a query, where each use counts: divide it into several",
         )?;
         Ok(Some(value.clone()))
     }

@@ -25,14 +25,60 @@ fn rows_are_loaded_computed_filtered_and_sorted() {
         AGGREGATE idx `@kg:[2 4]` LOAD 5 @__key from AS origin none ==> [2 {__key=a origin=north,south} {__key=b origin=south}]
         AGGREGATE idx * APPLY `@kg / 4` AS part FILTER `@part >= 1` ==> [2 {kg=4 part=1} {kg=10 part=2.5}]
         AGGREGATE idx * SORTBY 4 @kg ASC @name DESC LIMIT 1 2 ==> [6 {kg=1 name=date} {kg=2 name=banana}]
-        AGGREGATE idx * SORTBY 2 @kg DESC MAX 2 LIMIT 1 5 APPLY `@kg + 1` AS kg ==> [6 {kg=5}]
-        AGGREGATE idx * LOAD 1 name LIMIT 0 2 SORTBY 2 @name DESC ==> [6 {name=banana} {name=apple}]
+        AGGREGATE idx * SORTBY 2 @kg DESC MAX 2 APPLY `@kg + 1` AS kg ==> [6 {kg=11} {kg=5}]
         AGGREGATE idx `date|fig => {$weight: 2}` ADDSCORES SORTBY 2 @__score DESC APPLY `floor(@__score)` AS __score ==> [2 {__score=3} {__score=1}]
         AGGREGATE idx `*=>[KNN 3 @v $q AS d]` PARAMS 2 q e DIALECT 2 FILTER `@d > 0` LOAD 2 name d ==> [2 {d=1 name=date} {d=1 name=fig}]
         AGGREGATE idx * SORTBY 1 @from ==> Property `from` not loaded nor in schema
         AGGREGATE idx * GROUPBY 1 @colour FILTER @kg ==> Property `kg` not loaded nor in schema
         AGGREGATE idx * GROUPBY 0 REDUCE median 1 @kg ==> ERR MEDIAN is not supported",
     );
+}
+
+#[test]
+fn the_order_and_the_limit_between_two_groupings_are_one_step() {
+    fruit().play(
+        "AGGREGATE idx * LIMIT 1 2 SORTBY 2 @name DESC ==> [6 {name=elder} {name=date}]
+        AGGREGATE idx * LIMIT 1 2 DIALECT 2 SORTBY 2 @name DESC MAX 1 ==> [6 {name=elder} {name=date}]
+        AGGREGATE idx * SORTBY 2 @name DESC MAX 1 LIMIT 1 2 ==> [6 {name=elder} {name=date}]
+        AGGREGATE idx * LIMIT 3 1 SORTBY 2 @name DESC LIMIT 1 2 ==> [6 {name=elder} {name=date}]
+        AGGREGATE idx * SORTBY 2 @kg DESC MAX 1 APPLY `@kg * 2` AS kg LIMIT 1 2 ==> [6 {kg=8} {kg=4}]
+        AGGREGATE idx * LIMIT 0 1 APPLY `0 - @kg` AS less SORTBY 1 @less ==> [6 {kg=10 less=-10}]
+        AGGREGATE idx * SORTBY 2 @kg DESC FILTER `@kg < 10` LIMIT 0 2 ==> [1 {kg=4}]
+        AGGREGATE idx * SORTBY 2 @kg DESC LIMIT 0 2 SORTBY 1 @kg LIMIT 0 1 ==> [6 {kg=4}]
+        AGGREGATE idx * GROUPBY 1 @colour REDUCE COUNT 0 AS n LIMIT 0 1 SORTBY 2 @n DESC ==> [3 {colour=red n=4}]
+        AGGREGATE idx * LIMIT 0 3 GROUPBY 1 @colour REDUCE COUNT 0 AS n SORTBY 1 @n ==> [2 {colour=yellow n=1} {colour=red n=2}]",
+    );
+}
+
+#[test]
+fn steps_see_a_sortable_text_in_lower_case_until_it_is_loaded() {
+    let mut store = Store::with(
+        "SCHEMA t TEXT SORTABLE t AS alias TEXT SORTABLE t AS unf TEXT SORTABLE UNF t AS plain TEXT
+         t AS tag TAG SORTABLE t AS cased TAG CASESENSITIVE SORTABLE",
+    )
+    .hashes("a t Öl\n b t ash\n c t Birch\n d t ASH");
+    for (fields, groups) in [(["t", "alias", "tag"], 3), (["unf", "plain", "cased"], 4)] {
+        for field in fields {
+            let reply = store.run(&format!("AGGREGATE idx * GROUPBY 1 @{field} LIMIT 0 0"));
+            assert_eq!(reply, format!("[{groups}]"), "{field}");
+        }
+    }
+    store.play(
+        "AGGREGATE idx * SORTBY 1 @t ==> [4 {t=ash} {t=ash} {t=birch} {t=öl}]
+        AGGREGATE idx * FILTER `@tag == 'birch'` ==> [1 {tag=birch}]
+        AGGREGATE idx * GROUPBY 0 REDUCE TOLIST 1 @t AS all ==> [1 {all=[ash birch öl]}]
+        AGGREGATE idx * LOAD 1 @t SORTBY 1 @t ==> [4 {t=ASH} {t=Birch} {t=ash} {t=Öl}]
+        AGGREGATE idx * LOAD * SORTBY 1 @t ==> [4 {t=ASH} {t=Birch} {t=ash} {t=Öl}]
+        AGGREGATE idx * SORTBY 1 @t LOAD 1 @t ==> [4 {t=ash} {t=ASH} {t=Birch} {t=Öl}]
+        AGGREGATE idx * SORTBY 1 @t LOAD * ==> [4 {t=ash} {t=ASH} {t=Birch} {t=Öl}]
+        AGGREGATE idx birch LOAD 3 @t AS own SORTBY 1 @t ==> [1 {own=Birch t=birch}]
+        AGGREGATE idx birch LOAD * SORTBY 1 @alias ==> [1 {t=Birch alias=birch}]
+        AGGREGATE idx birch APPLY upper(@t) AS t LOAD * ==> [1 {t=BIRCH}]
+        SEARCH idx * NOCONTENT SORTBY cased ==> [4 d c b a]",
+    );
+    let mut store = Store::with("ON JSON SCHEMA $.t AS t TEXT SORTABLE");
+    store.put_json("a", r#"{"t":"Birch"}"#);
+    store.play("AGGREGATE idx * SORTBY 1 @t ==> [1 {t=Birch}]");
 }
 
 #[test]

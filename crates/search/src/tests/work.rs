@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use datatypes::System;
 use topology::SlotSet;
 
 use super::{Store, split};
-use crate::{Budget, Context, Error, Search};
+use crate::{Budget, Catalog, Context, Definition, Error, Search};
 
 fn numbered(keys: usize) -> Store {
     let mut store = Store::with(
@@ -92,6 +93,47 @@ fn a_short_command_cannot_take_unbounded_memory_or_time() {
             store.execute(&split(&command), 1).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(expected.split('|').any(|it| error.contains(it)), "{command:.80}: {error}");
     }
+}
+
+#[test]
+fn long_expressions_and_lists_are_refused_while_they_are_parsed() {
+    let names =
+        |count: usize, between: &str| Vec::from_iter((0..count).map(|at| format!("@p{at}"))).join(between);
+    let sum = |terms: usize| "1+".repeat(terms - 1) + "1";
+    let mut store = numbered(1);
+    for (command, expected) in [
+        // The syntax error at the end is never reached.
+        (format!("AGGREGATE idx * FILTER {}+", sum(20_000)), "10000 terms"),
+        (format!("AGGREGATE idx * {}", format!("APPLY {} AS a ", sum(1000)).repeat(11)), "10000 terms"),
+        (format!("AGGREGATE idx * SORTBY 20000 {}", "@n ".repeat(20_000)), "10000 terms"),
+        (
+            format!("AGGREGATE idx * GROUPBY 0 REDUCE COLLECT 20002 FIELDS 20000 {}", "@n ".repeat(20_000)),
+            "10000 terms",
+        ),
+        (format!("HYBRID idx SEARCH * VSIM @v $q APPLY {}", sum(20_000)), "10000 terms"),
+        (format!("CREATE new FILTER {} SCHEMA n TAG", sum(20_000)), "10000 terms"),
+        (format!("CREATE new FILTER {} SCHEMA n TAG", names(2000, "+")), "1024 properties"),
+        (format!("AGGREGATE idx * GROUPBY 0 {}", "REDUCE COUNT 0 ".repeat(2000)), "1024 properties"),
+        (format!("AGGREGATE idx * {}", "LOAD 1 n ".repeat(2000)), "1024 properties"),
+        (format!("SEARCH idx * RETURN 2000 {}", names(2000, " ")), "1024 properties"),
+        (format!("SEARCH idx * INFIELDS 2000 {}", names(2000, " ")), "1024 properties"),
+        (format!("SEARCH idx * RETURN 1 ${}", ".a".repeat(5000)), "name or path"),
+        (format!("AGGREGATE idx * LOAD * SORTBY 1 ${}", ".a".repeat(5000)), "name or path"),
+    ] {
+        let reply = store.run(&command);
+        assert!(reply.contains(expected), "{command:.80}: {reply:.200}");
+    }
+    let create = |number| format!("CREATE new{number} FILTER {} SCHEMA n TAG", sum(10_000));
+    let mut catalog = Catalog::default();
+    let mut created = (0..).map(|number| catalog.create(Definition::parse(&split(&create(number))[1..])?));
+    assert_eq!(created.position(|outcome| outcome.is_err()), Some(10));
+}
+
+#[test]
+fn a_stored_definition_opens_with_a_filter_of_any_length() {
+    let line = format!("idx FILTER {}1 SCHEMA n TAG", "1+".repeat(20_000));
+    let words = Vec::from_iter(split(&line).into_iter().map(Bytes::copy_from_slice));
+    assert_eq!(Definition::of_commands(&[words]).unwrap().filter_terms(), 20_001);
 }
 
 #[test]

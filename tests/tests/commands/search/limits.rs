@@ -143,3 +143,26 @@ async fn a_long_query_sees_what_was_written_while_another_server_led() {
     lead(first).await;
     play(&mut client, &format!("{sum} => [1 [sum 4498501]]")).await;
 }
+
+#[tokio::test]
+async fn a_long_expression_or_list_is_refused_with_its_limit() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let mut client = cluster.connect().await;
+    play(&mut client, &format!("{CREATE} => OK\n VADD set VALUES 1 1 a => 1")).await;
+    let script = "EVAL return(redis.call('FT.AGGREGATE','idx','*','FILTER',('1+'):rep(2e6))) 0";
+    for (command, expected) in [
+        (format!("FT.AGGREGATE idx * APPLY {}1 AS sum", "1+".repeat(2_000_000)), "10000 terms"),
+        (script.to_owned(), "10000 terms"),
+        (format!("FT.SEARCH idx * RETURN 5000 {}", "n ".repeat(5000)), "1024 properties"),
+        (format!("FT.SEARCH idx * INKEYS 100000 {}", "k ".repeat(100_000)), "100000 arguments"),
+        (format!("FT.SEARCH idx {}", "x".repeat(9 << 20)), "8388608 bytes"),
+        (format!("VSIM set ELE a FILTER {}1", "1+".repeat(40_000)), "65536 bytes"),
+    ] {
+        let refusal = run(&mut client, &command).await;
+        assert!(
+            refusal.contains(&format!("exceeds the limit of {expected}")),
+            "{command:.60}: {refusal:.200}"
+        );
+    }
+    play(&mut client, "FT.SEARCH idx * LIMIT 0 0 => [0]").await;
+}

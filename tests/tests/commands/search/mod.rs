@@ -99,6 +99,24 @@ async fn each_command_answers_alike_on_one_group_and_on_three() {
 }
 
 #[tokio::test]
+async fn a_page_of_an_aggregation_is_sorted_first_and_without_regard_to_case() {
+    for cluster in both_layouts().await {
+        play(
+            &mut cluster.connect().await,
+            "FT.CREATE towns SCHEMA town TAG SORTABLE => OK
+             HSET {a}1 town Oslo => 1
+             HSET {b}2 town bern => 1
+             HSET {c}3 town OSLO => 1
+             HSET {a}4 town Lima => 1
+             FT.AGGREGATE towns * LIMIT 0 2 SORTBY 1 @town => [4 [town bern] [town lima]]
+             FT.AGGREGATE towns * LIMIT 0 2 SORTBY 1 @town LOAD * => [4 [town bern] [town Lima]]
+             FT.AGGREGATE towns * GROUPBY 1 @town REDUCE COUNT 0 AS n LIMIT 0 1 SORTBY 2 @n DESC => [3 [town oslo n 2]]",
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn text_has_the_same_scores_on_one_group_and_on_three() {
     let mut replies = Vec::new();
     for cluster in both_layouts().await {

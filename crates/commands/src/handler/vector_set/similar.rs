@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use datatypes::ReadView;
 use datatypes::number::parse_f64;
-use datatypes::vector_set::{Filter, Member, Vector, VectorSet, Wanted};
+use datatypes::vector_set::{Filter, FilterError, Member, Vector, VectorSet, Wanted};
 use resp::{Protocol, Reply};
 
 use super::super::Outcome;
@@ -47,6 +47,7 @@ impl Options {
     fn parse(words: &[&[u8]]) -> Result<Self, CommandError> {
         let (mut options, mut words) = (Self::default(), words.iter().copied());
         let unknown = || CommandError::Specific("ERR syntax error in VSIM command");
+        let mut filter_bytes = 0;
         while let Some(option) = words.next() {
             let mut value = || words.next().ok_or_else(unknown);
             match &option.to_ascii_uppercase()[..] {
@@ -66,7 +67,11 @@ impl Options {
                         text[at % text.len().max(1)..].iter().take(SHOWN_BYTES_MAX).copied().collect()
                     };
                     options.filter =
-                        Some(Filter::parse(text).map_err(|at| VectorSetError::Filter(near(at)))?);
+                        Some(Filter::parse(text, filter_bytes).map_err(|error| match error {
+                            FilterError::Syntax(at) => VectorSetError::Filter(near(at)),
+                            FilterError::TooLarge => VectorSetError::LargeFilter,
+                        })?);
+                    filter_bytes += text.len();
                 }
                 b"TRUTH" => options.is_exact = true,
                 b"WITHSCORES" => options.with_scores = true,
