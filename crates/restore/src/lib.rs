@@ -118,6 +118,8 @@ async fn begin(
                 cluster.step(earlier.id, attempt, Step::Abort(RestoreSignal {})).await?;
             }
             *is_loading = groups[at..].iter().any(GroupStatus::is_loading);
+        } else if at == 0 && matches!(begun, Err(StepError::Refused(..))) {
+            *is_loading = groups.iter().any(GroupStatus::is_loading);
         }
         begun?;
     }

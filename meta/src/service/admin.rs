@@ -21,7 +21,7 @@ use super::{
     changes::{self, Planned},
     cluster,
     moves::slots_of,
-    not_leader,
+    not_leader, standby,
 };
 use crate::proposal::{Proposal, ProposalResult};
 
@@ -123,11 +123,19 @@ impl MetaAdmin for Service {
     }
 
     async fn set_user(&self, request: Request<v1::SetUserRequest>) -> Changed {
-        self.change(|now| changes::set_user(&now.state, request.into_inner())).await
+        self.change(|now| {
+            standby::check_copied_change(now)?;
+            changes::set_user(&now.state, request.into_inner())
+        })
+        .await
     }
 
     async fn restore_libraries(&self, request: Request<v1::RestoreLibrariesRequest>) -> Changed {
-        self.change(|_| changes::restore_libraries(request.into_inner())).await
+        self.change(|now| {
+            standby::check_copied_change(now)?;
+            changes::restore_libraries(request.into_inner())
+        })
+        .await
     }
 
     async fn repair_slots(&self, request: Request<v1::RepairSlotsRequest>) -> Changed {
@@ -285,8 +293,10 @@ impl Service {
         let (leadership, deadline) = (self.leadership()?, Instant::now() + wait);
         let proposal = Proposal { silent: self.core.silent_stores(), ..proposal };
         let published = self.core.states.borrow().clone();
-        if let Some(refused) = waits_for_format(&published.state, &proposal.command) {
-            let (version, error) = (published.state.version.0, refused.to_string());
+        let (state, command) = (&published.state, &proposal.command);
+        let refusal = waits_for_format(state, command).map(|refused| refused.to_string());
+        if let Some(error) = refusal.or_else(|| standby::refusal(state, command, || self.health().into())) {
+            let version = state.version.0;
             return Ok(ApplyResponse { version, error, replies: Vec::new() });
         }
         let proposed = self.core.propose(&proposal, wait).await;

@@ -14,6 +14,7 @@ mod moves;
 mod registration;
 mod relay;
 mod seats;
+mod standby;
 mod watch_session;
 mod wording;
 

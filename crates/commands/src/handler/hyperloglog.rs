@@ -34,7 +34,7 @@ pub fn pfadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// that key's value.
 pub fn pfcount(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() > 1 {
-        return Ok(integer(hyperloglog::estimate(&union(kv, args.all(), cx)?.registers)));
+        return pfcount_uncached(kv, args, cx);
     }
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
@@ -48,6 +48,11 @@ pub fn pfcount(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     log.cache(estimate);
     put(&mut keyspace, entry, log);
     Ok(integer(estimate))
+}
+
+/// Executes PFCOUNT without reading or writing a cached estimate.
+pub fn pfcount_uncached(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    Ok(integer(hyperloglog::estimate(&union(kv, args.all(), cx)?.registers)))
 }
 
 /// Executes `PFMERGE destination [source …]`. The destination is one of the inputs, and it becomes dense if

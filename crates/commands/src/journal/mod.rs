@@ -20,8 +20,10 @@ pub use self::{
     values::{Emit, add_elements, add_entry, portable_arguments},
 };
 use crate::{
-    Args, CommandError, Cx, Id, Spec, WriteFn, args::is, flags::flag,
-    handler::sorted_set::has_several_scores, keyspec::key_flag,
+    Args, CommandError, Cx, Id, Spec, WriteFn,
+    args::is,
+    handler::{hyperloglog::pfcount_uncached, sorted_set::has_several_scores},
+    keyspec::key_flag,
 };
 
 /// A key of a command, with its stored database.
@@ -68,7 +70,7 @@ pub fn write(
             result
         }
         WriteRules { is_read_only: false, has_journal: false, .. } => run(kv, args, cx),
-        WriteRules { is_read_only: true, .. } if spec.flags.has(flag::READONLY) => run(kv, args, cx),
+        WriteRules { is_read_only: true, .. } if spec.id == Id::Pfcount => pfcount_uncached(kv, args, cx),
         WriteRules { is_fenced: true, .. } if !only_records(spec.id) => Err(CommandError::Fenced),
         WriteRules { is_read_only: true, .. } if !only_records(spec.id) => Err(CommandError::ReadOnly),
         _ => record(spec, run, kv, args, cx),

@@ -167,6 +167,9 @@ async fn move_all(
     mut destination: Destination<'_>,
     migration: &MigrateArgs,
 ) -> Result<Reply, Reply> {
+    if !migration.copies {
+        source.check_writable(&migration.keys[0]).await?;
+    }
     let mut any = false;
     for keys in by_slot(&migration.keys).flat_map(|keys| keys.chunks(KEYS_PER_CHUNK)) {
         any |= move_chunk(source, &mut destination, migration, keys).await?;
@@ -228,6 +231,15 @@ impl Source {
             }
         }
         NO_KEY
+    }
+
+    /// Fails if the cluster takes no writes, as a standby does, so that the target gets no key that would also stay here.
+    async fn check_writable(&self, key: &[u8]) -> Result<(), Reply> {
+        // Renaming a key to itself is a write that changes nothing.
+        match send_command(&*self.backend, self.caller, slot_of(key), Id::Renamenx, &[key, key]).await? {
+            refusal if refusal.starts_with(b"-READONLY") => Err(Reply::Raw(refusal)),
+            _ => Ok(()),
+        }
     }
 
     /// Executes a transaction on keys in the slot of `key`.

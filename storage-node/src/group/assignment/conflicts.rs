@@ -46,6 +46,12 @@ impl Search {
         ConflictCheck { version: Version(self.version), in_use: self.in_use }
     }
 
+    /// Makes all rules that are being added conflict, because another server writes keys of any name.
+    pub fn refuse_additions(&mut self, rules: &Namespaces) {
+        let added = rules.rules().filter(|(_, rule)| rule.phase == Phase::Adding);
+        self.in_use.extend(added.map(|(text, _)| text.to_owned()));
+    }
+
     /// Searches the next part of the keys. Returns true if the search is complete.
     pub fn resume(&mut self, kv: &mut dyn Kv, rules: &Namespaces, now_ms: u64) -> Result<bool, StoreError> {
         while let Some(&db) = self.databases.first() {

@@ -181,6 +181,9 @@ impl Assignment {
         let running = self.search.take().filter(|search| search.version() == newest);
         let mut search = running.unwrap_or_else(|| Search::new(newest));
         let (is_done, _) = pending.read(state, |view| search.resume(view, &desired.namespaces, now_ms));
+        if pending.is_read_only() {
+            search.refuse_additions(&desired.namespaces);
+        }
         if is_done? {
             meta.report_conflicts(search.into_found());
         } else {
