@@ -41,6 +41,11 @@ impl StandbyPage {
         self.proof.as_ref().is_some_and(|proof| proof.has_witness)
     }
 
+    /// Returns true if the cluster is a standby itself, or is about to become one.
+    pub fn has_given_up_writes(&self) -> bool {
+        self.phase().is_read_only() && !self.is_importing
+    }
+
     /// Returns the end of the page's commands, or else that of the journal.
     pub fn reached(&self) -> Option<&Witness> {
         self.proof.as_ref()?.reached.as_ref()

@@ -81,6 +81,9 @@ pub(crate) struct SwitchArgs {
     /// The host:port at which the origin's servers reach the standby [default: that of --to].
     #[arg(long, value_parser = parse_address, value_name = "ADDRESS")]
     back_to: Option<String>,
+    /// Let the origin follow without TLS, although the standby has followed it with TLS.
+    #[arg(long, conflicts_with = "tls")]
+    unencrypted: bool,
 }
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<Outcome> {
@@ -272,10 +275,22 @@ async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
     let mut cluster = client(&args.proxy, "switch", None)?;
     let status = cluster.status().await?;
     if !status.is_standby() && cluster.standby_unseen_ms().await.is_some() {
-        println!("nothing has changed, because the cluster takes the writes already");
+        let client_of = |address: &Address| {
+            let origin = Origin::new(env.clone(), plan(address, &args.proxy, &args.tls)?, Vec::new())?;
+            anyhow::Ok(standby::client_of(origin, Status::default().notes))
+        };
+        standby::confirm_switched(&mut cluster, named.as_ref().map(client_of).transpose()?).await?;
+        println!(
+            "nothing has changed, because the cluster takes the writes already, and its standby follows it"
+        );
         return Ok(Outcome::Fine);
     }
     ensure!(status.is_standby(), NO_STANDBY);
+    ensure!(
+        login.tls || args.unencrypted || !status.notes.origin.starts_with("rediss:"),
+        "nothing has changed, because the link between the clusters would lose its encryption: add --tls and --cacert, or \
+         accept that with --unencrypted"
+    );
     let address = named.map_or_else(|| Address::parse(&status.notes.origin), Ok)?;
     let mut plan = plan(&address, &args.proxy, &args.tls)?;
     if plan.authorities.is_empty() {

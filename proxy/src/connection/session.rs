@@ -60,6 +60,8 @@ pub struct SyncOptions {
     pub is_recent_valkey: bool,
     /// True if the client is the import of another Miraft, which reads vector sets.
     pub is_miraft: bool,
+    /// True if the client wants the digests of the keys instead of a file.
+    pub wants_digests: bool,
     /// The port at which a replica listens; 0 if it has named none.
     pub listening_port: u16,
     /// True once the client has asked to follow the cluster.

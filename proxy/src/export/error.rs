@@ -13,4 +13,6 @@ pub enum ExportError {
     Stalled,
     #[error("the file has another length than was measured; try again, or send REPLCONF capa eof first")]
     OtherLength,
+    #[error("a cluster with several groups cannot be compared")]
+    SeveralGroups,
 }

@@ -17,8 +17,8 @@ use daemon::env::Env;
 use futures::future::try_join_all;
 use moment::{GroupStream, Groups, Moment};
 use proto::v1::{
-    ExportNamespace, ExportPurpose, ExportSlots, ExportSurvey, ReplicationPosition, export_reply::Answer,
-    export_request::Step,
+    ExportNamespace, ExportPurpose, ExportSignal, ExportSlots, ExportSurvey, KeyDigests, ReplicationPosition,
+    export_reply::Answer, export_request::Step,
 };
 
 use topology::{SlotSet, slot_of};
@@ -33,6 +33,8 @@ pub struct Request {
     /// The slots whose keys and namespaces the file has; `None` for all.
     pub slots: Option<SlotSet>,
     pub functions: bool,
+    /// True if the file also has the keys and fields that have expired and are still stored.
+    pub keeps_expired: bool,
     pub wanted: Wanted,
     /// The longest time to wait for the next piece from a group.
     pub stall_timeout: Duration,
@@ -93,6 +95,9 @@ impl Export {
         cursor: Option<StreamId>,
         request: Request,
     ) -> Result<Self, ExportError> {
+        for group in moment.groups.iter_mut().filter(|_| request.keeps_expired) {
+            group.ask(Step::KeepExpired(ExportSignal {})).await?;
+        }
         let searches = request.keys && Survey::searches(request.wanted);
         let (position, is_one_group) = (Cell::new(None), moment.groups.len() == 1);
         let surveys =
@@ -141,6 +146,15 @@ impl Export {
     /// Returns the time from asking the groups to hold their commits until all had confirmed their release.
     pub fn held(&self) -> Duration {
         self.moment.held
+    }
+
+    /// Returns the digests of the keys of a cluster with one group, for which it reads all the data.
+    pub async fn digests(&mut self) -> Result<KeyDigests, ExportError> {
+        let [group] = &mut self.moment.groups[..] else { return Err(ExportError::SeveralGroups) };
+        match group.ask(Step::Digest(ExportSignal {})).await? {
+            Answer::Digests(digests) => Ok(digests),
+            _ => Err(group.unexpected().into()),
+        }
     }
 
     /// Returns the length of the file in bytes, for which it reads all the data.

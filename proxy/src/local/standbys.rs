@@ -5,7 +5,9 @@ use std::{rc::Rc, time::Duration};
 use commands::Id;
 use import::live::Address;
 use prost::Message as _;
-use proto::v1::{JournalState, StandbyPage, StandbyRead, StandbyUsers, journal_request::Step};
+use proto::v1::{
+    JournalState, StandbyPage, StandbyRead, StandbySettings, StandbyUsers, journal_request::Step,
+};
 use resp::Reply;
 use tokio::{task::spawn_local, time::sleep};
 use topology::{Feature, GroupId, Proxy};
@@ -104,6 +106,8 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
         proof: state.proof,
         continues,
         users: users(worker, read.users_revision),
+        settings: settings(worker),
+        is_importing: state.is_importing,
     };
     Ok(Reply::Array([Reply::Bulk(page.encode_to_vec().into())].into_iter().chain(pieces).collect()))
 }
@@ -134,6 +138,16 @@ pub(super) fn servers(worker: &Worker, uses_tls: bool) -> Vec<String> {
         Some(Address::join(&proxy.announce_host, ports.into_iter().find(|&port| port > 0)?))
     };
     worker.cluster.routes().state.proxies.values().filter_map(address).collect()
+}
+
+/// Returns the settings that decide which keys the cluster keeps, once its format allows a comparison.
+fn settings(worker: &Worker) -> Option<StandbySettings> {
+    let state = &worker.cluster.routes().state;
+    state.allows(Feature::ComparedStandbys).then(|| StandbySettings {
+        databases: state.settings.databases.into(),
+        maxmemory: state.settings.maxmemory,
+        maxmemory_policy: state.settings.maxmemory_policy.name().to_owned(),
+    })
 }
 
 /// Returns the users, unless their revision is `known`. A proxy without a lease may have outdated ones, and shows none.

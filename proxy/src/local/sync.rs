@@ -4,6 +4,7 @@
 //! ```text
 //! "\n"*  ["+FULLRESYNC id 0\r\n"]  "$EOF:" mark "\r\n"  file  mark        mark: 40 random bytes
 //! "\n"*  ["+FULLRESYNC id 0\r\n"]  "\n"*  "$" length "\r\n"  file        without REPLCONF capa eof
+//! "\n"*  "+FULLRESYNC id 0\r\n"  "\n"*  a bulk string of KeyDigests       after REPLCONF miraft-digests 1
 //! ```
 //!
 //! An error is an ordinary reply as long as only newlines were sent. A later one closes the connection before
@@ -18,9 +19,11 @@ use commands::{
     rdb_export::{Version, Wanted},
 };
 use moment::Moment;
+use prost::Message as _;
 use proto::v1::ReplicationPosition;
 use resp::Reply;
 use tokio::time::{Instant, timeout};
+use topology::Feature;
 
 use super::{
     changes, import::origin::Identity, integer, is, journal::Groups, replicas::Replica, syntax_error,
@@ -61,6 +64,7 @@ fn set_option(options: &mut SyncOptions, name: &[u8], value: &[u8]) -> Result<()
     match name.to_ascii_lowercase().as_slice() {
         b"capa" if is(value, "miraft") => options.is_miraft = true,
         b"capa" => options.reads_end_mark |= is(value, "eof"),
+        b"miraft-digests" => options.wants_digests = integer(value)? != 0,
         b"rdb-only" => options.rdb_only = integer(value)? != 0,
         b"rdb-filter-only" if value.is_empty() || is(value, "functions") => {
             (options.skips_keys, options.skips_functions) = (true, value.is_empty());
@@ -87,17 +91,25 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         return ctx.reject(&Reply::error(refusal));
     }
     let (settings, options) = (&ctx.worker.shared.settings, ctx.session.sync);
+    let can_compare = ctx.worker.cluster.require(Feature::ComparedStandbys);
+    // Another Miraft goes on with commands that were executed on the stored keys, and may write to this cluster's later.
+    let keeps_expired = (options.is_miraft || options.wants_digests) && can_compare.is_ok();
+    if let (true, Err(refusal)) = (options.wants_digests, can_compare) {
+        return ctx.reject(&refusal);
+    }
     let version = RDB_VERSIONS.get(settings.limit(Number::RdbVersion)).and_then(|word| word.parse().ok());
     let version = if options.is_recent_valkey { Some(80) } else { version };
+    // A standby must get all data, whichever version is set for other clients.
+    let version = version.filter(|_| !(options.is_miraft && options.rdb_only));
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
-    let (keys, functions) = (!options.skips_keys, !options.skips_functions);
+    let (keys, functions) = (!options.skips_keys && !options.wants_digests, !options.skips_functions);
     // A standby wants all keys, whichever slots this proxy is announced for.
     let slots = (ctx.session.keyspace == Keyspace::Announced && !options.is_miraft)
         .then(|| ctx.scope(false).slots().clone());
-    let is_replica = !options.rdb_only && !is_cluster_backup(ctx, call);
+    let is_replica = !options.rdb_only && !options.wants_digests && !is_cluster_backup(ctx, call);
     let is_for_redis = !options.is_miraft && (is_replica || version.is_some());
     let wanted = Wanted { version: version.and_then(Version::of), is_for_redis };
-    let request = Request { keys, slots, functions, wanted, stall_timeout };
+    let request = Request { keys, slots, functions, keeps_expired, wanted, stall_timeout };
     let client = Client {
         conn: ctx.conn.clone(),
         groups: Groups::of(ctx).ok(),
@@ -123,7 +135,13 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
             Replica::new(client, groups).serve(request, wanted, Identity::of(ctx)),
         );
     }
-    ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
+    let served = async move {
+        match options.wants_digests {
+            true => client.serve_digests(request).await.err(),
+            false => client.serve(request, call.spec.id == Id::Psync).await,
+        }
+    };
+    ctx.reply_after(call, served, |ctx, refused| {
         ctx.session.closing |= refused.is_none();
         refused.map_or(Reply::Raw(Bytes::new()), |error| Reply::error(format!("ERR {error}")))
     });
@@ -191,6 +209,23 @@ impl Client {
         None
     }
 
+    /// Sends the position of a moment as soon as the cluster goes on, and then the digests of that moment's keys.
+    async fn serve_digests(self, request: Request) -> Result<(), ExportError> {
+        let mut export = self.begin(request).await?;
+        let without_journal = || ReplicationPosition { id: self.random_id(), offset: 0 };
+        self.announce(export.replication.clone().unwrap_or_else(without_journal)).await?;
+        let mut reply = Vec::new();
+        resp::encode::put_bulk(&mut reply, &self.keeping_alive(export.digests()).await?.encode_to_vec());
+        self.write(&reply).await
+    }
+
+    async fn announce(
+        &self,
+        ReplicationPosition { id, offset }: ReplicationPosition,
+    ) -> Result<(), ExportError> {
+        self.write(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await
+    }
+
     pub async fn begin(&self, request: Request) -> Result<Export, ExportError> {
         self.keeping_alive(async {
             let (moment, cursor) = self.freeze(request.keys).await?;
@@ -246,8 +281,8 @@ impl Client {
         mut export: Export,
         position: Option<ReplicationPosition>,
     ) -> Result<(), ExportError> {
-        if let Some(ReplicationPosition { id, offset }) = position {
-            self.write(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await?;
+        if let Some(position) = position {
+            self.announce(position).await?;
         }
         if !self.reads_end_mark {
             let length = self.keeping_alive(export.measure()).await?;

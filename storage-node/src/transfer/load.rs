@@ -31,6 +31,11 @@ const SOURCE_BYTES_MAX: usize = 256;
 enum Refused {
     #[error("it has keys")]
     HasKeys,
+    #[error(
+        "the cluster is a standby or has an import, and would no longer have the keys of its origin; restore into the \
+         origin, or first end that with `miraft standby promote` or `miraft import close`"
+    )]
+    ReadOnly,
     #[error("another `miraft backup restore` has taken over or aborted this one")]
     Superseded,
     #[error("it does not store slot {} yet", .0.number())]
@@ -51,7 +56,7 @@ impl From<Refused> for Status {
             Refused::HasKeys => Code::FailedPrecondition,
             Refused::Superseded => Code::Aborted,
             Refused::DiskFull => Code::ResourceExhausted,
-            Refused::Malformed(_) => Code::InvalidArgument,
+            Refused::Malformed(_) | Refused::ReadOnly => Code::InvalidArgument,
             Refused::OtherSlot(_) | Refused::EarlierFormat | Refused::Store(_) => Code::Unavailable,
         };
         Self::new(code, refused.to_string())
@@ -75,6 +80,11 @@ fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreS
     let (kv, slots, format, room_bytes) = (&mut *target.kv, &target.slots, target.format, target.room_bytes);
     let attempt = request.attempt;
     match request.step.as_ref().ok_or(Refused::Malformed("an unknown step"))? {
+        // A restore that an earlier version has begun there can still be aborted.
+        Step::Inspect(_) if target.is_read_only && marker(kv)?.phase() != RestorePhase::Loading => {
+            return Err(Refused::ReadOnly);
+        }
+        Step::Begin(_) if target.is_read_only => return Err(Refused::ReadOnly),
         Step::Inspect(_) => {}
         Step::Begin(_) if !format.allows(Feature::Backups) => return Err(Refused::EarlierFormat),
         Step::Begin(step) => begin(kv, attempt, step)?,

@@ -50,6 +50,8 @@ const SLOTS_MOVED: &str = "the origin has moved or flushed slots";
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// The interval at which a second copy looks whether its files have arrived.
 const FILES_POLL: Duration = Duration::from_millis(2);
+/// The interval at which commands beyond the limit look whether it has been raised.
+pub(super) const LIMIT_POLL: Duration = Duration::from_millis(2);
 
 /// Continues the copy unless it `must_copy` again, or else makes a new one.
 pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible, Halt> {
@@ -352,6 +354,14 @@ pub(super) async fn follow(
         })?;
         if let Decoded::Request { consumed } = decoded {
             offset += consumed as u64;
+            if offset > replica.limit.get() {
+                follower.send(&mut steps).await?;
+                steps.drain().await?;
+                follower.count(&steps);
+                while offset > replica.limit.get() {
+                    sleep(LIMIT_POLL).await;
+                }
+            }
             let argv = Vec::from_iter(decoder.args(input.rest()));
             // A library changes outside the steps, and must not get ahead of the keys.
             if argv.first().is_some_and(|name| name.eq_ignore_ascii_case(b"function")) {
@@ -375,8 +385,7 @@ pub(super) async fn follow(
         while is_starved && input.spool.is_empty() && !steps.is_idle() {
             steps.settle().await?;
         }
-        let before = replica.committed.replace(steps.committed).max(replica.start);
-        work.progress.applied.update(|bytes| bytes + steps.committed - before);
+        follower.count(&steps);
         if matches!(decoded, Decoded::Incomplete { .. }) && !input.more().await? {
             steps.drain().await?;
             return Err(Halt::CopyAgain(CANNOT_CONTINUE));
@@ -385,6 +394,12 @@ pub(super) async fn follow(
 }
 
 impl Follower<'_> {
+    /// Makes the committed steps known to the other parts of the job.
+    fn count(&self, steps: &Steps<'_>) {
+        let before = self.replica.committed.replace(steps.committed).max(self.replica.start);
+        self.work.progress.applied.update(|bytes| bytes + steps.committed - before);
+    }
+
     /// Sends the complete commands as a step, if there are any.
     async fn send(&mut self, steps: &mut Steps<'_>) -> Result<(), Halt> {
         let (offset, db) = self.end;

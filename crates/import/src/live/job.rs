@@ -83,7 +83,7 @@ impl Host {
             room,
             progress: Progress::default(),
             planted,
-            databases,
+            databases: Cell::new(databases),
             standby: status.is_standby().then(|| RefCell::new(status.notes.clone())),
         })
     }
@@ -106,6 +106,7 @@ impl Job {
             "the standby has been changed meanwhile"
         );
         work.progress.resume(&claimed.notes);
+        work.progress.synced.set(claimed.notes.synced);
         work.progress.clock.set(Some((claimed.time_ms, Instant::now())));
         Ok(Self(work))
     }

@@ -55,6 +55,8 @@ pub(super) struct Replica {
     pub commands: Spool,
     /// The offset up to which the commands are committed.
     pub committed: Cell<u64>,
+    /// The offset after which commands wait in the spool, so that a standby can be compared at one position.
+    pub limit: Cell<u64>,
     /// The record with the search indexes, if the file has one.
     pub indexes: Cell<Option<Bytes>>,
 }
@@ -123,6 +125,7 @@ impl Replica {
             file: has_file.then(spool),
             commands: spool(),
             committed: Cell::new(if has_file { 0 } else { start.offset }),
+            limit: Cell::new(u64::MAX),
             indexes: Cell::default(),
         }
     }

@@ -32,7 +32,7 @@ pub(super) struct Progress {
     skipped: Cell<u64>,
     /// The expected length of a scan's cut-over; 0 until it has copied everything once.
     pub pause_ms: Cell<u64>,
-    /// The last request to a scan to catch up, and the last one that it has met.
+    /// The last request to a scan to catch up or to a standby to compare, and the last one that was met.
     pub sync: Cell<u64>,
     pub synced: Cell<u64>,
     /// True if the origin reports no changes to a scan. It is not probed again, because the cut-over would see those writes.
@@ -99,7 +99,7 @@ pub(super) struct Work {
     pub room: Rc<Room>,
     pub progress: Progress,
     pub planted: Planted,
-    pub databases: u64,
+    pub databases: Cell<u64>,
     /// The notes by which a standby reaches its origin; `None` in an ordinary import.
     pub standby: Option<RefCell<Notes>>,
 }
@@ -108,7 +108,7 @@ impl Work {
     /// Returns the number of a database that the cluster has.
     pub fn database(&self, db: u64) -> Result<u8, Halt> {
         match u8::try_from(db) {
-            Ok(number) if db < self.databases => Ok(number),
+            Ok(number) if db < self.databases.get() => Ok(number),
             _ => stop(format!(
                 "the origin uses database {db}, which the cluster lacks: raise `databases` with CONFIG SET"
             )),

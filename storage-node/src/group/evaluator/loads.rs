@@ -98,6 +98,7 @@ impl Evaluator {
             loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts(),
         );
         let is_importing = self.pending.import_phase() != ImportPhase::NoImport || self.pending.is_fenced();
+        let is_read_only = self.pending.is_read_only();
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
         let mut loans = OpenLoans { has_lent, has_returns, ..OpenLoans::default() };
         let mut forgotten_replies = Vec::new();
@@ -113,6 +114,7 @@ impl Evaluator {
                 search,
                 loans: std::mem::take(&mut loans),
                 is_importing,
+                is_read_only,
                 journal,
                 journal_event: None,
                 forgotten_replies: &mut forgotten_replies,
@@ -134,15 +136,18 @@ impl Evaluator {
         });
         self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
         let (slots, time_ms, search, journal_event, marker, record) = written?;
-        self.executor.slot_states = SlotStates::marked(&marker);
+        let earlier = std::mem::replace(&mut self.executor.slot_states, SlotStates::marked(&marker));
         let (journal, effects) = self.pending.journal_and_effects();
         forgotten_replies.into_iter().for_each(|(session, seq)| effects.forget_replies(session, seq));
         journal_event
             .into_iter()
             .for_each(|event| journal.follow(event, shared.node.entropy.next_u64(), effects));
         if journal.head.is_on() && !self.executor.slot_states.all_serve() {
+            if earlier.all_serve() {
+                journal.begin_load(effects);
+            }
             // The keys of a restore are not journalled.
-            journal.forget(stamp_at(time_ms).max(journal.head.clock + 1), effects);
+            journal.leave_out_load(stamp_at(time_ms).max(journal.head.clock + 1), effects);
         } else if journal.head.is_on() && slots != before {
             journal.edit().begin_history();
         }

@@ -7,7 +7,8 @@ use planted::Bug;
 use prost::Message as _;
 use proto::v1::{
     ImportPhase::{self, ImportFinished, ImportFollowing, ImportLoading, ImportReturning, NoImport},
-    ImportStep, JournalRequest, JournalState, MarkerRequest, PhaseChange, Refusal, journal_request,
+    ImportStep, JournalRequest, JournalState, MarkerRequest, PhaseChange, Refusal, StandbyProof,
+    journal_request,
     marker_request::Step,
 };
 use resp::Reply;
@@ -159,7 +160,7 @@ impl Execution<'_> {
                 view.put(Bytes::from_static(regions::KEY), regions.encode());
             }
         }
-        let phase = marker.phase();
+        let (phase, is_standby) = (marker.phase(), marker.is_standby());
         let state = || proto::v1::MarkerState {
             keys,
             regions: regions.state(time_ms),
@@ -170,7 +171,7 @@ impl Execution<'_> {
         let evaluated =
             view.finish(Ok(if is_step { Reply::OK } else { Reply::Bulk(state().encode_to_vec().into()) }));
         if evaluated.0.is_ok() && phase != earlier {
-            self.enter(phase, earlier, request.step);
+            self.enter(phase, earlier, request.step, is_standby);
         } else if evaluated.0.is_ok()
             && let Some(Step::Change(change)) = &request.step
             && change.from() == ImportFinished
@@ -189,15 +190,17 @@ impl Execution<'_> {
     }
 
     /// Makes the following commands and the journal follow a new phase.
-    fn enter(&mut self, phase: ImportPhase, earlier: ImportPhase, step: Option<Step>) {
+    fn enter(&mut self, phase: ImportPhase, earlier: ImportPhase, step: Option<Step>, is_standby: bool) {
         self.pending.change_import(phase);
         if matches!(phase, ImportFollowing | ImportReturning) && !earlier.is_read_only() {
             // Blocked commands are sent again, so that a worker learns that the writes now go elsewhere.
             self.observers.waiting.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         }
         let (seed, (journal, effects)) = (self.random.next_u64(), self.pending.journal_and_effects());
-        if phase == ImportLoading {
-            journal.shut_out_standbys(effects);
+        match phase {
+            ImportLoading if is_standby => journal.shut_out_standbys(effects),
+            ImportLoading => journal.begin_load(effects),
+            _ => {}
         }
         match step {
             Some(Step::Change(PhaseChange { way_back, .. }))
@@ -238,8 +241,9 @@ impl Execution<'_> {
             // The batch must be logged, although only the head of the journal may have changed.
             effects.force_entry();
         }
-        let read = || {
-            let head = Head::applied(state)?;
+        let unread_ms = journal.standby_read_ms.map(|at| self.time_ms.saturating_sub(at));
+        let mut read = || {
+            let (head, marker) = (Head::applied(state)?, Marker::applied(state)?);
             let (records, horizon) = match &step {
                 Some(FromStamp(from)) => head.records_from(state, own, *from, window)?,
                 _ => (Vec::new(), head.clock),
@@ -253,7 +257,11 @@ impl Execution<'_> {
             let reached = position.zip(bytes.as_ref()).map(|(at, bytes)| at.offset + bytes.len() as u64);
             let proof = match &step {
                 Some(ForStandby(read)) => {
-                    Some(head.proof((state, own), read.witness.as_ref(), reached, self.time_ms)?)
+                    let proof = head.proof((state, own), read.witness.as_ref(), reached, self.time_ms)?;
+                    if read.follows && proof.has_witness && bytes.is_some() {
+                        journal.standby_read_ms = Some(self.time_ms);
+                    }
+                    Some(StandbyProof { unread_ms, ..proof })
                 }
                 _ => None,
             };
@@ -262,7 +270,8 @@ impl Execution<'_> {
                 clock: head.clock,
                 lost_through: head.lost_through,
                 change_stream_bytes: head.change_stream_bytes,
-                phase: Marker::applied(state)?.phase().into(),
+                phase: marker.phase().into(),
+                is_importing: marker.phase() != NoImport && !marker.is_standby(),
                 slots: state.applied.slots.len() as u32,
                 version: state.applied.slots_version.max(self.facts.version),
                 end: head.end(),

@@ -7,6 +7,7 @@
 //!   way_back                           := 0 | (1 + is_for_client + 2 × is_for_cluster + 4 × databases + 1024 × has_skipped)
 //!                                              n × command id  [skipped]
 //! FF 11 01 group:u64be number:u64be    →  a record, or a part of one
+//! FF 11 08 replication id              →  the last head of an earlier history, for the witnesses of standbys
 //! ```
 
 use std::collections::BTreeMap;
@@ -32,6 +33,13 @@ const HAS_SKIPPED: u64 = 1 << 10;
 
 pub(super) fn record_key(group: u64, number: u64) -> Vec<u8> {
     [&System::Journal.key(1)[..], &group.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+/// The range of the keys of earlier heads.
+pub(super) const EARLIER_HEADS: [[u8; 3]; 2] = [System::Journal.key(8), System::Journal.key(9)];
+
+pub(super) fn earlier_head_key(replication_id: &str) -> Vec<u8> {
+    [&EARLIER_HEADS[0][..], replication_id.as_bytes()].concat()
 }
 
 /// The numbers of the stored records of one group.
@@ -98,6 +106,11 @@ impl Head {
     #[inline]
     fn is_replicated(&self) -> bool {
         self.replicas_until_ms > 0 || self.standby_seen_ms > 0 || self.way_back.is_some()
+    }
+
+    /// Returns true if no reader but a standby could need the journal.
+    pub fn is_only_for_standbys(&self) -> bool {
+        self.change_stream_bytes == 0 && self.replicas_until_ms == 0 && self.way_back.is_none()
     }
 
     /// Returns true if a replica has lately shown that it follows.

@@ -21,7 +21,7 @@ use topology::{Feature, Format, GroupId};
 
 pub use self::head::{HEAD_KEY, Head};
 use self::{
-    head::{REPLICAS_MS, STANDBY_MS, Track, record_key},
+    head::{EARLIER_HEADS, REPLICAS_MS, STANDBY_MS, Track, record_key},
     record::{Place, Record},
 };
 use super::store::{effects::EffectsBuilder, state::GroupState};
@@ -55,6 +55,8 @@ pub struct Journal {
     /// The commands of the pending entry, in RESP.
     commands: Vec<u8>,
     marks: Vec<Mark>,
+    /// The group time at which a standby has last continued its copy with this leader.
+    pub standby_read_ms: Option<u64>,
     pub planted: Planted,
 }
 
@@ -223,11 +225,19 @@ impl Journal {
 
     /// Deletes all records, because changes up to the stamp `through` are missing from them.
     pub fn forget(&mut self, through: u64, effects: &mut EffectsBuilder) {
+        let head = &self.head;
+        let may_have_earlier = head.standby_seen_ms > 0 || !head.is_on();
+        if may_have_earlier || head.own.first < head.own.end || !head.inherited.is_empty() {
+            effects.delete_range(&record_key(0, 0), &record_key(u64::MAX, u64::MAX));
+            effects.delete_range(&EARLIER_HEADS[0], &EARLIER_HEADS[1]);
+        }
+        self.begin_after(through);
+    }
+
+    /// Begins a new history after the stamp `through`, whose readers get none of the records so far.
+    fn begin_after(&mut self, through: u64) {
         self.truncate(0);
         let head = self.edit();
-        if head.own.first < head.own.end || !head.inherited.is_empty() {
-            effects.delete_range(&record_key(0, 0), &record_key(u64::MAX, u64::MAX));
-        }
         (head.own.first, head.first_byte, head.inherited) = (head.own.end, head.end_byte, Default::default());
         (head.lost_through, head.clock) = (head.lost_through.max(through), head.clock.max(through));
         head.begin_history();
@@ -262,6 +272,7 @@ impl Journal {
         if let Some(WayBack { replication_id, offset, .. }) =
             way_back.filter(|it| !it.replication_id.is_empty())
         {
+            self.save_head(effects);
             // The origin's subscribers also need the messages from before it has connected.
             self.head.replicas_until_ms = time_ms + REPLICAS_MS;
             self.head.begin_history();

@@ -45,6 +45,11 @@ impl Marker {
         }
     }
 
+    /// Returns true if the group follows another cluster as its standby.
+    pub fn is_standby(&self) -> bool {
+        self.notes.get("standby_of").is_some_and(|note| !note.is_empty())
+    }
+
     /// Returns true once the origin may have taken writes again.
     pub fn has_returned(&self) -> bool {
         self.notes.get("returned").is_some_and(|note| !note.is_empty())
@@ -73,7 +78,7 @@ impl Marker {
             problem,
             silent_ms,
             open_switch,
-            is_standby: !note("standby_of").is_empty(),
+            is_standby: self.is_standby(),
             lag_ms: note("current_at").parse().ok().map(|at| time_ms.saturating_sub(at)),
         };
         (self.phase() != ImportPhase::NoImport).then_some(report)

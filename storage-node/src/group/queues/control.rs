@@ -73,6 +73,8 @@ pub struct LoadTarget<'a> {
     pub loans: OpenLoans,
     /// True if an import is under way, or its way back is open.
     pub is_importing: bool,
+    /// True if only another server decides what the group stores.
+    pub is_read_only: bool,
     /// The last stamp of the journal, and the bytes that its change stream keeps.
     pub journal: (u64, u64),
     /// The change of the journal that the step asks for.

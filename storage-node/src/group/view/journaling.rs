@@ -3,6 +3,7 @@
 use commands::Id;
 use datatypes::{Event, Journal, Kv as _, ScanContext as _, Spared, WriteRules, database, event};
 use planted::Bug;
+use proto::v1::ImportPhase;
 use topology::{SLOT_COUNT, namespace::name_of};
 
 use super::{Scope, View};
@@ -63,9 +64,13 @@ impl View<'_> {
 impl Journal for View<'_> {
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        let rules = self.changes.journal.head.rules(self.overlay.facts.is_read_only());
-        let is_fenced = self.overlay.facts.is_fenced;
-        WriteRules { is_fenced, has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
+        let (head, facts) = (&self.changes.journal.head, &self.overlay.facts);
+        let mut rules = WriteRules { is_fenced: facts.is_fenced, ..head.rules(facts.is_read_only()) };
+        // A standby gets the keys of a load by a new copy.
+        if facts.import == ImportPhase::ImportLoading && head.is_only_for_standbys() {
+            rules.has_journal = false;
+        }
+        WriteRules { has_reserved_keys: !self.overlay.loans.reserved.is_empty(), ..rules }
     }
 
     fn set_adding(&mut self, is_adding: bool) {

@@ -1,9 +1,10 @@
 //! Sends the frozen state of one group as pieces of an RDB file. Everything here blocks its thread.
 
 use datatypes::Kv as _;
-use datatypes::rdb::export::{Exporter, Piece, Survey, Version};
+use datatypes::rdb::export::{Digest, Exporter, Piece, Survey, Version};
 use proto::v1::{
-    ExportNamespace, ExportReply, ExportSignal, ExportSurvey, export_reply::Answer, export_request::Step,
+    ExportNamespace, ExportReply, ExportSignal, ExportSurvey, KeyDigests, export_reply::Answer,
+    export_request::Step, key_digests::Database,
 };
 use tonic::Status;
 use topology::SlotSet;
@@ -52,6 +53,10 @@ pub fn answer(
         Step::CopyNamespaces(number) => {
             store.exporter(time_ms).namespaces(version(number)?, send).map(copied)
         }
+        Step::Digest(_) => store.exporter(time_ms).digests().map(|digests| {
+            let database = |Digest { db, keys, sum }| Database { number: db.into(), keys, sum };
+            Answer::Digests(KeyDigests { databases: digests.into_iter().map(database).collect() })
+        }),
         _ => return Err(out_of_order()),
     };
     answer.map_err(|error| Status::internal(error.to_string()))

@@ -196,13 +196,19 @@ async fn freeze(call: &mut Call, replica: Arc<Replica>, purpose: ExportPurpose) 
 
 /// Sends the pieces of an RDB file until the stream ends.
 async fn serve_file(call: &mut Call, frozen: &Arc<Frozen>) -> Result<Infallible, Status> {
+    let mut time_ms = frozen.time_ms;
     loop {
         let step = call.next().await?;
+        if let Step::KeepExpired(signal) = step {
+            time_ms = 0;
+            call.send(Answer::Copied(signal)).await?;
+            continue;
+        }
         let frozen = frozen.clone();
         let replies = call.replies.clone();
         let answer = spawn_blocking(move || {
             let db = frozen.checkpoint.as_ref().ok_or_else(out_of_order)?.reader();
-            file::answer(ClosedGroup { db, applied: &frozen.applied }, frozen.time_ms, &step, &replies)
+            file::answer(ClosedGroup { db, applied: &frozen.applied }, time_ms, &step, &replies)
         });
         call.send(answer.await.map_err(|error| Status::internal(error.to_string()))??).await?;
     }

@@ -125,7 +125,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     }
 
     /// Visits the keys of a client's database that have not expired.
-    fn each_key(
+    pub(super) fn each_key(
         &self,
         selected: u8,
         mut visit: impl FnMut(&Key<'_>) -> Result<ControlFlow<()>, StoreError>,

@@ -4,12 +4,14 @@
 //! Collections are written in their plain encodings, element by element, so that no collection has to fit into
 //! memory. Every server reads these encodings, and converts them to its compact ones while it loads.
 
+mod digest;
 mod exporter;
 mod frame;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
+pub use digest::Digest;
 pub use exporter::Exporter;
 pub use frame::Frame;
 

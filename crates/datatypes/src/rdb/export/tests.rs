@@ -73,3 +73,26 @@ fn field_expiry_is_found_and_never_dropped() {
     assert!(!at(3000).needs().unwrap().field_expiry);
     assert!(at(2999).keys(Version::Redis72, &mut drop).is_err());
 }
+
+/// Returns the sum of a database whose one hash has these fields, and is small up to this number of `entries`.
+fn sum_of_hash(entries: u64, fields: &[(&str, &str, Option<u64>)]) -> u64 {
+    let mut kv = MemKv::default();
+    let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 1);
+    let entry = keyspace.entry(b"hash").unwrap();
+    let mut hash = keyspace.create(entry, Type::Hash, ListpackLimits { entries, value_bytes: 8 }, None);
+    for (name, value, expiry_ms) in fields {
+        hash.put_expiring(name.as_bytes(), value.as_bytes(), *expiry_ms).unwrap();
+    }
+    hash.save();
+    Exporter { kv, slots: &SlotSet::all(), now_ms: 0, is_wanted: &|_, _| true }.digests().unwrap()[0].sum
+}
+
+#[test]
+fn a_digest_depends_on_the_values_and_not_on_their_encoding_or_order() {
+    let [a, b] = [("a", "1", None), ("b", "2", Some(2000))];
+    let sum = sum_of_hash(8, &[a, b]);
+    assert_eq!([sum_of_hash(8, &[b, a]), sum_of_hash(1, &[a, b])], [sum; 2]);
+    for other in [&[a][..], &[a, ("b", "2", Some(2001))], &[("a", "2", None), ("b", "1", Some(2000))]] {
+        assert_ne!(sum_of_hash(8, other), sum, "{other:?}");
+    }
+}

@@ -193,9 +193,9 @@ notes! {
     PauseMs pause_ms: u64,
     /// True if the origin reports its changes to a scan, which otherwise catches up by a new copy.
     Notified notified: bool,
-    /// The number of the last request to a scan to copy all that has changed.
+    /// The number of the last request to a scan to copy all that has changed, or to a standby to compare its keys.
     Sync sync: u64,
-    /// The number of the last such request that the scan has met.
+    /// The number of the last such request that was met.
     Synced synced: u64,
 
     /// The address at which the origin was told to follow the cluster.
@@ -266,6 +266,8 @@ notes! {
     CurrentAt current_at: Option<u64>,
     /// True from the moment at which a switch stops this cluster's writes until the other cluster is seen to take them.
     HandsOver hands_over: bool,
+    /// The sentence that says why the last comparison has not found the standby equal to its origin.
+    Difference difference: String,
 }
 
 impl Notes {

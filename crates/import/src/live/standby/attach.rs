@@ -71,7 +71,11 @@ fn users(page: &StandbyPage) -> anyhow::Result<&StandbyUsers> {
 pub async fn has_same_users(one: &mut Cluster, other: &mut Cluster) -> anyhow::Result<bool> {
     let read = StandbyRead::default;
     let (one, other) = tokio::try_join!(one.describe(read()), other.describe(read()))?;
-    Ok(one.users.zip(other.users).is_some_and(|(one, other)| one.rules == other.rules))
+    Ok(show_same_users(&one, &other))
+}
+
+pub(super) fn show_same_users(one: &StandbyPage, other: &StandbyPage) -> bool {
+    one.users.as_ref().zip(other.users.as_ref()).is_some_and(|(one, other)| one.rules == other.rules)
 }
 
 /// A checked plan to make a cluster a standby, of which nothing has been done yet.
@@ -105,7 +109,7 @@ impl Attachment {
             route.url
         );
         ensure!(
-            !theirs.phase().is_read_only(),
+            !theirs.has_given_up_writes(),
             "{} takes no writes, because it follows another server itself: name the cluster that takes them",
             route.url
         );

@@ -18,13 +18,16 @@ use tokio::{
 };
 use topology::SlotSet;
 
-use super::{feed::Feed, users};
+use super::{
+    compare,
+    feed::{self, Feed},
+    settings, users,
+};
 use crate::live::{
     Halt, Status,
     batch::Batch,
     cluster::RETRY_PAUSE,
     follow, indexes,
-    link::text,
     machine::{
         EarlierCopy, Note, Permit, Position, Server, Source,
         rules::{self, Resume},
@@ -66,7 +69,7 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
     let read = StandbyRead { position: position.clone(), witness, follows: true, ..StandbyRead::default() };
     let (page, _) = feed.read(read).await?;
     let resume = rules::resume_standby(&status, &page)?;
-    work.progress.go_on();
+    settings::raise_databases(work, &page).await?;
     let master = Master { address: feed.server().to_owned(), slots: SlotSet::all() };
     let server = Server { process: page.cluster_id.clone(), ..Server::default() };
     let run = |start: Position, has_file: bool| Run {
@@ -77,6 +80,7 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
     };
     match (resume, position) {
         (Resume::Continue, Some(position)) => {
+            work.progress.go_on();
             work.progress.witness.replace(status.notes.witness.clone());
             let run = run(position, false);
             run.beside(feed, &status, run.resume(source)).await
@@ -88,8 +92,9 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
             work.progress
                 .witness
                 .replace(Some(now.reached().context("the origin keeps no journal")?.clone()));
-            let asked_at = Some(Instant::now()).filter(|_| !now.phase().is_read_only());
+            let asked_at = Some(Instant::now()).filter(|_| !now.has_given_up_writes());
             let (start, keys, stream) = ask_for_file(work, feed.server()).await?;
+            work.progress.go_on();
             let run = run(start, true);
             run.replica.server.borrow_mut().keys = keys;
             run.beside(feed, &status, run.load(permit, &status, stream, asked_at)).await
@@ -103,12 +108,8 @@ async fn ask_for_file(work: &Work, server: &str) -> anyhow::Result<(Position, u6
     let mut link = work.origin.connect(server).await.map_err(|error| anyhow!("{error}"))?;
     let keys = link.info("keyspace").await?.keys();
     link.call(&["REPLCONF", "rdb-only", "1", "capa", "eof", "capa", "miraft"]).await?;
-    let answer =
-        text(&link.call(&["PSYNC", "?", "-1"]).await.with_context(|| format!("{server} gives no copy"))?);
-    let ["FULLRESYNC", id, offset] = Vec::from_iter(answer.split(' '))[..] else {
-        anyhow::bail!("{server} answers PSYNC with \"{}\"", crate::printable(answer.as_bytes()));
-    };
-    Ok((Position { id: id.to_owned(), offset: offset.parse()? }, keys, link.connection.into_stream()))
+    let start = feed::freeze(&mut link).await.with_context(|| format!("{server} gives no copy"))?;
+    Ok((start, keys, link.connection.into_stream()))
 }
 
 impl Run<'_> {
@@ -124,6 +125,7 @@ impl Run<'_> {
             tokio::select! {
                 followed = follow::follow(self.work, &self.replica, source, false) => followed?,
                 never = self.renew_age() => match never {},
+                never = compare::attend(self.work, &self.replica) => match never {},
             }
             Err::<Infallible, _>(Halt::CopyAgain(follow::CANNOT_CONTINUE))
         };
@@ -210,6 +212,7 @@ impl Run<'_> {
                 }
                 _ => break,
             };
+            settings::raise_databases(work, &page).await?;
             work.progress
                 .witness
                 .replace(Some(page.reached().context("the origin names no witness")?.clone()));
@@ -218,7 +221,7 @@ impl Run<'_> {
                 position.offset += piece.len() as u64;
             }
             let end = page.end.as_ref().map_or(u64::MAX, |end| end.offset);
-            if page.phase().is_read_only() {
+            if page.has_given_up_writes() {
                 work.progress.hinder(READ_ONLY_ORIGIN.to_owned());
                 is_hindered = true;
             } else {

@@ -5,13 +5,13 @@ use std::{rc::Rc, time::Duration};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use prost::Message as _;
-use proto::v1::{StandbyPage, StandbyRead};
+use proto::v1::{ReplicationPosition, StandbyPage, StandbyRead};
 use resp::Reply;
 
 use super::OwnTls;
 use crate::live::{
     Cluster, Host, Origin, Status,
-    link::{Link, Refused, bytes, items},
+    link::{Link, Refused, bytes, items, text},
     machine::Notes,
 };
 
@@ -44,6 +44,15 @@ impl Cluster {
         let page = self.describe(StandbyRead::default()).await.ok();
         page.filter(|page| !page.phase().is_read_only())?.proof?.unseen_ms
     }
+}
+
+/// Makes a proxy freeze its cluster, and returns the position of that moment. The file or the digests follow on the link.
+pub(super) async fn freeze(link: &mut Link) -> anyhow::Result<ReplicationPosition> {
+    let answer = text(&link.call(&["PSYNC", "?", "-1"]).await?);
+    let ["FULLRESYNC", id, offset] = Vec::from_iter(answer.split(' '))[..] else {
+        bail!("{} answers PSYNC with \"{}\"", link.name, crate::printable(answer.as_bytes()));
+    };
+    Ok(ReplicationPosition { id: id.to_owned(), offset: offset.parse()? })
 }
 
 /// The connection to one of the origin's proxies. After a failure the next proxy is tried.

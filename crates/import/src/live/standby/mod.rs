@@ -2,17 +2,20 @@
 //!
 //! ```text
 //! in a proxy, as a Job      origin ─► feed ─► copy ─► spool ─► follow ─► steps ─► cluster
-//!                                       └───► users ────────────────────────────► cluster
+//!                                       └───► users, settings ──────────────────► cluster
+//!                           origin ─► compare ◄──────────────────────────────── cluster
 //! in `miraft standby`       attach, switch, promote
 //! ```
 //!
 //! The marker has all that a proxy needs to take the work over, also the login at the origin.
 
 mod attach;
+mod compare;
 mod copy;
 mod feed;
 mod line;
 mod promote;
+mod settings;
 mod switch;
 mod users;
 
@@ -25,7 +28,7 @@ pub use self::{
     feed::{client_of, probe},
     line::Line,
     promote::{detach, origin_answers, promote},
-    switch::switch,
+    switch::{confirm_switched, switch},
 };
 use super::machine::{Notes, Refusal};
 

@@ -1,8 +1,9 @@
 //! Hands the writes from the origin to its standby, and makes the origin the standby. It may be repeated after an interruption.
 //!
 //! ```text
+//! 0. the settings and all keys are compared               the origin still takes writes
 //! 1. the origin is fenced, and its job is held back       it may be given its writes back
-//! 2. the standby reaches the end of the origin's journal
+//! 2. the standby reaches the end of the origin's journal, and has as many keys
 //! 3. the origin gets its place in the standby's journal   from here on, only the standby may take writes
 //! 4. the standby takes writes
 //! ```
@@ -18,15 +19,17 @@ use proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Route, has_same_users, promote::end};
+use super::{Route, attach::show_same_users, compare, promote::end, settings};
 use crate::live::{
-    Cluster, Phase, Status, indexes, job::next_attempt, libraries, link::Refused, machine::Note,
-    sides::APPROACH,
+    Cluster, Phase, Status, cluster::RETRY_PAUSE, indexes, job::next_attempt, libraries, link::Refused,
+    machine::Note, sides::APPROACH,
 };
 
 /// The time for which the standby may catch up while neither cluster takes writes.
 const PAUSE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
+/// The time for which a cluster that takes the writes waits for a sign of its standby, which may be changing its proxy.
+const CONTACT: Duration = Duration::from_secs(10);
 const UNCHANGED: &str = "this command has switched nothing";
 const NO_ORIGIN: &str = "a switch needs the origin, so use `miraft standby promote` if that is lost";
 const UNDECIDED: &str = "neither cluster may take writes now, until you repeat `miraft standby switch`";
@@ -44,11 +47,13 @@ pub async fn switch(
     if theirs.phase() == Phase::None {
         let notes = back.notes(&own, status.notes.user.clone(), status.notes.password.clone())?;
         let prepare = async {
+            settings::check_clock(standby, origin).await?;
             catch_up(standby, origin, APPROACH).await?;
             origin.probe(&notes).await.context("the origin could not follow the standby (see --back-to)")
         };
         prepare.await.context(UNCHANGED)?;
         indexes::await_built(standby, "switch").await?;
+        compare::check_keys(standby).await.context(UNCHANGED)?;
         catch_up(standby, origin, APPROACH).await.context(UNCHANGED)?;
         began = Instant::now();
         let attempt = next_attempt(env, &theirs);
@@ -77,6 +82,27 @@ pub async fn switch(
     Ok(began.elapsed())
 }
 
+/// Fails unless a cluster that takes the writes has a standby that follows it now, which is the `other` one if that is named.
+pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> anyhow::Result<()> {
+    const UNFOLLOWED: &str = "this command has switched nothing, because the cluster is no standby, and the other one does \
+        not follow it; if that one was promoted, it has writes that this one lacks: see `miraft standby status` there, and \
+        make this cluster its standby with `miraft standby follow URL --replace`";
+    if let Some(mut other) = other {
+        let own = cluster.describe(StandbyRead::default()).await?;
+        ensure!(other.status().await?.notes.standby_of == own.cluster_id, UNFOLLOWED);
+    }
+    let since = Instant::now();
+    loop {
+        let (waited, page) = (since.elapsed(), cluster.describe(StandbyRead::default()).await?);
+        let unread_ms = page.proof.as_ref().and_then(|proof| proof.unread_ms);
+        if !page.phase().is_read_only() && unread_ms.is_some_and(|ms| Duration::from_millis(ms) < waited) {
+            return Ok(());
+        }
+        ensure!(waited < CONTACT, UNFOLLOWED);
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
 /// Adds to the error of a step what is known about the side that takes writes.
 fn undecided(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref().is_some_and(|it: &Refused| it.code() == "REPLACED") {
@@ -94,7 +120,9 @@ fn request(attempt: u64, step: Step, notes: impl IntoIterator<Item = Note>) -> M
 /// Makes the `fenced` origin follow the standby once both are equal. If they do not become so, the origin takes writes again.
 async fn hand_over(standby: &mut Cluster, origin: &mut Cluster, fenced: &Status) -> anyhow::Result<()> {
     let level = async {
-        catch_up(standby, origin, PAUSE).await?;
+        let own = catch_up(standby, origin, PAUSE).await?.keys;
+        let keys = fenced.keys;
+        ensure!(own == keys, compare::refusal(&format!("{own} keys, where the origin has {keys}")));
         let page = standby.describe(StandbyRead { follows: true, ..StandbyRead::default() }).await?;
         ensure!(page.phase() == ImportFollowing, "the standby has been promoted meanwhile");
         page.reached().cloned().context("the standby keeps no journal")
@@ -126,8 +154,9 @@ async fn hand_over(standby: &mut Cluster, origin: &mut Cluster, fenced: &Status)
     }
 }
 
-/// Waits until the standby has all writes that the origin has now, and the same users and functions.
-async fn catch_up(standby: &mut Cluster, origin: &mut Cluster, patience: Duration) -> anyhow::Result<()> {
+/// Waits until the standby has all writes that the origin has now, and the same users and functions. Returns its state
+/// then. Fails if its settings could lose keys.
+async fn catch_up(standby: &mut Cluster, origin: &mut Cluster, patience: Duration) -> anyhow::Result<Status> {
     let deadline = Instant::now() + patience;
     let end = origin.describe(StandbyRead::default()).await?.end.unwrap_or_default();
     let mut other = origin.clone();
@@ -139,13 +168,15 @@ async fn catch_up(standby: &mut Cluster, origin: &mut Cluster, patience: Duratio
         let mut lack = if status.has_whole_copy() { "all writes" } else { "a complete copy" };
         if has_all {
             let read = StandbyRead { witness: status.notes.witness.clone(), ..StandbyRead::default() };
-            let is_equal = async {
-                let is_proven = origin.describe(read).await?.has_witness();
-                anyhow::Ok(is_proven && has_same_users(standby, origin).await?)
-            };
-            let (is_equal, codes) = tokio::try_join!(is_equal, libraries::codes(&mut other))?;
+            let (own, theirs, codes) = tokio::try_join!(
+                standby.describe(StandbyRead::default()),
+                origin.describe(read),
+                libraries::codes(&mut other)
+            )?;
+            settings::check(&own, &theirs)?;
+            let is_equal = theirs.has_witness() && show_same_users(&own, &theirs);
             if is_equal && codes == libraries::codes(standby).await? {
-                return Ok(());
+                return Ok(status);
             }
             lack = "the origin's history, users or functions";
         }
