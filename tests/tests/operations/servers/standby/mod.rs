@@ -1,11 +1,14 @@
 //! Tests a standby and its origin, which are two clusters of real servers.
 
+mod equality;
 mod faults;
 mod lag;
+mod loads;
 mod page;
 mod refusals;
 mod regions;
 mod roles;
+mod switches;
 
 use std::{cell::Cell, process::Stdio};
 
@@ -118,6 +121,11 @@ async fn said(mut command: Command) -> Result<String, String> {
     let output = tokio::time::timeout(TIMEOUT, command.output()).await.expect("it ends").unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+#[track_caller]
+fn assert_refused(said: Result<String, String>, words: &str) {
+    assert!(said.as_ref().is_err_and(|said| said.contains(words)), "{said:?}, without: {words}");
 }
 
 /// Returns the JSON that a command has printed, whatever its exit status.

@@ -14,7 +14,7 @@ use crate::servers::support::{ask, expect, flat};
 const PAGE: &str = "docs/operating/standby.md";
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function{function_name='price', callback=function() return 7 end, flags={'no-writes'}}";
 /// Writes of each type, and of each form that the journal gives a command.
-const WRITES: &str = "SET text@ value EX 9000|HSET doc:@ tag t@|HEXPIRE doc:@ 9000 FIELDS 1 tag|RPUSH list@ a b|SADD set@ a b c|\
+pub(super) const WRITES: &str = "SET text@ value EX 9000|HSET doc:@ tag t@|HEXPIRE doc:@ 9000 FIELDS 1 tag|RPUSH list@ a b|SADD set@ a b c|\
     SPOP set@|ZADD ranks@ 1.5 a|XADD events@ * f v|XGROUP CREATE events@ g 0|XREADGROUP GROUP g c STREAMS events@ >|\
     JSON.SET json@ $ {\"a\":[1]}|BF.ADD bloom@ a|VADD vectors@ VALUES 2 0.1 0.7 a|PFADD visitors@ a|INCRBYFLOAT float@ 0.1|\
     SELECT 3|SET elsewhere@ 3|SELECT 0";
@@ -52,6 +52,17 @@ async fn until_equal(one: &mut Connection, other: &mut Connection, round: u8) {
     }
 }
 
+/// Makes a certificate for all servers of two clusters. Returns its directory, and the variables that name it.
+fn certificates(east: &Hosts, west: &Hosts) -> (String, Vec<(&'static str, String)>) {
+    let dir = east.dir().join("certs").display().to_string();
+    miraft(["certs", "--dir", &dir, "--hosts", &format!("{},{}", east.join(), west.join())]).unwrap();
+    let variables = vec![
+        ("MIRAFT_PROXY_TLS_CERT_FILE", format!("{dir}/server.crt")),
+        ("MIRAFT_PROXY_TLS_KEY_FILE", format!("{dir}/server.key")),
+    ];
+    (dir, variables)
+}
+
 fn now_ms() -> u64 {
     daemon::env::Env::real().clock.now_ms()
 }
@@ -59,8 +70,17 @@ fn now_ms() -> u64 {
 // covers: R13
 #[tokio::test]
 async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
-    let (mut east, west) = tokio::join!(Region::start(3), Region::start(3));
-    let addresses = [("east1:6379", east.at(1)), ("west1:6379", west.at(1))];
+    let (east, west) = (Hosts::new(3), Hosts::new(3));
+    let (dir, mut variables) = certificates(&east, &west);
+    variables.extend([
+        ("MIRAFT_PROXY_CLUSTER_LISTENER_TLS", "optional".to_owned()),
+        ("MIRAFT_PROXY_PLAIN_LISTENER_TLS", "optional".to_owned()),
+        ("MIRAFT_PROXY_TLS_AUTH_CLIENTS", "no".to_owned()),
+    ]);
+    let (mut east, west) =
+        tokio::join!(Region::start_with(east, 3, variables.clone()), Region::start_with(west, 3, variables));
+    let addresses =
+        [("east1:6379", east.at(1)), ("west1:6379", west.at(1)), ("ca.crt", format!("{dir}/ca.crt"))];
     let page = test_kit::repository_text(PAGE);
     let mut lines = page.lines().filter_map(|line| line.strip_prefix("miraft ")).map(|line| {
         addresses.iter().fold(line.to_owned(), |line, (name, address)| line.replace(name, address))
@@ -178,14 +198,11 @@ async fn the_commands_of_the_page_switch_twice_and_survive_a_disaster() {
 #[tokio::test]
 async fn clusters_that_demand_certificates_follow_each_other() {
     let (east, west) = (Hosts::new(1), Hosts::new(1));
-    let dir = east.dir().join("certs").display().to_string();
-    miraft(["certs", "--dir", &dir, "--hosts", &format!("{},{}", east.join(), west.join())]).unwrap();
-    let variables = vec![
+    let (dir, mut variables) = certificates(&east, &west);
+    variables.extend([
         ("MIRAFT_PROXY_PLAIN_LISTENER_TLS", "yes".to_owned()),
-        ("MIRAFT_PROXY_TLS_CERT_FILE", format!("{dir}/server.crt")),
-        ("MIRAFT_PROXY_TLS_KEY_FILE", format!("{dir}/server.key")),
         ("MIRAFT_PROXY_TLS_CA_CERT_FILE", format!("{dir}/ca.crt")),
-    ];
+    ]);
     let (east, west) =
         tokio::join!(Region::start_with(east, 1, variables.clone()), Region::start_with(west, 1, variables));
     let standby = async |words: &str, at: &Region| {
@@ -197,6 +214,7 @@ async fn clusters_that_demand_certificates_follow_each_other() {
     standby(&format!("{follow} --origin-cert {dir}/client.crt --origin-key {dir}/client.key"), &west)
         .await
         .unwrap();
+    assert!(west.standby("switch").await.unwrap_err().contains("would lose its encryption"));
     for (count, (from, to)) in (1..).zip([(&east, &west), (&west, &east)]) {
         assert_eq!(run(&mut from.hosts.client(1).await, "INCR count").await, count.to_string());
         standby("switch", to).await.unwrap();

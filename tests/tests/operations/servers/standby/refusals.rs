@@ -6,12 +6,8 @@ use miraft_tests::{
     wait,
 };
 
-use super::{Region, TIMEOUT, command, json, said};
+use super::{Region, TIMEOUT, assert_refused, command, json, said};
 use crate::servers::support::{ask, expect, until_doctor_says};
-
-fn assert_refused(said: Result<String, String>, words: &str) {
-    assert!(said.as_ref().is_err_and(|said| said.contains(words)), "{said:?}, without: {words}");
-}
 
 #[tokio::test]
 async fn an_unfit_cluster_is_refused_and_nothing_changes() {
