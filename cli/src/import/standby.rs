@@ -274,7 +274,7 @@ async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
     let named = args.url.as_deref().map(address).transpose()?;
     let mut cluster = client(&args.proxy, "switch", None)?;
     let status = cluster.status().await?;
-    if !status.is_standby() && cluster.standby_unseen_ms().await.is_some() {
+    if !status.is_standby() && cluster.has_had_standby().await {
         let client_of = |address: &Address| {
             let origin = Origin::new(env.clone(), plan(address, &args.proxy, &args.tls)?, Vec::new())?;
             anyhow::Ok(standby::client_of(origin, Status::default().notes))

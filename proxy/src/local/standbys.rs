@@ -107,7 +107,7 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
         continues,
         users: users(worker, read.users_revision),
         settings: settings(worker),
-        is_importing: state.is_importing,
+        is_importing: state.is_importing && !state.is_fenced,
     };
     Ok(Reply::Array([Reply::Bulk(page.encode_to_vec().into())].into_iter().chain(pieces).collect()))
 }

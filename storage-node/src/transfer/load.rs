@@ -32,8 +32,8 @@ enum Refused {
     #[error("it has keys")]
     HasKeys,
     #[error(
-        "the cluster is a standby or has an import, and would no longer have the keys of its origin; restore into the \
-         origin, or first end that with `miraft standby promote` or `miraft import close`"
+        "the cluster is a standby, is fenced or has an import, and would differ from the one that takes the writes; \
+         restore into that one, or first end this with `miraft standby forget` or `miraft import close`"
     )]
     ReadOnly,
     #[error("another `miraft backup restore` has taken over or aborted this one")]

@@ -39,10 +39,10 @@ impl Cluster {
         Ok(decode(self.call(&[STANDBY, &read.encode_to_vec()]).await)?.0)
     }
 
-    /// Returns a bound of the time since a standby has last followed this cluster, if that takes writes and has had one.
-    pub async fn standby_unseen_ms(&mut self) -> Option<u64> {
-        let page = self.describe(StandbyRead::default()).await.ok();
-        page.filter(|page| !page.phase().is_read_only())?.proof?.unseen_ms
+    /// Returns true if a standby has followed this cluster within the last week.
+    pub async fn has_had_standby(&mut self) -> bool {
+        let page = self.describe(StandbyRead::default()).await;
+        page.is_ok_and(|page| page.proof.is_some_and(|proof| proof.unseen_ms.is_some()))
     }
 }
 

@@ -94,8 +94,13 @@ pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> 
     let since = Instant::now();
     loop {
         let (waited, page) = (since.elapsed(), cluster.describe(StandbyRead::default()).await?);
+        ensure!(!page.has_given_up_writes(), UNFOLLOWED);
+        ensure!(
+            !page.phase().is_read_only(),
+            "{UNCHANGED}, because the cluster has an import: see `miraft import status`"
+        );
         let unread_ms = page.proof.as_ref().and_then(|proof| proof.unread_ms);
-        if !page.phase().is_read_only() && unread_ms.is_some_and(|ms| Duration::from_millis(ms) < waited) {
+        if unread_ms.is_some_and(|ms| Duration::from_millis(ms) < waited) {
             return Ok(());
         }
         ensure!(waited < CONTACT, UNFOLLOWED);

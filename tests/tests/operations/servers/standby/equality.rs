@@ -6,8 +6,8 @@ use miraft_tests::{
     resp::{Connection, encode, play, run, send_all},
     wait,
 };
-use proto::v1::{ImportStep, MarkerRequest, MarkerState, marker_request::Step};
 use prost::Message as _;
+use proto::v1::{ImportStep, MarkerRequest, MarkerState, marker_request::Step};
 
 use super::{Region, TIMEOUT, assert_refused, page::WRITES};
 use crate::servers::support::expect;
@@ -30,8 +30,9 @@ async fn write_all_types(client: &mut Connection, mark: &str) {
     let large = "RPUSH L@ #|SADD S@ m#|HSET H@ f# #|ZADD Z@ -0 m#|XADD X@ MAXLEN ~ 150 * f #|PFADD P@ #|ARSET A@ # v|\
                  APPEND T@ a-text-that-grows-into-parts-a-text-that-grows-into-parts-#";
     let large = (0..300).map(|at| large.replace('#', &at.to_string()));
-    let lines = large.chain([WRITES.to_owned()]).collect::<Vec<_>>().join("|").replace('@', mark);
-    send_all(client, lines.split('|').map(str::to_owned)).await;
+    for line in large.chain([WRITES.to_owned()]) {
+        send_all(client, line.replace('@', mark).split('|').map(str::to_owned)).await;
+    }
 }
 
 // covers: R13
