@@ -82,6 +82,11 @@ impl Admin {
                 "the journal of the change stream, replicas, standby or way back, and its readers".to_owned(),
             );
         }
+        if settled.values().any(|settled| settled.has_loaded_scripts) {
+            erasure
+                .remaining
+                .push("any loaded script that has it in its text, until SCRIPT FLUSH".to_owned());
+        }
         match self.snapshot().await {
             Ok(after) => {
                 let has_changed = placement(&after.state) != placement(&state);

@@ -11,7 +11,7 @@ use topology::SLOT_COUNT;
 use crate::{
     EncodingLimits, Keyspace, Record, System, Type, WriteView, database, key,
     keyspace::Entry,
-    kv::{Kv, StoreError},
+    kv::{Kv, KvMut, StoreError},
     layout::{Large, Small},
 };
 
@@ -65,6 +65,15 @@ pub fn advance(kv: &mut dyn WriteView, mut cursor: Bytes, now_ms: u64) -> Result
         }
     }
     Ok(if key::slot_of_stored(&cursor).is_some() { cursor } else { Bytes::from_static(END) })
+}
+
+/// Moves a stored cursor back to the beginning of its slot, because it may be the name of a deleted key.
+pub fn rewind_to_slot(kv: &mut dyn KvMut) -> Result<(), StoreError> {
+    if let Some(slot) = kv.get(CURSOR_KEY)?.and_then(|cursor| key::slot_of_stored(&cursor)) {
+        let start = key::slots(slot.number(), SLOT_COUNT).from;
+        kv.put(Bytes::from_static(CURSOR_KEY), Bytes::copy_from_slice(&start));
+    }
+    Ok(())
 }
 
 /// Returns the key and record of the next value that is due, or only the key at which the search continues.

@@ -1,5 +1,5 @@
 //! Renews the records that a live value has derived from elements that it has since lost (ADR 97): the bounds of a large sorted
-//! set, and the centres of a vector set. It works in slices, and changes nothing that a client can read.
+//! set, the centres of a vector set, and the messages that a stream has forgotten. It works in slices, and changes nothing that a client can read.
 
 use std::ops::ControlFlow;
 
@@ -11,6 +11,7 @@ use crate::{
         Large,
         tree::{Bound, Tree},
     },
+    stream::Stream,
     vector_set::VectorSet,
 };
 
@@ -42,7 +43,12 @@ impl Cursor {
     }
 
     /// Does one slice of the work, and returns the next cursor. Returns `None` if the slice would write, and `may_write` is false.
-    pub fn advance(mut self, kv: &mut dyn KvMut, may_write: bool) -> Result<Option<Self>, StoreError> {
+    pub fn advance(
+        mut self,
+        kv: &mut dyn KvMut,
+        now_ms: u64,
+        may_write: bool,
+    ) -> Result<Option<Self>, StoreError> {
         let Some(collection) = self.collection else { return self.search(kv).map(Some) };
         let record = kv.get(&self.head)?.map(Record::decode).transpose()?;
         let Some(record) = record.filter(|record| record.collection_id() == Some(collection)) else {
@@ -58,6 +64,11 @@ impl Cursor {
             let page = editor.renew_centre(&self.page)?;
             editor.finish().save(kv);
             page.map(|page| self.page = page).is_some()
+        } else if record.kind == Type::Stream {
+            if !may_write {
+                return Ok(None);
+            }
+            Stream::sweep_stored(kv, record, &self.head, now_ms)?
         } else if let Some(mut pages) = Large::of(&record, &self.head)?.and_then(|large| large.pages()) {
             for (tree, bound) in [Tree::Members, Tree::Order].into_iter().zip(&mut self.bounds) {
                 *bound = bound.take().map_or(Ok(None), |from| pages.renew_bounds(kv, tree, &from))?;
@@ -86,7 +97,10 @@ impl Cursor {
                     return ControlFlow::Break(());
                 }
                 let record = Record::decode(Bytes::copy_from_slice(value)).ok();
-                let due = record.filter(|record| matches!(record.kind, Type::SortedSet | Type::VectorSet));
+                let due = record.filter(|record| match record.kind {
+                    Type::Stream => Stream::has_messages(record, stored),
+                    kind => matches!(kind, Type::SortedSet | Type::VectorSet),
+                });
                 self = match due.and_then(|record| record.collection_id()) {
                     Some(id) => Self {
                         collection: Some(id),
@@ -148,7 +162,7 @@ mod tests {
             assert!(has_secret(&mut kv));
             let mut cursor = Cursor::default();
             while !cursor.is_at_end() {
-                cursor = cursor.advance(&mut kv, true).unwrap().unwrap();
+                cursor = cursor.advance(&mut kv, 0, true).unwrap().unwrap();
                 let (at, adds) = (random.next_u64() % 1200, random.next_u64() % 2 == 0);
                 edit(&mut kv, (at..at + 9).map(|at| format!("{:03}a{at}", at / 7)), adds);
             }

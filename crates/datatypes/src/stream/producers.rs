@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A message is forgotten once its entry's id is older than the retention, whether or not it is still stored. Each
-//! XADD deletes a few such messages, so nothing else has to.
+//! XADD deletes a few such messages, and an erasure the rest.
 
 use std::ops::ControlFlow;
 
@@ -19,7 +19,7 @@ use super::parts::{owned, scan};
 use super::{Stream, StreamId};
 use crate::key::KeyBuf;
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::corrupt;
+use crate::record::{Record, corrupt};
 
 const BY_NAME: u8 = 1;
 const BY_PRODUCER: u8 = 2;
@@ -27,6 +27,8 @@ const BY_AGE: u8 = 3;
 const COUNT: u8 = 4;
 /// The most forgotten messages that one XADD deletes. It adds at most one.
 const SWEPT_MAX: usize = 4;
+/// The most forgotten messages that one step of an erasure deletes.
+const ERASED_MAX: usize = 256;
 
 /// The limits on what a stream remembers of each producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,13 +131,40 @@ impl Stream {
 
     /// Deletes a few of the messages that are forgotten at `now_ms`.
     pub fn sweep_messages(&mut self, kv: &mut dyn KvMut, now_ms: u64) -> Result<(), StoreError> {
-        if self.state.producers.stored > 0 {
-            let end = self.parts.of_producers(BY_AGE, &[&self.state.producers.horizon(now_ms).to_bytes()]);
-            for message in self.by_age(kv, StreamId::MIN, &end, SWEPT_MAX)? {
-                self.set_stored(kv, &message, false)?;
-            }
+        self.sweep(kv, now_ms, SWEPT_MAX).map(drop)
+    }
+
+    /// Deletes up to `most` forgotten messages, and returns their number.
+    fn sweep(&mut self, kv: &mut dyn KvMut, now_ms: u64, most: usize) -> Result<usize, StoreError> {
+        if self.state.producers.stored == 0 {
+            return Ok(0);
         }
-        Ok(())
+        let end = self.parts.of_producers(BY_AGE, &[&self.state.producers.horizon(now_ms).to_bytes()]);
+        let forgotten = self.by_age(kv, StreamId::MIN, &end, most)?;
+        for message in &forgotten {
+            self.set_stored(kv, message, false)?;
+        }
+        Ok(forgotten.len())
+    }
+
+    /// Returns true if the stream with this head record stores a message.
+    pub(crate) fn has_messages(record: &Record, head: &[u8]) -> bool {
+        Self::under(record, head).ok().flatten().is_some_and(|stream| stream.state.producers.stored > 0)
+    }
+
+    /// Deletes a slice of the forgotten messages of the stream with this head record. Returns true if there may be more.
+    pub(crate) fn sweep_stored(
+        kv: &mut dyn KvMut,
+        record: Record,
+        head: &Bytes,
+        now_ms: u64,
+    ) -> Result<bool, StoreError> {
+        let Some(mut stream) = Self::under(&record, head)? else { return Ok(false) };
+        let swept = stream.sweep(kv, now_ms, ERASED_MAX)?;
+        if swept > 0 {
+            kv.amend(head.clone(), Record { payload: stream.state.payload(stream.id), ..record }.encode());
+        }
+        Ok(swept == ERASED_MAX)
     }
 
     /// Returns the messages that are remembered at `now_ms`, oldest first.

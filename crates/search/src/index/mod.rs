@@ -122,6 +122,18 @@ impl Index {
         kv.get(&self.keys().totals())?.as_ref().map_or(Ok(Totals::default()), Totals::decode)
     }
 
+    /// Takes the last failure out of the totals unless its key still fails in that way, because it may name deleted data.
+    pub fn forget_past_failure(&self, kv: &mut dyn KvMut) -> Result<(), StoreError> {
+        let mut totals = self.totals(kv)?;
+        let (key, message) = std::mem::take(&mut totals.last_failure);
+        if !message.is_empty()
+            && self.stored(kv, &key)?.is_none_or(|it| it.document.state != State::Failed(message))
+        {
+            kv.put(self.keys().totals().into(), totals.encode());
+        }
+        Ok(())
+    }
+
     /// Returns the indexed keys of a slot range from the key `from` on, up to `most`, and the key with which the rest begins.
     pub fn keys_from(
         &self,

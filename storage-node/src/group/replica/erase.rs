@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
-use datatypes::{Kv, StoreError, System, renewal::Cursor};
+use datatypes::{Kv, StoreError, System, conversion, renewal::Cursor};
 use proto::v1::Settled;
 use search::Catalog;
 use tokio::time::{Instant, sleep};
@@ -10,7 +10,7 @@ use tonic::Status;
 use topology::Feature;
 
 use super::Replica;
-use crate::group::{LoadTarget, journal};
+use crate::group::{LoadTarget, execution::scripts::cache as scripts, journal};
 
 const POLL: Duration = Duration::from_millis(100);
 /// The interval at which a renewal looks whether the lent keys are back. Lending is paused for only a little longer.
@@ -98,14 +98,16 @@ impl Replica {
         outcome.unwrap_or_else(|| Err(Status::unavailable("its replica has stopped")))
     }
 
-    /// Renews what large sorted sets and vector sets have derived from their removed elements.
-    async fn renew_values(&self, patience: Patience) -> Result<(), Status> {
+    /// Renews what large sorted sets and vector sets have derived from their removed elements, and sweeps what streams had
+    /// forgotten at `time_ms`.
+    async fn renew_values(&self, time_ms: u64, patience: Patience) -> Result<(), Status> {
         let (mut cursor, mut advanced_at) = (Cursor::default(), Instant::now());
         while !cursor.is_at_end() {
             let from = cursor.clone();
             // The changes of a borrower, and the copy of a move, are relative to the records as they are.
-            let slice = self.step(|group| {
-                let next = from.advance(group.kv, !group.loans.has_lent && group.listed.is_none())?;
+            let slice = self.step(move |group| {
+                let next =
+                    from.advance(group.kv, time_ms, !group.loans.has_lent && group.listed.is_none())?;
                 group.loans.ends_lending = next.is_none() && group.loans.has_lent;
                 Ok(next)
             });
@@ -118,10 +120,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Renews what search indexes have derived from their removed vectors.
+    /// Renews what search indexes have derived from their removed vectors and keys.
     async fn renew_indexes(&self) -> Result<(), Status> {
         let catalog = self.step(|group| Catalog::read(group.kv)).await?;
         for index in catalog.indexes() {
+            let name = index.definition.name.clone();
+            self.step(move |group| match Catalog::read(group.kv)?.index(&name) {
+                Ok(index) => index.forget_past_failure(group.kv),
+                Err(_it_is_dropped) => Ok(()),
+            })
+            .await?;
             let mut page = Some(Default::default());
             while let Some(last) = page {
                 let name = index.definition.name.clone();
@@ -135,7 +143,15 @@ impl Replica {
         Ok(())
     }
 
-    /// Waits until no live record of the group has data that was deleted before the call, except in the journal. Unless it
+    /// Deletes the scripts that EVAL has stored so far, because their texts may have values.
+    async fn drop_evaluated_scripts(&self) -> Result<(), Status> {
+        let end = self.step(|group| scripts::next_number(group.kv)).await?;
+        while self.step(move |group| scripts::drop_evaluated(group.kv, end)).await? {}
+        Ok(())
+    }
+
+    /// Waits until no live record of the group has data that was deleted before the call, except in the journal and in
+    /// loaded scripts. Unless it
     /// `is_final`, stored replies and derived records are left as they are.
     pub async fn settle(&self, is_final: bool, patience: Patience) -> Result<Settled, Status> {
         self.unless_stopped(async {
@@ -163,11 +179,14 @@ impl Replica {
             };
             patience.until(look).await?;
             if is_final {
-                self.renew_values(patience).await?;
+                self.renew_values(time_ms, patience).await?;
                 self.renew_indexes().await?;
+                self.drop_evaluated_scripts().await?;
+                self.step(|group| conversion::rewind_to_slot(group.kv)).await?;
             }
+            let has_loaded_scripts = self.step(|group| scripts::has_loaded(group.kv)).await?;
             let has_journal = self.shared.with_state(journal::Head::applied).map_err(failed)?.is_on();
-            Ok(Settled { index: self.summary().applied_index.unwrap_or(0), has_journal })
+            Ok(Settled { index: self.summary().applied_index.unwrap_or(0), has_journal, has_loaded_scripts })
         })
         .await
     }

@@ -5,7 +5,7 @@ use std::{path::Path, process::Command, time::Duration};
 use miraft_tests::{
     hosts::Hosts,
     miraft,
-    resp::{play, run, send_all},
+    resp::{Connection, play, run, send_all},
     wait,
 };
 use serde_json::Value;
@@ -138,6 +138,50 @@ async fn deleted_data_leaves_all_files_while_clients_write() {
         "2",
     ];
     assert_eq!(hosts.client(3).await.call(nearest).await.unwrap().to_string(), "[1 near:222]");
+    assert_eq!(ask(&hosts, 1, "cluster verify").unwrap()["ok"], true);
+}
+
+// covers: O13
+#[tokio::test]
+async fn deleted_data_leaves_failures_of_indexes_scripts_and_the_memory_of_streams() {
+    let mut hosts = Hosts::new(1);
+    std::fs::create_dir(hosts.dir().join("archive")).unwrap();
+    start_host(&mut hosts, 1, &[]);
+    let mut client = hosts.client(1).await;
+    play(
+        &mut client,
+        "FT.CREATE gone PREFIX 1 user: SCHEMA age NUMERIC => OK
+         FT.CREATE stays PREFIX 1 kept: SCHEMA age NUMERIC => OK
+         HSET user:zzhush age none => 1
+         HSET kept:ann age none => 1
+         XADD events 1-1 f v => 1-1
+         XCFGSET events IDMP-DURATION 1 IDMP-MAXSIZE 1000 => OK",
+    )
+    .await;
+    send_all(&mut client, (0..300).map(|at| format!("XADD events IDMP shop zzhush{at} * f v"))).await;
+    for at in 0..100 {
+        let script = format!("return redis.call('SET', 'k', 'zzhush{at}')");
+        assert_eq!(client.call(["EVAL", &script, "0"]).await.unwrap().text(), "OK");
+    }
+    let loaded = client.call(["SCRIPT", "LOAD", "return 1"]).await.unwrap().text();
+    let evaluate =
+        async |client: &mut Connection| client.call(["EVAL", "return 2", "0"]).await.unwrap().to_string();
+    assert_eq!(evaluate(&mut client).await, "2");
+    assert!(run(&mut client, "FT.INFO gone").await.contains("zzhush"));
+    play(&mut client, "DEL user:zzhush k => 2\nXTRIM events MAXLEN 1 => 300").await;
+
+    let erased = erase(&hosts).await.unwrap();
+    assert_eq!(files_with_secret(&hosts.data_dir(1)), "", "{erased}");
+    assert!(erased["remaining"].to_string().contains("SCRIPT FLUSH"), "{erased}");
+    assert!(!run(&mut client, "FT.INFO gone").await.contains("zzhush"));
+    assert!(run(&mut client, "FT.INFO stays").await.contains("kept:ann"));
+    assert_eq!(evaluate(&mut client).await, "2");
+    let evaluated = "7f923f79fe76194c868d7e1d0820de36700eb649";
+    play(
+        &mut client,
+        &format!("EVALSHA {loaded} 0 => 1\nSCRIPT EXISTS {evaluated} => [1]\nXLEN events => 1"),
+    )
+    .await;
     assert_eq!(ask(&hosts, 1, "cluster verify").unwrap()["ok"], true);
 }
 

@@ -167,6 +167,41 @@ pub fn all(view: &mut dyn Kv) -> Result<Vec<Bytes>, StoreError> {
     Ok(bodies)
 }
 
+/// Returns a bound on the numbers of all scripts that EVAL has stored so far.
+pub fn next_number(view: &mut dyn Kv) -> Result<u64, StoreError> {
+    totals(view).map(|totals| totals.next)
+}
+
+/// Deletes some of the scripts of EVAL whose numbers are below `end`. Returns false if there was none. The leader must have
+/// forgotten its [`StoredDigests`].
+pub fn drop_evaluated(view: &mut dyn KvMut, end: u64) -> Result<bool, StoreError> {
+    const SCRIPTS_PER_STEP: usize = 64;
+    let mut found = Vec::new();
+    view.scan(&order_key([0; NUMBER_BYTES]), &order_key(end.to_be_bytes()), &mut |key, digest| {
+        found.extend(ordered(key, digest));
+        if found.len() < SCRIPTS_PER_STEP { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    if found.is_empty() {
+        return Ok(false);
+    }
+    let mut totals = totals(view)?;
+    for (number, digest) in found {
+        StoredDigests::default().evict(view, number, &digest, &mut totals)?;
+    }
+    put_totals(view, &totals);
+    Ok(true)
+}
+
+/// Returns true if a script of SCRIPT LOAD is stored. One that was copied from another group or a backup counts as such.
+pub fn has_loaded(view: &mut dyn Kv) -> Result<bool, StoreError> {
+    let mut found = false;
+    view.scan(&order_key(LOADED.to_be_bytes()), &totals_key(), &mut |_, _| {
+        found = true;
+        ControlFlow::Break(())
+    })?;
+    Ok(found)
+}
+
 /// Returns the number of stored scripts.
 pub fn count(view: &mut dyn Kv) -> Result<u64, StoreError> {
     totals(view).map(|totals| totals.scripts)
@@ -176,10 +211,15 @@ pub fn count(view: &mut dyn Kv) -> Result<u64, StoreError> {
 fn oldest(view: &mut dyn Kv) -> Result<Option<(u64, Bytes)>, StoreError> {
     let mut oldest = None;
     view.scan(&[PREFIX[0], PREFIX[1], ORDER], &totals_key(), &mut |key, digest| {
-        oldest = key.last_chunk().map(|number| (u64::from_be_bytes(*number), Bytes::copy_from_slice(digest)));
+        oldest = ordered(key, digest);
         ControlFlow::Break(())
     })?;
     Ok(oldest)
+}
+
+/// Decodes a record of the order of eviction into the script's number and digest.
+fn ordered(key: &[u8], digest: &[u8]) -> Option<(u64, Bytes)> {
+    key.last_chunk().map(|number| (u64::from_be_bytes(*number), Bytes::copy_from_slice(digest)))
 }
 
 fn totals(view: &mut dyn Kv) -> Result<Totals, StoreError> {

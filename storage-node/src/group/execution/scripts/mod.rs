@@ -5,7 +5,7 @@
 //! is only a cache. A script runs in time slices and is [`Paused`] between them.
 
 mod authorization;
-mod cache;
+pub mod cache;
 mod deadline;
 mod engines;
 mod libraries;
