@@ -20,7 +20,7 @@ mod trail;
 pub use calls::{Found, append, append_offline, read, search};
 pub use proto::v1::{AuditMatches, AuditQuery as Query};
 pub use query::{LIMIT_MAX, matches};
-pub use record::{Class, Outcome, Record, Via, text_of};
+pub use record::{Class, Outcome, Record, UNKNOWN_USER, Via, text_of};
 pub use recorder::Recorder;
 pub use trail::{Gaps, Positions, Segments, Trail};
 

@@ -7,6 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 /// The most bytes of a name, and of the details of an action.
 const NAME_BYTES_MAX: usize = 256;
+/// The name that is recorded for a login as a user that does not exist. Clients put passwords there by mistake.
+pub const UNKNOWN_USER: &[u8] = b"(unknown)";
 const DETAILS_BYTES_MAX: usize = 2048;
 /// The action of a record that stands for missing ones.
 const DROPPED: &str = "dropped";

@@ -108,7 +108,8 @@ async fn answer(
     let observation = source.observe().await.map_err(|cause| Refusal::NoMeta(is_local.then_some(cause)))?;
     let viewer = Viewer::admit(&observation.overview.snapshot.state.users, is_local, headers);
     if let (Err(Refusal::NoLogin), Some((name, password))) = (&viewer, access::credentials(headers)) {
-        trail::record(&source.env, peer, &name, ("login", ""), Verdict::FailedLogin);
+        let user = trail::name_among(&observation.overview.snapshot.state.users, &name);
+        trail::record(&source.env, peer, user, ("login", ""), Verdict::FailedLogin);
         // The proxy refuses this login too, and so has it in its ACL LOG.
         let _ = browser::log_in(&source.env, peer.remote, Some((&name, &password))).await;
     }

@@ -31,24 +31,34 @@ pub async fn change(
     }
     let token = headers.get(header::AUTHORIZATION);
     let has_token = token.is_some_and(|token| env.security.accepts_token(token.as_bytes(), &env.clock));
-    let user =
-        if has_token { b"(token)".to_vec() } else { access::credentials(headers).unwrap_or_default().0 };
-    let record = |verdict| trail::record(env, peer, &user, ("PUT /log-level", filter.trim()), verdict);
-    if !has_token && let Err(refusal) = admit(source, headers).await {
-        record(if refusal == Refusal::NoLogin { Verdict::FailedLogin } else { Verdict::Denied });
-        return (refusal.status(), format!("{refusal}\n")).into_response();
+    let record =
+        |user: &[u8], verdict| trail::record(env, peer, user, ("PUT /log-level", filter.trim()), verdict);
+    let mut user = b"(token)".to_vec();
+    if !has_token {
+        let users = users(source).await;
+        let none = Users::default();
+        let shown =
+            |(name, _): (Vec<u8>, _)| trail::name_among(users.as_ref().unwrap_or(&none), &name).to_vec();
+        user = access::credentials(headers).map(shown).unwrap_or_default();
+        if let Err(refusal) = users.and_then(|users| admit(&users, headers)) {
+            record(&user, if refusal == Refusal::NoLogin { Verdict::FailedLogin } else { Verdict::Denied });
+            return (refusal.status(), format!("{refusal}\n")).into_response();
+        }
     }
     let response = put_log_level(peer, filter);
-    record(if response.status().is_success() { Verdict::Done } else { Verdict::Failed });
+    record(&user, if response.status().is_success() { Verdict::Done } else { Verdict::Failed });
     response
 }
 
-async fn admit(source: &Source, headers: &HeaderMap) -> Result<(), Refusal> {
-    let users = match source.observe().await {
-        Ok(observation) => observation.overview.snapshot.state.users.clone(),
-        Err(cause) => last_known(&source.env.local.logins).ok_or(Refusal::NoMeta(Some(cause)))?,
-    };
-    let viewer = Viewer::admit(&users, true, headers)?;
+async fn users(source: &Source) -> Result<Users, Refusal> {
+    match source.observe().await {
+        Ok(observation) => Ok(observation.overview.snapshot.state.users.clone()),
+        Err(cause) => last_known(&source.env.local.logins).ok_or(Refusal::NoMeta(Some(cause))),
+    }
+}
+
+fn admit(users: &Users, headers: &HeaderMap) -> Result<(), Refusal> {
+    let viewer = Viewer::admit(users, true, headers)?;
     viewer.may_run(Id::ConfigSet).then_some(()).ok_or(Refusal::Forbidden(Id::ConfigSet))
 }
 

@@ -6,6 +6,7 @@ use daemon::{
     env::Env,
     http::Peer,
 };
+use topology::Users;
 
 use crate::{browser::parameter, source::Source};
 
@@ -34,6 +35,12 @@ impl Searched {
     pub fn classes(&self) -> [(&'static str, bool); Class::ALL.len()] {
         Class::ALL.map(|class| (class.name(), self.query.classes.iter().any(|name| name == class.name())))
     }
+}
+
+/// Returns the name under which a login is recorded: its own only if that user exists.
+pub fn name_among<'a>(users: &Users, name: &'a [u8]) -> &'a [u8] {
+    let exists = name == acl::DEFAULT || users.by_name.contains_key(&acl::latin1(name));
+    if exists { name } else { audit::UNKNOWN_USER }
 }
 
 /// Records a request to the console.

@@ -8,7 +8,7 @@ use proto::v1::{MarkerRequest, marker_request::Step};
 
 use crate::{
     settings::Settings,
-    stats::redact::{REDACTED, is_secret_parameter},
+    stats::redact::{REDACTED, has_login, is_secret_parameter},
 };
 
 /// The most arguments that a record shows.
@@ -22,7 +22,8 @@ fn is_any(word: &[u8], words: &str) -> bool {
 }
 
 fn joined<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> String {
-    let mut shown = Vec::from_iter(words.by_ref().take(WORDS_MAX).map(text_of));
+    let text = |word: &[u8]| text_of(if has_login(word) { REDACTED } else { word });
+    let mut shown = Vec::from_iter(words.by_ref().take(WORDS_MAX).map(text));
     if let more @ 1.. = words.count() {
         shown.push(format!("({more} more)"));
     }
@@ -49,8 +50,12 @@ pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Op
                 let is_pattern = rule.first().is_some_and(|start| b"+-~%&".contains(start));
                 is_pattern && !rule.contains(&b' ') || is_any(rule, PLAIN_RULES)
             };
+            // The name may be missing before a password or its hash.
+            let names = usize::from(first.first().is_none_or(|start| !b"><#!".contains(start)));
             joined(
-                words.enumerate().map(|(at, word)| if at == 0 || is_plain(word) { word } else { REDACTED }),
+                words
+                    .enumerate()
+                    .map(|(at, word)| if at < names || is_plain(word) { word } else { REDACTED }),
             )
         }
         Id::ConfigSet => joined(args.chunks(2).flat_map(|pair| {
@@ -107,6 +112,8 @@ mod tests {
                 "ACL SETUSER bob on >hush #hush hush ~k:* +get",
                 Some("bob on (redacted) (redacted) (redacted) ~k:* +get"),
             ),
+            ("ACL SETUSER >hush on", Some("(redacted) on")),
+            ("REPLICAOF redis://hush@host 1", Some("(redacted) 1")),
             ("CONFIG SET timeout 5 RequirePass hush", Some("timeout 5 RequirePass (redacted)")),
             ("CONFIG SET requirepas hush", Some("(redacted) (redacted)")),
             ("CONFIG SET requirepass two hush", Some("requirepass (redacted) (redacted) (redacted)")),

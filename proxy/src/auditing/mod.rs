@@ -14,7 +14,11 @@ use commands::{GroupCommand, Id, Spec};
 use proto::v1::AuditedCall;
 
 use crate::{
-    clients::ClientInfo, requests::args::borrow_args, settings::Number, stats::error_in, worker::Shared,
+    clients::ClientInfo,
+    requests::args::borrow_args,
+    settings::Number,
+    stats::{error_in, own_code},
+    worker::Shared,
 };
 
 /// Returns false if a command surely gets no record.
@@ -112,9 +116,7 @@ fn with_error(record: Record, error: Option<&[u8]>) -> Record {
     match error.and_then(|text| text.split(u8::is_ascii_whitespace).next()) {
         None => record,
         Some(b"UNKNOWN") => Record { outcome: Outcome::Unknown, ..record },
-        Some(code) if code.iter().all(u8::is_ascii_uppercase) => record.failed(text_of(code)),
-        // A script can begin its error with any value.
-        Some(_) => record.failed("ERR"),
+        Some(code) => record.failed(own_code(code)),
     }
 }
 

@@ -70,6 +70,8 @@ fn authenticate(ctx: &mut ClientContext, user: &[u8], password: &[u8], command: 
     // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
     let is_unverified = ctx.worker.cluster.is_cut_off();
     let has_succeeded = ctx.session.access.log_in(&shared.users, user, password);
+    let exists = has_succeeded || shared.users.table().get(user).is_some();
+    let user = if exists { user } else { audit::UNKNOWN_USER };
     crate::auditing::login(shared, info, command, user, has_succeeded);
     if !has_succeeded {
         authorization::log_denial(

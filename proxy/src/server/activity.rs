@@ -91,7 +91,7 @@ fn totals(shared: &Shared) -> Figures {
         by_command: calls
             .map(|(spec, total)| (spec.full_name.to_owned(), total.calls - total.failed))
             .collect(),
-        by_error: errors.by_code,
+        by_error: errors.by_own_code(),
         commands,
         cluster_listener: shared.stats.total(|counters| &counters.cluster_listener_commands),
         piped: commands.saturating_sub(shared.stats.total(|counters| &counters.pipelines)),

@@ -82,9 +82,9 @@ impl ProxyMetrics {
                 ConstCounter::new(read(total)).encode(metric.encode_family(&[("command", *command)])?)?;
             }
         }
-        let help = "Errors that clients were told, by their first word";
+        let help = "Errors that clients were told, by their code";
         let mut metric = encoder.encode_descriptor("miraft_proxy_errors", help, None, MetricType::Counter)?;
-        for (code, count) in self.0.stats.errors().by_code {
+        for (code, count) in self.0.stats.errors().by_own_code() {
             ConstCounter::new(count).encode(metric.encode_family(&[("code", code)])?)?;
         }
         Ok(())

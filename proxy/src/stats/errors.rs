@@ -1,4 +1,6 @@
 //! Counts error replies by error code (the first word of the error text), for INFO errorstats.
+//!
+//! A script can begin its error with any value, so nothing but INFO gets a code that is not Miraft's own.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +9,9 @@ use parking_lot::Mutex;
 /// The maximum number of distinct error codes to count, because scripts can invent any number of them.
 const CODES_MAX: usize = 128;
 /// The error codes of Miraft itself. They are counted even beyond [`CODES_MAX`], because alerts depend on them.
-const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT DENIED ERR EXECABORT INVALIDOBJ IOERR LOADING \
-    MISCONF MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OVERLOADED READONLY TRYAGAIN UNBLOCKED UNKNOWN \
-    WRONGPASS WRONGTYPE";
+const OWN_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT DENIED ERR EXECABORT INVALIDOBJ IOERR LOADING \
+    MASTERDOWN MISCONF MOVED NOAUTH NOGROUP NOMASTERLINK NOPERM NOPROTO NOSCRIPT NOSTANDBY NOTBUSY OOM OVERLOADED READONLY \
+    TRYAGAIN UNBLOCKED UNKILLABLE UNKNOWN WRONGPASS WRONGTYPE";
 /// The maximum length of an error code in bytes; an error with a longer first word counts as ERR.
 const CODE_BYTES_MAX: usize = 32;
 /// The code under which errors without a valid code are counted.
@@ -26,6 +28,22 @@ pub struct Counts {
     pub by_code: BTreeMap<String, u64>,
 }
 
+/// Returns `code` if it is one of Miraft's own, and ERR otherwise.
+pub fn own_code(code: &[u8]) -> &'static str {
+    OWN_CODES.split(' ').find(|own| own.as_bytes() == code).unwrap_or(UNNAMED)
+}
+
+impl Counts {
+    /// Returns the counts by [`own_code`].
+    pub fn by_own_code(&self) -> BTreeMap<String, u64> {
+        let mut counts = BTreeMap::new();
+        for (code, count) in &self.by_code {
+            *counts.entry(own_code(code.as_bytes()).to_owned()).or_default() += count;
+        }
+        counts
+    }
+}
+
 impl Errors {
     /// Counts one error reply; `text` excludes the leading `-`.
     pub fn count(&self, text: &[u8]) {
@@ -39,7 +57,7 @@ impl Errors {
         counts.total += number;
         if let Some(count) = counts.by_code.get_mut(&*code) {
             *count += number;
-        } else if counts.by_code.len() < CODES_MAX || OWN_CODES.split(' ').any(|own| own == code) {
+        } else if counts.by_code.len() < CODES_MAX || own_code(code.as_bytes()) == code {
             counts.by_code.insert(code.into_owned(), number);
         }
     }

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 
 pub use self::{
     counters::Counters,
+    errors::own_code,
     histogram::Durations,
     per_command::{CommandStats, Total, error_in, error_of},
     percentiles::{Percentiles, shown as percent_shown},

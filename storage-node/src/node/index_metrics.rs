@@ -38,14 +38,9 @@ const READINGS: [Reading; 6] = [
     ),
 ];
 
-/// Returns a name as the value of a label. The library writes values as they are, so any byte that needs an escape gets `%` and
-/// its number.
+/// Returns the label of an index: the first digits of its name's SHA-1. Metrics need no login, and a name may be a customer's.
 fn label(name: &[u8]) -> String {
-    let shown = |&byte: &u8| match byte {
-        b' '..=b'~' if !b"\"\\%".contains(&byte) => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    name.iter().map(shown).collect()
+    scripting::sha1_hex(name)[..12].to_owned()
 }
 
 impl Collector for Indexes {

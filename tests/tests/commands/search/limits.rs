@@ -75,7 +75,8 @@ async fn the_metrics_show_each_index_and_a_check_finds_it_right() {
     assert_eq!([sum("index_documents").await, sum("index_failures").await], [3000, 3000]);
     assert_eq!([sum("index_stale_slots").await, sum("group_rebuilt_indexes_total").await], [0, 0]);
     assert!(sum("index_bytes").await > 300_000 && sum("index_long_queries_total").await > 0);
-    assert!(metrics::http_get(&address, "/metrics").await.unwrap().contains("index=\"a%22b\""));
+    // The label is the beginning of the SHA-1 of the name a"b.
+    assert!(metrics::http_get(&address, "/metrics").await.unwrap().contains("index=\"8915d4188662\""));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

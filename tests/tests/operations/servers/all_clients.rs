@@ -111,6 +111,7 @@ async fn with_the_setting_the_commands_of_redis_concern_all_servers() {
     .await;
     clients[2].read().await.unwrap();
 
+    play(&mut admin, "ACL SETUSER early => OK\nACL SETUSER late => OK").await;
     play(&mut admin, "CONFIG SET slowlog-log-slower-than 0 => OK\nSLOWLOG RESET => OK").await;
     for (at, name) in [(2, "early"), (1, "late")] {
         tokio::time::sleep(Duration::from_millis(5)).await;

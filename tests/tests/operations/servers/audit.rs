@@ -7,7 +7,7 @@ use miraft_tests::{
     binary,
     hosts::Hosts,
     http, miraft,
-    resp::{Connection, encode, play},
+    resp::{Connection, encode, play, send_all},
     wait,
 };
 use serde_json::Value;
@@ -147,6 +147,7 @@ async fn each_act_is_recorded_with_its_user_and_outcome_and_without_secrets() {
     assert_eq!(table.matches(&format!(" on {} ", daemon::usage::host_name())).count(), 2, "{table}");
 
     let name = "<b>two\nlines";
+    assert!(bob.call(["ACL", "DELUSER", name]).await.unwrap().error().is_some());
     assert!(bob.call(["AUTH", name, SECRET]).await.unwrap().error().is_some());
     let get = async |path: &str, user: &str| {
         let login = format!("Authorization: Basic {}", STANDARD.encode(format!("{user}:{SECRET}")));
@@ -155,11 +156,11 @@ async fn each_act_is_recorded_with_its_user_and_outcome_and_without_secrets() {
             .unwrap()
     };
     assert_eq!(get("/audit", "nobody").await.status, 401);
-    let failed =
-        [&*format!("failed-login resp {name} failed AUTH"), "failed-login console nobody failed login"];
+    let failed = ["failed-login resp (unknown) failed AUTH", "failed-login console (unknown) failed login"];
+    until_found(&hosts, 1, "deluser", &[&format!("denied resp bob failed ACL DELUSER {name}")]).await;
     until_found(&hosts, 1, "--class failed-login", &failed).await;
     assert!(miraft(["audit", "--meta", &hosts.meta(1)]).unwrap().contains("<b>two\\nlines"));
-    let page = get("/audit?class=failed-login", "alice").await.body;
+    let page = get("/audit?class=denied&text=deluser", "alice").await.body;
     assert!(page.contains("two\\nlines") && !page.contains("<b>two") && !page.contains("FLUSHALL"), "{page}");
     assert!(get("/api/audit?text=flushall&user=alice", "alice").await.body.contains("FLUSHALL"));
     for path in ["/audit", "/api/audit"] {
@@ -216,7 +217,10 @@ async fn an_act_outlasts_its_machine_and_a_flood_of_failed_logins() {
     assert!(next_line().await.contains("FLUSHALL"));
 
     let mut stranger = hosts.client(2).await;
-    let flood = Vec::from_iter((0..2000).map(|at| encode(["AUTH", &format!("{at:x>250}"), "wrong"])));
+    // Only the logins of existing users get records of their own.
+    let users = Vec::from_iter((0..16).map(|at| format!("{at:x>250}")));
+    send_all(&mut stranger, users.iter().map(|user| format!("ACL SETUSER {user}"))).await;
+    let flood = Vec::from_iter(users.iter().cycle().take(2000).map(|user| encode(["AUTH", user, "wrong"])));
     wait::until_true("failed logins are deleted", TIMEOUT, async || {
         stranger.pipeline(&flood).await.unwrap();
         files(&hosts, 3).contains("were deleted to stay within audit_bytes")
@@ -243,7 +247,7 @@ async fn a_call_without_the_secret_is_recorded_and_the_probe_of_the_doctor_is_no
     // Records of one class are stored in their order.
     expect(&mut hosts.client(1).await, &[("AUTH later wrong", "WRONGPASS")]).await;
     let failed = format!("--class failed-login --cluster-secret {SECRET}");
-    until_found(&hosts, 1, &failed, &["failed-login resp later failed AUTH"]).await;
+    until_found(&hosts, 1, &failed, &["failed-login resp (unknown) failed AUTH"]).await;
     assert!(search(&hosts, 1, "").is_err());
     assert!(ask(&hosts, 1, "status --cluster-secret another-secret-of-some-length").is_err());
     wait::until("both are recorded", TIMEOUT, async || {

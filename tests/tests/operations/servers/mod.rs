@@ -30,6 +30,7 @@ mod slowness;
 mod standby;
 mod support;
 mod threads;
+mod unrecorded;
 
 use std::process::Command;
 
