@@ -38,7 +38,7 @@ pub(crate) struct Login {
 
 /// Reads the password in the file that an argument names.
 pub(crate) fn read_password(path: &str) -> anyhow::Result<String> {
-    daemon::password_file::read(path.as_ref())
+    daemon::secret_file::read_password(path.as_ref())
 }
 
 impl Login {

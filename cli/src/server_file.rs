@@ -44,9 +44,9 @@ impl ServerFile {
 
     pub fn read(file: &Path) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read {}; name meta nodes with --meta", file.display());
-        let text = fs::read_to_string(file).with_context(unreadable)?;
+        let text = daemon::secret_file::read(file).with_context(unreadable)?;
         // The parser's full message would quote the line, which may hold a secret.
-        toml::from_str(&text)
+        toml::from_str(&String::from_utf8_lossy(&text))
             .map_err(|_| anyhow!("--check-config shows its mistakes"))
             .with_context(unreadable)
     }
@@ -84,7 +84,7 @@ impl ServerFile {
             .map(PathBuf::from)
             .or_else(|| self.tables().find_map(|table| table.requirepass_file.clone()));
         match file {
-            Some(file) if password.is_none() => daemon::password_file::read(&file).map(Some),
+            Some(file) if password.is_none() => daemon::secret_file::read_password(&file).map(Some),
             _ => Ok(password),
         }
     }

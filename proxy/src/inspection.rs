@@ -5,7 +5,7 @@ use std::path::Path;
 use daemon::{
     config::Inspection,
     env::Env,
-    password_file,
+    secret_file,
     tls::{Credentials, Role},
 };
 
@@ -18,7 +18,7 @@ impl Options {
         if let Some(files) = self.client_files() {
             inspection.certificate("tls_cert_file", Credentials::load(files, Env::real().clock));
         }
-        if let Some(Err(error)) = self.requirepass_file.as_deref().map(password_file::read) {
+        if let Some(Err(error)) = self.requirepass_file.as_deref().map(secret_file::read_password) {
             inspection.report("requirepass_file", error);
         }
         if let Err(error) = authorization::initial_users(

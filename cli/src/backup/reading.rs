@@ -1,7 +1,6 @@
 //! The flags and the setup of the commands that read the data of a backup: secret keys, scratch space and Ctrl-C.
 
 use std::{
-    fs,
     future::pending,
     io,
     ops::ControlFlow,
@@ -47,7 +46,7 @@ impl Reading {
             bail!("--identity takes the name of a file, not the secret key itself; put the key into a file");
         }
         let file = path.display();
-        let text = fs::read(path).map_err(|error| {
+        let text = daemon::secret_file::read(path).map_err(|error| {
             anyhow!("cannot read {file} ({error}); name the file with the secret key with --identity")
         })?;
         let keys = Identities::parse(&String::from_utf8_lossy(&text));

@@ -45,7 +45,7 @@ pub fn initial_users(
         if settings.number(Number::AclPubsubDefault) == 0 { Channels::None } else { Channels::All };
     let mut users = BTreeMap::new();
     if let Some(path) = file {
-        let content = std::fs::read(path).map_err(|error| {
+        let content = daemon::secret_file::read(path.as_ref()).map_err(|error| {
             anyhow!("aclfile: cannot read {path} ({error}): check the path and the file's permissions")
         })?;
         let read = acl::file::parse(path, &content, channels);

@@ -185,7 +185,7 @@ pub fn load(ctx: &mut ClientContext, call: Call) {
     let work = async move {
         let read = {
             let path = path.clone();
-            tokio::task::spawn_blocking(move || std::fs::read(path))
+            tokio::task::spawn_blocking(move || daemon::secret_file::read(path.as_ref()))
                 .await
                 .map_err(std::io::Error::from)
                 .flatten()

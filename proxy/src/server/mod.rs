@@ -107,7 +107,7 @@ async fn run_until_stopped(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     if let Some(file) = options.requirepass_file.take() {
-        options.requirepass = daemon::password_file::read(&file).context("requirepass_file")?;
+        options.requirepass = daemon::secret_file::read_password(&file).context("requirepass_file")?;
     }
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     daemon::diagnostics::note_options(&env, &options);

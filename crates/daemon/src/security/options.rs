@@ -9,6 +9,7 @@ use super::Secret;
 use crate::{
     config::Inspection,
     host::SystemClock,
+    secret_file,
     tls::{Credentials, Files, Role},
 };
 
@@ -177,7 +178,8 @@ impl Options {
         !(is_closed || is_loopback || listen.starts_with("localhost:"))
     }
 
-    fn has_secret(&self) -> bool {
+    /// Returns true if a secret or its file is named.
+    pub fn has_secret(&self) -> bool {
         self.cluster_secret.is_some() || self.cluster_secret_file.is_some()
     }
 
@@ -217,9 +219,7 @@ impl Options {
     }
 
     fn read_secret(path: &std::path::Path) -> anyhow::Result<Secret> {
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            anyhow!("cannot read {} ({error}): check the path and the file's permissions", path.display())
-        })?;
-        Secret::new(&text).map_err(|problem| anyhow!("{}: {problem}", path.display()))
+        Secret::new(&secret_file::read_text(path)?)
+            .map_err(|problem| anyhow!("{}: {problem}", path.display()))
     }
 }

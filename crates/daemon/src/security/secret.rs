@@ -56,9 +56,9 @@ pub(super) enum SecretError {
 }
 
 impl Secret {
-    /// Creates a secret from text, without the white space around it.
+    /// Creates a secret from text, without a byte order mark and the white space around it.
     pub fn new(text: &str) -> Result<Self, &'static str> {
-        match text.trim() {
+        match text.trim_start_matches('\u{feff}').trim() {
             text if text.len() >= SECRET_BYTES_MIN => Ok(Self(text.to_owned())),
             _ => Err("a secret needs at least 16 characters: make one with `openssl rand -hex 32`"),
         }

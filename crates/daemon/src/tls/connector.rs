@@ -39,7 +39,8 @@ impl Connector {
     /// Creates a client from the contents of such files. Without authorities, it trusts those of the system.
     pub fn from_pem(ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Self, LoadError> {
         const SYSTEM: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
-        let pem = |name: &str, bytes: &[u8]| Pem { path: name.into(), bytes: bytes.to_vec() };
+        let pem =
+            |name: &str, bytes: &[u8]| Pem { path: name.into(), bytes: crate::secret_file::cleaned(bytes) };
         let system = || {
             Pem::read(Path::new(SYSTEM[0])).or_else(|error| Pem::read(Path::new(SYSTEM[1])).or(Err(error)))
         };

@@ -1,8 +1,7 @@
 //! Reads certificates and private keys from PEM files, and explains what is wrong with a file.
 
 use std::{
-    fs::File,
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,9 +17,10 @@ use x509_cert::{
 };
 
 use super::{Peer, Role, date, provider};
+use crate::secret_file;
 
 /// The maximum number of bytes that are read from a file. A system's whole list of authorities has 250 KB.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: usize = 4 << 20;
 /// The first byte of every certificate and key in DER.
 const DER_SEQUENCE: u8 = 0x30;
 
@@ -83,9 +83,8 @@ impl LoadError {
 
 impl Pem {
     pub fn read(path: &Path) -> Result<Self, LoadError> {
-        let mut bytes = Vec::new();
-        match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-            Ok(_) => Ok(Self { path: path.to_owned(), bytes }),
+        match secret_file::read_at_most(path, FILE_BYTES_MAX) {
+            Ok(bytes) => Ok(Self { path: path.to_owned(), bytes }),
             Err(error) => Err(LoadError::Unreadable(path.to_owned(), error)),
         }
     }

@@ -15,7 +15,7 @@ use super::support::{ask, expect, until_logged};
 async fn a_server_and_its_commands_take_the_password_from_a_file() {
     let mut hosts = Hosts::new(1);
     let file = hosts.dir().join("password").display().to_string();
-    fs::write(&file, "\u{feff}two words \r\n").unwrap();
+    fs::write(&file, "\u{feff}two words \r\n \t\r\n").unwrap();
     let mut server = hosts.server(1);
     server.args(["--requirepass-file", &file]).env("MIRAFT_PROXY_REQUIREPASS", "overridden");
     hosts.spawn(1, server);
@@ -53,6 +53,39 @@ async fn a_server_and_its_commands_take_the_password_from_a_file() {
     fs::remove_file(&file).unwrap();
     let refusal = ask(&hosts, 1, &format!("cluster reset-password --config {config}")).unwrap_err();
     assert!(refusal.contains("cannot read"), "{refusal}");
+}
+
+#[tokio::test]
+async fn an_editor_changes_no_file_of_a_secret_of_users_or_of_a_key() {
+    let mut hosts = Hosts::new(1);
+    let [secret, plain_secret, users, certs] = ["secret", "plain-secret", "users.acl", "certs"]
+        .map(|name| hosts.dir().join(name).display().to_string());
+    let save = |file: &str, text: &str| {
+        fs::write(file, format!("\u{feff}{text}\n \n\n").replace('\n', "\r\n")).unwrap()
+    };
+    fs::write(&plain_secret, "0123456789\nabcdefghij").unwrap();
+    save(&secret, "0123456789\nabcdefghij");
+    save(&users, "user ann on >first +@all");
+    miraft(["certs", "--dir", &certs]).unwrap();
+    let mut server = hosts.server(1);
+    for (flag, name) in [
+        ("--tls-cert-file", "server.crt"),
+        ("--tls-key-file", "server.key"),
+        ("--tls-ca-cert-file", "ca.crt"),
+    ] {
+        let file = format!("{certs}/{name}");
+        save(&file, &text(file.as_ref()));
+        server.args([flag, &file]);
+    }
+    server
+        .args(["--tls-cluster", "optional", "--cluster-secret-file", &secret])
+        .env("MIRAFT_PROXY_ACLFILE", &users);
+    hosts.spawn(1, server);
+    let mut client = hosts.client(1).await;
+    ask(&hosts, 1, &format!("cluster nodes --cluster-secret-file {plain_secret}")).unwrap();
+    expect(&mut hosts.client(1).await, &[("AUTH ann first", "OK")]).await;
+    save(&users, "user ann on >second +@all");
+    expect(&mut client, &[("ACL LOAD", "OK"), ("AUTH ann second", "OK")]).await;
 }
 
 #[test]
