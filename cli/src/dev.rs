@@ -2,7 +2,6 @@
 
 use std::{
     io::{IsTerminal as _, Write as _},
-    os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
     time::Duration,
 };
@@ -186,8 +185,7 @@ fn config(args: &Args) -> anyhow::Result<Config> {
 fn prepare_archive(place: &str) -> anyhow::Result<String> {
     let location: Location = place.parse().map_err(|problem| anyhow!("--archive {problem}"))?;
     let Some(dir) = location.directory() else { return Ok(location.to_string()) };
-    let created =
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| dir.canonicalize());
+    let created = daemon::files::create_dir(dir).and_then(|()| dir.canonicalize());
     Ok(created
         .with_context(|| format!("cannot create the directory {}", dir.display()))?
         .display()
@@ -211,7 +209,7 @@ async fn await_archive(cluster: &LocalCluster) {
 /// Sets up this process's log file, to which nodes that run as threads write.
 fn start_log(args: &Args) -> anyhow::Result<()> {
     let dir = LocalCluster::log_dir(&args.dir);
-    std::fs::create_dir_all(&dir)
+    daemon::files::create_dir(&dir)
         .with_context(|| format!("cannot create the directory {}", dir.display()))?;
     let options = logging::Options { log_level: args.log_level.clone(), ..logging::Options::default() };
     logging::init_file(&options, &dir.join("miraft.log")).context("cannot start the log")

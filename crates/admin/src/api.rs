@@ -6,6 +6,7 @@ use daemon::{
     env::Env,
     grpc,
     meta_client::{self, LEADER_METADATA, MetaClient},
+    security::{PROBE, PROBE_AS_STRANGER},
 };
 use proto::OwnCluster;
 use proto::v1::{
@@ -238,17 +239,19 @@ impl Admin {
     /// secret, with the reason.
     pub async fn denial(&self) -> Option<(String, String)> {
         let reactions =
-            access_to_each(&self.env, &self.client.addresses(), self.time_limit.min(NODE_TIMEOUT)).await;
+            access_to_each(&self.env, "1", &self.client.addresses(), self.time_limit.min(NODE_TIMEOUT)).await;
         reactions.into_iter().find_map(|(address, access)| match access {
             Access::Denied(reason) => Some((address, reason)),
             Access::Granted | Access::NoAnswer => None,
         })
     }
 
-    /// Returns those of the meta and storage nodes at `addresses` that serve callers without a certificate or
+    /// Returns those of the meta and storage nodes at `addresses` that serve any user without a certificate or
     /// secret.
     pub async fn open_among(&self, addresses: &[String]) -> Vec<String> {
-        let reactions = access_to_each(&Env::real(), addresses, self.time_limit.min(NODE_TIMEOUT)).await;
+        let reactions =
+            access_to_each(&Env::real(), PROBE_AS_STRANGER, addresses, self.time_limit.min(NODE_TIMEOUT))
+                .await;
         reactions
             .into_iter()
             .filter(|(_, access)| *access == Access::Granted)
@@ -309,21 +312,26 @@ enum Access {
 }
 
 /// Makes a harmless call to each meta or storage node concurrently, to learn whether it accepts callers with the
-/// certificate and secret of `env`.
-async fn access_to_each(env: &Env, addresses: &[String], time_limit: Duration) -> Vec<(String, Access)> {
+/// certificate and secret of `env`. `probe` is the value of the header [`PROBE`].
+async fn access_to_each(
+    env: &Env,
+    probe: &'static str,
+    addresses: &[String],
+    time_limit: Duration,
+) -> Vec<(String, Access)> {
     let mut calls = JoinSet::new();
     for (env, address) in addresses.iter().map(|address| (env.clone(), address.clone())) {
-        calls.spawn(async move { (address.clone(), access(&env, &address, time_limit).await) });
+        calls.spawn(async move { (address.clone(), access(&env, probe, &address, time_limit).await) });
     }
     let mut reactions = calls.join_all().await;
     reactions.sort_by(|one, other| one.0.cmp(&other.0));
     reactions
 }
 
-async fn access(env: &Env, address: &str, time_limit: Duration) -> Access {
+async fn access(env: &Env, probe: &'static str, address: &str, time_limit: Duration) -> Access {
     let Ok(channel) = grpc::meta_channel(env, address) else { return Access::NoAnswer };
     let mut request = Request::new(MembersRequest {});
-    request.metadata_mut().insert(daemon::security::PROBE, MetadataValue::from_static("1"));
+    request.metadata_mut().insert(PROBE, MetadataValue::from_static(probe));
     match timeout(time_limit, MetaAdminClient::new(channel).members(request)).await {
         Ok(Ok(_)) => Access::Granted,
         // A storage node lacks the method, and says so only to callers that it accepts.

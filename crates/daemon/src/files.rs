@@ -15,7 +15,9 @@ pub const DEFAULT_MODE: u32 = 0o666;
 pub fn replace(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+    // A file that is left there would keep its owner and permissions. If it stays, the creation says so.
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -23,15 +25,31 @@ pub fn replace(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
 }
 
 /// Creates a directory and its missing parents so that only their owner can enter them. An existing directory
-/// keeps its permissions, except that an empty one is closed to users outside of its group.
+/// keeps its permissions.
+pub fn create_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Creates the directory of a node like [`create_dir`], and [closes](close_dir) an existing one.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    if fs::read_dir(dir)?.flatten().all(|entry| entry.file_name() == "lost+found") {
-        let mode = fs::metadata(dir)?.permissions().mode();
-        // Only the owner may do this, and a mounted volume often belongs to another user.
-        let _ = fs::set_permissions(dir, Permissions::from_mode(mode & !0o007));
+    create_dir(dir).map(|()| close_dir(dir))
+}
+
+/// Closes a directory to the users outside of its group, unless it is meant for all of them, as `/tmp` is.
+pub fn close_dir(dir: &Path) {
+    const OTHERS: u32 = 0o007;
+    const STICKY: u32 = 0o1000;
+    let mode = fs::metadata(dir).map_or(0, |found| found.permissions().mode());
+    if mode & OTHERS == 0 {
+        return;
     }
-    Ok(())
+    // Only the owner may do this, and a mounted volume often belongs to another user.
+    if mode & STICKY != 0 || fs::set_permissions(dir, Permissions::from_mode(mode & !OTHERS)).is_err() {
+        tracing::warn!(
+            "other users of this machine can enter {}: use a directory with mode 0700",
+            dir.display()
+        );
+    }
 }
 
 /// Fails if the process may not create files in `dir`, or in its nearest parent that exists. The check uses an

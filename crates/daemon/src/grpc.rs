@@ -149,7 +149,7 @@ pub fn server() -> tonic::transport::Server<Layers> {
         .layer(layer_fn(Gate as fn(Routes) -> Gate<Routes>))
 }
 
-/// Serves like [`serve_in`], but to every caller. Tests use it for their stand-ins.
+/// Serves like [`serve_in`], but without a secret or TLS. Tests use it for their stand-ins.
 pub async fn serve(
     listener: Box<dyn Listener>,
     router: Router,
@@ -169,11 +169,14 @@ pub async fn serve_in(
     if let Ok(bound) = listener.local_addr() {
         env.security.warn_if_open(bound);
     }
+    let is_on_loopback =
+        !env.is_simulated && listener.local_addr().is_ok_and(|bound| bound.ip().to_canonical().is_loopback());
     let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
         let env = env.clone();
         async move {
             let (address, attempts) = (accepted.peer, env.local.attempts);
-            let (io, caller) = env.security.accept(&*env.entropy, &env.clock, &attempts, accepted).await?;
+            let (io, caller) =
+                env.security.accept(&*env.entropy, &env.clock, &attempts, accepted, is_on_loopback).await?;
             let end = caller.is_stranger().then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
             Some(io::Result::Ok(ServerIo {
                 io: buffered(io),

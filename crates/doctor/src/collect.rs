@@ -33,7 +33,7 @@ pub(crate) struct Collected {
     pub meta_round_trips: Vec<(String, Duration)>,
     /// The result of a TCP connection attempt to each storage node.
     pub stores: BTreeMap<StoreId, Result<(), String>>,
-    /// The addresses of the meta and storage nodes that serve callers without a certificate or secret.
+    /// The addresses of the meta and storage nodes that serve any user without a certificate or secret.
     pub open: Vec<String>,
     /// The report of the backup coordinator; `None` without an archive, or if it does not reply.
     pub coordinator: Option<Coordinator>,
@@ -188,7 +188,7 @@ fn announced(snapshot: Option<&Snapshot>, access: &ProxyAccess) -> Vec<(Option<P
 }
 
 /// Returns true unless the default user is on and needs no password.
-fn needs_login(state: &ClusterState) -> bool {
+pub(crate) fn needs_login(state: &ClusterState) -> bool {
     let is_open =
         |rules: &str| ["on", "nopass"].iter().all(|flag| rules.split_whitespace().any(|rule| rule == *flag));
     state.users.by_name.get("default").is_some_and(|user| !is_open(&user.rules))

@@ -458,7 +458,8 @@ async fn reserve_layout(config: &Config, dir: &Path) -> anyhow::Result<(Layout, 
 /// Creates the cluster's directory and locks it. Returns its absolute path and the lock file.
 fn open_dir(dir: &Path) -> anyhow::Result<(PathBuf, File)> {
     let create = |dir: &Path| {
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot create the directory {}", dir.display()))
+        daemon::files::create_dir(dir)
+            .with_context(|| format!("cannot create the directory {}", dir.display()))
     };
     create(&LocalCluster::log_dir(dir))?;
     let dir = dir.canonicalize().with_context(|| format!("cannot open {}", dir.display()))?;

@@ -10,6 +10,7 @@ mod hints;
 mod hosts;
 mod membership;
 mod options;
+mod own_secret;
 mod port_defaults;
 mod ready;
 mod redis;

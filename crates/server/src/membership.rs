@@ -129,7 +129,7 @@ impl Membership {
         }
         let (current, file) =
             (Remembered { join: self.remembered.join.clone(), meta }, self.data_dir.join(FILE));
-        files::create_private_dir(&self.data_dir)
+        files::create_dir(&self.data_dir)
             .and_then(|()| daemon::checked_file::save(&file, &current))
             .with_context(|| {
                 format!("cannot write {}: make room, or let this process write there", file.display())

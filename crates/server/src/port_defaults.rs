@@ -40,7 +40,7 @@ impl PortDefaults {
         if self == Self::default() || self.in_force(data_dir) != self || data_dir.join(FILE).exists() {
             return Ok(());
         }
-        fs::create_dir_all(data_dir)?;
+        files::create_dir(data_dir)?;
         files::replace(&data_dir.join(FILE), files::DEFAULT_MODE, &serde_json::to_vec(&self)?)
     }
 }

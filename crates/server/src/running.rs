@@ -21,6 +21,7 @@ use crate::{
     false_start::FalseStart,
     hosts,
     membership::{self, Membership},
+    own_secret,
     ready::{self, Ready},
     redis_data::RedisData,
     retirement::{Retired, Retirement},
@@ -94,6 +95,7 @@ async fn run(
         .port_defaults
         .adopt(&options.data_dir)
         .with_context(|| format!("data_dir: cannot write to {}", options.data_dir.display()))?;
+    own_secret::adopt(&mut roles, &options, &env);
     let secured = membership::secured(&env, &roles)?;
     let membership = Membership::prepare(&mut roles, &options, &own, &given);
     let contacts = membership.server.contacts.clone();

@@ -38,6 +38,7 @@ pub fn inspect(dir: &Path) -> anyhow::Result<Inspection> {
         return Ok(Inspection::Uninitialized(Uninitialized { dir: dir.to_owned(), lock: None }));
     };
     if let Some(identity) = Identity::load(dir)? {
+        files::close_dir(dir);
         return Ok(Inspection::Initialized(DataDir {
             dir: dir.to_owned(),
             identity,

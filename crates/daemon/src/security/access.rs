@@ -12,7 +12,7 @@ use http::header::AUTHORIZATION;
 use tonic::{Code, Request, Status, body::Body};
 use tower::Service;
 
-use super::{NEEDS_SECRET, token::Tokens};
+use super::{NEEDS_OWNER, token::Tokens};
 use crate::{
     attempts::{Attempt, Attempts, Verdict},
     host::BoxFuture,
@@ -109,12 +109,14 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
 pub enum Caller {
     /// A caller that may do everything: it has no certificate, and has met all that the server requires.
     Trusted,
+    /// A caller that may do everything, because root or this process's user runs it on this machine.
+    Owner,
     /// A caller that may do what the roles of its certificate allow on a server with the role `server`.
     Certified { holder: Arc<Peer>, server: Role },
     /// A caller that may do nothing, with the reason.
     Refused(&'static str),
     /// A caller that has not proved the secret for its connection. A call with a token counts as one of `caller`.
-    Unproven { caller: Arc<Self>, tokens: Tokens },
+    Unproven { caller: Arc<Self>, tokens: Tokens, refusal: &'static str },
 }
 
 impl Caller {
@@ -130,9 +132,10 @@ impl Caller {
     /// Refuses a caller whose certificate has none of `roles`. `action` names what it tried to do.
     pub fn require(&self, roles: &[Role], action: &str) -> Result<(), Status> {
         let holder = match self {
-            Self::Trusted => return Ok(()),
-            Self::Refused(reason) => return Err(Status::unauthenticated(*reason)),
-            Self::Unproven { .. } => return Err(Status::unauthenticated(NEEDS_SECRET)),
+            Self::Trusted | Self::Owner => return Ok(()),
+            Self::Refused(refusal) | Self::Unproven { refusal, .. } => {
+                return Err(Status::unauthenticated(*refusal));
+            }
             Self::Certified { holder, .. } => holder,
         };
         if roles.iter().any(|role| holder.roles.contains(role)) {
@@ -149,8 +152,12 @@ impl Caller {
     }
 
     /// Returns the caller that a call with these headers has. A token only opens the methods of the role admin.
-    fn with_token(self, method: &str, headers: &http::HeaderMap) -> Result<Self, Status> {
-        let (Self::Unproven { caller, tokens }, Some(header)) = (&self, headers.get(AUTHORIZATION)) else {
+    fn with_headers(self, method: &str, headers: &http::HeaderMap) -> Result<Self, Status> {
+        if matches!(self, Self::Owner) && headers.get(PROBE).is_some_and(|value| value == PROBE_AS_STRANGER) {
+            return Ok(Self::Refused(NEEDS_OWNER));
+        }
+        let (Self::Unproven { caller, tokens, .. }, Some(header)) = (&self, headers.get(AUTHORIZATION))
+        else {
             return Ok(self);
         };
         tokens.check(header.as_bytes()).map_err(Status::unauthenticated)?;
@@ -164,7 +171,7 @@ impl Caller {
     /// Returns true if the caller has not shown that it may use its connection.
     pub(crate) fn is_stranger(&self) -> bool {
         match self {
-            Self::Trusted | Self::Certified { .. } => false,
+            Self::Trusted | Self::Owner | Self::Certified { .. } => false,
             Self::Refused(_) => true,
             Self::Unproven { tokens, .. } => !tokens.has_accepted(),
         }
@@ -176,7 +183,7 @@ impl Caller {
         }
         let row = match self {
             Self::Certified { server, .. } => ACCESS.iter().find(|row| (row.0, row.1) == (*server, method)),
-            Self::Trusted | Self::Refused(_) | Self::Unproven { .. } => None,
+            Self::Trusted | Self::Owner | Self::Refused(_) | Self::Unproven { .. } => None,
         };
         self.require(row.map_or(&[], |row| row.2), &format!("call {}", method.trim_start_matches('/')))
     }
@@ -235,6 +242,8 @@ impl Connected {
 
 /// The header of a call of Members that only tries whether a node is open to strangers. Its refusal gets no audit record.
 pub const PROBE: &str = "miraft-probe";
+/// The value of that header with which a caller asks to be treated like another user of the machine.
+pub const PROBE_AS_STRANGER: &str = "stranger";
 
 /// A service that passes on only the calls that their [`Caller`] may make.
 #[derive(Debug, Clone)]
@@ -259,7 +268,8 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let (method, connected) = (request.uri().path(), request.extensions().get::<Connected>());
-        let caller = Caller::or_unknown(connected.map(|it| &it.caller)).with_token(method, request.headers());
+        let caller =
+            Caller::or_unknown(connected.map(|it| &it.caller)).with_headers(method, request.headers());
         match caller.and_then(|caller| caller.may_call(method).map(|()| caller)) {
             Ok(caller) => {
                 request.extensions_mut().insert(caller);

@@ -4,16 +4,20 @@
 //! Both are settled once for each connection, before gRPC begins: first TLS, then the secret. Each can be
 //! optional, so that it is introduced one process at a time: the process then accepts connections without it,
 //! and dials again without it if the peer lacks it.
+//!
+//! A caller that shows neither is trusted by a listener on loopback only if root or this process's user runs it (ADR 106).
 
 mod access;
 mod options;
+mod owner;
 mod secret;
 mod token;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-pub use access::{Caller, Connected, Gate, PROBE};
+pub use access::{Caller, Connected, Gate, PROBE, PROBE_AS_STRANGER};
 pub use options::{Options, TlsMode};
+use owner::Owner;
 use parking_lot::Mutex;
 pub use secret::Secret;
 use secret::SecretError;
@@ -34,8 +38,10 @@ const NEEDS_TLS: &str = "this node accepts only TLS: give the caller a certifica
     and tls_ca_cert_file, and for a server also tls_cluster)";
 const NEEDS_SECRET: &str = "this node requires the cluster's secret: give the caller --cluster-secret-file, or cluster_secret, or \
     a gRPC tool the header `authorization: Bearer $(miraft token)`";
+const NEEDS_OWNER: &str = "this node obeys only root and the user that runs it: call it as one of them, or give the \
+    caller the node's secret with --cluster-secret-file";
 
-/// The means by which a process authenticates itself and its peers. The default has none and trusts everyone.
+/// The means by which a process authenticates itself and its peers. The default has none.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
     inner: Option<Arc<Inner>>,
@@ -203,17 +209,23 @@ impl Security {
     }
 
     /// Authenticates an accepted connection. Returns `None` if its handshake failed. A caller that attempts no
-    /// required handshake is returned as refused, so that gRPC can tell it why.
+    /// required handshake is returned as refused, so that gRPC can tell it why. `is_on_loopback` is true if only this
+    /// machine reaches the listener.
     pub(crate) async fn accept(
         &self,
         entropy: &dyn Entropy,
         clock: &Arc<dyn Clock>,
         attempts: &Attempts,
         accepted: Accepted,
+        is_on_loopback: bool,
     ) -> Option<(BoxIo, Caller)> {
-        let Some(own) = &self.inner else { return Some((accepted.io, Caller::Trusted)) };
-        let address = accepted.peer;
-        let authenticated = own.accept(entropy, clock, accepted.io).await;
+        let Accepted { io, peer: address, local } = accepted;
+        let anonymous = || match is_on_loopback {
+            true => self.caller_of(Owner::of(address, local), clock),
+            false => Some(Caller::Trusted),
+        };
+        let Some(own) = &self.inner else { return Some((io, anonymous()?)) };
+        let authenticated = own.accept(entropy, clock, io).await;
         if let Some(failure) = authenticated.as_ref().err().filter(|failure| !failure.is_outage()) {
             own.log(Direction::Incoming, &address.to_string(), failure);
             let (user, action, details) = (String::new(), "connect".to_owned(), failure.to_string());
@@ -226,43 +238,62 @@ impl Security {
                 verdict: Verdict::FailedLogin,
             });
         }
-        authenticated.ok()
+        let (io, caller) = authenticated.ok()?;
+        Some((io, caller.or_else(anonymous)?))
+    }
+
+    /// Returns the caller on this machine that has shown neither a certificate nor the secret, or `None` if it has left.
+    fn caller_of(&self, owner: Owner, clock: &Arc<dyn Clock>) -> Option<Caller> {
+        match owner {
+            Owner::Gone => None,
+            Owner::User(user) if user == 0 || user == rustix::process::geteuid().as_raw() => {
+                Some(Caller::Owner)
+            }
+            Owner::User(_) | Owner::Unknown => Some(Caller::Unproven {
+                caller: Arc::new(Caller::Trusted),
+                tokens: Tokens::new(self.secrets().to_vec(), clock.clone()),
+                refusal: NEEDS_OWNER,
+            }),
+        }
     }
 }
 
 impl Inner {
+    /// Performs the handshakes that a caller begins. The caller is `None` if it begins none, and none is required.
     async fn accept(
         &self,
         entropy: &dyn Entropy,
         clock: &Arc<dyn Clock>,
         io: BoxIo,
-    ) -> Result<(BoxIo, Caller), Failure> {
+    ) -> Result<(BoxIo, Option<Caller>), Failure> {
         const SECRET: Greeting = Greeting::Other(secret::FIRST_BYTE);
         let (greeting, mut io) = tls::greeting(io).await?;
-        let mut caller = Caller::Trusted;
+        let mut caller = None;
         match &self.tls {
             Some(tls) if greeting == Greeting::Tls => {
                 let secured = tls.own.accept(io, ClientAuth::Yes).await?;
                 let holder = secured.peer.ok_or(HandshakeError::NoCertificate)?;
-                (io, caller) =
-                    (secured.io, Caller::Certified { holder: Arc::new(holder), server: self.role });
+                io = secured.io;
+                caller = Some(Caller::Certified { holder: Arc::new(holder), server: self.role });
             }
             Some(tls) if tls.is_required && greeting == SECRET => {
                 secret::demand_tls(&mut io).await?;
                 return Err(HandshakeError::NotTls.into());
             }
-            Some(tls) if tls.is_required => return Ok((io, Caller::Refused(NEEDS_TLS))),
+            Some(tls) if tls.is_required => return Ok((io, Some(Caller::Refused(NEEDS_TLS)))),
             _ => {}
         }
         let Some(secret) = &self.secret else { return Ok((io, caller)) };
         let (greeting, mut io) = tls::greeting(io).await?;
         if greeting == SECRET {
             Secret::challenge(&secret.own, &mut io, entropy).await?;
+            caller = caller.or(Some(Caller::Trusted));
         } else if secret.is_required {
-            caller = Caller::Unproven {
-                caller: Arc::new(caller),
+            caller = Some(Caller::Unproven {
+                caller: Arc::new(caller.unwrap_or(Caller::Trusted)),
                 tokens: Tokens::new(secret.own.clone(), clock.clone()),
-            };
+                refusal: NEEDS_SECRET,
+            });
         }
         Ok((io, caller))
     }

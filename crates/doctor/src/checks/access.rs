@@ -1,23 +1,26 @@
-//! The doctor checks for nodes that obey anyone on the network, and for passwords that are not in force.
+//! The doctor checks for nodes that obey anyone who reaches them, and for passwords that are not in force.
 
-use admin::names::{self, is_loopback};
+use admin::names;
 
 use crate::{
-    collect::Collected,
+    collect::{Collected, needs_login},
     finding::{CheckResult, Fault},
 };
 
 pub(super) fn closed(seen: &Collected) -> CheckResult {
-    seen.state()?;
-    let is_remote = |address: &&str| address.rsplit_once(':').is_some_and(|(host, _)| !is_loopback(host));
-    let open: Vec<&str> = seen.open.iter().map(String::as_str).filter(is_remote).collect();
-    if open.is_empty() {
+    let state = seen.state()?;
+    if seen.open.is_empty() {
         return Ok(Vec::new());
     }
-    let what = format!("UNPROTECTED: neither a certificate nor a secret is required at {}", open.join(", "));
-    let fault = Fault::notice(what)
-        .because("anyone who reaches these ports can read and change all data and users")
-        .next("require tls_cluster or cluster_secret, as docs/operating/security.md describes");
+    let what =
+        format!("UNPROTECTED: neither a certificate nor a secret is required at {}", seen.open.join(", "));
+    let fault = match needs_login(state) {
+        true => Fault::warning(what)
+            .because("anyone who reaches these ports gets past the password, to all data and users"),
+        false => Fault::notice(what)
+            .because("anyone who reaches these ports can read and change all data and users"),
+    };
+    let fault = fault.next("require tls_cluster or cluster_secret, as docs/operating/security.md describes");
     Ok(vec![fault])
 }
 
@@ -49,15 +52,18 @@ mod tests {
     use crate::{
         Report,
         checks::{self, sample},
+        finding::Severity,
     };
 
     #[test]
-    fn open_nodes_are_noticed_except_on_loopback() {
+    fn open_nodes_are_noticed_and_are_a_warning_beside_a_password() {
         let mut seen = sample::healthy();
-        seen.open = ["127.0.0.1:7300", "[::1]:7300", "localhost:7400"].map(str::to_owned).into();
         assert_eq!(closed(&seen), Ok(Vec::new()));
-        seen.open.push("10.0.0.1:7400".to_owned());
-        assert!(closed(&seen).unwrap()[0].what.ends_with("required at 10.0.0.1:7400"));
+        seen.open = ["127.0.0.1:7300", "10.0.0.1:7400"].map(str::to_owned).into();
+        assert!(closed(&seen).unwrap()[0].what.ends_with("required at 127.0.0.1:7300, 10.0.0.1:7400"));
         assert!(Report::of(checks::run(&seen)).healthy);
+        let default = topology::User { id: 1, rules: "on #00".to_owned() };
+        sample::state(&mut seen).users.by_name.insert("default".to_owned(), default);
+        assert_eq!(closed(&seen).unwrap()[0].severity, Severity::Warning);
     }
 }

@@ -94,7 +94,7 @@ const CHECKS: &[Check] = &[
     check("cluster-nodes", "CLUSTER NODES is the same everywhere", view::agrees),
     check("certificates", "no certificate expires within 30 days", certificates::valid),
     check("backups", "no backup has failed or is overdue", backups::current),
-    check("access", "no node is open to strangers on the network", access::closed),
+    check("access", "no node is open to strangers", access::closed),
     check("passwords", "the password in every proxy's configuration is in force", access::passwords),
 ];
 

@@ -17,6 +17,7 @@ mod identities;
 mod long_elements;
 mod moves;
 mod one_redis;
+mod other_users;
 mod parts;
 mod password_files;
 mod placement;
