@@ -102,7 +102,7 @@ fn redis_cli(listener: &ClientPort, flag: &str) -> String {
 
 /// Replaces this process by a new start of the same command.
 fn start_anew() -> ! {
-    let mut arguments = std::env::args_os();
+    let mut arguments = daemon::arguments::given().iter().cloned();
     let name = arguments.next().unwrap_or_default();
     let error =
         std::env::current_exe().map(|program| Command::new(program).arg0(name).args(arguments).exec());

@@ -5,6 +5,7 @@
 // `options!` expands to paths that begin with `daemon::`, which must resolve inside this crate too.
 extern crate self as daemon;
 
+pub mod arguments;
 pub mod attempts;
 pub mod backoff;
 pub mod build;

@@ -73,6 +73,9 @@ pub fn serve(
     }
     log_panics();
     raise_file_limit();
+    if let Err(error) = crate::arguments::hide_secrets() {
+        tracing::warn!("other users can list a secret among the arguments ({error}): give it in a file");
+    }
     let ended = block_on(async {
         let stop = CancellationToken::new();
         stop_on_signals(stop.clone())?;

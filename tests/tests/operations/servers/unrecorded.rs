@@ -6,11 +6,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use miraft_tests::{
     hosts::Hosts,
     http, miraft,
-    resp::{play, run},
+    resp::{Connection, play, run},
     wait,
 };
 
-use super::support::{TIMEOUT, ask, expect};
+use super::support::{TIMEOUT, ask, expect, until_logged};
 
 async fn start() -> Hosts {
     let mut hosts = Hosts::new(1);
@@ -80,6 +80,17 @@ async fn a_password_in_the_place_of_a_name_is_recorded_nowhere() {
         texts.push(request(&hosts, path, "default:hush").await.body);
     }
     assert_eq!(line_with(&texts.join("\n"), "hush"), None);
+}
+
+#[tokio::test]
+async fn a_password_among_the_flags_leaves_the_list_of_processes() {
+    let mut hosts = Hosts::new(1);
+    hosts.flags = ["--requirepass", "hush", "--cluster-secret=hush-hush-hush-hush"].map(String::from).into();
+    hosts.start(1);
+    until_logged(&hosts, 1, "ready: redis-cli").await;
+    let listed = std::fs::read_to_string(format!("/proc/{}/cmdline", hosts.pid(1))).unwrap();
+    assert!(listed.contains("--requirepass\0****\0") && !listed.contains("hush"), "{listed}");
+    play(&mut Connection::open(&hosts.plain(1)).await.unwrap(), "AUTH hush => OK").await;
 }
 
 #[tokio::test]
