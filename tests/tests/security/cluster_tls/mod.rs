@@ -295,17 +295,21 @@ async fn an_open_cluster_is_pointed_out_except_on_loopback() {
     assert!(!cluster.miraft("doctor").unwrap().contains(WARNING));
     assert!(!text(&cluster.log(MemberId::meta(1))).contains(WARNING));
 
-    // This address leads to the same local node, but is not a loopback address.
-    let meta = cluster.meta_addresses()[0].replace("127.0.0.1", "0.0.0.0");
-    assert!(miraft(["doctor", "--meta", &meta]).unwrap().contains(WARNING));
+    // This node listens on all interfaces, although it names a loopback address.
     let (data, log) = (cluster.dir().join("open"), cluster.dir().join("open.log"));
+    let port = miraft_tests::free_port();
     let words = format!(
-        "storage --listen 0.0.0.0:0 --advertise {0} --meta {0} --data-dir {1}",
-        cluster.plain(),
+        "storage --listen 0.0.0.0:{port} --advertise 127.0.0.1:{port} --meta {} --data-dir {}",
+        cluster.meta_addresses().join(","),
         data.display()
     );
     let _storage = Running::start(&words, &log);
     until_logged(&log, WARNING).await;
+    wait::until("the doctor names it", TIMEOUT, async || {
+        let said = cluster.miraft("doctor").unwrap_or_else(|findings| findings);
+        if said.contains(&format!("is required at 127.0.0.1:{port}")) { Ok(()) } else { Err(said) }
+    })
+    .await;
 }
 
 /// Restarts every process in turn, while `load` goes on.
