@@ -9,11 +9,12 @@ use std::{
 
 use miraft_tests::{binary, hosts::Hosts, resp::play};
 
-use super::support::{ask, until_healthy, until_logged};
+use super::support::{until_doctor_says, until_logged};
 
 const OWNER: u32 = 65534;
 const STRANGER: u32 = 65533;
 const REFUSAL: &str = "obeys only root and the user that runs it";
+const CLOSED: &str = "no node is open to strangers";
 
 /// Returns a command that runs `miraft` as `user`. It may read every file, because the program may lie in root's home.
 fn miraft_as(user: u32) -> Command {
@@ -67,7 +68,7 @@ async fn a_lone_server_obeys_its_user_and_root_and_whoever_gets_its_secret() {
     expect_refusals(&hosts, 1);
     let status = format!("status --meta {}", hosts.meta(1));
     run_as(OWNER, &status).unwrap();
-    until_healthy(&hosts, 1).await;
+    until_doctor_says(&hosts, 1, &[CLOSED]).await;
 
     let dir = hosts.data_dir(1);
     let own = dir.join("own.secret");
@@ -101,6 +102,5 @@ async fn servers_on_loopback_refuse_another_user() {
     let mut hosts = Hosts::new(3);
     hosts.form().await;
     (1..=3).for_each(|host| expect_refusals(&hosts, host));
-    until_healthy(&hosts, 1).await;
-    assert!(!ask(&hosts, 1, "doctor").unwrap().to_string().contains("UNPROTECTED"));
+    until_doctor_says(&hosts, 1, &[CLOSED]).await;
 }
