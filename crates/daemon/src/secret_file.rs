@@ -10,8 +10,6 @@ use std::{
 
 use anyhow::{anyhow, ensure};
 
-use crate::config::unmarked;
-
 /// The size of the largest file, which is one of users.
 const FILE_BYTES_MAX: usize = 64 << 20;
 const TEXT_BYTES_MAX: usize = 16 << 10;
@@ -37,6 +35,18 @@ pub(crate) fn cleaned(bytes: &[u8]) -> Vec<u8> {
     let mut lines = Vec::from_iter(lines.flat_map(|line| line.split(|&byte| byte == b'\r')));
     while lines.pop_if(|line| line.trim_ascii().is_empty()).is_some() {}
     lines.join(&b'\n')
+}
+
+/// Returns the bytes after a byte order mark, in UTF-8 if the mark is that of UTF-16. Other bytes stay as they are.
+fn unmarked(bytes: &[u8]) -> Vec<u8> {
+    let (text, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xEF, 0xBB, 0xBF, text @ ..] => return text.to_vec(),
+        [0xFF, 0xFE, text @ ..] => (text, u16::from_le_bytes),
+        [0xFE, 0xFF, text @ ..] => (text, u16::from_be_bytes),
+        _ => return bytes.to_vec(),
+    };
+    let units = Vec::from_iter(text.as_chunks::<2>().0.iter().copied().map(unit));
+    String::from_utf16(&units).map_or_else(|_| bytes.to_vec(), String::into_bytes)
 }
 
 /// Returns the content of a file with a secret or a password.

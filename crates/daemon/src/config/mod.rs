@@ -27,7 +27,6 @@ pub use load::{Action, LoadError, Loaded, Sources, load, load_matched, load_tabl
 pub use problem::{ConfigError, Origin, Problem};
 pub use render::{SECRET_PARAMETERS, dump, may_have_login, reference, summary};
 pub use text::read as read_text;
-pub(crate) use text::unmarked;
 pub use units::Quantity;
 
 /// Declares the options of a process.

@@ -7,7 +7,6 @@ use std::{fs::File, io, io::Read as _, os::unix::fs::FileTypeExt as _, path::Pat
 use super::problem::{Origin, Problem};
 
 const BYTES_MAX: u64 = 1 << 20;
-const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
 /// An error on one line of a configuration file.
 #[derive(Debug, PartialEq, Eq)]
@@ -77,16 +76,6 @@ fn decode(bytes: &[u8]) -> Result<String, LineProblem> {
     }
 }
 
-/// Returns the bytes after a byte order mark, in UTF-8 if the mark is that of UTF-16. Other bytes stay as they are.
-pub fn unmarked(bytes: &[u8]) -> Vec<u8> {
-    match bytes {
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => {
-            decode(bytes).map_or_else(|_| bytes.to_vec(), String::into_bytes)
-        }
-        _ => bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes).to_vec(),
-    }
-}
-
 /// Replaces the bytes that are not UTF-8 in each line that is a comment.
 fn with_valid_comments(bytes: &[u8]) -> Vec<u8> {
     let mend = |line: &[u8]| match line.trim_ascii_start().starts_with(b"#") {
@@ -97,7 +86,7 @@ fn with_valid_comments(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, LineProblem> {
-    let bytes = bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes);
+    let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
     std::str::from_utf8(bytes).map_err(|error| {
         let (valid, rest) = bytes.split_at(error.valid_up_to());
         let cause = format!(
