@@ -158,7 +158,7 @@ impl RedisData {
     }
 
     fn mark(&self, cluster_id: &str) -> anyhow::Result<()> {
-        files::create_private_dir(&self.data_dir)
+        files::create_dir(&self.data_dir)
             .and_then(|()| {
                 files::replace(&self.data_dir.join(LOADING), files::DEFAULT_MODE, cluster_id.as_bytes())
             })

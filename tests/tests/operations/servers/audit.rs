@@ -214,7 +214,12 @@ async fn an_act_outlasts_its_machine_and_a_flood_of_failed_logins() {
     std::fs::remove_dir_all(hosts.data_dir(1)).unwrap();
     let flushes = ["admin resp default ok SCRIPT FLUSH", "admin resp default ok FLUSHALL"];
     assert_eq!(search(&hosts, 2, "flush").unwrap(), flushes);
-    assert!(next_line().await.contains("FLUSHALL"));
+    // A record that was sent again appears twice.
+    let mut line = next_line().await;
+    while line.contains("SCRIPT FLUSH") {
+        line = next_line().await;
+    }
+    assert!(line.contains("FLUSHALL"), "{line}");
 
     let mut stranger = hosts.client(2).await;
     // Only the logins of existing users get records of their own.
