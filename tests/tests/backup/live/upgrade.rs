@@ -37,9 +37,7 @@ async fn servers_with_an_open_import_are_upgraded_one_at_a_time() {
         let is_raised = async || cluster.state().await.is_ok_and(|state| state.format == topology::FORMAT);
         wait::until_true("the format is raised", TIMEOUT, is_raised).await;
 
-        if is_cut_over {
-            import(&proxy, "back").await.unwrap();
-        } else {
+        if !is_cut_over {
             import(&proxy, &url).await.unwrap();
             import(&proxy, "cutover").await.unwrap();
         }
@@ -56,22 +54,17 @@ async fn servers_with_an_open_import_are_upgraded_one_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of the last release"]
-async fn keys_of_servers_that_are_upgraded_one_at_a_time_can_then_be_searched() {
+async fn an_index_answers_while_servers_are_upgraded_one_at_a_time() {
     let Some(programs) = Installation::of_last_release() else { return };
     let mut cluster = TestCluster::start_with(|config| programs.configure(three_groups(config))).await;
     send_all(&mut cluster.connect().await, (0..1000).map(|at| format!("HSET doc:{at} n {at}"))).await;
+    play(&mut cluster.connect().await, "FT.CREATE idx SCHEMA n NUMERIC => OK").await;
     programs.upgrade();
-    let (processes, commands) =
-        (cluster.processes(), ["FT.CREATE idx SCHEMA n NUMERIC", "VADD set VALUES 1 1 a"]);
-    for id in processes {
-        for command in commands {
-            assert!(run(&mut cluster.connect().await, command).await.starts_with('-'), "{command}");
-        }
+    for (count, id) in (1001..).zip(cluster.processes()) {
         cluster.terminate(id).await.unwrap();
         cluster.restart(id).unwrap();
         cluster.wait_ready(|_| ()).await.unwrap();
+        let script = format!("HSET doc:{count} n 0 => 1\nFT.SEARCH idx * LIMIT 0 0 => [{count}]");
+        play(&mut cluster.connect().await, &script).await;
     }
-    let client = &mut cluster.connect().await;
-    await_reply(client, commands[0], "OK").await;
-    play(client, &format!("{} => 1\nFT.SEARCH idx * LIMIT 0 0 => [1000]", commands[1])).await;
 }
