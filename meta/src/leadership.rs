@@ -210,6 +210,9 @@ impl LeaderLoop {
         }
         self.too_few = too_few;
         let mut steps = next_step(&published.state, &seen, &self.policy);
+        if published.state.is_too_old() {
+            return steps;
+        }
         if published.state.groups.is_empty() && !self.has_first_voters() {
             steps.retain(|step| !matches!(step, Command::Bootstrap { .. }));
         }

@@ -68,15 +68,11 @@ impl Joiner {
 pub struct Cutter(VecDeque<DataRequest>);
 
 impl Cutter {
-    /// Returns the next message. Once all are sent, `collect` gives the next request, which is cut if it `may_cut`.
-    pub fn next(
-        &mut self,
-        collect: impl FnOnce() -> Option<DataRequest>,
-        may_cut: impl FnOnce() -> bool,
-    ) -> Option<DataRequest> {
+    /// Returns the next message. Once all are sent, `collect` gives the next request.
+    pub fn next(&mut self, collect: impl FnOnce() -> Option<DataRequest>) -> Option<DataRequest> {
         if self.0.is_empty() {
             let request = collect()?;
-            if !(request.batches.iter().any(is_long) && may_cut()) {
+            if !request.batches.iter().any(is_long) {
                 return Some(request);
             }
             request.batches.into_iter().for_each(|batch| self.push(batch));
@@ -112,29 +108,24 @@ mod tests {
         [3, WHOLE_BYTES_MAX + 1, WHOLE_BYTES_MAX + PIECE_BYTES, 0].map(batch).into()
     }
 
-    fn messages(may_cut: bool) -> Vec<DataRequest> {
+    fn messages() -> Vec<DataRequest> {
         let mut request = Some(DataRequest { batches: batches(), ..DataRequest::default() });
         let mut cutter = Cutter::default();
-        std::iter::from_fn(|| cutter.next(|| request.take(), || may_cut)).collect()
+        std::iter::from_fn(|| cutter.next(|| request.take())).collect()
     }
 
     #[test]
     fn batches_arrive_whole_and_in_order() {
-        for (may_cut, count) in [(true, 12), (false, 1)] {
-            let (messages, mut joiner) = (messages(may_cut), Joiner::default());
-            assert_eq!(messages.len(), count);
-            assert!(
-                messages
-                    .into_iter()
-                    .flat_map(|it| joiner.join_batches(it, usize::MAX).unwrap())
-                    .eq(batches())
-            );
-        }
+        let (messages, mut joiner) = (messages(), Joiner::default());
+        assert_eq!(messages.len(), 12);
+        assert!(
+            messages.into_iter().flat_map(|it| joiner.join_batches(it, usize::MAX).unwrap()).eq(batches())
+        );
     }
 
     #[test]
     fn too_few_pieces_and_too_many_are_refused() {
-        let messages = messages(true);
+        let messages = messages();
         let fit = |order: &[usize], bytes_max| {
             let mut joiner = Joiner::default();
             order.iter().all(|&at| joiner.join_batches(messages[at].clone(), bytes_max).is_ok())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use proto::v1::{Aside, BatchTimes, Changed, DeniedCall, RunningScript};
 
 use tokio::time::Instant;
-use topology::{AcrossGroups, Format, GroupId, Namespaces, Slot, SlotSet};
+use topology::{AcrossGroups, GroupId, Namespaces, Slot, SlotSet};
 
 use crate::routing::Announced;
 pub use crate::routing::RouteError;
@@ -119,12 +119,7 @@ pub trait Submit {
         slots
     }
 
-    /// Returns the format that the cluster's storage nodes are known to read.
-    fn format(&self) -> Format {
-        Format::default()
-    }
-
-    /// Returns the cluster's promise across groups, or `None` if there is only one or a command cannot take keys of several.
+    /// Returns the cluster's promise across groups, or `None` if there is only one.
     fn across_groups(&self) -> Option<AcrossGroups> {
         None
     }

@@ -9,7 +9,7 @@ mod client;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -41,8 +41,6 @@ pub struct Plan {
     pub patience: Duration,
     /// The key prefix, which separates several loads on one cluster.
     pub prefix: &'static str,
-    /// The number of proxies, from the first, that get pipelines. Those before 0.8.0 can reorder them.
-    pub piped_proxies: Arc<AtomicUsize>,
 }
 
 impl Plan {
@@ -57,7 +55,6 @@ impl Plan {
             operations_max: 400_000,
             patience: Duration::from_secs(15),
             prefix: "load",
-            piped_proxies: Arc::new(usize::MAX.into()),
         }
     }
 }

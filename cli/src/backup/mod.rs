@@ -24,7 +24,7 @@ use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use daemon::process;
 use tokio::time::{Instant, sleep};
-use topology::{ClusterState, FORMAT_WITH_BACKUPS};
+use topology::ClusterState;
 
 pub(crate) use self::time::parse_span;
 use crate::{Outcome, cluster, target::Target};
@@ -105,12 +105,6 @@ fn coordinator(target: &Target) -> Option<Coordinator> {
 
 /// Fails unless the cluster can make backups.
 fn check_archive(state: &ClusterState) -> anyhow::Result<()> {
-    ensure!(
-        state.format >= FORMAT_WITH_BACKUPS,
-        "the cluster keeps an older data format, which has no backups; upgrade the processes that `miraft doctor` \
-         names to {}",
-        topology::version_for(FORMAT_WITH_BACKUPS)
-    );
     ensure!(
         !state.backups.archive.is_empty(),
         "the cluster has no archive; set the option `archive` on all storage nodes"

@@ -88,7 +88,7 @@ impl<'a> Conversion<'a> {
 
     /// Moves the fields into the namespace.
     pub async fn fill(&mut self) -> anyhow::Result<()> {
-        // Each step waits for the one before, so none needs to borrow shards. A refusal, as by an earlier version, only costs time.
+        // Each step waits for the one before, so none needs to borrow shards. A refusal only costs time.
         self.proxy.queue(&[&b"CLIENT"[..], b"ACROSS-GROUPS", b"FAST"]);
         self.proxy.send().await?;
         self.proxy.reply().await?;

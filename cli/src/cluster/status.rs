@@ -40,7 +40,7 @@ fn builds(report: &Report<'_>) -> Vec<Line> {
     for process in &report.processes {
         let build = match (&process.version, &process.commit) {
             (Some(version), Some(commit)) => format!("{version} (commit {commit})"),
-            _ => "not reported (down, or before 0.2.0)".to_owned(),
+            _ => "not reported (down)".to_owned(),
         };
         builds.entry(build).or_default().push(process);
     }
@@ -247,7 +247,7 @@ mod tests {
             "{lines:?}"
         );
         assert!(lines[0].contains("; storage storage-1, storage-2; proxy 10.0.0.1:7000,"), "{lines:?}");
-        assert_eq!(lines[1], "not reported (down, or before 0.2.0): storage storage-3");
+        assert_eq!(lines[1], "not reported (down): storage storage-3");
     }
 
     #[test]

@@ -7,10 +7,9 @@ use admin::{
     integrity::{self, Checked, Verdict},
     names,
 };
-use anyhow::ensure;
 use daemon::env::Env;
 use serde::Serialize;
-use topology::{Command, Feature};
+use topology::Command;
 
 use super::{Outcome, Target};
 use crate::{
@@ -32,11 +31,6 @@ struct Report {
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     let admin = super::admin(target)?;
     let state = admin.snapshot().await?.state;
-    ensure!(
-        state.allows(Feature::Integrity),
-        "the replicas cannot be compared yet: upgrade all processes to {}",
-        topology::version_for(Feature::Integrity.format().0)
-    );
     admin.apply(&Command::BeginCheck(state.integrity.next_check(Env::real().clock.now_ms(), true))).await?;
     let (progress, mut last) = (Transfer::new("reading", 0), (0, tokio::time::Instant::now()));
     let groups = loop {

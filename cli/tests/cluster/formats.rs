@@ -10,9 +10,9 @@
 //! and a commit with other data in `one` and `three` has its own. `releases.txt` lists the format and commit of each
 //! release.
 
-use std::{fs, sync::atomic::Ordering::Relaxed};
+use std::fs;
 
-use local_cluster::{Config, LocalCluster, MemberId};
+use local_cluster::{Config, LocalCluster, MemberId, Mode};
 use miraft_tests::{
     cluster::{TestCluster, long_timeouts_if_quick, separate, three_groups},
     formats::{Installation, stored, unpack},
@@ -88,12 +88,12 @@ fn as_json(reply: &Value) -> serde_json::Value {
 }
 
 async fn assert_as_it_was(cluster: &TestCluster, archive: &str) {
-    assert_replies(cluster, rows_of(archive).into_iter().filter(|row| !row.once).collect()).await;
+    assert_replies(&cluster.plain(), rows_of(archive).into_iter().filter(|row| !row.once).collect()).await;
 }
 
-async fn assert_replies(cluster: &TestCluster, rows: Vec<Row>) {
+async fn assert_replies(proxy: &str, rows: Vec<Row>) {
     assert!(rows.len() > 20);
-    let mut client = cluster.connect().await;
+    let mut client = Connection::open(proxy).await.unwrap();
     for Row { command, reply, .. } in rows {
         let words: Vec<String> = command.iter().map(word).collect();
         assert_eq!(as_json(&client.call(&words).await.unwrap()), reply, "{words:?}");
@@ -129,7 +129,7 @@ fn every_release_has_left_data() {
     /// The first format that has backups.
     const WITH_BACKUPS: u32 = 3;
     let releases = fs::read_to_string(stored("releases.txt")).unwrap();
-    assert!(releases.lines().count() >= 4, "{releases}");
+    assert!(releases.lines().count() >= 5, "{releases}");
     for (format, commit) in releases.lines().map(|line| line.split_once(' ').unwrap()) {
         let archives = archives(&format!("{format}/{commit}"));
         let has = |name: &str| archives.iter().any(|archive| archive.ends_with(name));
@@ -146,14 +146,12 @@ fn is_in_tier(archive: &str) -> bool {
     test_kit::rounds(is_sample, true, true)
 }
 
-/// Each archive is read in its stored format, after an upgrade to the current format, and again after a
-/// restart.
+/// Each archive is read after its upgrade to the current format, and again after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_clusters_open_and_serve_everything() {
     for archive in archives(".").into_iter().filter(|archive| !is_backup(archive) && is_in_tier(archive)) {
         eprintln!("{archive}");
         let mut cluster = opened(&archive).await;
-        assert_as_it_was(&cluster, &archive).await;
         until_raised(&cluster).await;
         let state = cluster.state().await.unwrap();
         assert_eq!(SlotSet::union_of(state.groups.values().map(|group| &group.slots)), SlotSet::all());
@@ -163,7 +161,7 @@ async fn stored_clusters_open_and_serve_everything() {
 
         cluster.crash_and_restart();
         cluster.wait_ready(|_| ()).await.unwrap();
-        assert_replies(&cluster, rows_of(&archive)).await;
+        assert_replies(&cluster.plain(), rows_of(&archive)).await;
 
         let format: u32 = archive.split('/').nth(1).unwrap().parse().unwrap();
         let promise = if state.groups.len() > 1 && format < WITH_LOANS { "fast" } else { "strict" };
@@ -184,22 +182,44 @@ async fn stored_backups_restore_everything() {
         let is_encrypted = archive.ends_with("/backup");
         let source = if is_encrypted { format!("{at}/archive --identity {at}/key") } else { at.to_string() };
         cluster.miraft(&format!("backup restore --archive {source}")).unwrap();
-        assert_replies(&cluster, rows_of(&archive)).await;
+        assert_replies(&cluster.plain(), rows_of(&archive)).await;
     }
 }
 
-/// Upgrading the format under load causes no client errors.
+/// Storage nodes of an older version may still run, so the cluster must not write what they would misread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full: its load needs the optimised program"]
-async fn clients_do_not_notice_a_new_format() {
-    let cluster = opened("0/0c22d61/three").await;
-    let load = Load::start(Plan::new(cluster.plain_addresses()));
+async fn an_old_cluster_serves_nothing_until_its_lost_storage_node_is_removed() {
+    const ARCHIVE: &str = "3/4abb563/three-killed";
+    let dir = tempfile::tempdir().unwrap();
+    unpack(ARCHIVE, dir.path());
+    let mode = Mode::Processes { binaries: miraft_tests::binary("miraft").with_file_name("") };
+    let config = Config { mode, port_timeout: TIMEOUT, ..Config::on_free_ports(dir.path().to_owned()) };
+    let config = Config { servers: false, ..long_timeouts_if_quick(config.with_servers(3)) };
+    let mut cluster = LocalCluster::launch(config).await.unwrap();
+    cluster.kill(MemberId::storage(3)).unwrap();
+    let meta = cluster.meta_addresses().join(",");
+    let miraft = |words: &str| miraft_tests::miraft(words.split(' ').chain(["--meta", &meta]));
+
+    let advice = "miraft cluster storage remove storage-3 --lost";
+    wait::until("the doctor names the node", TIMEOUT, async || {
+        let (Ok(said) | Err(said)) = miraft("doctor");
+        anyhow::ensure!(said.contains("stored by an older version") && said.contains(advice), "{said}");
+        anyhow::Ok(())
+    })
+    .await;
+    let proxy = &cluster.plain_addresses()[0];
+    let refused = miraft_tests::resp::run(&mut Connection::open(proxy).await.unwrap(), "SET early 1").await;
+    assert!(refused.starts_with('-'), "{refused}");
+    assert_eq!(cluster.state().await.unwrap().format, 3);
+
+    let remove = async || miraft("cluster storage remove storage-3 --lost --yes").map_err(anyhow::Error::msg);
+    wait::until("the node is removed", TIMEOUT, remove).await;
     until_raised(&cluster).await;
-    load.more_writes(WRITES).await;
-    let mut report = load.stop().await;
-    assert_eq!(report.errors(), Vec::<&str>::new());
-    report.read_back(&cluster.plain()).await.unwrap();
-    report.assert_consistent(&cluster.plain()).await;
+    wait::until_true("keys are served", TIMEOUT, async || {
+        miraft_tests::resp::run(&mut Connection::open(proxy).await.unwrap(), "EXISTS early").await == "0"
+    })
+    .await;
+    assert_replies(proxy, rows_of(ARCHIVE)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,8 +244,7 @@ async fn upgrade_under_load(layout: fn(Config) -> Config) {
         fs::read_link(format!("/proc/{}/exe", pid.unwrap())).unwrap().parent() == present.parent()
     };
 
-    let plan = Plan { piped_proxies: Default::default(), ..Plan::new(cluster.plain_addresses()) };
-    let load = Load::start(plan.clone());
+    let load = Load::start(Plan::new(cluster.plain_addresses()));
     programs.upgrade();
     for id in cluster.processes() {
         load.more_writes(WRITES).await;
@@ -235,8 +254,6 @@ async fn upgrade_under_load(layout: fn(Config) -> Config) {
         cluster.restart(id).unwrap();
         cluster.wait_ready(|_| ()).await.unwrap();
         assert!(is_upgraded(cluster.pid(id)), "{id} still runs the earlier build");
-        let proxies = (1..=plan.proxies.len() as u32).map(|number| cluster.pid(MemberId::proxy(number)));
-        plan.piped_proxies.store(proxies.take_while(|&pid| is_upgraded(pid)).count(), Relaxed);
     }
     until_raised(&cluster).await;
     load.more_writes(WRITES).await;

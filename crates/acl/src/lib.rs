@@ -35,7 +35,7 @@ pub use databases::Databases;
 pub use error::{RuleError, SetError};
 pub use password::Digest;
 pub use selector::{KeyPattern, Selector};
-pub use text::{StoredError, has_recent_rules, latin1, names_across_groups, unlatin1};
+pub use text::{StoredError, latin1, unlatin1};
 pub use user::{Channels, User};
 
 /// The name of the user that a connection has before it authenticates.

@@ -138,23 +138,3 @@ pub fn latin1(bytes: &[u8]) -> String {
 pub fn unlatin1(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|character| u8::try_from(u32::from(character)).ok()).collect()
 }
-
-/// Returns true if a user's stored form names CLIENT ACROSS-GROUPS, which builds before data format 13 do not know.
-pub fn names_across_groups(stored: &str) -> bool {
-    let name = commands::Id::ClientAcrossGroups.spec().full_name;
-    stored.split([' ', '\n']).any(|rule| rule.strip_prefix(['+', '-']) == Some(name))
-}
-
-/// Returns true if a user's stored form has a rule that builds before data format 7 cannot read.
-pub fn has_recent_rules(stored: &str) -> bool {
-    let is_recent = |name: &str| {
-        ["array", "bloom", "search", "vectorset"]
-            .iter()
-            .chain(&commands::absent::CATEGORIES)
-            .any(|known| *known == name)
-    };
-    stored.split([' ', '\n']).any(|rule| {
-        let category = rule.strip_prefix("+@").or_else(|| rule.strip_prefix("-@"));
-        rule == "resetdbs" || rule.starts_with("db=") || category.is_some_and(is_recent)
-    })
-}

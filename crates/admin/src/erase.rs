@@ -11,7 +11,7 @@ use proto::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, transport::Channel};
-use topology::{ClusterState, Feature, GroupId, StoreId};
+use topology::{ClusterState, GroupId, StoreId};
 
 use crate::{Admin, Snapshot, names};
 
@@ -41,10 +41,6 @@ impl Admin {
     /// is a sentence, and means that no file has been rewritten.
     pub async fn erase(&self, patience: Duration, begin: impl Fn(String)) -> Result<Erasure, String> {
         let state = self.snapshot().await.map_err(|error| error.to_string())?.state;
-        if !state.allows(Feature::ForgottenReplies) {
-            let version = topology::version_for(Feature::ForgottenReplies.format().0);
-            return Err(format!("deleted data cannot be erased yet: upgrade all processes to {version}"));
-        }
         if !state.moves.listed.is_empty() {
             return Err(
                 "slots are moving: wait until `miraft cluster moves` lists none, and erase then".to_owned()

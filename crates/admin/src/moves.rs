@@ -29,8 +29,6 @@ pub struct Plan {
 /// The consequences of moves that the operator accepts.
 #[derive(Debug, Clone, Copy)]
 pub struct Consent {
-    /// True if a group may be divided although groups cannot lend each other keys yet.
-    pub force: bool,
     pub drop_replicas: bool,
 }
 
@@ -111,8 +109,8 @@ pub(crate) fn rows(moves: Vec<MoveStatus>) -> Vec<MoveRow> {
 impl Admin {
     /// Has meta plan a wish, and list its moves unless this is a `dry_run`.
     pub async fn plan_moves(&self, wish: &Wish, consent: Consent, dry_run: bool) -> Result<Plan, AdminError> {
-        let Consent { force, drop_replicas } = consent;
-        let options = PlanOptions { dry_run, force, drop_replicas, operation_id: self.operation_id() };
+        let Consent { drop_replicas } = consent;
+        let options = PlanOptions { dry_run, drop_replicas, operation_id: self.operation_id(), force: false };
         let call = |mut admin: Stub| {
             let (wish, options) = (wish.clone(), Some(options.clone()));
             async move {

@@ -26,7 +26,6 @@ use datatypes::{
     collection::ListpackLimits, event,
 };
 use resp::{Protocol, Reply};
-use topology::{Feature, Format};
 
 use crate::{CommandError, Cx};
 
@@ -41,15 +40,6 @@ fn reader<'a>(kv: &'a mut dyn ReadView, cx: &Cx) -> Reader<'a> {
 
 fn keyspace<'a>(kv: &'a mut dyn WriteView, cx: &Cx) -> Keyspace<'a> {
     Keyspace::new(kv, cx.db, cx.now_ms, cx.seed)
-}
-
-/// Fails unless a cluster of this `format` may store what came with Redis 8.
-fn expect_recent(format: Format) -> Result<(), CommandError> {
-    expect_feature(format, Feature::Redis8)
-}
-
-fn expect_feature(format: Format, feature: Feature) -> Result<(), CommandError> {
-    if format.allows(feature) { Ok(()) } else { Err(CommandError::NeedsUpgrade(feature)) }
 }
 
 /// Looks up `key` for writing; fails with WRONGTYPE if its type is not `kind`.

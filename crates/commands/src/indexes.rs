@@ -13,7 +13,7 @@ use search::{
     Round, Search,
     backlog::{self, Slice},
 };
-use topology::{Feature, Namespaces, SlotSet};
+use topology::{Namespaces, SlotSet};
 
 use crate::{Args, CommandError, Cx, Id, args::is, handler::keyspace, journal, wire};
 
@@ -243,9 +243,6 @@ fn define(
     cx: &Cx,
     change: impl FnOnce(&mut Catalog) -> Result<(), Error>,
 ) -> Outcome {
-    if !kv.format().allows(Feature::Search) {
-        return Err(CommandError::NeedsUpgrade(Feature::Search));
-    }
     kv.admit_keys(&|_| false)?;
     let record = catalog(kv, cx)?.changed(cx.now_ms, change)?;
     keyspace::share_catalog(kv, &record)

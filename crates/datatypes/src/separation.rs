@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Feature, SlotSet};
+use topology::SlotSet;
 
 use crate::{
     Record, System,
@@ -89,9 +89,9 @@ impl Staged {
         value: &Displaced,
         room: &mut usize,
     ) -> Result<Option<Self>, StoreError> {
-        let (may_stop, mut parts, mut next) = (kv.format().allows(Feature::StagedParts), Vec::new(), None);
+        let (mut parts, mut next) = (Vec::new(), None);
         kv.scan(&self.cursor, &value.parts.to, &mut |part, contents| {
-            if *room == 0 && may_stop {
+            if *room == 0 {
                 next = Some(part.to_vec());
                 return ControlFlow::Break(());
             }

@@ -128,7 +128,7 @@ impl Destination {
         self.give_up_order()
     }
 
-    /// Lets the groups write their keys of a batch side by side. An earlier version or an ACL rule may refuse that, which
+    /// Lets the groups write their keys of a batch side by side. An ACL rule may refuse that, which
     /// only costs time.
     fn give_up_order(&mut self) -> anyhow::Result<()> {
         self.connection.queue(&[&b"CLIENT"[..], b"ACROSS-GROUPS", b"FAST"]);

@@ -22,7 +22,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, transport::Channel};
-use topology::{ClusterState, Command, Feature, GroupId, SlotSet, moves::MoveRefused};
+use topology::{ClusterState, Command, GroupId, SlotSet, moves::MoveRefused};
 
 /// The time for which a group or meta may fail before the restore gives up.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
@@ -191,12 +191,7 @@ fn check_ready(state: &ClusterState) -> anyhow::Result<()> {
     if SlotSet::union_of(state.groups.values().map(|group| &group.slots)) != SlotSet::all() {
         bail!("the cluster has no groups yet; start its storage nodes, and see `miraft doctor`");
     }
-    ensure!(
-        state.allows(Feature::ValueParts),
-        "the cluster keeps an older data format, which may not hold what the backup has; upgrade the processes that \
-         `miraft doctor` names to {}",
-        topology::version_for(Feature::ValueParts.format().0)
-    );
+    ensure!(!state.is_too_old(), topology::Refused::TooOld);
     ensure!(state.moves.listed.is_empty(), MoveRefused::Moving);
     // The first proxy stores the users of its configuration, but only if the cluster has none by then.
     ensure!(!state.proxies.is_empty(), "no proxy has joined the cluster yet; start one, and try again");

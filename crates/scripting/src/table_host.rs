@@ -40,8 +40,6 @@ pub struct TableHost<'a> {
     any_slots: bool,
     /// The script's slot: that of its first declared key, or else of the first key it accessed.
     slot: Option<Slot>,
-    /// The slot of the script's first key if another group serves it (see [`ScriptContext::elsewhere`]).
-    elsewhere: Option<Slot>,
     log: &'a mut dyn FnMut(LogLevel, &[u8]),
     /// The ACL permissions of the script's user; `None` if the user may do everything.
     rights: Option<&'a dyn Rights>,
@@ -77,7 +75,6 @@ pub type Publish<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Option<u64> + 'a;
 pub struct ScriptContext {
     cx: Cx,
     slot: Option<Slot>,
-    elsewhere: Option<Slot>,
     /// True if the script has written or published, or is a part of a transaction.
     has_effects: bool,
     /// True if the script has called a write command, after which `maxmemory` refuses none.
@@ -92,7 +89,6 @@ impl ScriptContext {
         Self {
             cx: Cx { in_script: true, ..cx },
             slot,
-            elsewhere: None,
             has_effects: false,
             has_written: false,
             is_waiting: false,
@@ -103,11 +99,6 @@ impl ScriptContext {
     /// transaction's other commands may write.
     pub fn in_transaction(self, is_part: bool) -> Self {
         Self { has_effects: self.has_effects || is_part, ..self }
-    }
-
-    /// Returns the slot of the script's first key if it declared no keys and another group serves that slot.
-    pub fn elsewhere(&self) -> Option<Slot> {
-        self.elsewhere
     }
 }
 
@@ -160,7 +151,7 @@ impl<'a> TableHost<'a> {
     /// Creates a host for the next time slice of a script, from the state that the previous slice left.
     pub fn resuming(
         kv: &'a mut dyn TransactionView,
-        ScriptContext { cx, slot, elsewhere, has_effects, has_written, is_waiting }: ScriptContext,
+        ScriptContext { cx, slot, has_effects, has_written, is_waiting }: ScriptContext,
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
     ) -> Self {
@@ -172,7 +163,6 @@ impl<'a> TableHost<'a> {
             is_namespace: &|_| false,
             any_slots: false,
             slot,
-            elsewhere,
             log,
             rights: None,
             note_read: None,
@@ -196,7 +186,6 @@ impl<'a> TableHost<'a> {
         ScriptContext {
             cx: self.cx,
             slot: self.slot,
-            elsewhere: self.elsewhere,
             has_effects: self.has_effects,
             has_written: self.has_written,
             is_waiting: self.is_waiting,
@@ -316,9 +305,6 @@ impl<'a> TableHost<'a> {
 
     fn check_slot(&mut self, slot: Slot, cross_slot: bool) -> Result<(), Rejection> {
         if !(self.serves)(slot) {
-            if self.slot.is_none() {
-                self.elsewhere.get_or_insert(slot);
-            }
             return Err(Rejection::NotHere);
         }
         let first = *self.slot.get_or_insert(slot);

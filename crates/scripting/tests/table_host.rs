@@ -174,32 +174,6 @@ fn a_cluster_has_one_database_for_scripts_too() {
 }
 
 #[test]
-fn a_script_belongs_where_its_first_key_is() {
-    let (local, there) = (slot_of(b"{t}"), slot_of(b"{u}"));
-    let elsewhere = |declared: Option<Slot>, keys: &[&[u8]]| {
-        let mut kv = MemKv::default();
-        let found = kv.transact(|kv| {
-            let (serves, mut log) = (|slot: Slot| slot == local, |_: LogLevel, _: &[u8]| {});
-            let mut host = TableHost::new(kv, cx(), declared, &serves, &mut log);
-            let call = Call {
-                protocol: Protocol::Resp2,
-                read_only: false,
-                cross_slot: true,
-                is_out_of_memory: false,
-            };
-            for &key in keys {
-                host.call(&[b"GET", key], call);
-            }
-            Ok::<_, ()>(host.context().elsewhere())
-        });
-        found.unwrap()
-    };
-    assert_eq!(elsewhere(None, &[b"a{u}", b"a{t}", b"a{v}"]), Some(there));
-    assert_eq!(elsewhere(None, &[b"a{t}", b"a{u}"]), None);
-    assert_eq!(elsewhere(Some(local), &[b"a{u}"]), None);
-}
-
-#[test]
 fn no_cluster_scripts_are_refused_in_cluster_mode() {
     let script = "#!lua flags=no-cluster\nreturn 1";
     assert_eq!(run(script, &[], |_| {}).0, Err(ScriptError::NoCluster));

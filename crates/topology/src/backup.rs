@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Feature, Group, GroupId, Refused};
 
-/// The first cluster format with backups and restores.
-pub const FORMAT_WITH_BACKUPS: u32 = Feature::Backups.format().0;
 const NAME_BYTES_MAX: usize = 64;
 /// The longest archive location or error text, in bytes.
 const TEXT_BYTES_MAX: usize = 4096;

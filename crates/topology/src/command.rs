@@ -404,6 +404,12 @@ pub enum Refused {
         version_for(FORMAT)
     )]
     EarlierFormat,
+    #[error(
+        "ERR The cluster was stored by an older version, and serves nothing until every meta node and storage node runs {}; \
+         `miraft doctor` names the others",
+        version_for(crate::OLDEST_FORMAT)
+    )]
+    TooOld,
     #[error("ERR Store {store} already holds a replica of group {group}")]
     StoreHoldsGroup { store: StoreId, group: GroupId },
     #[error("ERR Group {0} has not formed yet")]

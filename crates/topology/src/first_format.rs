@@ -1,11 +1,10 @@
-//! Slot handling of data format 0 (commit `0c22d61`), which applies until every process reads format 1.
+//! Slot handling of data format 0 (commit `0c22d61`), by which meta replays the logs of that format.
 //!
 //! In format 0 a proxy *fronted* groups and was announced as the master of exactly their slots. So a slot
 //! could change its master only by changing its group: it was *detached* from the old group, which then
 //! refused it, and was given to the new one once the old group's leader had found it empty.
 //!
-//! Meta's log may still hold such commands, and old nodes apply them too during a rolling upgrade. So each
-//! must change the state exactly as it did then. Nothing here is used after
+//! Each such command must change the state exactly as it did then. Nothing here is used after
 //! [`ClusterState::leave_first_format`].
 
 use std::collections::{BTreeMap, BTreeSet};

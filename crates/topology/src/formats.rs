@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 /// storage nodes' logs.
 pub const FORMAT: u32 = 14;
 
+/// The oldest format in which a cluster serves clients, and which every process must read. A stored cluster of an older
+/// format is raised first.
+pub const OLDEST_FORMAT: u32 = 13;
+
 /// A data format, by its number. A cluster writes the newest one that all its processes can read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -21,6 +25,8 @@ impl Format {
 }
 
 /// A feature that the processes of earlier formats cannot read.
+///
+/// Those up to [`OLDEST_FORMAT`] are listed only if stored logs or values differ by them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// Proxies are announced for slots, whichever groups store them.
@@ -34,74 +40,26 @@ pub enum Feature {
     /// The checksum of meta's checkpoint covers its format.
     CheckedHeader,
     Backups,
-    /// The cluster state has settings, the details of proxies, and the choice of a single master.
-    Settings,
     /// Log entries carry the sizes of slots.
     SlotSizes,
-    /// Commands may have a second byte of flags, and outcomes that are not replies have tags.
-    WideFlags,
     /// Long strings and JSON documents are stored in parts.
     ValueParts,
     /// A renamed value may keep its parts in another slot or database than its head record.
     DisplacedParts,
     /// Slots move between groups, and commands name the slots that they cover.
     Moves,
-    /// The data, event classes and ACL rules of Redis 8.8 and Valkey 9.1, and Bloom filters.
-    Redis8,
-    /// Proxies tell each group its part of `maxmemory`.
-    Allowances,
-    /// A move copies the parts of a large renamed value in steps.
-    StagedParts,
     /// Replicas are compared, and damaged ones are rebuilt.
     Integrity,
-    /// A leader without any room refuses write batches without logging them.
-    DiskFull,
-    /// Meta remembers the configuration of each proxy.
-    Configurations,
-    /// The cluster state holds the parameters of CONFIG SET, the policies LRM, and the hash that becomes a namespace.
-    Parameters,
-    /// The cluster state says where leaders should be.
-    LeaderPlaces,
     /// A small collection may have long elements.
     LongElements,
     /// Large sorted sets are stored in pages.
     SortedPages,
-    /// A large JSON array may begin after its first stored position.
-    ArrayOffsets,
-    /// A write batch that changes nothing may be answered without a log entry.
-    UnloggedBatches,
-    /// A group may store a database under another number.
-    DatabaseMaps,
     /// Groups lend each other keys, and batches mark the runs of their commands.
     Loans,
-    /// Groups keep a journal, and the marker of a live import.
-    LiveImports,
-    /// Groups log the facts about the cluster that their leaders need.
-    LoggedFacts,
     /// The cluster state says from which format it was upgraded.
     UpgradedFrom,
     /// Slots may be announced near their keys.
     Spread,
-    /// The client of a way back checks the expiry times that the journal restates before a command.
-    RestatedExpiry,
-    /// The journal stores long records in parts, and has the published messages for replicas.
-    JournalParts,
-    /// A changed key is kept for the commands that are blocked on it in other groups.
-    ReservedKeys,
-    /// ACL rules may name CLIENT ACROSS-GROUPS.
-    OwnPromises,
-    /// A wait queue may defer a whole run, whose commands the proxy then sends one by one.
-    DividedRuns,
-    /// Groups book the shares of bundles, and execute them by the verdicts of a home.
-    Bundles,
-    /// Groups store search indexes and vector sets.
-    Search,
-    /// An entry may drop the stored replies of a session.
-    ForgottenReplies,
-    /// A group keeps its journal for a standby, and may be one.
-    Standby,
-    /// A proxy sends the commands of a long batch in pieces.
-    BatchPieces,
     /// RocksDB has long keys under their digests.
     DigestedKeys,
     /// An origin remembers its standbys, and a promoted cluster its earlier origin.
@@ -125,37 +83,13 @@ impl Feature {
             Self::AnnouncedSlots | Self::CountsBySlot => 1,
             Self::StoreLifeCycle | Self::SettingTime | Self::CheckedHeader => 2,
             Self::Backups => 3,
-            Self::Settings | Self::SlotSizes | Self::WideFlags => 4,
+            Self::SlotSizes => 4,
             Self::ValueParts | Self::DisplacedParts => 5,
             Self::Moves => 6,
-            Self::Redis8 => 7,
-            Self::Allowances
-            | Self::StagedParts
-            | Self::Integrity
-            | Self::DiskFull
-            | Self::Configurations => 8,
-            Self::Parameters | Self::LeaderPlaces => 9,
-            Self::LongElements
-            | Self::SortedPages
-            | Self::ArrayOffsets
-            | Self::UnloggedBatches
-            | Self::DatabaseMaps => 10,
+            Self::Integrity => 8,
+            Self::LongElements | Self::SortedPages => 10,
             Self::Loans => 11,
-            Self::LiveImports => 12,
-            Self::LoggedFacts
-            | Self::UpgradedFrom
-            | Self::Spread
-            | Self::RestatedExpiry
-            | Self::JournalParts
-            | Self::ReservedKeys
-            | Self::OwnPromises
-            | Self::Bundles
-            | Self::Search
-            | Self::ForgottenReplies
-            | Self::Standby
-            | Self::BatchPieces
-            | Self::DigestedKeys
-            | Self::DividedRuns => 13,
+            Self::UpgradedFrom | Self::Spread | Self::DigestedKeys => 13,
             Self::RememberedStandbys
             | Self::ComparedStandbys
             | Self::ReadSlots
@@ -183,6 +117,14 @@ pub fn version_for(format: u32) -> String {
         Some(version) => format!("Miraft {version} or newer"),
         None => format!("a newer Miraft than {}", env!("CARGO_PKG_VERSION")),
     }
+}
+
+/// Returns the steps that bring a cluster to [`OLDEST_FORMAT`], as words for a message.
+pub fn way_to_oldest_format() -> String {
+    let oldest = INTRODUCED_BY[OLDEST_FORMAT as usize];
+    format!(
+        "upgrade every process to Miraft {oldest} first, or stop them all and start them with this version"
+    )
 }
 
 #[cfg(test)]

@@ -27,10 +27,10 @@ pub mod users;
 pub mod view;
 
 pub use announced::Announced;
-pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary, FORMAT_WITH_BACKUPS};
+pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary};
 pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
-pub use formats::{FORMAT, Feature, Format, version_for};
+pub use formats::{FORMAT, Feature, Format, OLDEST_FORMAT, version_for, way_to_oldest_format};
 pub use id::{GroupId, MetaId, MoveId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};
 pub use leaders::{HandOver, LeaderPlaces};

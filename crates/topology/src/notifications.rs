@@ -186,11 +186,6 @@ impl Classes {
         self.0 & Self::OF_FIELDS.0 != 0
     }
 
-    /// Returns true if the set is stored with a letter that needs [`crate::Feature::Redis8`].
-    pub const fn has_recent_letters(self) -> bool {
-        self.stored().0 >= Self::ARRAY.0
-    }
-
     /// Returns the set without the class that its other classes imply.
     const fn stored(self) -> Self {
         if self.contains(Self::ALL) { Self(self.0 & !Self::ARRAY.0) } else { self }

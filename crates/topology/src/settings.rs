@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Classes, ClusterState, Feature, Refused};
+use crate::{Classes, ClusterState, Refused};
 
 /// The number of databases of a new cluster.
 pub const DATABASES_DEFAULT: u8 = 16;
@@ -175,11 +175,6 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// Returns true if the setting chooses a policy LRM, which needs [`Feature::Parameters`](crate::Feature::Parameters).
-    pub fn is_lrm(&self) -> bool {
-        matches!(self, Self::MaxmemoryPolicy(policy) if policy.is_lrm())
-    }
-
     /// Returns the name of the setting's parameter, and its value as CONFIG GET shows it.
     pub fn show(self) -> (&'static str, String) {
         match self {
@@ -196,10 +191,10 @@ impl Setting {
 }
 
 impl ClusterState {
-    /// Returns the promise for commands over several groups, or `None` if there is only one or they cannot lend keys yet.
+    /// Returns the promise for commands over several groups, or `None` if there is only one.
     pub fn across_groups(&self) -> Option<AcrossGroups> {
         let has_several = self.groups.len() > 1 || !self.moves.listed.is_empty();
-        (has_several && self.allows(Feature::Loans)).then_some(self.settings.across_groups)
+        has_several.then_some(self.settings.across_groups)
     }
 
     /// Returns true if the cluster has this value of the setting.

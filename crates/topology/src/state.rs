@@ -333,6 +333,11 @@ impl ClusterState {
         Format(self.format).allows(feature)
     }
 
+    /// Returns true if the cluster was stored in a format in which it cannot serve clients, and has not been raised yet.
+    pub fn is_too_old(&self) -> bool {
+        self.format < crate::OLDEST_FORMAT
+    }
+
     /// Returns the cluster's last format without [`Feature::UpgradedFrom`], or `None` if it never had one. Defaults that
     /// differ between the releases of those formats follow it.
     pub fn earlier_format(&self) -> Option<u32> {

@@ -462,7 +462,7 @@ impl ClusterState {
         let had_loans = self.allows(crate::Feature::Loans);
         self.format = self.format.max(format);
         // The applications of such a cluster expect no order across groups, and so need not pay for it.
-        if !had_loans && self.across_groups().is_some() {
+        if !had_loans && self.allows(crate::Feature::Loans) && self.across_groups().is_some() {
             self.settings.across_groups = crate::AcrossGroups::Fast;
         }
         Ok(())

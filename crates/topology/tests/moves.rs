@@ -43,7 +43,7 @@ fn ids(state: &ClusterState) -> Vec<GroupId> {
 }
 
 fn request(state: &mut ClusterState, wish: &Wish) {
-    let request = plan(state, &facts(state), wish, false).unwrap().request;
+    let request = plan(state, &facts(state), wish).unwrap().request;
     state.apply(&Command::RequestMoves(request)).unwrap();
 }
 
@@ -68,7 +68,7 @@ fn growing_gives_every_store_its_share_and_its_leader() {
             assert_eq!(state.groups.values().filter(|group| group.replicas[0].store == store).count(), 1);
             assert!((2..=4).contains(&state.groups.values().filter(|group| group.is_on(store)).count()));
         }
-        assert_eq!(plan(&state, &facts(&state), &Wish::Grow(None), false).unwrap().request.moves, []);
+        assert_eq!(plan(&state, &facts(&state), &Wish::Grow(None)).unwrap().request.moves, []);
     }
 }
 
@@ -79,7 +79,7 @@ fn growing_follows_its_own_moves_but_not_those_of_shrinking() {
     {
         let mut state = cluster(3, groups);
         request(&mut state, &wish);
-        let planned = plan(&state, &facts(&state), &Wish::Grow(None), false);
+        let planned = plan(&state, &facts(&state), &Wish::Grow(None));
         assert_eq!(planned.map(|it| it.listed.len()), expected);
     }
 }
@@ -101,7 +101,7 @@ fn a_merge_undoes_a_split_and_both_can_be_repeated() {
 fn what_cannot_work_is_refused_beforehand() {
     let mut state = cluster(3, 3);
     let [one, two, three] = ids(&state)[..] else { panic!() };
-    let refusal = |state: &ClusterState, facts: &Facts, wish| plan(state, facts, &wish, false).unwrap_err();
+    let refusal = |state: &ClusterState, facts: &Facts, wish| plan(state, facts, &wish).unwrap_err();
 
     let mut small = facts(&state);
     small.room.insert(StoreId(2), GIB);
@@ -149,13 +149,13 @@ fn a_plan_counts_the_bytes_of_the_slots_that_it_moves() {
     facts.room.values_mut().for_each(|room| *room = 4 * GIB);
     assert!(automatic(&state, &facts, GIB).is_some());
     facts.groups.values_mut().for_each(|group| group.runs = vec![[8191, 0], [1, 6 * GIB]]);
-    let refused = plan(&state, &facts, &Wish::Split(id), false);
+    let refused = plan(&state, &facts, &Wish::Split(id));
     assert!(
         matches!(refused, Err(MoveRefused::DiskTooSmall { needed, .. }) if needed == 6 * GIB),
         "{refused:?}"
     );
     facts.groups.values_mut().for_each(|group| group.runs.reverse());
-    assert!(plan(&state, &facts, &Wish::Split(id), false).is_ok());
+    assert!(plan(&state, &facts, &Wish::Split(id)).is_ok());
     assert_eq!(automatic(&state, &facts, GIB), None, "no split makes these groups smaller");
 }
 
@@ -178,13 +178,4 @@ fn hot_slots_go_to_the_home_that_borrows_most_unless_it_is_busy_or_they_have_jus
     assert_eq!(chosen(&facts, &[]), Some((two, vec![(one, 1)])));
     let full = Vec::from_iter(state.groups[&two].slots.iter().take(256).map(|slot| (slot, two)));
     assert_eq!(chosen(&facts, &full), None);
-}
-
-#[test]
-fn a_group_is_divided_during_an_upgrade_only_by_force() {
-    let state = ClusterState { format: 10, ..cluster(3, 2) };
-    let (facts, [one, two]) = (facts(&state), ids(&state)[..].try_into().unwrap());
-    assert_eq!(plan(&state, &facts, &Wish::Split(one), false), Err(MoveRefused::CannotLend));
-    assert!(plan(&state, &facts, &Wish::Split(one), true).is_ok());
-    assert!(plan(&state, &facts, &Wish::Merge(one, two), false).is_ok());
 }

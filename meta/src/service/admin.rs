@@ -12,9 +12,7 @@ use proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
-use topology::{
-    BackupRequest, Change, ClusterState, Command, GroupId, MoveId, Refused, Setting, moves::plan::Wish,
-};
+use topology::{BackupRequest, ClusterState, Command, GroupId, MoveId, Refused, moves::plan::Wish};
 
 use super::{
     Service,
@@ -369,78 +367,11 @@ fn concerns_stores(command: &Command) -> bool {
 /// Returns a refusal if the cluster's data format is too old for the command, because processes of an earlier
 /// build would reject or misread it.
 fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> {
-    let needs_second = matches!(
-        command,
-        Command::GiveUpStore { .. } | Command::AcceptStore { .. } | Command::DrainStore { .. }
-    );
-    let needs_third = matches!(
-        command,
-        Command::SetArchive { .. }
-            | Command::SetBackupPolicy { .. }
-            | Command::RequestBackup(_)
-            | Command::BackupEnded(_)
-    );
-    let needs_fourth = matches!(
-        command,
-        Command::Configure { .. } | Command::Announce { .. } | Command::ProxyStopping { .. }
-    );
-    match state.format {
-        _ if state.cluster_id.is_empty() => None,
-        0 if changes_slots(state, command) => Some(Refused::FirstFormat),
-        0 | 1 if needs_second => Some(Refused::EarlierFormat),
-        0..=2 if needs_third => Some(Refused::EarlierFormat),
-        0..=3 if needs_fourth => Some(Refused::EarlierFormat),
-        0..=5 if matches!(command, Command::RepairSlots { .. }) => Some(Refused::EarlierFormat),
-        0..=7 if matches!(command, Command::BeginCheck(_)) => Some(Refused::EarlierFormat),
-        0..=8 if needs_ninth(command) => Some(Refused::EarlierFormat),
-        0..=10 if needs_eleventh(command) => Some(Refused::EarlierFormat),
-        0..=12 if matches!(command, Command::AnnounceNearKeys {} | Command::RecordSpread { .. }) => {
-            Some(Refused::EarlierFormat)
-        }
-        0..=6 if needs_seventh(command) => Some(Refused::EarlierFormat),
+    match command {
+        // A lost storage node would keep the format from being raised.
+        Command::RemoveStore { .. } | Command::GiveUpStore { .. } | Command::AcceptStore { .. } => None,
+        _ if state.is_too_old() => Some(Refused::TooOld),
         _ => None,
-    }
-}
-
-fn needs_seventh(command: &Command) -> bool {
-    let is_recent = |setting: &Setting| matches!(setting, Setting::NotifyKeyspaceEvents(classes) if classes.has_recent_letters());
-    match command {
-        Command::SetNotifications { classes } => classes.has_recent_letters(),
-        Command::Configure { settings } => settings.iter().any(is_recent),
-        Command::Cluster { changes, .. } => changes.contains(&Change::StopReplicating),
-        _ => false,
-    }
-}
-
-fn needs_eleventh(command: &Command) -> bool {
-    let is_recent = |setting: &Setting| matches!(setting, Setting::AcrossGroups(_));
-    matches!(command, Command::Configure { settings } if settings.iter().any(is_recent))
-}
-
-fn needs_ninth(command: &Command) -> bool {
-    use Command::*;
-    match command {
-        Configure { settings } => settings.iter().any(Setting::is_lrm),
-        _ => matches!(
-            command,
-            SetParameters { .. } | SetLeaderZone { .. } | HandOverLeaders(_) | SetConverting { .. }
-        ),
-    }
-}
-
-fn changes_slots(state: &ClusterState, command: &Command) -> bool {
-    match command {
-        Command::ShareEvenly {} => true,
-        Command::Cluster { at, changes } => changes.iter().any(|change| match change {
-            Change::AddSlots { .. }
-            | Change::DelSlots { .. }
-            | Change::FlushSlots
-            | Change::SetSlot { .. }
-            | Change::MoveSlots { .. } => true,
-            Change::Reset { .. } => !state.announced_slots(at).is_empty(),
-            _ => false,
-        }),
-        _ => false,
     }
 }
 

@@ -13,8 +13,8 @@ use proto::v1::{
 };
 use scripting::Library;
 use topology::{
-    BackupPolicy, Change, Classes, ClusterState, Command, EvictionPolicy, Feature, GroupId, HandOver,
-    LibraryChange, LibraryRecord, ProxyId, RestorePolicy, Setting, UsersChange,
+    BackupPolicy, Change, Classes, ClusterState, Command, EvictionPolicy, GroupId, HandOver, LibraryChange,
+    LibraryRecord, ProxyId, RestorePolicy, Setting, UsersChange,
 };
 
 use super::moves::slots_of;
@@ -175,12 +175,6 @@ pub(super) fn set_user(state: &ClusterState, SetUserRequest { name, rules }: Set
     user.set(&words, Channels::None)
         .map_err(|_| anyhow!("rules: one is not valid; ACL SETUSER tells which"))?;
     let stored = acl::latin1(&user.stored());
-    ensure!(
-        (state.allows(Feature::Redis8) || !acl::has_recent_rules(&stored))
-            && (state.allows(Feature::OwnPromises) || !acl::names_across_groups(&stored)),
-        "{}",
-        topology::Refused::EarlierFormat
-    );
     let mut rules = BTreeMap::new();
     if state.users.revision == 0 {
         rules.insert(acl::latin1(acl::DEFAULT), Some(acl::latin1(&User::unrestricted().stored())));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use acl::{DEFAULT, User};
 use proto::v1::ConfiguredUsers;
 use topology::{
-    ClusterState, Command, Configuration, Feature, ProxyId, Setting, Settings, UserChecksums, UsersChange,
+    ClusterState, Command, Configuration, ProxyId, Setting, Settings, UserChecksums, UsersChange,
 };
 
 /// The consequences of one start.
@@ -44,12 +44,11 @@ impl Edits {
         // A list of users without the default one implies an unrestricted one.
         users.retain(|name, user| !is_implied(name, user));
         let sums = users.iter().map(|(name, user)| (name.clone(), checksums(user)));
-        let parameters =
-            state.allows(Feature::Parameters).then(|| configured.parameters.clone().into_iter().collect());
+        let parameters = Some(configured.parameters.clone().into_iter().collect());
         let configuration = Configuration { settings: settings.to_vec(), users: sums.collect(), parameters };
         let own = state.proxies.get(id).and_then(|proxy| proxy.configuration.as_ref());
         let mut edits = Self::default();
-        if own == Some(&configuration) || !state.allows(Feature::Configurations) {
+        if own == Some(&configuration) {
             return Some(edits);
         }
         if let Some(before) = state.shared_configuration.as_ref().filter(|_| is_shared).or(own) {

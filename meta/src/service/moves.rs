@@ -5,7 +5,7 @@ use proto::v1::{MoveList, MovePlan, MoveStatus, NewGroup, PlanOptions, SlotRange
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use topology::{
-    ClusterState, Command, Feature, MoveId, SLOT_COUNT, SlotSet,
+    ClusterState, Command, MoveId, SLOT_COUNT, SlotSet,
     moves::{
         Destination, EndedMove, Move, MovePhase, MoveRefused, RequestedMove,
         plan::{Facts, Wish, plan},
@@ -68,7 +68,7 @@ impl Service {
         check_operation(&options.operation_id)?;
         let published = self.core.states.borrow().clone();
         let (state, facts) = (&published.state, self.core.tracker.lock().move_facts(Instant::now()));
-        let plan = plan(state, &facts, &wish, options.force).map_err(|refused| match refused {
+        let plan = plan(state, &facts, &wish).map_err(|refused| match refused {
             MoveRefused::NoLeader(_) | MoveRefused::TooFewStores { .. }
                 if leadership.begun.elapsed() < self.core.tracker.lock().silence() =>
             {
@@ -109,12 +109,7 @@ impl Service {
         Ok(Response::new(MovePlan {
             moves,
             new_groups: plan.request.groups.iter().map(names).collect(),
-            across_groups: if state.allows(Feature::Loans) {
-                state.settings.across_groups.name()
-            } else {
-                ""
-            }
-            .to_owned(),
+            across_groups: state.settings.across_groups.name().to_owned(),
             is_first_split,
             dropped_replicas,
             ..MovePlan::default()

@@ -36,10 +36,8 @@ impl Meta for Service {
         self.check_format("storage node", request.format)?;
         let (name, rpc_addr) = (request.name, request.rpc_addr);
         self.check_store_is_free(store, &name, &rpc_addr)?;
-        // An earlier build reports no start, which arrives as start number 0.
-        let (number, id, previous) = (request.start_number, request.start_id, request.previous_start_id);
-        let start = Start { number, id, previous };
-        let start = Some(start).filter(|start| start.number > 0);
+        let start =
+            Start { number: request.start_number, id: request.start_id, previous: request.previous_start_id };
         let standing =
             self.register_store(Command::RegisterStore { store, name, rpc_addr }, store, start).await?;
         let replaced = self.core.states.borrow().state.stores.get(&store).and_then(|node| node.waits_for);
@@ -73,13 +71,9 @@ impl Meta for Service {
                         say what this one is to announce";
             return Err(Status::unavailable(text));
         }
-        // The state machine checks this too, but meta nodes of an earlier build rely on the flag in the
-        // proposal.
         let published = self.core.states.borrow().clone();
-        if !published.state.allows(Feature::Parameters)
-            && details.iter().flat_map(|it| &it.settings).any(topology::Setting::is_lrm)
-        {
-            return Err(invalid("maxmemory-policy: choose LRM only once every process is upgraded"));
+        if published.state.is_too_old() {
+            return Err(Status::unavailable(Refused::TooOld.to_string()));
         }
         let (is_forgotten, known) =
             (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
@@ -89,7 +83,7 @@ impl Meta for Service {
             None => Edits::default(),
         };
         let is_news = |details: &ProxyDetails| known.is_none_or(|known| known.details != *details);
-        let details = details.filter(|details| published.state.allows(Feature::Settings) && is_news(details));
+        let details = details.filter(is_news);
         let describe = details.map(|details| Command::DescribeProxy {
             proxy: proxy.clone(),
             details,
@@ -141,12 +135,12 @@ impl Service {
         &self,
         register: Command,
         store: StoreId,
-        start: Option<Start>,
+        start: Start,
     ) -> Result<StoreStanding, Status> {
         let published = self.core.states.borrow().clone();
-        // Before format 2, processes of earlier builds may be running, which do not know `StoreStarted`.
-        let started = start.filter(|_| published.state.allows(Feature::StoreLifeCycle));
-        let started = started.map(|start| Command::StoreStarted { store, start });
+        // The state records starts from format 2 on.
+        let started =
+            published.state.allows(Feature::StoreLifeCycle).then_some(Command::StoreStarted { store, start });
         // Check a known store's start first, so that an older copy cannot take over the newer directory's
         // name or address.
         let steps = match published.state.stores.contains_key(&store) {
@@ -156,7 +150,7 @@ impl Service {
         for command in steps.into_iter().flatten() {
             let answer = self.proposed(command).await?;
             if !answer.error.is_empty() {
-                return self.standing_of_refused(store, start, answer.error);
+                return self.standing_of_refused(store, answer.error);
             }
         }
         self.core.tracker.lock().registered(store, Instant::now());
@@ -165,22 +159,16 @@ impl Service {
         Ok(if waits { StoreStanding::StoreWaits } else { StoreStanding::StoreAccepted })
     }
 
-    fn standing_of_refused(
-        &self,
-        store: StoreId,
-        start: Option<Start>,
-        refused: String,
-    ) -> Result<StoreStanding, Status> {
+    fn standing_of_refused(&self, store: StoreId, refused: String) -> Result<StoreStanding, Status> {
         let is = |reason: Refused| reason.to_string() == refused;
         if is(Refused::StoreOutdated(store)) {
             Ok(StoreStanding::StoreOutdated)
         } else if is(Refused::UnknownStore(store)) {
             // Another directory has just replaced this store; the node should retry.
             Err(Status::unavailable(refused))
-        } else if start.is_some() && is(Refused::StoreGone(store)) && !self.may_be_removed(store) {
+        } else if is(Refused::StoreGone(store)) && !self.may_be_removed(store) {
             Ok(StoreStanding::StoreReplaced)
         } else {
-            // A plain error is the only refusal that an earlier build understands.
             Err(Status::permission_denied(refused))
         }
     }
@@ -217,6 +205,11 @@ impl Service {
     fn check_format(&self, process: &str, reads: u32) -> Result<(), Status> {
         let format = self.core.states.borrow().state.format;
         match reads >= format {
+            // The process may still serve clients of the older cluster, so it is not told to end.
+            true if reads < topology::OLDEST_FORMAT => Err(Status::unavailable(format!(
+                "this {process} is too old for meta's leader: {}",
+                topology::way_to_oldest_format()
+            ))),
             true => Ok(()),
             false => Err(Status::permission_denied(format!(
                 "this {process} reads format {reads} of the cluster's data, which is kept in format {format}: start \
@@ -258,7 +251,7 @@ impl Service {
     }
 }
 
-/// Decodes the details of a proxy, which an earlier build does not send.
+/// Decodes the details of a proxy, if it has sent any.
 fn details_of(json: &[u8]) -> Result<Option<ProxyDetails>, Status> {
     if json.len() > DETAILS_BYTES_MAX {
         return Err(Status::invalid_argument(format!("details: longer than {DETAILS_BYTES_MAX} bytes")));

@@ -182,7 +182,9 @@ impl WatchSession {
 
     async fn send_state(&mut self, meta_addrs: Vec<String>) -> Result<(), End> {
         let published = self.newest();
-        if !self.peer.is_known(&published.state) || self.format < published.state.format {
+        if !self.peer.is_known(&published.state)
+            || self.format < published.state.format.max(topology::OLDEST_FORMAT)
+        {
             return Err(End::Closed(unknown_peer()));
         }
         let hints = self.hints.borrow_and_update().to_vec();

@@ -41,7 +41,8 @@ impl Tracker {
             let heard = self.stores.get(&id).filter(|track| track.heard.is_some());
             (Process::StoreId(id.0), heard.map(|track| track.format))
         });
-        let proxies = state.live_proxies().map(|(id, proxy)| {
+        // No proxy can register in a cluster that is too old.
+        let proxies = state.live_proxies().filter(|_| !state.is_too_old()).map(|(id, proxy)| {
             let track = self.proxies.get(&(id.clone(), proxy.incarnation));
             let heard = track.filter(|track| track.heard.is_some());
             (Process::ProxyId(id.to_string()), heard.map(|track| track.format))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::v1::Damage;
 use tokio::time::Instant;
-use topology::{ClusterState, Feature, GroupId, ReplicaId, StoreId, reconcile::Observed};
+use topology::{ClusterState, GroupId, ReplicaId, StoreId, reconcile::Observed};
 
 use super::Tracker;
 
@@ -42,7 +42,6 @@ impl Tracker {
         let fresh = self.stores.values().filter(|track| track.is_fresh(now, self.silence));
         let mut checks = fresh.flat_map(|track| &track.health.replicas).filter_map(|report| report.check);
         !interval.is_zero()
-            && state.allows(Feature::Integrity)
             && self.begun.is_some_and(|begun| now - begun >= interval.min(SETTLE_TIME))
             && Duration::from_millis(clock_ms.abs_diff(state.integrity.check.time_ms)) >= interval
             && checks.all(|check| check.is_done)

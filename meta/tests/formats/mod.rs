@@ -4,7 +4,7 @@ use proto::v1::{BehindFormat, GetHealthRequest, RegisterStorageRequest};
 use raft_rocks::StoredMembership;
 use serde_json::json;
 use tonic::Code;
-use topology::{Change, ClusterState, Command, FORMAT, Refused, SlotSet, StorageNode, StoreId};
+use topology::{ClusterState, Command, FORMAT, OLDEST_FORMAT, Refused, StorageNode, StoreId};
 
 use super::{
     default_options,
@@ -43,24 +43,14 @@ fn store_of(reads: u32) -> RegisterStorageRequest {
 async fn the_format_rises_once_every_process_reads_the_next() {
     let metas = Metas::start_from(&old_checkpoint(), 3, default_options);
     let start_store = |id: u64, reads| FakeStore::start_reading(metas.client(), id, &format!("s{id}"), reads);
-    let mut stores: Vec<FakeStore> = (1..=3).map(|id| start_store(id, 0)).collect();
-    let mut proxy = FakeProxy::start_reading(metas.client(), 7000, 0);
+    let mut stores: Vec<FakeStore> = (1..=3).map(|id| start_store(id, OLDEST_FORMAT)).collect();
+    let mut proxy = FakeProxy::start_reading(metas.client(), 7000, OLDEST_FORMAT);
     let at = proxy.id.clone();
     let formed = |state: &ClusterState| {
         !state.groups.is_empty() && state.groups.values().all(|g| g.formed) && state.proxies.contains_key(&at)
     };
     let before = metas.until("groups and the proxy", formed).await;
-    assert_eq!((before.format, before.cluster_id.as_str()), (0, "old"));
-
-    let ask = |change| Command::Cluster { at: at.clone(), changes: vec![change] };
-    for command in [
-        ask(Change::AddSlots { slots: SlotSet::all() }),
-        ask(Change::MoveSlots { slots: SlotSet::all(), node: at.to_string() }),
-        Command::ShareEvenly {},
-    ] {
-        assert_eq!(metas.apply("", &command).await.error, Refused::FirstFormat.to_string(), "{command:?}");
-    }
-    assert_eq!(metas.apply("", &ask(Change::BumpEpoch)).await.replies[0].text, "BUMPED 1", "that is no slot");
+    assert_eq!((before.format, before.cluster_id.as_str()), (OLDEST_FORMAT, "old"));
 
     for id in 1..=3 {
         stores.remove(0);
@@ -68,17 +58,31 @@ async fn the_format_rises_once_every_process_reads_the_next() {
     }
     eventually("only the proxy is behind", async || {
         let behind = behind(&metas).await;
-        (behind.len() == 1 && behind[0].reads == Some(0)).then_some(())
+        (behind.len() == 1 && behind[0].reads == Some(OLDEST_FORMAT)).then_some(())
     })
     .await;
-    assert_eq!(metas.state().await.format, 0);
+    assert_eq!(metas.state().await.format, OLDEST_FORMAT);
     drop(proxy);
     proxy = FakeProxy::start(metas.client(), 7000);
     let after = metas.until("the new format", |state| state.format == FORMAT && is_settled(state, 1)).await;
     assert_eq!(after.groups, before.groups);
     assert_eq!(behind(&metas).await, []);
-    assert_eq!(metas.apply("", &ask(Change::FlushSlots)).await.replies[0].text, "OK");
     drop(proxy);
+}
+
+#[tokio::test]
+async fn a_cluster_that_is_too_old_takes_no_older_process_and_no_change() {
+    let metas = Metas::start_from(&old_checkpoint(), 1, default_options);
+    metas.until("there is a cluster", has_id).await;
+    let mut meta_service = metas.meta_service(1);
+    let refused = meta_service.register_storage(store_of(OLDEST_FORMAT - 1)).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unavailable, "it goes on serving the older cluster");
+    assert!(refused.message().ends_with(&topology::way_to_oldest_format()), "{refused}");
+    let proxy = topology::ProxyId::of_address("127.0.0.1", 7000);
+    let refused = meta_service.register_proxy(registration(&proxy, 7000)).await.unwrap_err();
+    assert_eq!(refused.message(), Refused::TooOld.to_string());
+    assert_eq!(metas.apply("", &Command::ShareEvenly {}).await.error, Refused::TooOld.to_string());
+    assert_eq!(metas.state().await.format, 0);
 }
 
 #[tokio::test]

@@ -15,8 +15,7 @@ fn one_store(options: &mut meta::Options) {
     options.expected_nodes = 1;
 }
 
-/// Registers the store `store` under the node name `name`. `start` is the start's number and id; number 0
-/// imitates an earlier build.
+/// Registers the store `store` under the node name `name`. `start` is the start's number and id.
 async fn register(metas: &Metas, store: u64, name: &str, start: (u64, u64)) -> Result<StoreStanding, Status> {
     let request = RegisterStorageRequest {
         store_id: store,
@@ -88,10 +87,6 @@ async fn a_new_directory_waits_for_the_one_that_has_data() {
     assert_eq!(metas.state().await.stores[&StoreId(11)].name, "s1");
     assert_eq!(register(&metas, 1, "s1", (2, 4)).await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(registered(&metas, 1, "s1", (2, 4)).await, StoreReplaced);
-    let earlier = eventually("an earlier build is answered", async || {
-        register(&metas, 1, "s1", (0, 0)).await.err().filter(|refused| refused.code() != Code::Unavailable)
-    });
-    assert_eq!(earlier.await.code(), Code::PermissionDenied, "it understands nothing else");
 
     apply(&metas, Command::RemoveStore { store: StoreId(11) }).await;
     let refused = register(&metas, 11, "s1", (2, 5)).await.unwrap_err();

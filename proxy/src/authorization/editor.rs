@@ -8,7 +8,7 @@ use bytes::Bytes;
 use commands::Spec;
 use resp::Reply;
 use tokio::time::{Instant, timeout_at};
-use topology::{Feature, UsersChange};
+use topology::UsersChange;
 
 use crate::{clients::ClientInfo, cluster::Cluster, users::UserTable, worker::Shared};
 
@@ -60,12 +60,6 @@ impl UserEditor {
             let (edit, answer) = edit(&table)?;
             let Some(edit) = edit else { return Ok(answer) };
             let change = change_of(&table, edit);
-            if change.rules.values().flatten().any(|rules| acl::has_recent_rules(rules)) {
-                self.cluster.require(Feature::Redis8)?;
-            }
-            if change.rules.values().flatten().any(|rules| acl::names_across_groups(rules)) {
-                self.cluster.require(Feature::OwnPromises)?;
-            }
             match self.cluster.change_users(change).await? {
                 Some(version) => {
                     self.cluster.reached(version, deadline).await?;

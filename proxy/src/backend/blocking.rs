@@ -24,7 +24,7 @@ use tokio::{
     task::spawn_local,
     time::{Instant, sleep, timeout},
 };
-use topology::{Format, GroupId, Slot, StoreId};
+use topology::{GroupId, Slot, StoreId};
 
 use super::{
     Driver,
@@ -154,9 +154,6 @@ impl LoneCommand {
                 }
                 self.session = self.driver.env.entropy.next_u64();
             }
-            if self.is_scattered(command) {
-                return Err(RouteError::Scattered);
-            }
             (self.target, self.tries_target, self.delivery) = (None, !self.tries_target, Delivery::Unsent);
             self.pause().await?;
         }
@@ -192,17 +189,10 @@ impl LoneCommand {
             return Ok(BlockingOutcome::Cancelled);
         }
         let mut command = Vec::new();
-        let format = Format(self.driver.router.borrow().routes().state.format);
-        wire::put_command(
-            &mut command,
-            Id::StopWaiting as u16,
-            wire::flags_in(format, wire::FLAG_TAGGED),
-            0,
-            &[],
-        );
+        wire::put_command(&mut command, Id::StopWaiting as u16, wire::FLAG_TAGGED, 0, &[]);
         // A cancellation has no keys, so no group refuses it for its slots.
         let answer = self.send_until_answered(&command.into()).await?.ok_or(RouteError::Unknown)?;
-        let outcome = match wire::Outcome::decode(Id::StopWaiting.spec(), answer) {
+        let outcome = match wire::Outcome::decode(answer) {
             wire::Outcome::Reply(served) => BlockingOutcome::Served(served),
             _ => BlockingOutcome::Cancelled,
         };
@@ -304,12 +294,6 @@ impl LoneCommand {
             },
             ..Batch::default()
         }
-    }
-
-    /// Returns true if the command's keys are no longer all in the group of its first key, which cannot borrow them.
-    fn is_scattered(&self, command: &[u8]) -> bool {
-        let (group, router) = (self.owner.group(&self.driver), self.driver.router.borrow());
-        router.across_groups().is_none() && group.is_some_and(|group| !router.has_keys(group, command))
     }
 }
 

@@ -25,7 +25,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use daemon::env::Env;
 use tokio::time::Instant;
-use topology::{AcrossGroups, Feature, Format, GroupId, Namespaces, Slot, SlotSet};
+use topology::{AcrossGroups, GroupId, Namespaces, Slot, SlotSet};
 
 pub use self::router::Limits;
 use self::{
@@ -113,10 +113,9 @@ impl Backend {
 }
 
 impl Submit for Backend {
-    fn submit(&self, mut command: Outgoing<'_>, sink: Sink) {
+    fn submit(&self, command: Outgoing<'_>, sink: Sink) {
         let Driver { router, sequencer, clock, runs_due, .. } = &*self.driver;
         let (mut router, mut sequencer) = (router.borrow_mut(), sequencer.borrow_mut());
-        command.slots.take_if(|_| !router.routes().state.allows(Feature::Moves));
         let now_ms = if router.queued_bytes() == 0 { clock.now_ms() } else { clock.recent_ms() };
         let was_due = sequencer.is_due();
         sequencer.submit(&mut router, now_ms, &command, sink);
@@ -139,10 +138,6 @@ impl Submit for Backend {
 
     fn shares(&self) -> Arc<[(GroupId, SlotSet)]> {
         self.driver.router.borrow().routes().shares().clone()
-    }
-
-    fn format(&self) -> Format {
-        Format(self.driver.router.borrow().routes().state.format)
     }
 
     fn across_groups(&self) -> Option<AcrossGroups> {

@@ -14,7 +14,7 @@ use proto::{pieces::Cutter, v1::data_client::DataClient};
 use send_wrapper::SendWrapper;
 use tokio::sync::Notify;
 use tonic::Request;
-use topology::{Feature, StoreId};
+use topology::StoreId;
 
 use super::Driver;
 use crate::transport::{Linger, Requests, SendSignal, StreamError, receive_all};
@@ -119,8 +119,7 @@ impl Node {
         let source = SendWrapper::new(driver.clone());
         let mut cutter = Cutter::default();
         let requests = Requests::new(signal, Linger::SocketPoll(is_single), move || {
-            let may_cut = || source.router.borrow().routes().state.allows(Feature::BatchPieces);
-            cutter.next(|| source.collect(store), may_cut)
+            cutter.next(|| source.collect(store))
         });
         receive_all(client.stream(cluster.signed(Request::new(requests))), on_reply).await
     }

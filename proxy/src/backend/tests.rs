@@ -420,28 +420,6 @@ async fn a_blocking_write_in_doubt_is_not_repeated_when_its_group_is_gone() {
 }
 
 #[tokio::test]
-async fn a_blocking_command_fails_when_its_keys_are_in_groups_that_cannot_lend() {
-    let store = Store::default();
-    let router = grpc::server().add_service(DataServer::new(store.clone()));
-    let (address, _stop) = serve(router).await;
-    store.refusals.lock().expect("not poisoned").push_back(Refusal::WrongGroup);
-    let (a, b) = (topology::slot_of(b"a"), topology::slot_of(b"b"));
-    let mut state = ClusterState { format: 10, ..state([&address, &address]) };
-    let first = state.groups.get_mut(&GroupId(1)).expect("it is there");
-    first.slots = SlotSet::from_slots(SlotSet::all().iter().filter(|&slot| slot != b));
-    let other = Group { slots: SlotSet::from_slots([b]), ..first.clone() };
-    state.groups.insert(GroupId(2), other);
-    let test = async {
-        let (backend, _topology) = backend(state);
-        backend.send_blocking(a, blpop_of(&[b"a", b"b", b"0"]), true, Box::pin(std::future::pending())).await
-    };
-    assert_eq!(LocalSet::new().run_until(test).await, Err(RouteError::Scattered));
-    let received = store.received.lock().expect("not poisoned");
-    let sent: Vec<_> = received.iter().map(|batch| (batch.group, batch.topology_version)).collect();
-    assert_eq!(sent, [(1, 0)], "version 0 makes the group check the slots itself");
-}
-
-#[tokio::test]
 async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));

@@ -254,8 +254,7 @@ impl Cluster {
         let Some(routes) = self.topologies.fresh() else { return };
         let (state, proxy) = (&routes.state, self.myself.id.clone());
         let has_others = state.proxies.iter().any(|(id, other)| *id != proxy && other.is_available());
-        if let Some(own) = state.proxies.get(&proxy).filter(|_| has_others && state.allows(Feature::Settings))
-        {
+        if let Some(own) = state.proxies.get(&proxy).filter(|_| has_others) {
             let command = Command::ProxyStopping { proxy, incarnation: own.incarnation };
             let _ = timeout_at(Instant::now() + WITHDRAWAL_WAIT, self.meta.set(&command)).await;
         }

@@ -12,7 +12,7 @@ use commands::{
 };
 use resp::Reply;
 use tokio::time::sleep;
-use topology::{Format, Slot};
+use topology::Slot;
 
 use super::redirect;
 use crate::{
@@ -78,7 +78,7 @@ impl Blocking {
         let refused = until_refused(conn.clone(), &request);
         let end = until_stopped(conn.clone(), timeout_ms, stop_reason.clone(), refused);
         let backend: Rc<dyn Submit> = conn.worker.backend.clone();
-        let command = encode_waiting(&request, backend.format());
+        let command = encode_waiting(&request);
         match backend.send_blocking(slot, command, request.writes, Box::pin(end)).await {
             Ok(BlockingOutcome::Served(bytes)) => {
                 // The storage node does not track a read that was served by another client's write, so
@@ -177,11 +177,11 @@ pub async fn until_stopped(
     }
 }
 
-fn encode_waiting(request: &Request, format: Format) -> Bytes {
+fn encode_waiting(request: &Request) -> Bytes {
     let Caller { protocol, db, writer, .. } = request.caller;
     let args = borrow_args(&request.args);
     let mut command = Vec::new();
-    let flags = wire::flags_in(format, wire::flags(protocol) | FLAG_BLOCK);
+    let flags = wire::flags(protocol) | FLAG_BLOCK;
     wire::put_command_with_writer(writer, &mut command, request.spec.id as u16, flags, db, &args);
     command.into()
 }

@@ -29,7 +29,7 @@ pub use self::{
     search::{SearchClient, forward_search},
 };
 use crate::{
-    backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},
+    backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Target},
     clients::Keyspace,
     connection::{ClientContext, ClientSession},
     requests::{
@@ -81,7 +81,8 @@ fn routing_slot(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Result<Opti
     let backend = &*ctx.worker.backend;
     let slots = || spec.key_positions(args).map(|at| slot_of(args[at]));
     match (across_groups(ctx), spec.split) {
-        (None, None) if in_one_group(backend, args, spec) => return Ok(slots().next()),
+        // Without a promise, the cluster has one group.
+        (None, None) => return Ok(slots().next()),
         (Some(AcrossGroups::Strict), Some(_)) if spec.is_write() => {}
         (Some(_), None) => {}
         _ => return slot,
@@ -92,13 +93,6 @@ fn routing_slot(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Result<Opti
     }
     // Blocked clients are served in order only by the same group.
     Ok(if spec.timeout.is_some() { slots.first().copied() } else { backend.home_slot(&slots) })
-}
-
-/// Returns true if all keys of a command are in the same group.
-fn in_one_group(backend: &dyn Submit, args: &[&[u8]], spec: &Spec) -> bool {
-    let mut groups = spec.key_positions(args).map(|at| backend.group_of(slot_of(args[at])));
-    let first = groups.next();
-    groups.all(|group| Some(group) == first)
 }
 
 /// Picks a slot for a command without keys. On the cluster listener it prefers a slot that this proxy

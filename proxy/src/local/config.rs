@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use commands::{Spec, glob};
 use resp::Reply;
-use topology::{Feature, Setting};
+use topology::Setting;
 
 use super::{Outcome, import};
 use crate::{
@@ -117,8 +117,7 @@ impl ConfigChange {
 
     /// Has the changed parameters sent to the other proxies. Returns true if a reply should wait for that.
     fn pass_on(&self, Worker { shared, cluster, .. }: &Worker) -> bool {
-        cluster.routes().state.allows(Feature::Parameters)
-            && shared.settings.mark_unsent(self.local.iter().map(|(name, _)| name.as_str()))
+        shared.settings.mark_unsent(self.local.iter().map(|(name, _)| name.as_str()))
             && cluster.topologies().fresh().is_some()
     }
 
@@ -160,9 +159,7 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 pub async fn keep_sharing(shared: Arc<Shared>, cluster: Cluster) {
     loop {
         shared.settings.marked().await;
-        while cluster.routes().state.allows(Feature::Parameters)
-            && cluster.share(&shared.settings).await.is_err()
-        {
+        while cluster.share(&shared.settings).await.is_err() {
             tracing::warn!("a CONFIG SET holds only on this proxy, until meta answers");
             tokio::time::sleep(SHARE_PAUSE).await;
         }

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use proto::v1::{JournalRequest, JournalState, MarkerRequest, MarkerState, journal_request::Step};
 use resp::{Protocol, Reply};
 use tokio::time::Instant;
-use topology::{Feature, GroupId, Version};
+use topology::{GroupId, Version};
 
 use crate::{
     backend_api::{RouteError, Target},
@@ -29,9 +29,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Fails while the cluster has processes of a version without journals.
+    /// Returns the way for a client's command.
     pub fn of(ctx: &ClientContext) -> Result<Self, Reply> {
-        ctx.worker.cluster.require(Feature::LiveImports)?;
         let caller = Caller {
             protocol: Protocol::Resp2,
             db: 0,

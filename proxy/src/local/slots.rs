@@ -7,12 +7,12 @@ use std::{
 };
 
 use commands::{
-    CommandError, Id,
+    Id,
     handler::keyspace::scan::{Cursor, Options},
 };
 use futures::future::try_join_all;
 use resp::{Protocol, Reply, number::parse_i64};
-use topology::{Feature, SLOT_COUNT, Slot, SlotSet, slot_of};
+use topology::{SLOT_COUNT, Slot, SlotSet, slot_of};
 
 use super::{Outcome, cluster::disabled, is, syntax_error, too_many_args};
 use crate::{
@@ -87,10 +87,6 @@ async fn flush(worker: &Worker, caller: Caller, args: &[&[u8]]) -> Outcome {
     }
     worker.cluster.await_lease_before_change().await?;
     worker.backend.catch_up();
-    // In earlier formats a command cannot name its slots, and FLUSHALL would delete all.
-    if !worker.backend.format().allows(Feature::Redis8) {
-        return Err(CommandError::NeedsUpgrade(Feature::Redis8).into());
-    }
     let has_slot = |writes| Scope::seen_in(caller.keyspace, &*worker.backend, writes).slots().contains(slot);
     match (has_slot(true), has_slot(false)) {
         (true, _) => Ok(Reply::Raw(send_command(&*worker.backend, caller, slot, Id::Flushall, &[]).await?)),

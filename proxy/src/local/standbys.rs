@@ -10,7 +10,7 @@ use proto::v1::{
 };
 use resp::Reply;
 use tokio::{task::spawn_local, time::sleep};
-use topology::{Feature, GroupId, Proxy};
+use topology::{GroupId, Proxy};
 
 use super::{Outcome, import::answer_greeting, journal::Groups, replicas::Listed, syntax_error};
 use crate::{
@@ -55,7 +55,6 @@ fn admit(ctx: &ClientContext, args: &[&[u8]]) -> Result<(Groups, StandbyRead), R
             "NOPERM a standby gets every key and user, so its user needs the permissions %R~*, +psync and +acl|list",
         ));
     }
-    ctx.worker.cluster.require(Feature::Standby)?;
     Ok((Groups::of(ctx)?, StandbyRead::decode(args[0]).map_err(|_| syntax_error())?))
 }
 

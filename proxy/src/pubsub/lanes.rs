@@ -38,8 +38,8 @@ pub struct Effects<W> {
     pub wake: BTreeSet<StoreId>,
     /// The results of subscription changes and messages, and the errors of queries, each with its waiter.
     pub results: Vec<(W, Outcome)>,
-    /// The answers to queries, each with its waiter; `None` if the storage node does not support queries.
-    pub answers: Vec<(W, Option<EventTold>)>,
+    /// The answers to queries, each with its waiter.
+    pub answers: Vec<(W, EventTold)>,
     /// True if `tick` is due earlier than `next_delay_ms` last said.
     pub reset_timer: bool,
 }
@@ -245,7 +245,9 @@ impl<W> Lanes<W> {
                 self.bytes = self.bytes.saturating_sub(item.weight());
                 let is_renewed = executed && item.waiter.is_none() && item.has_subscribers();
                 if let (true, Action::Query(..)) = (executed, &item.action) {
-                    self.effects.answers.extend(item.waiter.map(|waiter| (waiter, answer.told.clone())));
+                    self.effects
+                        .answers
+                        .extend(item.waiter.map(|waiter| (waiter, answer.told.clone().unwrap_or_default())));
                     return None;
                 }
                 let outcome = if executed { Ok(answer.receivers) } else { Err(RouteError::Overloaded) };

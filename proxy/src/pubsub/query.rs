@@ -1,8 +1,5 @@
 //! Answers PUBSUB queries for the whole cluster by asking the group leaders. Each leader knows the
 //! subscribers of its group's channels and of all patterns, across all proxies.
-//!
-//! If a leader runs an older version that does not support queries, this proxy reports only its own
-//! subscribers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,8 +11,8 @@ use topology::{Slot, slot_of};
 use super::{Host, Hub, Kind, Topic, state::Waiter};
 use crate::routing::RouteError;
 
-/// The receiver of a leader's answer to a query. The answer is `None` if the leader does not support queries.
-pub(super) type Answer = oneshot::Receiver<Result<Option<EventTold>, RouteError>>;
+/// The receiver of a leader's answer to a query.
+pub(super) type Answer = oneshot::Receiver<Result<EventTold, RouteError>>;
 
 /// Answers PUBSUB subcommands for the whole cluster by querying the group leaders.
 pub struct Introspection<'a, H>(pub &'a Arc<H>);
@@ -26,9 +23,8 @@ impl<H: Host> Introspection<'_, H> {
         let topics = names.iter().map(|name| (slot_of(name), Topic::new(kind, name)));
         let answers = self.query(topics, About::Subscribers, &Bytes::new());
         let mut counts = Vec::with_capacity(names.len());
-        for (name, answer) in names.iter().zip(answers) {
-            let found = received(answer).await?;
-            counts.push(found.map_or_else(|| self.0.hub().subscribers(kind, name), |found| found.count));
+        for answer in answers {
+            counts.push(received(answer).await?.count);
         }
         Ok(counts)
     }
@@ -39,8 +35,7 @@ impl<H: Host> Introspection<'_, H> {
         let slot = self.slots()?.first().copied().ok_or(RouteError::SLOT_NOT_SERVED)?;
         let asked = [(slot, Topic::new(Kind::Pattern, b""))];
         let answer = self.query(asked, About::Count, &Bytes::new()).remove(0);
-        let found = received(answer).await?;
-        Ok(found.map_or_else(|| self.0.hub().topics(Kind::Pattern), |found| found.count))
+        Ok(received(answer).await?.count)
     }
 
     /// Returns the sorted names of the topics that have subscribers and match `pattern`.
@@ -51,10 +46,7 @@ impl<H: Host> Introspection<'_, H> {
             loop {
                 let asked = [(slot, Topic::new(kind, pattern))];
                 let answer = self.query(asked, About::Names, &from).remove(0);
-                let Some(found) = received(answer).await? else {
-                    names.extend(self.0.hub().names(kind, pattern));
-                    break;
-                };
+                let found = received(answer).await?;
                 // Copy each name: as a slice it would keep the whole message in memory.
                 names.extend(found.names.iter().map(|name| Bytes::copy_from_slice(name)));
                 if found.next <= from {
@@ -103,7 +95,7 @@ impl Hub {
     }
 }
 
-async fn received(answer: Answer) -> Result<Option<EventTold>, RouteError> {
+async fn received(answer: Answer) -> Result<EventTold, RouteError> {
     // The sender is never dropped unused, because the hub lives as long as the process.
-    answer.await.unwrap_or(Ok(None))
+    answer.await.unwrap_or_else(|_| Ok(EventTold::default()))
 }

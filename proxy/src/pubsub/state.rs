@@ -31,7 +31,7 @@ pub enum Waiter {
     /// A task that awaits the number of clients that a message was sent to.
     Once(oneshot::Sender<Outcome>),
     /// A task that awaits the answer to a PUBSUB query.
-    Query(oneshot::Sender<Result<Option<EventTold>, RouteError>>),
+    Query(oneshot::Sender<Result<EventTold, RouteError>>),
 }
 
 /// A subscribe or unsubscribe command that is waiting for leaders to acknowledge it.
@@ -70,7 +70,7 @@ impl Completion {
             Self(Waiter::Mailbox(mailbox, number), outcome) => mailbox.put(number, outcome),
             // The receiver may have been dropped.
             Self(Waiter::Once(done), outcome) => drop(done.send(outcome)),
-            Self(Waiter::Query(done), outcome) => drop(done.send(outcome.map(|_| None))),
+            Self(Waiter::Query(done), outcome) => drop(done.send(outcome.map(|_| EventTold::default()))),
             Self(Waiter::Ticket(_), _) => {}
         }
     }

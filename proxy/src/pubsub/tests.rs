@@ -47,8 +47,6 @@ pub fn routes(version: u64, groups: u64) -> Arc<Routes> {
 pub struct Node {
     /// The leader hint with which this node refuses every item, or `None` if it leads all groups.
     elsewhere: Option<u64>,
-    /// True if the node acts as an older version that does not support queries.
-    answers_nothing: bool,
     /// The routes by which the node refuses subscribers of other groups' channels.
     routes: Option<Arc<Routes>>,
     refused: BTreeMap<u64, u64>,
@@ -81,7 +79,6 @@ impl Node {
                 Some(Action::Payload(payload)) => {
                     answer.receivers = self.publish(publisher, id, group, kind, name, payload);
                 }
-                Some(Action::Question(_)) if self.answers_nothing => {}
                 Some(Action::Question(question)) => {
                     answer.told = Some(self.told(group, kind, &name, &question));
                 }
@@ -522,13 +519,9 @@ fn queries_follow_the_leader_and_the_slot() {
     world.adopt(routes(2, 3));
     world.run();
     for answer in [&mut under_way, &mut waiting] {
-        let told = answer.try_recv().unwrap().unwrap().unwrap();
+        let told = answer.try_recv().unwrap().unwrap();
         assert_eq!(told.count, 1);
     }
-    world.nodes[1].answers_nothing = true;
-    let mut not_understood = query(&world);
-    world.run();
-    assert_eq!(not_understood.try_recv(), Ok(Ok(None)));
     world.nodes[1].elsewhere = Some(0);
     let mut refused = query(&world);
     for _ in 0..4 {

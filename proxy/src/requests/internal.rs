@@ -125,7 +125,7 @@ pub fn submit_request(backend: &dyn Submit, request: &Request, flags: Flags, sin
     let Request { caller, target, spec, args, writes, announced, slots } = request;
     let args = borrow_args(args);
     let mut command = caller.outgoing(*target, spec, &args);
-    command.flags |= wire::flags_in(backend.format(), flags);
+    command.flags |= flags;
     command.write = *writes;
     command.announced = *announced;
     command.slots = slots.as_ref();
@@ -138,9 +138,8 @@ pub fn try_request(
     request: &Request,
     flags: Flags,
 ) -> impl Future<Output = Result<Outcome, RouteError>> + use<> {
-    let spec = request.spec;
     let sent = send_request(backend, request, flags | wire::FLAG_TAGGED);
-    async move { Ok(Outcome::decode(spec, sent.await?)) }
+    async move { Ok(Outcome::decode(sent.await?)) }
 }
 
 /// Sends an internal command to one group immediately and returns a future for its reply.

@@ -7,9 +7,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{
-    Args, CommandError, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire,
-};
+use commands::{Args, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
 use search::{Answer, Basis, Error, Inquiry, Round, Share};
@@ -17,7 +15,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
-use topology::{Feature, SlotSet, slot_of};
+use topology::{SlotSet, slot_of};
 
 use super::{
     args::{borrow_args, copy_args},
@@ -99,7 +97,7 @@ pub fn beside_flush(
 ) -> Option<Request> {
     let is_flush = (id == Id::Flushall || id == Id::Flushdb && caller.db == 0)
         && check_flush_mode(&Args::new(args)).is_ok();
-    let slots = &parts.first().filter(|_| is_flush && backend.format().allows(Feature::Search))?.slots;
+    let slots = &parts.first().filter(|_| is_flush)?.slots;
     let home = slots.iter().next().filter(|_| *slots != SlotSet::all())?;
     Some(change(backend, caller, home, Id::DropIndexes.spec(), &[]))
 }
@@ -119,8 +117,6 @@ impl Searcher {
     pub fn new(backend: Rc<dyn Submit>, caller: Caller, deadline_ms: u64) -> Result<Self, Reply> {
         if backend.groups().is_empty() {
             return Err(RouteError::NO_CLUSTER.into());
-        } else if !backend.format().allows(Feature::Search) {
-            return Err(CommandError::NeedsUpgrade(Feature::Search).into());
         }
         let caller = Caller { keyspace: Keyspace::Whole, protocol: Protocol::Resp2, ..caller };
         Ok(Self {

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Context as _, ensure};
 use daemon::{
     env::Env,
     meta_client::{HeartbeatSender, MetaClient, Update},
@@ -20,7 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_stream::StreamExt as _;
-use topology::{ClusterState, FORMAT, Feature, ProxyDetails, ProxyId, Version};
+use topology::{ClusterState, FORMAT, ProxyDetails, ProxyId, Version};
 
 use super::topologies::{Topologies, Topology};
 
@@ -103,11 +104,10 @@ impl Link {
         }
     }
 
-    /// Publishes the updates that meta sends, until meta no longer knows this proxy or sends a malformed
-    /// state.
+    /// Publishes the updates that meta sends, until meta no longer knows this proxy or sends a state that it
+    /// cannot use.
     async fn watch(&self) {
         let (heartbeat, mut updates) = self.meta.watch(self.heartbeat());
-        let mut is_described = false;
         let mut reporting = std::pin::pin!(self.report_replicas(&heartbeat));
         loop {
             let update = tokio::select! {
@@ -116,21 +116,14 @@ impl Link {
                 never = &mut reporting => match never {},
             };
             let Some(update) = update else { return };
-            let applied = self.apply(update);
-            if !is_described && self.lacks_details() {
-                // Meta could not record the details before the cluster's format was raised.
-                is_described = true;
-                let (meta, registration) = (self.meta.clone(), self.registration());
-                tokio::spawn(async move { meta.register_proxy(registration).await });
-            }
-            match applied {
+            match self.apply(update) {
                 Ok(None) => {}
                 Ok(Some(version)) => heartbeat.update(|h| {
                     h.acked_version = version.0;
                     h.password_differs = self.password_differs.load(Relaxed);
                 }),
                 Err(error) => {
-                    tracing::error!(%error, "meta sent a malformed topology; registering again");
+                    tracing::error!("{error:#}; registering again");
                     return;
                 }
             }
@@ -147,10 +140,17 @@ impl Link {
     }
 
     /// Publishes one update from meta. Returns the version of the topology if it is a new one.
-    fn apply(&self, update: Update) -> Result<Option<Version>, serde_json::Error> {
+    fn apply(&self, update: Update) -> anyhow::Result<Option<Version>> {
         let mut routes = None;
         if !update.state.is_empty() {
-            let state: ClusterState = serde_json::from_slice(&update.state)?;
+            let state: ClusterState =
+                serde_json::from_slice(&update.state).context("meta sent a malformed topology")?;
+            // Only a meta node of an older version registers a proxy in such a cluster.
+            ensure!(
+                !state.is_too_old(),
+                "the cluster is too old for this proxy: {}",
+                topology::way_to_oldest_format()
+            );
             let newer = Some(state).filter(|state| state.version > self.version());
             newer.iter().for_each(|state| self.password_differs.store((self.on_state)(state), Relaxed));
             let last = self.publish.borrow().routes.clone();
@@ -173,15 +173,6 @@ impl Link {
             }
         });
         Ok(version)
-    }
-
-    /// Returns true if the cluster state could have this proxy's details, and does not.
-    fn lacks_details(&self) -> bool {
-        let state = &self.publish.borrow().routes.state;
-        state.proxies.get(&self.me).is_some_and(|own| {
-            own.details != self.options.details && state.allows(Feature::Settings)
-                || own.configuration.is_none() && state.allows(Feature::Configurations)
-        })
     }
 
     fn version(&self) -> Version {

@@ -20,7 +20,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use topology::{BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, Feature};
+use topology::{BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary};
 
 use super::{
     Backups, Failure,
@@ -54,9 +54,7 @@ pub async fn coordinate(env: Env, meta: MetaClient, backups: Arc<Backups>, repli
 /// leader. Only the coordinator replaces one.
 async fn report_archive(meta: &MetaClient, backups: &Backups) {
     let Some(target) = &backups.target else { return };
-    let lacks_one = |state: &ClusterState| {
-        !state.cluster_id.is_empty() && state.allows(Feature::Backups) && state.backups.archive.is_empty()
-    };
+    let lacks_one = |state: &ClusterState| !state.cluster_id.is_empty() && state.backups.archive.is_empty();
     while backups.view.subscribe().wait_for(|view| lacks_one(&view.state)).await.is_ok() {
         apply(meta.clone(), Command::SetArchive { archive: target.location.to_string() }).await;
     }
@@ -79,8 +77,7 @@ async fn apply(meta: MetaClient, command: Command) {
 async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Backups>, replicas: &Replicas) {
     let has_work = |state: &ClusterState| {
         let wanted = &state.backups;
-        let is_used = backups.target.is_some() || wanted.requested.is_some() || !wanted.archive.is_empty();
-        is_used && state.allows(Feature::Backups)
+        backups.target.is_some() || wanted.requested.is_some() || !wanted.archive.is_empty()
     };
     let coordinates = || {
         let state = backups.state();

@@ -17,7 +17,7 @@ use proto::{
     v1::{ArchiveCheck, ProbeRequest, backup_client::BackupClient},
 };
 use tokio::time::timeout;
-use tonic::{Code, Request, Status};
+use tonic::Request;
 use topology::{ClusterState, StoreId};
 
 use super::{Backups, Failure, target::Target};
@@ -35,8 +35,6 @@ const ANOTHER_ARCHIVE: &str = "the archive is not the one that the backup coordi
 /// The outcome of a probe on one node.
 enum Proof {
     Given,
-    /// The node runs a version without probes.
-    Outdated,
     /// The node or its archive has not answered, for this reason.
     Missing(String),
     /// The node cannot use the archive, with the cause and the next step.
@@ -125,7 +123,7 @@ async fn probe_all(
             // The mark stands in for the witness while all other nodes are down.
             Some(_) if any(|proof| matches!(proof, Proof::Given)) => archive.mark_shared().map(|()| true)?,
             Some(_) if any(|proof| matches!(proof, Proof::Failed(_))) => false,
-            Some(_) => any(|proof| matches!(proof, Proof::Outdated)) || archive.is_marked_shared()?,
+            Some(_) => archive.is_marked_shared()?,
             None => true,
         };
         Ok((proofs, is_shared))
@@ -141,16 +139,9 @@ async fn ask(env: &Env, state: &ClusterState, address: &str, request: ProbeReque
     match timeout(CALL_TIMEOUT, BackupClient::new(channel).probe(request)).await {
         Ok(Ok(reply)) if reply.get_ref().fault.is_empty() => Proof::Given,
         Ok(Ok(reply)) => Proof::Failed(reply.into_inner().fault),
-        Ok(Err(status)) if is_unknown_method(&status) => Proof::Outdated,
         Ok(Err(status)) => Proof::Missing(grpc::cause_of(&status)),
         Err(_) => Proof::Missing("no answer".to_owned()),
     }
-}
-
-/// Returns true if a node does not know the method. With TLS, its table of roles refuses the call first.
-fn is_unknown_method(status: &Status) -> bool {
-    status.code() == Code::Unimplemented
-        || status.code() == Code::PermissionDenied && status.message().contains("offers that to nobody")
 }
 
 /// Returns the report on the proofs, and an error unless a copy may be made.
@@ -159,7 +150,6 @@ fn judge(proofs: &[(String, Proof)], shared: bool) -> (ArchiveCheck, Result<(), 
     for (name, proof) in proofs {
         match proof {
             Proof::Given => {}
-            Proof::Outdated => unproven.push(format!("{name} (an earlier version)")),
             Proof::Missing(cause) => unproven.push(format!("{name} ({cause})")),
             Proof::Failed(cause) => failed.entry(cause).or_default().push(name),
         }

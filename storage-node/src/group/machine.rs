@@ -320,9 +320,7 @@ impl StateMachine {
     /// Recounts the keys per slot whenever they are unknown, and returns once they are known for good.
     pub async fn ensure_slot_counts(self) {
         while !self.has_slot_counts() {
-            if self.shared.meta.is_known_to_allow(Feature::CountsBySlot)
-                && let Err(error) = self.count_slots().await
-            {
+            if let Err(error) = self.count_slots().await {
                 tracing::warn!(group = self.shared.group.0, %error, "cannot count the keys per slot; retrying");
             }
             tokio::time::sleep(RETRY_AFTER).await;

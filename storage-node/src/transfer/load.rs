@@ -15,7 +15,7 @@ use proto::v1::{
 };
 use search::Catalog;
 use tonic::{Code, Status};
-use topology::{Feature, SlotSet};
+use topology::SlotSet;
 
 use super::pages::{Kind, Pair};
 use crate::group::{
@@ -40,8 +40,6 @@ enum Refused {
     Superseded,
     #[error("it does not store slot {} yet", .0.number())]
     OtherSlot(Slot),
-    #[error("its leader does not know yet that the cluster's format allows restores")]
-    EarlierFormat,
     #[error("the disk of its leader is nearly full; free some space")]
     DiskFull,
     #[error("it has received {0}")]
@@ -57,7 +55,7 @@ impl From<Refused> for Status {
             Refused::Superseded => Code::Aborted,
             Refused::DiskFull => Code::ResourceExhausted,
             Refused::Malformed(_) | Refused::ReadOnly => Code::InvalidArgument,
-            Refused::OtherSlot(_) | Refused::EarlierFormat | Refused::Store(_) => Code::Unavailable,
+            Refused::OtherSlot(_) | Refused::Store(_) => Code::Unavailable,
         };
         Self::new(code, refused.to_string())
     }
@@ -77,7 +75,7 @@ pub fn submit(
 }
 
 fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {
-    let (kv, slots, format, room_bytes) = (&mut *target.kv, &target.slots, target.format, target.room_bytes);
+    let (kv, slots, room_bytes) = (&mut *target.kv, &target.slots, target.room_bytes);
     let attempt = request.attempt;
     match request.step.as_ref().ok_or(Refused::Malformed("an unknown step"))? {
         // A restore that an earlier version has begun there can still be aborted.
@@ -86,11 +84,7 @@ fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreS
         }
         Step::Begin(_) if target.is_read_only => return Err(Refused::ReadOnly),
         Step::Inspect(_) => {}
-        Step::Begin(_) if !format.allows(Feature::Backups) => return Err(Refused::EarlierFormat),
         Step::Begin(step) => begin(kv, attempt, step)?,
-        Step::Load(step) if !step.catalog.is_empty() && !format.allows(Feature::Search) => {
-            return Err(Refused::EarlierFormat);
-        }
         Step::Load(step) => {
             let bytes: usize = step.scripts.iter().chain([&step.pairs]).map(Bytes::len).sum();
             if bytes as u64 >= room_bytes {

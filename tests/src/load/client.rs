@@ -98,8 +98,7 @@ impl Client {
     async fn operate(&mut self, number: u64) {
         let (key, operation) = self.choose(number);
         let called = Instant::now();
-        let may_pipe = self.at < self.shared.plan.piped_proxies.load(Ordering::Relaxed);
-        let operations = operation.pipeline(self.random.one_in(8) && may_pipe);
+        let operations = operation.pipeline(self.random.one_in(8));
         let Ok(replies) = self.ask(&key, &operations).await else {
             self.report.lost_replies += 1;
             self.next_proxy();

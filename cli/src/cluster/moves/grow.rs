@@ -8,7 +8,7 @@ use admin::{
 };
 use anyhow::{Context as _, ensure};
 use serde::Serialize;
-use topology::{Command, Feature, moves::plan::Wish, version_for};
+use topology::{Command, moves::plan::Wish};
 
 use super::{How, check_none_cancelled, has_new_moves, text};
 use crate::{Outcome, cluster, confirm::confirmed};
@@ -52,11 +52,6 @@ impl Grow {
                 "the cluster has {groups} groups: `miraft cluster shrink --groups {wanted}` makes fewer"
             );
         }
-        ensure!(
-            !spread || situation.state.allows(Feature::Spread),
-            "--spread is possible once every process runs {}; `miraft doctor` names the others",
-            version_for(Feature::Spread.format().0)
-        );
         let wish = Wish::Grow(wanted.or_else(|| spread.then(|| situation.recommended_groups())));
         let plan = admin.plan_moves(&wish, how.consent(), true).await?;
         if plan.moves.is_empty() && wish == Wish::Grow(None) {

@@ -71,9 +71,9 @@ struct How {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Divide a group even during an upgrade, while commands over groups still fail.
-    #[arg(long)]
-    force: bool,
+    /// Has no effect.
+    #[arg(long = "force", id = "force", hide = true)]
+    _force: bool,
     /// Make a second group although Redis replicas follow the cluster. They get no further writes.
     #[arg(long)]
     drop_replicas: bool,
@@ -182,7 +182,7 @@ impl How {
     }
 
     fn consent(&self) -> Consent {
-        Consent { force: self.force, drop_replicas: self.drop_replicas }
+        Consent { drop_replicas: self.drop_replicas }
     }
 
     /// Has meta list the moves of a plan, unless all are listed.

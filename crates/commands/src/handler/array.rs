@@ -19,7 +19,7 @@ use datatypes::number::parse_u64;
 use datatypes::{Keyspace, ReadView, Type};
 use resp::Reply;
 
-use super::{expect_recent, typed_entry, typed_record};
+use super::{typed_entry, typed_record};
 use crate::args::int;
 use crate::{Args, CommandError, Cx};
 
@@ -36,7 +36,6 @@ fn edit_or_create<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
 ) -> Result<ArrayEdit<'a, 'kv>, CommandError> {
-    expect_recent(keyspace.format())?;
     let entry = typed_entry(keyspace, key, Type::Array)?;
     Ok(keyspace.edit_array(entry)?)
 }

@@ -44,7 +44,7 @@ use datatypes::stream::{GroupEdit, References, Stream, StreamEdit, StreamEntry, 
 use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
 use resp::Reply;
 
-use super::{expect_recent, typed_entry, typed_record};
+use super::{typed_entry, typed_record};
 use crate::args::is;
 use crate::{CommandError, Cx};
 
@@ -66,9 +66,7 @@ fn create_stream<'a, 'kv>(
 ) -> Result<StreamEdit<'a, 'kv>, CommandError> {
     let mut edit = keyspace.create_stream(entry, None)?;
     let (stream, kv) = edit.split();
-    if expect_recent(kv.format()).is_ok() {
-        stream.set_retention(kv, cx.limits.stream.retention);
-    }
+    stream.set_retention(kv, cx.limits.stream.retention);
     Ok(edit)
 }
 

@@ -4,7 +4,6 @@
 //! learns whether the command came in time. The fields of a large hash are recorded by their values.
 
 use datatypes::{Reader, WriteView, layout::next_field_expiry};
-use topology::Feature;
 
 use super::{Key, Recorder, forms::Form};
 use crate::{CommandError, Cx, Id};
@@ -45,7 +44,7 @@ impl<'a> NearExpiry<'a> {
             }
         }
         let form = match (id, usual) {
-            _ if are_small || !kv.format().allows(Feature::RestatedExpiry) => Form::Values,
+            _ if are_small => Form::Values,
             _ if near.hash.is_none() => usual,
             (Id::Hincrby, _) | (_, Form::Fields { .. }) => Form::Fields { has_values: true },
             (Id::Hset | Id::Hmset | Id::Hsetnx | Id::Hdel, _) | (_, Form::Expiry) => usual,

@@ -8,7 +8,7 @@
 //! reads   := n × ( command:varint  len:varint  key )
 //! ```
 //!
-//! The highest bit of `id` says that the second byte of flags is there, which needs [`Feature::WideFlags`].
+//! The highest bit of `id` says that the second byte of flags is there.
 //! The arguments exclude the command's name, which `id` stands for. Varints are those of [`varint`].
 //! Decoding borrows from the batch and never allocates from a declared count.
 
@@ -18,7 +18,6 @@ mod outcome;
 use datatypes::{database, varint};
 use resp::Protocol;
 use smallvec::SmallVec;
-use topology::{Feature, Format};
 
 pub use self::outcome::Outcome;
 use crate::{GroupCommand, Id, Spec, by_id};
@@ -29,8 +28,7 @@ pub type Flags = u16;
 /// Flag bit 0: the client speaks RESP3.
 pub const FLAG_RESP3: Flags = 1;
 
-/// Flag bit 1: a blocking command that has no data ends with [`Outcome::WouldBlock`], and a script whose first key
-/// is in another group with [`Outcome::Moved`].
+/// Flag bit 1: a blocking command that has no data ends with [`Outcome::WouldBlock`].
 pub const FLAG_TRY: Flags = 2;
 
 /// Flag bit 2: the client knows no slots. The command may access keys in any slot of its group, and a command on
@@ -54,11 +52,11 @@ pub const FLAG_WRITER: Flags = 64;
 pub const FLAG_NO_TOUCH: Flags = 128;
 /// Flag bit 8: the command is alone in its batch and blocks until it has data to return.
 pub const FLAG_BLOCK: Flags = 1 << 8;
-/// Flag bit 9: the sender reads the tags of outcomes.
+/// Flag bit 9: the sender reads [`Outcome::Moved`]. Others get an error in its place.
 pub const FLAG_TAGGED: Flags = 1 << 9;
 
 /// Flag bit 10: the arguments are followed by one more, with the slots that the command covers without naming keys in
-/// them. A group that does not serve them all refuses the batch. Needs [`Feature::Moves`].
+/// them. A group that does not serve them all refuses the batch.
 pub const FLAG_SLOTS: Flags = 1 << 10;
 
 /// Flag bit 11: the command is a further part of the same divided read as the one before. A wait queue executes both or neither.
@@ -83,15 +81,6 @@ const WIDE: u16 = 1 << 15;
 #[inline]
 pub fn any_slots(spec: &Spec) -> Flags {
     if spec.timeout.is_some() { 0 } else { FLAG_ANY_SLOTS }
-}
-
-/// Returns the flags as a cluster of `format` can read them. With one byte, bit 2 of a blocking command stands for
-/// [`FLAG_BLOCK`].
-pub fn flags_in(format: Format, flags: Flags) -> Flags {
-    if format.allows(Feature::WideFlags) {
-        return flags;
-    }
-    flags & 0xFF | if flags & FLAG_BLOCK == 0 { 0 } else { FLAG_ANY_SLOTS }
 }
 
 /// Returns the flag bits that encode the client's protocol version.
@@ -123,7 +112,7 @@ impl WireCommand<'_> {
     /// Returns true if the command blocks until it can be served.
     #[inline]
     pub fn blocks(&self) -> bool {
-        self.flags & FLAG_BLOCK != 0 || self.flags & FLAG_ANY_SLOTS != 0 && self.can_block()
+        self.flags & FLAG_BLOCK != 0
     }
 
     /// Returns true if the command may access any slot of its group.
@@ -423,25 +412,21 @@ mod tests {
     }
 
     #[test]
-    fn blocking_and_any_slots_are_told_apart_in_every_format() {
-        for format in [Format(3), Format::NEWEST] {
-            let decoded = |id: Id, flags: Flags| {
-                let mut batch = Vec::new();
-                put_command_with_writer(7, &mut batch, id as u16, flags_in(format, flags), 1, &[b"k"]);
-                assert_eq!(first_id(&batch), Some(id as u16));
-                assert!(format == Format::NEWEST || batch.len() == 15, "one byte of flags");
-                let command = commands(&batch).next().unwrap().unwrap();
-                assert_eq!((command.id, command.db, command.writer), (id as u16, 1, 7));
-                (command.blocks(), command.has_any_slots())
-            };
-            assert_eq!(decoded(Id::Blpop, FLAG_BLOCK | FLAG_TAGGED), (true, false));
-            for spec in crate::table::all() {
-                assert_eq!(decoded(spec.id, FLAG_TAGGED), (false, false));
-                let expected = (false, spec.timeout.is_none());
-                assert_eq!(decoded(spec.id, any_slots(spec)), expected, "{}", spec.full_name);
-            }
+    fn blocking_and_any_slots_are_told_apart() {
+        let decoded = |id: Id, flags: Flags| {
+            let mut batch = Vec::new();
+            put_command_with_writer(7, &mut batch, id as u16, flags, 1, &[b"k"]);
+            assert_eq!(first_id(&batch), Some(id as u16));
+            let command = commands(&batch).next().unwrap().unwrap();
+            assert_eq!((command.id, command.db, command.writer), (id as u16, 1, 7));
+            (command.blocks(), command.has_any_slots())
+        };
+        assert_eq!(decoded(Id::Blpop, FLAG_BLOCK | FLAG_TAGGED), (true, false));
+        for spec in crate::table::all() {
+            assert_eq!(decoded(spec.id, FLAG_TAGGED), (false, false));
+            let expected = (false, spec.timeout.is_none());
+            assert_eq!(decoded(spec.id, any_slots(spec)), expected, "{}", spec.full_name);
         }
-        assert_eq!([FLAG_BLOCK, FLAG_ANY_SLOTS].map(|flag| flags_in(Format(3), flag)), [4, 4]);
     }
 
     #[test]

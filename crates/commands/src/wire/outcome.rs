@@ -3,34 +3,24 @@
 //! ```text
 //! outcome := RESP bytes                     Reply; RESP never begins with a control character
 //!          | 01 ( len:varint bytes )*       WouldBlock
-//!          | 02 [ slot:u16le ]              Moved
+//!          | 02                             Moved
 //!          | 03                             Cancelled
 //!          | 04                             Deferred
 //!          | 05 stamp:u64le RESP bytes      Stamped
 //! ```
 //!
-//! A sender without [`FLAG_TAGGED`] gets the forms of the formats before 4, which only the command tells apart:
-//!
-//! | outcome | command | form |
-//! |---|---|---|
-//! | WouldBlock | a blocking command | no bytes, or `00 ( len:varint bytes )+` |
-//! | Moved | a script | `00 slot:u16le` |
-//! | Moved | a command on shards | the error `TRYAGAIN` |
-//! | Cancelled | STOPWAITING | `+OK` |
+//! A sender without [`FLAG_TAGGED`] gets the error `TRYAGAIN` in the place of `Moved`.
 
 use bytes::Bytes;
-use topology::Slot;
 
 use super::{FLAG_TAGGED, Flags, put_bytes, take_bytes};
-use crate::{CommandError, GroupCommand, Spec, error::NamespaceError};
+use crate::{CommandError, error::NamespaceError};
 
-const UNTAGGED: u8 = 0;
 const WOULD_BLOCK: u8 = 1;
 const MOVED: u8 = 2;
 const CANCELLED: u8 = 3;
 const DEFERRED: u8 = 4;
 const STAMPED: u8 = 5;
-const OK: &[u8] = b"+OK\r\n";
 
 /// The outcome of one command. Apart from [`Outcome::Reply`], no client sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,8 +30,8 @@ pub enum Outcome {
     /// The blocking command has no data yet. Unless `args` is empty, it must wait with these arguments, which keep
     /// the meaning that its own had at this attempt.
     WouldBlock { args: Vec<Bytes> },
-    /// The command changed nothing and must be routed again: to the group of `slot`, or else by a newer topology.
-    Moved { slot: Option<Slot> },
+    /// The command changed nothing and must be routed again, by a newer topology.
+    Moved,
     /// The blocked command of this session was not served, and no longer waits.
     Cancelled,
     /// The command changed nothing, because it or an earlier one of its run needs a key that is not at hand.
@@ -53,27 +43,21 @@ pub enum Outcome {
 impl Outcome {
     /// Appends the outcome of a command that has these flags.
     pub fn encode(&self, flags: Flags, out: &mut Vec<u8>) {
-        let is_tagged = flags & FLAG_TAGGED != 0;
-        let tag = |tag| if is_tagged { tag } else { UNTAGGED };
         match self {
             Self::Reply(reply) => out.extend_from_slice(reply),
             Self::WouldBlock { args } => {
-                out.extend((is_tagged || !args.is_empty()).then_some(tag(WOULD_BLOCK)));
+                out.push(WOULD_BLOCK);
                 args.iter().for_each(|arg| put_bytes(out, arg));
             }
-            Self::Moved { slot: Some(slot) } => {
-                out.push(tag(MOVED));
-                out.extend_from_slice(&slot.number().to_le_bytes());
-            }
-            Self::Moved { slot: None } if is_tagged => out.push(MOVED),
-            Self::Moved { slot: None } => {
+            Self::Moved if flags & FLAG_TAGGED != 0 => out.push(MOVED),
+            Self::Moved => {
                 resp::encode(
                     &CommandError::from(NamespaceError::Changing).into(),
                     resp::Protocol::Resp2,
                     out,
                 );
             }
-            Self::Cancelled => out.extend_from_slice(if is_tagged { &[CANCELLED] } else { OK }),
+            Self::Cancelled => out.push(CANCELLED),
             Self::Deferred => out.push(DEFERRED),
             Self::Stamped { stamp, reply } => {
                 out.push(STAMPED);
@@ -96,23 +80,16 @@ impl Outcome {
         }
     }
 
-    /// Decodes the outcome of the command `spec`, in either form.
-    pub fn decode(spec: &Spec, bytes: Bytes) -> Self {
-        let would_block = |mut rest: &[u8]| {
-            let args = std::iter::from_fn(|| Some(bytes.slice_ref(take_bytes(&mut rest).ok()?)));
-            Self::WouldBlock { args: args.collect() }
-        };
-        match (&bytes[..], spec.group_command()) {
-            ([], _) => would_block(&[]),
-            ([WOULD_BLOCK, rest @ ..], _) => would_block(rest),
-            ([UNTAGGED, rest @ ..], _) if spec.timeout.is_some() => would_block(rest),
-            ([MOVED | UNTAGGED, slot @ ..], _) => {
-                Self::Moved { slot: slot.try_into().ok().map(u16::from_le_bytes).and_then(Slot::new) }
+    /// Decodes the outcome of a command that was sent outside a run.
+    pub fn decode(bytes: Bytes) -> Self {
+        match &bytes[..] {
+            [WOULD_BLOCK, rest @ ..] => {
+                let mut rest = rest;
+                let args = std::iter::from_fn(|| Some(bytes.slice_ref(take_bytes(&mut rest).ok()?)));
+                Self::WouldBlock { args: args.collect() }
             }
-            (error, Some(GroupCommand::Spread)) if error.starts_with(b"-TRYAGAIN") => {
-                Self::Moved { slot: None }
-            }
-            ([CANCELLED], _) | (OK, Some(GroupCommand::StopWaiting)) => Self::Cancelled,
+            [MOVED] => Self::Moved,
+            [CANCELLED] => Self::Cancelled,
             _ => Self::Reply(bytes),
         }
     }
@@ -129,32 +106,25 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Id, namespace::TASK};
+
+    fn decoded(outcome: &Outcome, flags: Flags) -> Outcome {
+        let mut bytes = Vec::new();
+        outcome.encode(flags, &mut bytes);
+        Outcome::decode(bytes.into())
+    }
 
     #[test]
-    fn outcomes_survive_the_round_trip_and_keep_their_untagged_forms() {
-        let moved = |slot| Outcome::Moved { slot };
-        let cases: [(Id, Outcome, &[u8]); 5] = [
-            (Id::Blpop, Outcome::WouldBlock { args: Vec::new() }, b""),
-            (Id::Xread, Outcome::WouldBlock { args: vec!["k".into()] }, b"\0\x01k"),
-            (Id::Eval, moved(Slot::new(16_383)), b"\0\xff\x3f"),
-            (TASK, moved(None), b"-TRYAGAIN The namespaces of the cluster are changing\r\n"),
-            (Id::StopWaiting, Outcome::Cancelled, OK),
-        ];
-        for (id, outcome, untagged) in cases {
-            for flags in [0, FLAG_TAGGED] {
-                let mut bytes = Vec::new();
-                outcome.encode(flags, &mut bytes);
-                assert_eq!(bytes == untagged, flags == 0, "{outcome:?}");
-                assert_eq!(Outcome::decode(id.spec(), bytes.into()), outcome);
-            }
+    fn outcomes_survive_the_round_trip() {
+        let waits = [Vec::new(), vec!["k".into()]].map(|args| Outcome::WouldBlock { args });
+        let replies = ["+OK\r\n", "_\r\n", "-TRYAGAIN later\r\n"].map(|reply| Outcome::Reply(reply.into()));
+        for outcome in waits.into_iter().chain(replies).chain([Outcome::Moved, Outcome::Cancelled]) {
+            assert_eq!(decoded(&outcome, FLAG_TAGGED), outcome);
         }
     }
 
     #[test]
-    fn no_reply_of_a_script_is_taken_for_another_outcome() {
-        for reply in ["+OK\r\n", ":1\r\n", "_\r\n", "-TRYAGAIN later\r\n"] {
-            assert_eq!(Outcome::decode(Id::Eval.spec(), reply.into()), Outcome::Reply(reply.into()));
-        }
+    fn a_sender_that_reads_no_tags_is_told_to_try_again() {
+        let error = "-TRYAGAIN The namespaces of the cluster are changing\r\n";
+        assert_eq!(decoded(&Outcome::Moved, 0), Outcome::Reply(error.into()));
     }
 }

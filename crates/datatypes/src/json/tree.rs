@@ -17,7 +17,6 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use topology::Feature;
 
 use super::DEPTH_MAX;
 use crate::key::{self, KeyBuf, PART_PREFIX};
@@ -401,7 +400,7 @@ impl Tree {
         if positions.is_empty() {
             return Ok(removed);
         }
-        if positions.start > 0 || positions.end == array.len || !kv.format().allows(Feature::ArrayOffsets) {
+        if positions.start > 0 || positions.end == array.len {
             removed = self.split_off(kv, array, positions.start)?;
             self.append(kv, array, removed.split_off((positions.end - positions.start) as usize))?;
             return Ok(removed);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Stream;
 use super::group::{Consumer, Group};
 use super::id::StreamId;
-use super::order::{ORDERED_FROM, wants_order};
+use super::order::ORDERED_FROM;
 use super::parts::owned;
 use super::pending::Pending;
 use crate::kv::{KvMut, StoreError};
@@ -134,7 +134,7 @@ impl GroupEdit {
         self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
         self.modified = true;
         // A group that was already larger in an earlier format waits for its first CLAIM.
-        if self.group.pending == ORDERED_FROM && wants_order(kv, self.group.pending) {
+        if self.group.pending == ORDERED_FROM {
             self.keep_order(kv)?;
         }
         Ok(())

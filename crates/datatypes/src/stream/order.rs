@@ -6,7 +6,6 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use topology::Feature;
 
 use super::parts::{owned, scan};
 use super::{Group, GroupEdit, Pending, Stream, StreamEntry, StreamId};
@@ -18,11 +17,6 @@ const PAGE_MAX: usize = 256;
 
 /// The number of pending entries from which on a group keeps the order unasked.
 pub(super) const ORDERED_FROM: u64 = 1000;
-
-/// Returns true if a group with this many pending entries should keep their order.
-pub(super) fn wants_order(kv: &dyn KvMut, pending: u64) -> bool {
-    pending >= ORDERED_FROM && kv.format().allows(Feature::Redis8)
-}
 
 /// The callback of a walk over the pending entries that the stream still has.
 type VisitDelivered<'a> = dyn FnMut(StreamEntry, Pending) -> ControlFlow<()> + 'a;

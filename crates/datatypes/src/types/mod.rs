@@ -19,7 +19,6 @@ mod vector_set;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use topology::Feature;
 
 use self::export::Chunks;
 use crate::array::ArrayValue;
@@ -128,16 +127,6 @@ impl Value<'_> {
             Self::Array(_) => Type::Array,
             Self::Bloom(_) => Type::Bloom,
             Self::VectorSet(_) => Type::VectorSet,
-        }
-    }
-
-    /// Returns the feature that storing the value needs, if not every format has it.
-    pub fn feature(&self) -> Option<Feature> {
-        match self {
-            Self::VectorSet(_) => Some(Feature::Search),
-            Self::Array(_) | Self::Bloom(_) => Some(Feature::Redis8),
-            Self::Stream(stream) if stream.is_recent() => Some(Feature::Redis8),
-            _ => None,
         }
     }
 

@@ -10,6 +10,8 @@ use crate::{
 
 const WAITS: &str = "the cluster keeps its older data format until this process is upgraded, and refuses \
     commands that need the new one";
+const TOO_OLD: &str =
+    "the cluster was stored by an older version, and serves no keys until this process is upgraded";
 
 pub(super) fn newest(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
@@ -34,7 +36,13 @@ fn fault(state: &ClusterState, behind: &BehindFormat) -> Fault {
         }
         _ => start,
     };
-    Fault::warning(format!("{process} {what}")).because(WAITS).next(next)
+    let what = format!("{process} {what}");
+    let fault = if state.is_too_old() {
+        Fault::error(what).because(TOO_OLD)
+    } else {
+        Fault::warning(what).because(WAITS)
+    };
+    fault.next(next)
 }
 
 #[cfg(test)]

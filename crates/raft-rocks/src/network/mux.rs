@@ -201,9 +201,6 @@ impl Mux {
         }
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return Ok(()) };
-        if frame.joins_pieces {
-            connection.outbox.allow_pieces();
-        }
         for RaftItem { stream, kind, payload, .. } in frame.items {
             let kind = RaftKind::try_from(kind).map_err(|_| UnexpectedKind)?;
             let ended = match connection.routes.get(&stream) {

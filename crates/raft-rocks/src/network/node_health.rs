@@ -229,7 +229,7 @@ impl NodeHealth {
 }
 
 /// Returns the offset of a wall clock from the monotonic time `now`. Returns `None` for an implausible clock,
-/// such as the 0 of meta nodes and earlier builds.
+/// such as the 0 of meta nodes.
 fn offset(clock_ms: u64, now: i64) -> Option<i64> {
     (1..CLOCK_MS_END).contains(&clock_ms).then(|| clock_ms as i64 - now)
 }

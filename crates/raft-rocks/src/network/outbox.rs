@@ -21,8 +21,6 @@ pub(super) const FRAME_BYTES: usize = proto::pieces::PIECE_BYTES;
 struct State {
     items: VecDeque<RaftItem>,
     closed: bool,
-    /// True once the peer has said that it joins pieces.
-    sends_pieces: bool,
     waker: Option<Waker>,
 }
 
@@ -40,10 +38,10 @@ impl Outbox {
             if state.closed {
                 return false;
             }
-            if state.sends_pieces && !outgoing.rest.is_empty() {
-                state.items.extend(outgoing.cut());
+            if outgoing.rest.is_empty() {
+                state.items.push_back(outgoing.item);
             } else {
-                state.items.push_back(outgoing.whole());
+                state.items.extend(outgoing.cut());
             }
             state.waker.take()
         };
@@ -51,10 +49,6 @@ impl Outbox {
             waker.wake();
         }
         true
-    }
-
-    pub fn allow_pieces(&self) {
-        self.0.lock().sends_pieces = true;
     }
 
     /// Drops the queued items of one stream.

@@ -30,16 +30,6 @@ impl Outgoing {
         rest.insert(0, item.payload.clone());
         pieces::cut(rest).map(move |(payload, remaining)| RaftItem { payload, remaining, ..item })
     }
-
-    /// Returns one item with the whole payload, which is copied if it has a rest.
-    pub fn whole(self) -> RaftItem {
-        let Self { item, mut rest } = self;
-        if rest.is_empty() {
-            return item;
-        }
-        rest.insert(0, item.payload);
-        RaftItem { payload: rest.concat().into(), ..item }
-    }
 }
 
 /// The stream and kind of the last item that has arrived on a connection, and the pieces of its payload so far.
@@ -81,7 +71,8 @@ mod tests {
         assert_eq!(pieces[1].payload.as_ptr(), outgoing.rest[0].as_ptr());
         let mut joiner = Joiner::default();
         let joined: Vec<_> = pieces.into_iter().filter_map(|piece| joiner.join(piece).unwrap()).collect();
-        assert!(joined == [outgoing.whole()]);
+        let payload = [&[outgoing.item.payload.clone()], &outgoing.rest[..]].concat().concat().into();
+        assert!(joined == [RaftItem { payload, ..outgoing.item }]);
     }
 
     #[test]

@@ -313,7 +313,7 @@ impl Connection {
     }
 }
 
-/// The payload of `Closed` from a node that does not host the replica. Earlier builds send none.
+/// The payload of `Closed` from a node that does not host the replica.
 const NOT_HOSTED: &[u8] = &[1];
 
 /// Returns true if the sender of a reply does not host the replica that was asked.

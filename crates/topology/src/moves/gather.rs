@@ -47,6 +47,6 @@ pub fn gather(
         slots.sort_by_key(|hot| Reverse(hot.loans_per_s));
         slots.truncate(GATHERED_MAX.saturating_sub(gathered.values().filter(|it| **it == home).count()));
         let wish = Wish::Move(SlotSet::from_slots(slots.iter().map(|hot| hot.slot)), home);
-        plan(state, facts, &wish, false).ok().filter(|it| !it.request.moves.is_empty()).map(|it| (home, it))
+        plan(state, facts, &wish).ok().filter(|it| !it.request.moves.is_empty()).map(|it| (home, it))
     })
 }

@@ -170,11 +170,6 @@ pub enum MoveRefused {
     #[error("group {0} has fewer than two slots, so it cannot be split; give its keys different hash tags")]
     TooFewSlots(GroupId),
     #[error(
-        "commands with keys in different groups fail until every process runs {}; finish the upgrade, or add --force",
-        version_for(Feature::Loans.format().0)
-    )]
-    CannotLend,
-    #[error(
         "storage node {store} would get about {} MiB and has room for {} MiB; free some space, or add a server",
         needed.div_ceil(1 << 20),
         room >> 20

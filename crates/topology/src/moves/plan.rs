@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{Destination, Move, MovePhase, MoveRefused, MovesRequest, RequestedMove, gather::HotSlot};
-use crate::{ClusterState, Feature, GroupId, MoveId, SLOT_COUNT, SlotSet, StoreId, host_of};
+use crate::{ClusterState, GroupId, MoveId, SLOT_COUNT, SlotSet, StoreId, host_of};
 
 /// The most groups that growing makes.
 const GROUPS_MAX: usize = 1024;
@@ -81,8 +81,8 @@ impl Facts {
     }
 }
 
-/// Plans a wish. With `force`, a group may be divided although groups cannot lend each other keys yet.
-pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Result<Plan, MoveRefused> {
+/// Plans a wish.
+pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish) -> Result<Plan, MoveRefused> {
     state.check_movable()?;
     if facts.groups.values().any(|group| group.is_loading) {
         return Err(MoveRefused::Restoring);
@@ -98,10 +98,6 @@ pub fn plan(state: &ClusterState, facts: &Facts, wish: &Wish, force: bool) -> Re
         Wish::Grow(groups) => planner.grow(*groups),
         Wish::Shrink(groups) => planner.shrink(*groups),
     }?;
-    let divides = |it: &RequestedMove| it.slots != state.groups[&it.source].slots;
-    if !force && !state.allows(Feature::Loans) && planner.plan.request.moves.iter().any(divides) {
-        return Err(MoveRefused::CannotLend);
-    }
     planner.check_room()?;
     Ok(planner.plan)
 }
@@ -129,7 +125,7 @@ pub fn automatic(state: &ClusterState, facts: &Facts, bytes_max: u64) -> Option<
     };
     due.retain(|(_, it)| it.bytes > bytes_max || is_main_load(it));
     due.into_iter().find_map(|(&id, it)| {
-        let plan = plan(state, facts, &Wish::Split(id), false).ok()?;
+        let plan = plan(state, facts, &Wish::Split(id)).ok()?;
         let moved: u64 = plan.request.moves.iter().map(|part| facts.bytes_of(state, id, &part.slots)).sum();
         // A group whose size comes from one slot would be split again and again.
         let divides_data = moved.min(it.bytes.saturating_sub(moved)) >= it.bytes / 10;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Observed;
-use crate::{ClusterState, Command, Feature, Group, Replica};
+use crate::{ClusterState, Command, Group, Replica};
 
 /// The least difference between two round trips that is worth a change of leader, in microseconds.
 const MARGIN_US: u64 = 20_000;
@@ -21,7 +21,7 @@ pub(super) fn next_step(state: &ClusterState, observed: &Observed) -> Option<Com
         };
         replicas.extend(group.replicas.iter().filter(is_distant).map(|replica| replica.id));
     }
-    (replicas != *known && state.allows(Feature::LeaderPlaces)).then_some(Command::SetDistant { replicas })
+    (replicas != *known).then_some(Command::SetDistant { replicas })
 }
 
 /// Returns the microseconds in which a replica hears from enough others for a majority, if that is known.

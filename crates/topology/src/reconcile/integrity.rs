@@ -2,14 +2,11 @@
 
 use super::Observed;
 use crate::{
-    ClusterState, Command, Feature, Group, GroupId, Replica,
+    ClusterState, Command, Group, GroupId, Replica,
     integrity::{DIFFERS, majority},
 };
 
 pub(super) fn next_steps(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    if !state.allows(Feature::Integrity) {
-        return Vec::new();
-    }
     let mut steps: Vec<_> =
         state.groups.iter().filter_map(|(&id, group)| renewal(observed, id, group)).collect();
     let is_equal = |group: &Group| {

@@ -13,8 +13,8 @@ mod spread;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId,
-    Version, moves::MoveReport, namespace,
+    ClusterState, Command, FORMAT, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId, Version,
+    moves::MoveReport, namespace,
 };
 
 /// The maximum number of dead proxies without slots or other settings that stay in the state; the rest are
@@ -113,6 +113,12 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
         let cluster_id = observed.fresh_cluster_id.clone();
         return vec![Command::Init { cluster_id, replication: policy.replication, format: FORMAT }];
     }
+    let next_format = observed.format.min(FORMAT);
+    if state.format < next_format {
+        return vec![Command::RaiseFormat { format: next_format }];
+    } else if state.is_too_old() {
+        return Vec::new();
+    }
     let liveness = proxy_liveness(state, observed);
     if !liveness.is_empty() {
         return liveness;
@@ -120,10 +126,6 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
     let renewed = renewed(state, observed);
     if !renewed.is_empty() {
         return renewed;
-    }
-    let next_format = observed.format.min(FORMAT);
-    if state.format < next_format {
-        return vec![Command::RaiseFormat { format: next_format }];
     }
     let mut steps: Vec<Command> = Vec::new();
     steps.extend(announcement(state, observed, policy));
@@ -165,7 +167,7 @@ fn proxy_liveness(state: &ClusterState, observed: &Observed) -> Vec<Command> {
 /// Returns the command that makes a new cluster announce one master, or that moves this master next to the leader
 /// of the first group.
 fn announcement(state: &ClusterState, observed: &Observed, policy: &Policy) -> Option<Command> {
-    if state.slots_by_hand || !state.allows(Feature::Settings) {
+    if state.slots_by_hand {
         return None;
     }
     if !state.one_master {
@@ -260,9 +262,6 @@ fn can_lose_stores(
 
 /// Returns commands that record new zones, and the loads that have clearly changed.
 fn facts(state: &ClusterState, observed: &Observed) -> Vec<Command> {
-    if !state.allows(Feature::Moves) {
-        return Vec::new();
-    }
     let zones =
         observed.zones.iter().filter(|(id, zone)| state.stores.get(id).is_some_and(|it| it.zone != **zone));
     let has_changed = |(id, load): &(GroupId, u32)| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{LeaderReport, Observed};
-use crate::{ClusterState, Command, Feature, Group, Replica, ReplicaId, StoreId};
+use crate::{ClusterState, Command, Group, Replica, ReplicaId, StoreId};
 
 /// Returns commands that replace replicas on lost or draining stores, add missing replicas, and balance
 /// replicas over stores. Each group changes one replica at a time, and only while its others are healthy.
@@ -35,7 +35,7 @@ pub(super) fn next_steps(state: &ClusterState, observed: &Observed) -> Vec<Comma
             None => Command::AddReplica { group: id, store },
         });
     }
-    if steps.is_empty() && are_settled && state.allows(Feature::StoreLifeCycle) {
+    if steps.is_empty() && are_settled {
         steps.extend(spread(state, observed, &load).or_else(|| balance(state, observed, &load)));
     }
     steps

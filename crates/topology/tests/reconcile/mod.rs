@@ -179,10 +179,10 @@ fn the_format_is_raised_once_all_processes_support_it() {
     let mut model = Model::new(1);
     model.state.format = 0;
     (1..=3).for_each(|id| model.add_store(id, &format!("s{id}")));
-    model.settle();
+    assert_eq!(model.settle(), [], "nothing is done in a format that is too old");
     assert_eq!(model.state.format, 0, "somebody has not said that it reads more");
     let steps = model.settle_seeing(|observed| observed.format = FORMAT + 1);
-    assert_eq!(steps, [Command::RaiseFormat { format: FORMAT }]);
+    assert_eq!(steps[0], Command::RaiseFormat { format: FORMAT });
     assert_eq!(model.state.format, FORMAT);
 }
 

@@ -128,7 +128,7 @@ impl KeyRequest {
                         let reply = resp::parse(&bytes, self.caller.protocol).ok().flatten();
                         replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
                     }
-                    Ok(Outcome::Moved { .. }) => left.extend(slots),
+                    Ok(Outcome::Moved) => left.extend(slots),
                     Ok(other) => replies.push(other.into_reply()),
                     Err(error) => replies.push(error.into()),
                 }

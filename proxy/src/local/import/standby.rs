@@ -9,7 +9,7 @@ use import::live::{Job, Status, standby::OwnTls};
 use proto::v1::StandbyUsers;
 use resp::Reply;
 use tokio::time::{Instant, sleep};
-use topology::{Feature, UsersChange};
+use topology::UsersChange;
 
 use super::{host, own_client, parameter, refusal, regions, status, sweep::sweep_spool};
 use crate::{
@@ -34,9 +34,6 @@ pub async fn attend(worker: Rc<Worker>) {
     let mut took_writes = false;
     loop {
         sleep(POLL).await;
-        if worker.cluster.require(Feature::Standby).is_err() {
-            continue;
-        }
         let status = status(&groups).await;
         if let Some(status) = &status {
             let follows = status.is_standby() && !status.notes.stopped;
@@ -107,7 +104,6 @@ pub(super) fn own_tls(worker: &Worker, is_demanded: bool) -> Result<OwnTls, Repl
 
 /// Checks that the client may change users. A standby's marker decides who they are, and has a password.
 pub(super) fn admit(ctx: &ClientContext) -> Result<(), Reply> {
-    ctx.worker.cluster.require(Feature::Standby)?;
     ctx.session.access.check(0, Id::AclSetuser.spec(), &[b"setuser", b"default"]).map_err(|_| {
         Reply::error(
             "NOPERM a standby has the users of its origin, so steering it needs the permission +acl|setuser",

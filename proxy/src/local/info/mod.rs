@@ -333,7 +333,6 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
         sum.hits += hits;
         sum.misses += misses;
         sum.disk = sum.disk.into_iter().chain(disk(&answer)).min_by_key(|&[_, free, _]| free);
-        // Storage nodes of earlier versions report neither the used bytes nor the mean TTL.
         sum.used_bytes += number(USED_BYTES_AT).unwrap_or(0);
         for (db, [keys_at, expires_at, ttl_at]) in (0..).map(positions_of).enumerate() {
             let (Some(keys), Some(expires)) = (number(keys_at), number(expires_at)) else { break };
@@ -371,13 +370,13 @@ fn number(answer: &Reply, at: usize) -> Option<u64> {
     }
 }
 
-/// Returns a number of the nested array that ends a group's statistics, or 0 for a group of an earlier version.
+/// Returns a number of the nested array that ends a group's statistics, or 0 if it is missing.
 fn about_fields(answer: &Reply, at: usize) -> u64 {
     let Reply::Array(numbers) = answer else { return 0 };
     numbers.last().and_then(|nested| number(nested, at)).unwrap_or(0)
 }
 
-/// Returns the figures of a leader's disk, which come before the last nested array unless it has an earlier version.
+/// Returns the figures of a leader's disk, which come before the last nested array.
 fn disk(answer: &Reply) -> Option<[u64; 3]> {
     let Reply::Array(numbers) = answer else { return None };
     let nested = numbers.iter().nth_back(1)?;

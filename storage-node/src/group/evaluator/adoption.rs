@@ -6,7 +6,7 @@ use bytes::Bytes;
 use datatypes::key;
 use proto::v1::Refusal;
 use tonic::Status;
-use topology::{Feature, SlotSet};
+use topology::SlotSet;
 
 use super::{Evaluator, Role};
 use crate::group::{
@@ -28,9 +28,6 @@ impl Evaluator {
             return;
         }
         self.role = Role::Serving(*leader, facts.clone());
-        if !facts.format.allows(Feature::LoggedFacts) {
-            return;
-        }
         let logged = self.logged_facts.as_deref();
         if !logged.is_some_and(|logged| logged.stand_for(facts)) {
             // The last room of the logs is for reads and deletions.

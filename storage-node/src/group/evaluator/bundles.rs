@@ -7,7 +7,7 @@ use planted::Bug;
 use proto::v1::{Batch, ImportPhase, Refusal, Share};
 use tokio::time::Instant;
 use topology::{
-    Feature, GroupId,
+    GroupId,
     namespace::{Phase, name_of},
 };
 
@@ -94,8 +94,7 @@ impl Evaluator {
 
     /// Returns true unless the group's state rules bundles out.
     fn allows_bundles(&mut self) -> bool {
-        self.format().allows(Feature::Bundles)
-            && !self.executor.room.is_last
+        !self.executor.room.is_last
             && self.executor.slot_states.all_serve()
             && self.pending.import_phase() == ImportPhase::NoImport
     }

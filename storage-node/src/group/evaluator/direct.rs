@@ -19,7 +19,6 @@ use std::{
 use commands::{Handler, flags::flag, wire};
 use parking_lot::Mutex;
 use proto::v1::Batch;
-use topology::Format;
 
 use super::{Evaluator, wait::Event};
 use crate::{
@@ -37,8 +36,6 @@ use crate::{
 const COMMANDS_MAX: usize = 4;
 /// The most bytes of commands in a direct read, which limits the keys of a command like MGET.
 const BYTES_MAX: usize = 1 << 10;
-/// The first format in which no proxy sends a read behind an unanswered write of the same connection.
-const OVERTAKING_SINCE: Format = Format(9);
 
 /// The place in which a lent evaluator waits. It is empty while the evaluator's task has the evaluator.
 #[derive(Default)]
@@ -126,9 +123,6 @@ impl Evaluator {
         // Read the clock before checking the lease, as for any other batch.
         self.advance_time();
         if !self.may_be_lent() || !self.holds_lease() {
-            return None;
-        }
-        if self.format() < OVERTAKING_SINCE && !shared.inbox.is_empty() {
             return None;
         }
         let state = shared.state.try_lock()?;

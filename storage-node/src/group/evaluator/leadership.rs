@@ -110,7 +110,6 @@ impl Evaluator {
             self.role = Role::Serving(leader, facts);
             self.logged_facts = logged.map(Arc::new);
             self.follow_move(record);
-            self.log_format = state.applied.format;
             shared.node.health.record_logged_time(state.applied.time_ms);
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());
             self.pending.begin(&state);

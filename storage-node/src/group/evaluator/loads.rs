@@ -16,7 +16,7 @@ use crate::group::{
     observers::Watches,
     queues::{LoadAnswer, LoadRequest, LoadTarget, OpenLoans},
     slot_states::{self, SlotStates},
-    view::{Cause, ClusterFacts, Rejection},
+    view::{Cause, Rejection},
 };
 
 /// The answer to a load, which waits until the entry `due` is settled.
@@ -76,12 +76,12 @@ impl Evaluator {
     /// Prepares for writes that belong to no batch. The replies of the previous batch do not count against them.
     pub(super) fn begin_own_writes(&mut self) {
         self.pending.effects().begin_batch();
-        self.pending.follow_cluster(ClusterFacts { format: self.format(), ..self.role.facts().for_views() });
+        self.pending.follow_cluster(self.role.facts().for_views());
     }
 
     /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
     pub(super) fn run_step(&mut self, step: impl FnOnce(&mut LoadTarget<'_>) -> LoadAnswer) -> LoadAnswer {
-        let (shared, format) = (self.shared.clone(), self.format());
+        let (shared, format) = (self.shared.clone(), self.role.facts().format);
         // An entry is written twice: to the log, and later to RocksDB.
         let room_bytes = (shared.node.disk_space.bytes() / 2)
             .min(self.measure_room().bytes)

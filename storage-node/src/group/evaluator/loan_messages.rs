@@ -16,7 +16,7 @@ use datatypes::{StoreError, database, key};
 use planted::Bug;
 use proto::v1::{ImportPhase, LoanLend, LoanMessage, LoanName, LoanRequest, loan_message::Body};
 use tokio::time::Instant;
-use topology::{Feature, GroupId};
+use topology::GroupId;
 
 use super::{Evaluator, time::AHEAD_MAX_MS};
 use crate::{
@@ -150,7 +150,7 @@ impl Evaluator {
                 if self.pending.is_empty() {
                     self.loan_messages.lingering = Some((self.pending.entry_seq(), now + LINGER));
                 }
-                self.observers.awaited.writer = self.format().allows(Feature::ReservedKeys).then_some(from);
+                self.observers.awaited.writer = Some(from);
                 let taken = self.without_batch(state, |mut execution| execution.take_back(&returned));
                 self.observers.awaited.writer = None;
                 if returned.number != 0 {

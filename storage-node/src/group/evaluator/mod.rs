@@ -47,7 +47,7 @@ use proto::v1::Refusal;
 use raft_rocks::{CommittedLeaderId, Raft};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
-use topology::{Format, moves::MoveStage};
+use topology::moves::MoveStage;
 
 use self::{
     admission::SessionSeqs,
@@ -97,8 +97,6 @@ pub struct Evaluator {
     machine: StateMachine,
     role: Role,
     serving_since: Instant,
-    /// The newest format that the cluster was known to write when the last entry was proposed.
-    log_format: Format,
     /// The facts at the end of the log.
     logged_facts: Option<Arc<Facts>>,
     time: GroupTime,
@@ -143,7 +141,6 @@ impl Evaluator {
         Self {
             role: Role::Follower,
             serving_since: Instant::now(),
-            log_format: Format::default(),
             logged_facts: None,
             time: GroupTime::new(0, Instant::now()),
             backlog: VecDeque::new(),
@@ -316,15 +313,9 @@ impl Evaluator {
         }
     }
 
-    /// Returns the header of the entry that is about to be proposed, and remembers its format.
-    fn next_header(&mut self, leader: CommittedLeaderId) -> EntryHeader {
-        self.log_format = self.format();
-        EntryHeader { term: leader.term, time_ms: self.time.now_ms(), format: self.log_format }
-    }
-
-    /// Returns the newest format that the cluster is known to write.
-    fn format(&self) -> Format {
-        self.log_format.max(self.role.facts().format)
+    /// Returns the header of the entry that is about to be proposed.
+    fn next_header(&self, leader: CommittedLeaderId) -> EntryHeader {
+        EntryHeader { term: leader.term, time_ms: self.time.now_ms() }
     }
 
     /// Settles the oldest entry in flight and sends its replies and notifications, or steps down if it

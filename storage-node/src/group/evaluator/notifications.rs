@@ -3,7 +3,6 @@
 use std::mem::take;
 
 use proto::v1::{ImportPhase, Publication, Refusal};
-use topology::Feature;
 
 use super::{
     Evaluator,
@@ -49,8 +48,7 @@ impl Evaluator {
         // A revert waits until the origin has reached the end of the journal, so that end must stand still.
         let is_wanted = self.is_serving()
             && self.pending.journal().head.is_followed(self.time.now_ms())
-            && self.pending.import_phase() != ImportPhase::ImportReturning
-            && self.format().allows(Feature::JournalParts);
+            && self.pending.import_phase() != ImportPhase::ImportReturning;
         self.shared.messages.set_open(is_wanted);
         let mut room = None;
         while is_wanted

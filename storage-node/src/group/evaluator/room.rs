@@ -6,7 +6,6 @@ use commands::{flags::flag, wire};
 use proto::v1::{Batch, LoanReturn};
 use raft_rocks::{Member, QuorumRoom, Raft, log::Reservation, quorum_room};
 use tokio::time::Instant;
-use topology::Feature;
 
 use super::Evaluator;
 use crate::group::{
@@ -108,8 +107,7 @@ impl Evaluator {
             .filter_map(|command| commands::by_id(command.id));
         let is_useful =
             batch.commands.is_empty() || specs.any(|spec| spec.is_write() && !spec.flags.has(flag::DENYOOM));
-        self.format().allows(Feature::DiskFull)
-            && (!is_useful || room <= disk_bytes(self.pending.len() + batch.commands.len()) + HEADER_BYTES)
+        !is_useful || room <= disk_bytes(self.pending.len() + batch.commands.len()) + HEADER_BYTES
     }
 
     /// Returns true if a write batch may not fit on this node's disk, and a replica with room is about to take

@@ -9,7 +9,6 @@
 //! otherwise keys would expire early until the correct clock had caught up.
 
 use tokio::time::Instant;
-use topology::Feature;
 
 use super::{Evaluator, idle_sessions::IdleSessions};
 
@@ -62,7 +61,7 @@ impl Evaluator {
         let (clock_ms, latest_ms) = shared.node.health.now_and_latest_ms();
         self.executor.latest_ms = latest_ms;
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
-        if ahead_ms > AHEAD_MAX_MS && self.format().allows(Feature::SettingTime) {
+        if ahead_ms > AHEAD_MAX_MS {
             tracing::warn!(
                 group = shared.group.0,
                 ahead_ms,

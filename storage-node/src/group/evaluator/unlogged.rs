@@ -12,7 +12,6 @@ use commands::{Id, wire};
 use planted::Bug;
 use proto::v1::Batch;
 use tokio::time::Instant;
-use topology::Feature;
 
 use super::{Evaluator, proposals::HeldReply};
 use crate::{
@@ -52,7 +51,6 @@ impl Evaluator {
             && (is_stored(&batch.session) || is_cancellation())
             && !batch.finished_sessions.iter().any(is_stored)
             && self.shared.settings.reads == Reads::Lease
-            && self.format().allows(Feature::UnloggedBatches)
     }
 
     /// Keeps the replies of a batch that is not logged, and has read from the entry `seen`. Returns the entry for which

@@ -5,7 +5,6 @@ use std::{collections::VecDeque, sync::atomic::Ordering::Relaxed, time::Duration
 use commands::wire;
 use proto::v1::Refusal;
 use tokio::time::Instant;
-use topology::Feature;
 
 use super::{Evaluator, batches::ENTRY_BYTES_MAX};
 use crate::group::{
@@ -75,13 +74,12 @@ impl Evaluator {
         // Only the oldest run may read on while the borrowed records of all take the memory of a whole command.
         let mut may_read = self.pending.loans().home.bytes() as u64 <= bytes_max;
         let mut is_first = true;
-        let may_divide = self.format().allows(Feature::DividedRuns);
         while let Some(ticket) = self.pending.loans().wait_queue.next(last) {
             if self.suspended.is_some() || self.pending.effects().len_with(0) >= ENTRY_BYTES_MAX {
                 return false;
             }
             last = Some(ticket);
-            if may_divide && self.pending.loans().should_divide(ticket, bytes_max) {
+            if self.pending.loans().should_divide(ticket, bytes_max) {
                 self.take_turn(state, ticket, Some(Failure::Deferred));
                 continue;
             }

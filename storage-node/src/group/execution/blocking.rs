@@ -16,7 +16,7 @@ use datatypes::{key, record};
 use planted::Bug;
 use proto::v1::{Batch, LoanAwait};
 use resp::Reply;
-use topology::{Feature, GroupId};
+use topology::GroupId;
 
 use super::{Execution, protocol, reply_of};
 use crate::group::{
@@ -154,13 +154,11 @@ impl Execution<'_> {
 
     /// Reserves the changed keys for the homes that were woken after the first `before`.
     fn reserve_for_woken(&mut self, before: usize) {
-        if self.facts.format.allows(Feature::ReservedKeys) {
-            for (home, head) in &self.observers.awaited.woken[before..] {
-                let loans = self.pending.loans();
-                // A home that has the key would not ask for it.
-                if loans.lender.borrower_of(head) != Some(*home) {
-                    loans.reserve(head, *home, self.time_ms);
-                }
+        for (home, head) in &self.observers.awaited.woken[before..] {
+            let loans = self.pending.loans();
+            // A home that has the key would not ask for it.
+            if loans.lender.borrower_of(head) != Some(*home) {
+                loans.reserve(head, *home, self.time_ms);
             }
         }
     }
@@ -179,9 +177,6 @@ impl Execution<'_> {
 
     /// Makes an attempt with the keys that are at hand, whichever batch has caused it.
     fn attempt_with_loans(&mut self, position: Position, head: &Bytes) -> Attempt {
-        if !self.facts.format.allows(Feature::Loans) {
-            return self.attempt(position, head);
-        }
         let loans = self.pending.loans();
         loans.access = loans.turn.as_ref().map_or(Access::Ordinary, |turn| Access::WaitQueue(turn.ticket));
         loans.reserved.is_retrying = true;

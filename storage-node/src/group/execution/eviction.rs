@@ -12,7 +12,7 @@ use datatypes::{
     slots,
 };
 use proto::v1::{Allowance, MemoryUse};
-use topology::{EvictionPolicy, Feature, SlotSet};
+use topology::{EvictionPolicy, SlotSet};
 
 use super::{Execution, reservoir::Reservoir};
 use crate::group::{assignment::Facts, view::Cause};
@@ -39,11 +39,10 @@ const EXPIRING_RARE: u64 = 8;
 /// Returns the allowance of a group that serves `slots`, or `None` without a bound. `told` is the last one from a proxy.
 /// Unless that is current, the other groups count as empty.
 pub(super) fn allowance(facts: &Facts, slots: &SlotSet, told: Option<Allowance>) -> Option<Allowance> {
-    let (even_share, maxmemory, slots) =
-        (facts.even_share(slots)?, facts.settings.maxmemory, slots.fingerprint());
-    let bytes = if facts.format.allows(Feature::Allowances) { maxmemory } else { even_share };
-    let current = told.filter(|told| (told.maxmemory, told.slots, bytes) == (maxmemory, slots, maxmemory));
-    current.or(Some(Allowance { maxmemory, slots, evicts_above: bytes, refuses_above: bytes }))
+    let maxmemory = Some(facts.settings.maxmemory).filter(|&bytes| bytes > 0)?;
+    let slots = slots.fingerprint();
+    let current = told.filter(|told| (told.maxmemory, told.slots) == (maxmemory, slots));
+    current.or(Some(Allowance { maxmemory, slots, evicts_above: maxmemory, refuses_above: maxmemory }))
 }
 
 /// The leader's state of eviction.

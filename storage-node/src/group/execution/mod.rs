@@ -394,7 +394,7 @@ impl Execution<'_> {
         };
         let here = task.shards.iter().all(|&slot| self.routing.slots().contains(slot));
         if !here || !task.name().is_some_and(|name| self.routing.is_namespace(name)) {
-            return Step::Declined(Outcome::Moved { slot: None }, 0);
+            return Step::Declined(Outcome::Moved, 0);
         }
         if self.lacks_memory(task.spec) {
             return Step::Done((Err(CommandError::OutOfMemory), 0));

@@ -17,7 +17,7 @@ use commands::{Id, journal::cursor::stamp_at};
 use planted::Planted;
 use proto::v1::{ChangeStream, JournalPart, Publication, SkippedData, WayBack};
 use resp::encode::{put_bulk, put_head};
-use topology::{Feature, Format, GroupId};
+use topology::GroupId;
 
 pub use self::head::{HEAD_KEY, Head};
 use self::{
@@ -150,7 +150,7 @@ impl Journal {
     }
 
     /// Adds the first `count` pending commands and the head to an entry that is being sealed.
-    pub fn seal(&mut self, count: usize, time_ms: u64, format: Format, effects: &mut EffectsBuilder) {
+    pub fn seal(&mut self, count: usize, time_ms: u64, effects: &mut EffectsBuilder) {
         if count == 0 && !self.is_changed {
             return;
         }
@@ -162,7 +162,7 @@ impl Journal {
         let mut units = marks.split_inclusive(|mark| mark.is_last).peekable();
         while let Some(unit) = units.next() {
             for (at, mark) in unit.iter().enumerate() {
-                if draft.commands.len() >= PART_BYTES && format.allows(Feature::JournalParts) {
+                if draft.commands.len() >= PART_BYTES {
                     let (commands, place) = draft.divide(at > 0);
                     self.store(commands, place, time_ms, effects);
                 }

@@ -7,7 +7,6 @@ use proto::v1::Settled;
 use search::Catalog;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use topology::Feature;
 
 use super::Replica;
 use crate::group::{LoadTarget, execution::scripts::cache as scripts, journal};
@@ -155,13 +154,8 @@ impl Replica {
     /// `is_final`, stored replies and derived records are left as they are.
     pub async fn settle(&self, is_final: bool, patience: Patience) -> Result<Settled, Status> {
         self.unless_stopped(async {
-            let begin = |group: &mut LoadTarget<'_>| {
-                Ok((group.format, group.time_ms, keys_for_other_groups(group.kv)?))
-            };
-            let (format, time_ms, kept) = self.step(begin).await?;
-            if !format.allows(Feature::ForgottenReplies) {
-                return Err(Status::unavailable("its leader has not taken up the cluster's format yet"));
-            }
+            let begin = |group: &mut LoadTarget<'_>| Ok((group.time_ms, keys_for_other_groups(group.kv)?));
+            let (time_ms, kept) = self.step(begin).await?;
             let sessions = self.shared.with_state(|state| state.sessions.with_replies());
             if is_final && !sessions.is_empty() {
                 sleep(REPLIES_KEPT).await;

@@ -12,7 +12,7 @@ use std::{
 use daemon::periodic::next_tick;
 use datatypes::System;
 use tokio::time::{Instant, sleep};
-use topology::{Feature, SLOT_COUNT};
+use topology::SLOT_COUNT;
 
 use crate::group::{machine::StateMachine, shared::Shared, store::garbage::BUCKET_SLOTS};
 
@@ -78,8 +78,7 @@ fn publish_sizes(shared: &Shared) {
 }
 
 async fn measure(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
-    // In an earlier format, the next entry would make the result useless.
-    if !shared.meta.is_known_to_allow(Feature::SlotSizes) || shared.state.lock().sizes.is_exact() {
+    if shared.state.lock().sizes.is_exact() {
         return Ok(());
     }
     let begun = Instant::now();
@@ -110,9 +109,6 @@ async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -
 
 /// Compacts the pieces of which a quarter or more was deleted.
 async fn reclaim(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
-    if !shared.meta.is_known_to_allow(Feature::SlotSizes) {
-        return Ok(());
-    }
     let (garbage, due) = {
         let mut state = shared.state.lock();
         let (garbage, held) =

@@ -100,7 +100,7 @@ impl ChangeSet {
 
     /// Splits off the changes before `mark` for an entry of their own, and adds their journal commands to its `effects`.
     pub fn split(&mut self, mark: ChangeMark, header: &EntryHeader, effects: &mut EffectsBuilder) -> Written {
-        self.journal.seal(mark.journal, header.time_ms, header.format, effects);
+        self.journal.seal(mark.journal, header.time_ms, effects);
         self.dequeued = self.dequeued.saturating_sub(mark.keys);
         let Notifications { events, invalidations, changed } = &mut self.notifications;
         let notifications = Notifications {

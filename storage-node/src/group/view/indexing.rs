@@ -15,7 +15,7 @@ use search::{
     Catalog, Error, Totals,
     backlog::{self, Slice},
 };
-use topology::{Feature, SLOT_COUNT, SlotSet, slot_of};
+use topology::{SLOT_COUNT, SlotSet, slot_of};
 
 use super::{Pending, View};
 use crate::group::{
@@ -151,7 +151,7 @@ impl View<'_> {
 
     /// Numbers the document of a borrowed key, which its lender knows by `name`, in one sequence with the group's own.
     pub(super) fn number_borrowed(&mut self, stored: &[u8], name: &Bytes) {
-        if self.covered_key(stored).is_some() && self.format().allows(Feature::Search) {
+        if self.covered_key(stored).is_some() {
             let number = self.overlay.indexing.next_number(self.overlay.facts.time_ms);
             self.overlay.loans.home.written.numbers.entry(name.clone()).or_insert(number);
         }

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use datatypes::kv::{Kv, KvMut, Savepoints, Splice, StoreError, Visit};
 use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView};
 use smallvec::SmallVec;
-use topology::{Feature, Format, Slot, SlotSet};
+use topology::{Format, Slot, SlotSet};
 
 use self::{
     cause::Rules,
@@ -516,7 +516,7 @@ impl KvMut for View<'_> {
     }
 
     fn swap_numbers(&mut self, a: u8, b: u8) -> bool {
-        if self.overlay.facts.is_moving() || !self.format().allows(Feature::DatabaseMaps) {
+        if self.overlay.facts.is_moving() {
             return false;
         }
         self.exchange_numbers(a, b);

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use datatypes::ReadView;
-use topology::{Feature, Format};
 
 use super::{
     Cause, DiskReads, DryRun, Lookups, Overlay, Progress, Rejection, UsageTable, View, Written,
@@ -43,8 +42,6 @@ pub struct EntryHeader {
     pub term: u64,
     /// The group time of the entry, in milliseconds.
     pub time_ms: u64,
-    /// The newest format that the cluster is known to write.
-    pub format: Format,
 }
 
 /// An encoded entry that is ready to be proposed.
@@ -310,7 +307,5 @@ fn encode(
     header: &EntryHeader,
 ) -> Bytes {
     overlay.counts.send(entry_seq, effects);
-    effects.in_first_format = !header.format.allows(Feature::CountsBySlot);
-    effects.omits_sizes = !header.format.allows(Feature::SlotSizes);
     effects.finish(header.term, header.time_ms)
 }

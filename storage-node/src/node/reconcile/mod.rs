@@ -100,7 +100,14 @@ impl Reconciler {
             self.libraries = Arc::new(AssignedLibraries::new(libraries.version, each));
         }
         if !update.state.is_empty() {
-            match serde_json::from_slice(&update.state) {
+            match serde_json::from_slice::<ClusterState>(&update.state) {
+                // Without the state, no replica of this node serves or writes.
+                Ok(state) if state.is_too_old() => {
+                    let way_out = topology::way_to_oldest_format();
+                    return tracing::warn!(
+                        "waits until the cluster's format is raised; if older processes run, {way_out}"
+                    );
+                }
                 Ok(state) => self.set_state(state),
                 Err(error) => return tracing::error!(%error, "cannot parse the cluster state from meta"),
             }

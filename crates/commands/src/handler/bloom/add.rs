@@ -7,7 +7,7 @@ use datatypes::number::{parse_f64, parse_i64};
 use datatypes::{Entry, Event, Keyspace, Type, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, expect_recent, keyspace, typed_entry};
+use super::super::{Outcome, keyspace, typed_entry};
 use super::NOT_FOUND;
 use crate::CommandError::{self, Specific};
 use crate::args::is;
@@ -42,7 +42,6 @@ impl Parameters {
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
     ) -> Result<BloomEdit<'a, 'kv>, CommandError> {
-        expect_recent(keyspace.format())?;
         let expansion = Some(self.expansion as u32).filter(|&factor| factor > 0);
         let header = Header::new(self.capacity as u64, self.error_rate.min(ERROR_RATE_MAX), expansion);
         let too_large =

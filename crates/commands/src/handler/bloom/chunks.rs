@@ -8,7 +8,7 @@ use datatypes::number::parse_i64;
 use datatypes::{ReadView, Type, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, count, expect_recent, keyspace, typed_entry};
+use super::super::{Outcome, count, keyspace, typed_entry};
 use super::{NOT_FOUND, open};
 use crate::CommandError::{self, Specific};
 use crate::{Args, Cx};
@@ -55,7 +55,6 @@ pub fn loadchunk(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
             filter.save();
         }
         None if iterator == 1 => {
-            expect_recent(keyspace.format())?;
             keyspace.create_bloom(entry, Header::decode(piece).ok_or(BAD_DATA)?, None)?.save();
         }
         None => return Err(NOT_FOUND),

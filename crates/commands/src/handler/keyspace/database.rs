@@ -7,7 +7,6 @@ use bytes::Bytes;
 use datatypes::{Coverage, ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
 use resp::Reply;
 use search::Catalog;
-use topology::Feature;
 
 use super::super::Outcome;
 use crate::args::is;
@@ -58,7 +57,7 @@ pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Drops all indexes, if there are any and the command covers all groups. A flush of database 0 begins with this.
 pub fn drop_indexes(kv: &mut dyn WriteView, _: &Args<'_>, cx: &Cx) -> Outcome {
-    if kv.coverage() == Coverage::SomeSlots || !kv.format().allows(Feature::Search) {
+    if kv.coverage() == Coverage::SomeSlots {
         return Ok(Reply::OK);
     }
     kv.admit_keys(&|_| false)?;

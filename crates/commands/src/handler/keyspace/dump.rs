@@ -4,7 +4,7 @@ use datatypes::types::{Key, Target};
 use datatypes::{Event, ReadView, Usage, WriteView, key, rdb};
 use resp::Reply;
 
-use super::super::{Outcome, expect_feature, keyspace, print_score, reader, remove};
+use super::super::{Outcome, keyspace, print_score, reader, remove};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -26,9 +26,6 @@ pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let ttl = u64::try_from(args.int(1)?).map_err(|_| CommandError::InvalidTtl)?;
     let value = rdb::restore(args.at(2)?)?;
-    if let Some(feature) = value.feature() {
-        expect_feature(keyspace.format(), feature)?;
-    }
     let expiry_ms = options.expiry(ttl, cx);
     if expiry_ms.is_some_and(|when| when <= cx.now_ms) {
         remove(&mut keyspace, args.at(0)?, entry);

@@ -5,7 +5,7 @@ use datatypes::stream::{Message, NewId, StreamId};
 use datatypes::{Event, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, expect_recent, keyspace};
+use super::super::{Outcome, keyspace};
 use super::trim::{Options, TRIMMED};
 use super::{StreamError, create_stream, edit, entry, show_id};
 use crate::{Args, CommandError, Cx};
@@ -59,7 +59,6 @@ fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>, 
     let (stream, kv) = edit.split();
     let message = options.producer.map(|producer| (producer.name, producer.message(fields)));
     if let Some((producer, name)) = &message {
-        expect_recent(kv.format())?;
         if id == NewId::Auto
             && let Some(id) = stream.entry_of(kv, producer, name, cx.now_ms)?
         {

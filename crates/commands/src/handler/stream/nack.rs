@@ -3,7 +3,7 @@
 use datatypes::WriteView;
 use datatypes::stream::{Pending, StreamId};
 
-use super::super::{Outcome, count, expect_recent};
+use super::super::{Outcome, count};
 use super::{StreamError, in_group, parse_ids};
 use crate::CommandError::{self, Specific};
 use crate::args::{int, int32, is};
@@ -15,7 +15,6 @@ pub fn xnack(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let released = in_group(kv, key, name, cx, |stream, group, kv| {
         let (options, mut released) = (Options::parse(args)?, 0);
-        expect_recent(kv.format())?;
         group.keep_order(kv)?;
         for id in options.ids {
             let deliveries = match stream.pending(kv, group.group(), id)? {

@@ -6,7 +6,7 @@ use datatypes::stream::{Message, Retention};
 use resp::Reply;
 use twox_hash::XxHash3_128;
 
-use super::super::{Outcome, expect_recent, keyspace};
+use super::super::{Outcome, keyspace};
 use super::{edit, parse_id};
 use crate::CommandError::{self, Specific};
 use crate::args::{int, is};
@@ -99,7 +99,6 @@ pub fn xcfgset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(Specific("ERR At least one parameter must be specified"));
     }
     let (stream, kv) = edit.split();
-    expect_recent(kv.format())?;
     let Retention { seconds, messages } = stream.state().producers.retention;
     stream.set_retention(
         kv,
@@ -122,7 +121,6 @@ pub fn xidmprecord(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome 
     let mut keyspace = keyspace(kv, cx);
     let mut edit = edit(&mut keyspace, args.at(0)?)?.ok_or(CommandError::NoSuchKey)?;
     let (stream, kv) = edit.split();
-    expect_recent(kv.format())?;
     if !stream.has(kv, id)? {
         return Err(Specific("ERR No such message in stream"));
     }

@@ -7,7 +7,7 @@ use datatypes::stream::{GroupEdit, Pending, Stream, StreamEntry, StreamId};
 use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, expect_recent};
+use super::super::Outcome;
 use super::read::Options;
 use super::{StreamError, open, parse_id, read_in_group, show_entry, show_id, touch_consumer};
 use crate::{Args, CommandError, Cx};
@@ -71,7 +71,6 @@ fn deliver_new(
 ) -> Result<Option<Reply>, CommandError> {
     let (now, mut shown) = (cx.now_ms.cast_signed(), Vec::new());
     if let Some(min_idle_ms) = options.claim_ms {
-        expect_recent(kv.format())?;
         group.keep_order(kv)?;
         let mut idle = Vec::new();
         stream.each_delivered(kv, group.group(), &mut |entry, former| {

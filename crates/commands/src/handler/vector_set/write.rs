@@ -4,9 +4,8 @@ use bytes::Bytes;
 use datatypes::vector_set::{DIMENSIONS_MAX, Member, Quantization, Shape};
 use datatypes::{Type, WriteView};
 use resp::Reply;
-use topology::Feature;
 
-use super::super::{Outcome, expect_feature, keyspace, typed_entry};
+use super::super::{Outcome, keyspace, typed_entry};
 use super::{BAD_VECTOR, EFFORTS, number_in, take_vector};
 use crate::args::is;
 use crate::error::VectorSetError;
@@ -91,7 +90,6 @@ impl<'a> Addition<'a> {
 pub fn vadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let addition = Addition::parse(args.from(1))?;
     let mut keyspace = keyspace(kv, cx);
-    expect_feature(keyspace.format(), Feature::Search)?;
     let entry = typed_entry(&mut keyspace, args.at(0)?, Type::VectorSet)?;
     let mut set = match entry.live() {
         None => keyspace.create_vector_set(entry, addition.shape, None)?,

@@ -9,7 +9,7 @@ use commands::wire::bundle::place;
 use foldhash::HashMap;
 use proto::v1::Share;
 use smallvec::SmallVec;
-use topology::{Feature, Format, GroupId, Version};
+use topology::{GroupId, Version};
 
 use super::{
     Client, Router,
@@ -246,8 +246,7 @@ impl<S: Recipient> Planner<'_, S> {
         let is_allowed = piped_min > 0
             && window.len() > WRITE_PIECES_MAX
             && self.client.first >= self.client.bundling.unbundled_end
-            && !self.router.shares.is_paused(self.now_ms)
-            && Format(self.router.routes.state.format).allows(Feature::Bundles);
+            && !self.router.shares.is_paused(self.now_ms);
         let Some(run) = is_allowed.then(|| self.run_to_bundle(window)).flatten() else { return Ok(false) };
         self.client.bundling.piped = run.len();
         self.bundler.piped += run.len();

@@ -37,8 +37,8 @@ enum Via {
 const ALL_WAYS: [Via; 3] = [Via::Alone, Via::Transaction, Via::Script];
 
 impl Leader {
-    async fn filled(format: u32) -> Self {
-        let leader = Self::start_in(format, Options::default()).await;
+    async fn filled() -> Self {
+        let leader = Self::start().await;
         for key in 0..KEYS {
             let args: &[&str] = &[&format!("key:{key}"), "v", "EX", "1000"];
             leader.write(key as u64 + 1, Id::Set, &args[..if key % 2 == 0 { 4 } else { 2 }]).await;
@@ -80,14 +80,14 @@ impl Leader {
 
     /// Restricts the group to these slots and waits until that is applied.
     async fn restrict(&self, slots: SlotSet) {
-        self.replica.set_desired(Desired::sample(2, slots).with(|facts| facts.format = Format(1)));
+        self.replica.set_desired(Desired::sample(2, slots));
         until(|| self.replica.shared().state.lock().applied.slots_version == 2).await;
     }
 }
 
 #[tokio::test]
 async fn each_master_sees_only_its_own_keys() {
-    let leader = Leader::filled(topology::FORMAT).await;
+    let leader = Leader::filled().await;
     let shares = shares();
     for via in ALL_WAYS {
         let mut sum = 0;
@@ -127,7 +127,7 @@ async fn each_master_sees_only_its_own_keys() {
 
 #[tokio::test]
 async fn scripts_and_transactions_refuse_commands_that_span_groups() {
-    let leader = Leader::filled(topology::FORMAT).await;
+    let leader = Leader::filled().await;
     leader.restrict(SlotSet::share(0, 2)).await;
     let [within, across, _] = &shares();
     let commands: [(Id, &[&str]); 7] = [
@@ -205,23 +205,4 @@ async fn key_counts_include_earlier_writes_of_the_batch() {
     let texts: Vec<_> = std::iter::from_fn(|| wire::take_bytes(&mut replies).ok()).collect();
     assert_eq!([1, 4, 6].map(|at| texts[at]), [b":1\r\n", b":2\r\n", b":1\r\n"]);
     assert_eq!(leader.read(Id::CountKeysInSlot, &[&slot]).await, ":1\r\n");
-}
-
-#[tokio::test]
-async fn slots_are_counted_when_the_cluster_has_left_the_first_format() {
-    let leader = Leader::filled(0).await;
-    let share = &shares()[1];
-    let is_counted = || {
-        let applied = &leader.replica.shared().state.lock().applied;
-        (applied.format.0, applied.slots_counted)
-    };
-    assert_eq!(is_counted(), (0, false), "the cluster still writes format 0");
-    let scanned = leader.count(Client::Cluster(share), Via::Alone).await;
-    leader.replica.set_desired(Desired::sample(2, SlotSet::all()).with(|facts| facts.format = Format(1)));
-    until(|| is_counted().1).await;
-    assert_eq!(leader.count(Client::Cluster(share), Via::Alone).await, scanned);
-    leader.write(100, Id::Set, &["another", "v"]).await;
-    assert_eq!(is_counted(), (1, true));
-    let more = usize::from(share.contains(topology::slot_of(b"another")));
-    assert_eq!(leader.count(Client::Cluster(share), Via::Alone).await, scanned + more);
 }

@@ -6,11 +6,8 @@ use commands::{Id, wire::FLAG_TRACKED};
 use proto::v1::Batch;
 use tokio::{task::yield_now, time::timeout};
 
-use super::{Command, Leader, TIMEOUT, encoded, reply, text, until};
-use crate::{
-    group::{Incoming, ReplyQueue, Thread},
-    options::Options,
-};
+use super::{Command, Leader, TIMEOUT, encoded, text, until};
+use crate::group::{Incoming, ReplyQueue, Thread};
 
 const GET: Command<'static> = (Id::Get, 0, &["k"]);
 
@@ -57,15 +54,6 @@ async fn a_direct_read_waits_for_no_write_of_another_key_and_sees_none_before_it
     stages.dedup();
     let stage = |k: Option<&str>, is_answered| (k.map(str::to_owned), Some("1".to_owned()), is_answered);
     assert_eq!(stages, [stage(Some("1"), false), stage(None, false), stage(Some("2"), true)]);
-}
-
-#[tokio::test]
-async fn a_direct_read_overtakes_no_batch_while_proxies_of_an_early_format_may_run() {
-    let leader = Leader::start_in(8, Options::default()).await;
-    leader.lent().await;
-    let write = leader.send(2, 1, &[(Id::Set, 0, &["k", "2"])]);
-    assert_eq!(leader.read_directly(&[GET]), None);
-    assert_eq!(text(reply(&write).await), "+OK\r\n");
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! Tests of the facts by which a restarted leader works.
 
 use daemon::meta_client::SILENCE_MAX;
-use topology::Feature;
 
 use super::*;
 use crate::group::Facts;
@@ -59,9 +58,14 @@ async fn a_meta_that_stays_behind_the_log_decides_all_but_the_format() {
 
 #[tokio::test]
 async fn a_leader_whose_log_has_no_facts_waits_for_meta() {
-    let format = Feature::LoggedFacts.format().0 - 1;
-    let leader = Leader::start_in(format, Options::default()).await;
+    let leader = Leader::start().await;
     leader.write(1, Id::Set, &["k", "v"]).await;
+    // A log of a format before 13 has none.
+    let forget = |group: &mut crate::group::LoadTarget<'_>| {
+        group.kv.delete(&datatypes::System::Facts.prefix());
+        Ok(())
+    };
+    leader.replica.shared().load(forget).await.unwrap().unwrap();
     let leader = leader.restart().await;
     until(|| {
         let metrics = raft_rocks::metrics(leader.replica.raft());
@@ -71,7 +75,7 @@ async fn a_leader_whose_log_has_no_facts_waits_for_meta() {
     .await;
     let refused = reply(&leader.send(2, 1, &[(Id::Set, 0, &["k", "other"])])).await;
     assert_eq!(refused.refusal, i32::from(Refusal::NotLeader));
-    leader.replica.set_desired(all_slots(format));
+    leader.replica.set_desired(all_slots(topology::FORMAT));
     until(|| leader.replica.is_serving()).await;
     assert_eq!(leader.read(Id::Get, &["k"]).await, "$1\r\nv\r\n");
 }

@@ -11,7 +11,6 @@ use topology::{EvictionPolicy, Settings, SlotSet};
 use super::{Leader, TIMEOUT, moves::assert_only_broken_by, reply, until};
 use crate::{
     group::{Desired, journal::Head},
-    options::Options,
     transfer::freeze::Prepared,
 };
 
@@ -127,15 +126,6 @@ async fn a_reader_gets_only_the_parts_of_a_long_record_that_it_needs() {
         assert!(place.first_index <= index + 1 && (index + 1 < place.next_index || place.next_index == 0));
         assert_eq!(place.is_in_multi, place.first_index > 0);
     }
-}
-
-#[tokio::test]
-async fn format_12_gets_neither_parts_nor_messages() {
-    let leader = Leader::start_in(12, Options::default()).await;
-    leader.ask_journal(1, Step::KeepForReplicas(true)).await;
-    assert!(!leader.replicates(2, "news").await);
-    leader.write(3, Id::Eval, &[LONG_SCRIPT, "1", "k"]).await;
-    assert!(leader.records(0, None).iter().all(|record| record.place.is_none()));
 }
 
 #[tokio::test]

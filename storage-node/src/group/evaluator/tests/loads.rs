@@ -14,7 +14,7 @@ use tonic::Code;
 use topology::SlotSet;
 
 use super::{Leader, TIMEOUT, reply, until};
-use crate::{group::Desired, options::Options, transfer::load};
+use crate::{group::Desired, transfer::load};
 
 const INSPECT: Step = Step::Inspect(RestoreSignal {});
 const FINISH: Step = Step::Finish(RestoreSignal {});
@@ -124,10 +124,4 @@ async fn a_refused_load_stores_nothing() {
     leader.replica.shared().node.disk_space.set(10);
     assert_eq!(leader.step(1, string("k", None)).await, Err(Code::ResourceExhausted));
     assert_eq!(leader.step(0, INSPECT).await, Ok(0));
-}
-
-#[tokio::test]
-async fn a_cluster_of_an_earlier_format_begins_no_restore() {
-    let leader = Leader::start_in(topology::Feature::Backups.format().0 - 1, Options::default()).await;
-    assert_eq!(leader.step(1, leader.begin("a").await).await, Err(Code::Unavailable));
 }

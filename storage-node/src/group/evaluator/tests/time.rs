@@ -83,16 +83,3 @@ async fn a_stall_refuses_a_blocked_command_only_if_the_clock_has_missed_it() {
         assert_eq!(reply(&popper).await.refusal(), expected);
     }
 }
-
-/// Older builds could not read the entry that sets group time back.
-#[tokio::test]
-async fn time_is_not_set_back_while_there_are_earlier_builds() {
-    let leader = Leader::start_in(1, Options::default()).await;
-    let right_ms = leader.clock.now_ms();
-    leader.clock.set_ahead_by(HOUR_MS);
-    leader.write(5, Id::Set, &["k", "v"]).await;
-    leader.clock.set_back_by(HOUR_MS);
-    leader.write(6, Id::Set, &["k", "w"]).await;
-    assert!(leader.time_ms() >= right_ms + HOUR_MS);
-    assert_eq!(leader.replica.shared().state.lock().applied.format.0, 1);
-}

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, ScriptCommand, Spec, functions,
     replication::Progress,
-    wire::{FLAG_NO_PART, FLAG_TRY, Outcome, WireCommand},
+    wire::{FLAG_NO_PART, WireCommand},
 };
 use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
@@ -262,7 +262,6 @@ impl<'e> Execution<'e> {
             audited_keys: &self.incoming.batch.audited_keys,
             is_full,
             kept_time: self.kept_time,
-            is_guessed: command.flags & FLAG_TRY != 0,
             any_slots: command.has_any_slots(),
             scope: self.routing.scope(command),
             refuses_part: command.flags & FLAG_NO_PART != 0,
@@ -303,9 +302,6 @@ struct Environment<'a> {
     is_full: bool,
     /// The reply to TIME, if it must be that of an earlier attempt.
     kept_time: Option<Duration>,
-    /// True if the proxy guessed the group. If the script's first key is in another group, the script is
-    /// rolled back and the reply names that key's slot.
-    is_guessed: bool,
     /// True if the script may use keys from different slots of this group.
     any_slots: bool,
     /// The slots that whole-database commands cover.
@@ -386,11 +382,6 @@ impl ActiveScript {
             return Step::Interrupted(Box::new(Interrupted::Script(script)));
         };
         engines::put_back(self.lua.engine);
-        let has_ended = matches!(result, Ok(_) | Err(ScriptError::Refused(_)));
-        if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && has_ended) {
-            self.stored.iter().for_each(|digest| digests.forget(digest));
-            return Step::Declined(Outcome::Moved { slot: Some(slot) }, view.discard());
-        }
         result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));
         let audited = batch.audited.len();
         let published = self.side_effects.report(batch);

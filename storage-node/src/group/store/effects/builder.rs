@@ -6,7 +6,7 @@ use topology::{Namespaces, Slot};
 
 use super::{OP_DELETE, OP_DELETE_RANGE, OP_PATCH, OP_PUT, Op, Version, take_op};
 use crate::group::store::{
-    counts::{self, ByDatabase, ChangeKind, CountChange, database_at, index_of},
+    counts::{ChangeKind, CountChange},
     patch::Patch,
     sizes::SizeChange,
 };
@@ -90,10 +90,6 @@ pub struct EffectsBuilder {
     pub journal_bytes: usize,
     /// True if the entry sets group time back.
     sets_time: bool,
-    /// True if the cluster writes format 0, so that the entry is encoded as version 1.
-    pub in_first_format: bool,
-    /// True if the cluster's format has no size changes, so that the entry is encoded without them.
-    pub omits_sizes: bool,
     #[cfg(test)]
     pub bytes_max: Option<usize>,
 }
@@ -355,8 +351,6 @@ impl EffectsBuilder {
             borrowed_bytes: 0,
             journal_bytes: 0,
             sets_time: std::mem::take(&mut self.sets_time),
-            in_first_format: self.in_first_format,
-            omits_sizes: self.omits_sizes,
             #[cfg(test)]
             bytes_max: self.bytes_max,
         }
@@ -389,31 +383,19 @@ impl EffectsBuilder {
         let mut out = Vec::with_capacity(head_max + 20 + self.len());
         out.resize(head_max, 0);
         self.move_ops(&mut out);
-        let has_sizes = !self.omits_sizes && !self.in_first_format;
-        let mut head = vec![match std::mem::take(&mut self.sets_time) {
-            true if has_sizes => Version::SizedSetsTime as u8,
-            false if has_sizes => Version::Sized as u8,
-            true => Version::SetsTime as u8,
-            false if self.in_first_format => Version::CountTotals as u8,
-            false => Version::CountsBySlot as u8,
-        }];
-        if self.in_first_format {
-            self.counts = sums_of(&self.counts);
-        }
+        let version =
+            if std::mem::take(&mut self.sets_time) { Version::SizedSetsTime } else { Version::Sized };
+        let mut head = vec![version as u8];
         for n in [term, time_ms] {
             head.extend_from_slice(&n.to_le_bytes());
         }
         put_varint(&mut head, out.len() - head_max);
         let begin = head_max - head.len();
         out[begin..head_max].copy_from_slice(&head);
-        for section in [&mut self.counts, &mut self.sessions, &mut self.slots] {
+        for section in [&mut self.counts, &mut self.sessions, &mut self.slots, &mut self.sizes] {
             put_bytes(&mut out, section);
             section.clear();
         }
-        if has_sizes {
-            put_bytes(&mut out, &self.sizes);
-        }
-        self.sizes.clear();
         self.growth = 0;
         if !self.namespaces.is_empty() {
             put_bytes(&mut out, &self.namespaces);
@@ -450,19 +432,6 @@ impl EffectsBuilder {
         self.ops.clear();
         self.shared_bytes = 0;
     }
-}
-
-/// Converts encoded key count changes into the per-database sums of entry version 1.
-fn sums_of(changes: &[u8]) -> Vec<u8> {
-    let (mut sums, mut encoded): (ByDatabase<i64>, _) = (ByDatabase::default(), Vec::new());
-    for change in counts::changes(changes).flatten() {
-        sums[index_of(change.db)] += change.delta();
-    }
-    for (position, sum) in sums.iter().enumerate().filter(|(_, sum)| **sum != 0) {
-        encoded.push(database_at(position));
-        encoded.extend_from_slice(&sum.to_le_bytes());
-    }
-    encoded
 }
 
 fn bytes_of(shared: &[SharedValue]) -> usize {

@@ -17,8 +17,8 @@
 //! Version 5 is written when a leader sets group time back: `time_ms` then replaces group time even if that
 //! was later.
 //!
-//! Clusters of earlier formats write no `sizes`. Up to format 3 they write version 2, and from format 2 on version
-//! 3 to set the time. Those of format 0 write version 1, whose key count changes are sums per database, without
+//! Stored logs of formats up to 3 have no `sizes`. They have version 2, and from format 2 on version
+//! 3 to set the time. Those of format 0 have version 1, whose key count changes are sums per database, without
 //! slots: `db:u8 delta:i64le`.
 //!
 //! If a key is written several times, the entry contains only the last operation, or a series of patches of
@@ -135,6 +135,24 @@ impl Effects {
             namespaces: if rest.is_empty() { Bytes::new() } else { take_string(&mut rest)? },
         };
         if rest.is_empty() { Ok(effects) } else { Err(Malformed("trailing bytes")) }
+    }
+
+    /// Returns an entry as a log of format 0 has it.
+    #[cfg(test)]
+    pub fn in_first_format(entry: &Bytes) -> Bytes {
+        let effects = Self::decode(entry).unwrap();
+        let mut sums = std::collections::BTreeMap::<u8, i64>::new();
+        for change in effects.counts().unwrap() {
+            *sums.entry(change.db).or_default() += change.delta();
+        }
+        let counts =
+            Vec::from_iter(sums.iter().flat_map(|(db, sum)| [&[*db][..], &sum.to_le_bytes()].concat()));
+        let mut out = vec![Version::CountTotals as u8];
+        out.extend([effects.term, effects.time_ms].map(u64::to_le_bytes).concat());
+        for section in [&effects.ops[..], &counts, &effects.sessions, &effects.slots] {
+            commands::wire::put_bytes(&mut out, section);
+        }
+        out.into()
     }
 
     /// Returns the oldest cluster format that can read this entry.

@@ -43,28 +43,24 @@ fn entries_survive_the_round_trip() {
 #[test]
 fn the_first_format_has_totals_per_database() {
     let mut b = EffectsBuilder::default();
-    b.in_first_format = true;
     b.count(slot(), 3, 2);
     b.count(slot(), 0, 1);
     b.clear_count((0, 99), 3, 9);
     b.count(slot(), 0, -1);
-    let effects = Effects::decode(&b.finish(1, 1)).unwrap();
+    let effects = Effects::decode(&Effects::in_first_format(&b.finish(1, 1))).unwrap();
     assert!(!effects.names_slots());
-    assert_eq!(effects.counts().unwrap(), [CountChange { db: 3, kind: ChangeKind::Total(-7) }]);
+    let totals = [(0, 0), (3, -7)].map(|(db, total)| CountChange { db, kind: ChangeKind::Total(total) });
+    assert_eq!(effects.counts().unwrap(), totals);
 }
 
 #[test]
 fn only_the_marked_entry_sets_time() {
     let sets_time = |entry: &Bytes| {
         let effects = Effects::decode(entry).unwrap();
-        assert_eq!(
-            (effects.names_slots(), effects.format().0),
-            (true, if effects.sets_time() { 2 } else { 1 })
-        );
+        assert_eq!((effects.names_slots(), effects.format().0), (true, 4));
         effects.sets_time()
     };
     let mut b = EffectsBuilder::default();
-    b.omits_sizes = true;
     b.set_time();
     assert!(!b.is_empty(), "it is an entry of its own");
     let front = b.mark();

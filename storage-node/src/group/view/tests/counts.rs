@@ -132,11 +132,10 @@ impl World {
                 keyspace.put_string(entry, b"v", Some(*now_ms + 1));
                 view.discard();
             }
-            &Step::Apply { in_first_format } => {
-                self.effects.in_first_format = in_first_format;
-                self.apply();
-                self.effects.in_first_format = false;
+            Step::Apply { in_first_format: true } => {
+                self.apply_as(crate::group::store::effects::Effects::in_first_format)
             }
+            Step::Apply { in_first_format: false } => self.apply(),
             Step::Settle => self.settle(),
             &Step::Flush(how) => self.flush(how),
             Step::Crash => self.crash(),

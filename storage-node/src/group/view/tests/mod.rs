@@ -16,7 +16,7 @@ use datatypes::kv::{Kv, KvMut, Savepoints, Splice};
 use datatypes::{EncodingLimits, Keyspace, Slot};
 use proptest::prelude::*;
 use resp::{Protocol, Reply};
-use topology::{Format, GroupId};
+use topology::GroupId;
 
 use super::{Cause, ChangeSet, EntryHeader, Extent, Limits, Overlay, Rules, View, Written};
 use crate::{
@@ -105,7 +105,7 @@ fn slot(k: u8) -> Slot {
     Slot::new(k.into()).unwrap()
 }
 
-const HEADER: EntryHeader = EntryHeader { term: 1, time_ms: 1, format: Format::NEWEST };
+const HEADER: EntryHeader = EntryHeader { term: 1, time_ms: 1 };
 
 fn rules(limits: Limits) -> Rules {
     Cause::Command { limits, no_touch: false }.rules()
@@ -266,9 +266,14 @@ impl World {
     }
 
     fn apply(&mut self) {
+        self.apply_as(Bytes::clone);
+    }
+
+    /// Applies the pending entry in the form that `stored` gives it.
+    fn apply_as(&mut self, stored: fn(&Bytes) -> Bytes) {
         self.settle();
         self.overlay.counts.send(self.entry_seq, &self.effects);
-        let entry = self.effects.finish(1, 0);
+        let entry = stored(&self.effects.finish(1, 0));
         self.log.push(entry.clone());
         let index = self.log.len() as u64;
         self.state.apply(log_id(index), &entry).unwrap();
