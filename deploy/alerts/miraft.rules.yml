@@ -165,7 +165,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A replica is damaged, and has no healthy majority to be rebuilt from"
+          summary: "A replica is damaged without a healthy majority to be rebuilt from, or has writes that its group has lost"
           action: "`miraft doctor` names the file and the next step"
 
       - alert: MiraftReplicaRebuilt

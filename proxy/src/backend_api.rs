@@ -119,6 +119,11 @@ pub trait Submit {
         slots
     }
 
+    /// Returns the format that the cluster's storage nodes are known to read.
+    fn format(&self) -> topology::Format {
+        topology::Format::default()
+    }
+
     /// Returns the cluster's promise across groups, or `None` if there is only one.
     fn across_groups(&self) -> Option<AcrossGroups> {
         None

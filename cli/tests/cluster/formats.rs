@@ -212,7 +212,7 @@ async fn an_old_cluster_serves_nothing_until_its_lost_storage_node_is_removed() 
     assert!(refused.starts_with('-'), "{refused}");
     assert_eq!(cluster.state().await.unwrap().format, 3);
 
-    let remove = async || miraft("cluster storage remove storage-3 --lost --yes").map_err(anyhow::Error::msg);
+    let remove = async || miraft("cluster storage remove storage-3 --lost").map_err(anyhow::Error::msg);
     wait::until("the node is removed", TIMEOUT, remove).await;
     until_raised(&cluster).await;
     wait::until_true("keys are served", TIMEOUT, async || {

@@ -68,10 +68,6 @@ pub enum Feature {
     ComparedStandbys,
     /// A cluster refuses commands that would harm keys which only the origin of a way back has.
     SkippedKeys,
-    /// Indexes store FLOAT64 vectors in their full precision, and keep zero vectors apart.
-    ExactVectors,
-    /// The cluster state records committed entries that a replica had to drop.
-    LostEntries,
     /// Proxies tell each other which clients have read the slots, and a script may be refused a part of the keys.
     ReadSlots,
 }
@@ -90,12 +86,7 @@ impl Feature {
             Self::LongElements | Self::SortedPages => 10,
             Self::Loans => 11,
             Self::UpgradedFrom | Self::Spread | Self::DigestedKeys => 13,
-            Self::RememberedStandbys
-            | Self::ComparedStandbys
-            | Self::ReadSlots
-            | Self::SkippedKeys
-            | Self::ExactVectors
-            | Self::LostEntries => 14,
+            Self::RememberedStandbys | Self::ComparedStandbys | Self::ReadSlots | Self::SkippedKeys => 14,
         })
     }
 }

@@ -7,6 +7,9 @@ use crate::{ClusterState, Feature, GroupId, Refused, Replica, ReplicaId, StoreId
 /// The reason for which a replica is renewed after a check.
 pub const DIFFERS: &str = "its data differs from that of the other replicas";
 
+/// The damage of a replica whose files are the last copy of some writes. Only an operator has it rebuilt.
+pub const HAS_LOST_WRITES: &str = "it has committed writes that its leader lacks";
+
 /// One comparison of all replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {

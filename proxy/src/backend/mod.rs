@@ -140,6 +140,10 @@ impl Submit for Backend {
         self.driver.router.borrow().routes().shares().clone()
     }
 
+    fn format(&self) -> topology::Format {
+        topology::Format(self.driver.router.borrow().routes().state.format)
+    }
+
     fn across_groups(&self) -> Option<AcrossGroups> {
         self.driver.router.borrow().across_groups()
     }

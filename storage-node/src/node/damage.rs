@@ -4,12 +4,16 @@
 
 use std::sync::Arc;
 
+use daemon::files;
 use proto::v1::Damage;
-use topology::{GroupId, ReplicaId, integrity::Repair};
+use topology::{
+    GroupId, ReplicaId,
+    integrity::{HAS_LOST_WRITES, Repair},
+};
 
 use crate::{
     group::{Damaged, Replica, ReplicaConfig},
-    paths::LOG,
+    paths::{LOG, LOST_WRITES},
     replicas::Replicas,
 };
 
@@ -21,7 +25,14 @@ pub const ADVICE: &str = "it is rebuilt by itself if most of its replicas are he
 fn record(config: &ReplicaConfig, group: GroupId, replica: ReplicaId, reason: &str) -> bool {
     let is_new = config.damaged.lock().insert(group, (replica, reason.to_owned())).is_none();
     if is_new {
-        tracing::error!(group = group.0, "the replica is damaged ({reason}): {ADVICE}");
+        if reason == HAS_LOST_WRITES {
+            tracing::error!(
+                group = group.0,
+                "the replica stops and keeps its files, because {reason}; see `miraft doctor`"
+            );
+        } else {
+            tracing::error!(group = group.0, "the replica is damaged ({reason}): {ADVICE}");
+        }
         config.report.notify_one();
     }
     is_new
@@ -29,6 +40,9 @@ fn record(config: &ReplicaConfig, group: GroupId, replica: ReplicaId, reason: &s
 
 /// Starts a replica, unless it is known to be damaged. Logs a failure.
 pub async fn start(config: &ReplicaConfig, replicas: &Replicas, group: GroupId, replica: ReplicaId) {
+    if config.engine.group_dir(group).join(LOST_WRITES).exists() {
+        record(config, group, replica, HAS_LOST_WRITES);
+    }
     if config.damaged.lock().contains_key(&group) {
         return;
     }
@@ -45,6 +59,14 @@ pub async fn start(config: &ReplicaConfig, replicas: &Replicas, group: GroupId, 
 pub fn stop_damaged(config: &ReplicaConfig, replicas: &Replicas) {
     for replica in replicas.all() {
         let shared = replica.shared().clone();
+        if config.registry.take_contradicted(shared.group) {
+            shared.damage().set(HAS_LOST_WRITES);
+            // After a restart, a snapshot of the leader could replace the files.
+            let mark = config.engine.group_dir(shared.group).join(LOST_WRITES);
+            if let Err(error) = files::replace(&mark, files::DEFAULT_MODE, &[]) {
+                tracing::error!(%error, "cannot write {}; copy the data directory before a restart", mark.display());
+            }
+        }
         if shared.damage().get().is_some_and(|reason| record(config, shared.group, shared.replica, reason))
             && shared.must_stop()
         {

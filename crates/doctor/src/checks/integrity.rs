@@ -17,6 +17,18 @@ pub(super) fn damage(seen: &Collected) -> CheckResult {
     let (snapshot, health, mut faults) = (seen.snapshot()?, seen.health()?, Vec::new());
     let (state, integrity) = (&snapshot.state, &snapshot.state.integrity);
     for (store, damage) in &health.damage {
+        if damage.reason == topology::integrity::HAS_LOST_WRITES {
+            let store = names::store(state, *store);
+            faults.push(
+                Fault::error(format!("group {} has lost acknowledged writes, which only {store} still has", damage.group))
+                    .because("its leader was elected by a node that had forgotten them, such as one that was started from a snapshot")
+                    .next(format!(
+                        "stop {store}, move its data directory away, and start it; `miraft recover` opens that directory on a \
+                         machine that cannot reach the cluster"
+                    )),
+            );
+            continue;
+        }
         let part = if damage.group == 0 {
             "the log".to_owned()
         } else {

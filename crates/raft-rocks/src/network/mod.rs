@@ -24,6 +24,7 @@
 mod append;
 mod clocks;
 mod codec;
+mod contradiction;
 #[cfg(test)]
 mod fuzz;
 mod handle;

@@ -1,7 +1,7 @@
 //! The registry of the local replicas to which Raft messages from peers are delivered.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{
         Arc,
@@ -15,7 +15,8 @@ use tokio::sync::{Notify, watch};
 use topology::GroupId;
 
 use super::{
-    handle::RaftHandle, heartbeat_watchdog::WatchedThreads, node_health::NodeHealth, vote_gate::VoteGate,
+    codec::Append, contradiction, handle::RaftHandle, heartbeat_watchdog::WatchedThreads,
+    node_health::NodeHealth, vote_gate::VoteGate,
 };
 use crate::{
     NodeId,
@@ -44,6 +45,8 @@ impl LocalReplica {
 struct Inner {
     /// The local replicas by group id. The map is ordered so that simulations are deterministic.
     groups: RwLock<BTreeMap<GroupId, LocalReplica>>,
+    /// The groups whose replicas were removed, because their leaders lack committed entries.
+    contradicted: RwLock<BTreeSet<GroupId>>,
     spool: PathBuf,
     room: AtomicU64,
     log_room: RwLock<LogRoom>,
@@ -74,6 +77,7 @@ impl Registry {
     pub fn spooling_in(directory: impl Into<PathBuf>) -> Self {
         let inner = Inner {
             groups: RwLock::default(),
+            contradicted: RwLock::default(),
             spool: directory.into(),
             room: AtomicU64::new(u64::MAX),
             log_room: RwLock::default(),
@@ -167,6 +171,27 @@ impl Registry {
 
     pub fn remove(&self, group: GroupId) {
         self.inner.groups.write().remove(&group);
+    }
+
+    /// Removes a replica if the sender of this request lacks one of its committed entries. It then gets no message that
+    /// could change its files. Returns true if the replica is not here afterwards.
+    pub(super) fn remove_if_contradicted(&self, group: GroupId, replica: NodeId, request: &Append) -> bool {
+        let Some(hosted) = self.get(group, replica) else { return true };
+        // After a power cut, the state can be ahead of what the log knows to be committed.
+        let applied = hosted.raft.applied();
+        if let Some((vote, committed)) = self.log_room().vote_and_committed(group)
+            && committed.max(applied).is_some_and(|committed| contradiction::lacks(request, vote, committed))
+        {
+            self.remove(group);
+            self.inner.contradicted.write().insert(group);
+            return true;
+        }
+        false
+    }
+
+    /// Returns true once for a replica that was removed because its leader lacks committed entries.
+    pub fn take_contradicted(&self, group: GroupId) -> bool {
+        self.inner.contradicted.write().remove(&group)
     }
 
     pub(super) fn get(&self, group: GroupId, replica: NodeId) -> Option<LocalReplica> {

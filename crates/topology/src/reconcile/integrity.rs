@@ -3,7 +3,7 @@
 use super::Observed;
 use crate::{
     ClusterState, Command, Group, GroupId, Replica,
-    integrity::{DIFFERS, majority},
+    integrity::{DIFFERS, HAS_LOST_WRITES, majority},
 };
 
 pub(super) fn next_steps(state: &ClusterState, observed: &Observed) -> Vec<Command> {
@@ -35,8 +35,9 @@ fn renewal(observed: &Observed, id: GroupId, group: &Group) -> Option<Command> {
         let differs = right.zip(observed.digests.get(&replica.id)).is_some_and(|(right, own)| right != own);
         found.map(|(_, reason)| reason.as_str()).or(differs.then_some(DIFFERS))
     };
-    let (old, reason) =
-        group.replicas.iter().find_map(|replica| Some((replica.id, damage(replica)?.to_owned())))?;
+    let (old, reason) = group.replicas.iter().find_map(|replica| {
+        Some((replica.id, damage(replica).filter(|reason| *reason != HAS_LOST_WRITES)?.to_owned()))
+    })?;
     let is_good = |it: &&Replica| {
         voters.contains(&it.id)
             && observed.hosted.contains(&it.id)

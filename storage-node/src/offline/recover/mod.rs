@@ -191,6 +191,10 @@ pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
         raft_rocks::make_only_voter(log.group(GroupId(group)), replica.0, (log_id, membership)).await
     })
     .with_context(|| format!("cannot recover group {group} from {}", data_dir.display()))?;
+    let mark = group_dir(data_dir, GroupId(group)).join(crate::paths::LOST_WRITES);
+    if mark.exists() {
+        std::fs::remove_file(mark)?;
+    }
     Ok(())
 }
 

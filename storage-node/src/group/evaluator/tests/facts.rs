@@ -62,7 +62,7 @@ async fn a_leader_whose_log_has_no_facts_waits_for_meta() {
     leader.write(1, Id::Set, &["k", "v"]).await;
     // A log of a format before 13 has none.
     let forget = |group: &mut crate::group::LoadTarget<'_>| {
-        group.kv.delete(&datatypes::System::Facts.prefix());
+        group.kv.delete(datatypes::System::Facts.prefix().to_vec().into());
         Ok(())
     };
     leader.replica.shared().load(forget).await.unwrap().unwrap();
