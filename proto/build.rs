@@ -21,10 +21,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "seats",
     ]
     .map(|name| format!("proto/miraft/v1/{name}.proto"));
-    let descriptors = protox::compile(
-        files.iter().map(String::as_str).chain(["proto/grpc/health/v1/health.proto"]),
-        ["proto"],
-    )?;
+    let files = [&files[..], &["proto/grpc/health/v1/health.proto".to_owned()]].concat();
+    // The files are named one by one, because the time of their directory is new in every clone.
+    for file in &files {
+        println!("cargo:rerun-if-changed={file}");
+    }
+    let descriptors = protox::compile(&files, ["proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("miraft_descriptor.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let mut builder = tonic_prost_build::configure()
@@ -46,6 +48,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         builder = builder.message_attribute(format!(".miraft.v1.{name}"), "#[derive(serde::Serialize)]");
     }
     builder.compile_fds(descriptors)?;
-    println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

@@ -15,12 +15,13 @@ link_roles() {
     done
 }
 
-# prepare_cargo [GIGABYTES DIRECTORY]: provides the compilers and RocksDB. First it checks that this directory of the target
-# directory can grow to that size.
+# prepare_cargo [GIGABYTES DIRECTORY]: provides the compilers and RocksDB, and takes over the target directory. First it checks
+# that this directory of the target directory can grow to that size.
 prepare_cargo() {
     mkdir -p "$target"
     [ $# = 0 ] || need_space "$1" "$target/$2"
     need_build_tools
+    adopt_target
     choose_rocksdb "$target"
 }
 
@@ -57,21 +58,22 @@ build() {
     elif is_outdated "$programs/miraft"; then
         say "building what has changed, which takes from seconds to a few minutes"
     fi
-    cargo build --release --workspace --bin miraft "$@"
+    tracked_cargo build --release --workspace --bin miraft "$@"
 }
 
 build_quick() {
     programs="$target/debug"
     prepare_cargo 5 debug
     [ -e "$programs/miraft" ] || announce "the first unoptimised build" 12
-    cargo build --workspace --bins "$@"
+    tracked_cargo build --workspace --bins "$@"
 }
 
 # compile_product ARGUMENT…: compiles the program that ships: without the features of the tests, and with RocksDB from its source.
 compile_product() (
     use_compiled_rocksdb "$target"
     # A differing profile makes cargo keep the bindings of this RocksDB beside those of the prebuilt one.
-    cargo build --release --locked -p miraft-cli --bin miraft --config profile.release.package.librocksdb-sys.codegen-units=2 "$@"
+    tracked_cargo build --release --locked -p miraft-cli --bin miraft \
+        --config profile.release.package.librocksdb-sys.codegen-units=2 "$@"
 )
 
 build_product() {
@@ -116,5 +118,5 @@ run_cargo() {
     if [[ ${1:-} =~ ^(build|check|clippy)$ && " $* " =~ \ (-p|--package)[\ =] ]]; then
         set -- "$1" -p workspace-hack "${@:2}"
     fi
-    exec cargo "$@"
+    tracked_cargo "$@"
 }

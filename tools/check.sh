@@ -46,6 +46,8 @@ check_format() {
 
 # lint_rust [COMMAND…]: runs clippy, under a command such as `nice` if one is given.
 lint_rust() {
+    # Clippy would otherwise go on watching the clippy.toml of the checkout in which it last ran.
+    local -x CLIPPY_CONF_DIR=$PWD
     # Cargo leaves the test programs of the full tier out of "all targets".
     "$@" cargo clippy --workspace --all-targets -- -D warnings && "$@" cargo clippy --workspace --test '*' -- -D warnings
 }

@@ -2,9 +2,6 @@
 # Runs a tier of the tests through nextest, and prints the summary (ADR 64). The test programs are always the quick build.
 : "${target:?build.sh must be loaded first}"
 
-# Prints the directories of the workspace's crates.
-members() { sed -n '/^members/,/^]/p' Cargo.toml | grep -o '"[^"]*"' | tr -d '"'; }
-
 # may_match FILTER PATH: succeeds if each part of a name such as `scripts::long` occurs in a function or module there.
 may_match() {
     local part
@@ -113,7 +110,7 @@ prepare_tier() {
         want_test_tools >&2 | { check_format && build --example sim; }
         export_test_tools
         check_other_files
-        cargo test --workspace --doc --quiet
+        tracked_cargo test --workspace --doc --quiet
     else
         want_test_tools
     fi
@@ -192,14 +189,14 @@ run_tests() {
     fi
     build_tested_programs "$tier" "${selection[*]}"
     for filter in "${filters[@]}"; do
-        cargo nextest list "${selection[@]}" --run-ignored=all "$filter" >"$logs/matches"
+        tracked_cargo nextest list "${selection[@]}" --run-ignored=all "$filter" >"$logs/matches"
         [ -s "$logs/matches" ] || die "no test has \"$filter\" in its name; give a part of one"
     done
 
     if $is_whole && [ "$tier" != quick ]; then output=(lint_beside "$logs/lints"); fi
     # Each core has room for 12 units of the weights in .config/nextest.toml.
     NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((12 * $(nproc)))}" \
-        cargo nextest run --color=never --no-tests=fail "${selection[@]}" "${options[@]}" "${filters[@]}" 2>&1 |
+        tracked_cargo nextest run --color=never --no-tests=fail "${selection[@]}" "${options[@]}" "${filters[@]}" 2>&1 |
         tee "$logs/tests" | "${output[@]}" || status=$?
     [ ! -e "$logs/lints" ] || { grep -vE '^ *(Checking|Compiling) ' "$logs/lints"; say "clippy has failed"; }
     grep -q '^ *Summary \[' "$logs/tests" || return "$status"

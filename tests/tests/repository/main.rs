@@ -2,6 +2,7 @@
 
 mod architecture;
 mod builds;
+mod checkouts;
 mod configuration;
 mod preflight;
 mod release;

@@ -12,7 +12,7 @@ use crate::architecture::root;
 /// Runs a line of bash that may call the functions of `./run`.
 pub fn in_shell(line: &str) -> Output {
     let script = format!(
-        "set -euo pipefail; for part in install rocksdb build release test; do . tools/$part.sh; done; {line}"
+        "set -euo pipefail; for part in install rocksdb build checkouts release test; do . tools/$part.sh; done; {line}"
     );
     Command::new("bash").args(["-c", &script]).current_dir(root()).output().unwrap()
 }
