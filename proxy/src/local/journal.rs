@@ -30,7 +30,7 @@ pub struct Groups {
 
 impl Groups {
     /// Returns the way for a client's command.
-    pub fn of(ctx: &ClientContext) -> Result<Self, Reply> {
+    pub fn of(ctx: &ClientContext) -> Self {
         let caller = Caller {
             protocol: Protocol::Resp2,
             db: 0,
@@ -41,7 +41,7 @@ impl Groups {
             promise: None,
             ..ctx.caller()
         };
-        Ok(Self { worker: ctx.worker.clone(), caller })
+        Self { worker: ctx.worker.clone(), caller }
     }
 
     /// Returns the way for a task of the proxy itself.

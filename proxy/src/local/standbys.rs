@@ -55,7 +55,7 @@ fn admit(ctx: &ClientContext, args: &[&[u8]]) -> Result<(Groups, StandbyRead), R
             "NOPERM a standby gets every key and user, so its user needs the permissions %R~*, +psync and +acl|list",
         ));
     }
-    Ok((Groups::of(ctx)?, StandbyRead::decode(args[0]).map_err(|_| syntax_error())?))
+    Ok((Groups::of(ctx), StandbyRead::decode(args[0]).map_err(|_| syntax_error())?))
 }
 
 /// Returns the only group of the cluster.

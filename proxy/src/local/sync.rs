@@ -112,16 +112,13 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let request = Request { keys, slots, functions, keeps_expired, wanted, stall_timeout };
     let client = Client {
         conn: ctx.conn.clone(),
-        groups: Groups::of(ctx).ok(),
+        groups: Groups::of(ctx),
         stall_timeout,
         is_miraft: options.is_miraft,
         reads_end_mark: options.reads_end_mark || is_cluster_backup(ctx, call),
     };
     if is_replica {
-        let groups = match Groups::of(ctx) {
-            Ok(groups) => groups,
-            Err(refusal) => return ctx.reject(&refusal),
-        };
+        let groups = Groups::of(ctx);
         // A replica names the next byte that it wants, counted from 1.
         let offset =
             args.get(1).and_then(|next| integer(next).ok()).unwrap_or(0).wrapping_sub(1).cast_unsigned();
@@ -176,7 +173,7 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
 pub(super) struct Client {
     pub conn: Rc<Connection>,
     /// The way to the journals; `None` while the cluster has processes without them.
-    groups: Option<Groups>,
+    groups: Groups,
     pub reads_end_mark: bool,
     /// True for another Miraft, which goes on from the file's position in the journal.
     is_miraft: bool,
@@ -242,11 +239,10 @@ impl Client {
         loop {
             attempts += 1;
             let moment = Export::freeze(&worker.shared.env, &worker.cluster.topologies()).await?;
-            let Some((groups, stamp)) = self.groups.as_ref().zip(moment.stamp).filter(|_| wants_cursor)
-            else {
+            let Some(stamp) = moment.stamp.filter(|_| wants_cursor) else {
                 return Ok((moment, None));
             };
-            match changes::goes_on_after(groups, &moment, stamp).await {
+            match changes::goes_on_after(&self.groups, &moment, stamp).await {
                 Ok(true) => return Ok((moment, Some(cursor::after(stamp)))),
                 Ok(false) if attempts < CURSOR_ATTEMPTS => {}
                 outcome => {

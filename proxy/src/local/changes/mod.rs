@@ -55,10 +55,11 @@ pub fn steer(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
             "ERR write MIRAFT.CHANGES ON [MAXBYTES bytes], MIRAFT.CHANGES OFF or MIRAFT.CHANGES CURSOR",
         )),
     };
-    let (bytes_max, groups) = match bytes_max.and_then(|bytes_max| Ok((bytes_max, Groups::of(ctx)?))) {
+    let bytes_max = match bytes_max {
         Ok(parsed) => parsed,
         Err(refusal) => return ctx.reply(&refusal),
     };
+    let groups = Groups::of(ctx);
     let since = cursor::stamp_at(ctx.worker.shared.env.clock.now_ms());
     ctx.reply_async(call, async move {
         let outcome: Outcome = match bytes_max {
@@ -159,8 +160,7 @@ pub fn read_changes(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 impl Read {
     fn parse(ctx: &ClientContext, mut args: &[&[u8]]) -> Result<Self, Reply> {
         let conn = ctx.conn.clone();
-        let mut read =
-            Self { groups: Groups::of(ctx)?, conn, count: usize::MAX, block_ms: None, after: None };
+        let mut read = Self { groups: Groups::of(ctx), conn, count: usize::MAX, block_ms: None, after: None };
         loop {
             match args {
                 [word, _, id] if is(word, "STREAMS") => {

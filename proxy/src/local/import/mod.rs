@@ -117,7 +117,7 @@ fn admit(ctx: &ClientContext) -> Result<Groups, Reply> {
             "NOPERM an import reads and replaces every key, so its user needs the permissions ~* and +@all",
         ));
     }
-    Groups::of(ctx)
+    Ok(Groups::of(ctx))
 }
 
 /// Returns a client of this proxy that acts for this user, or else for the standby.
@@ -176,13 +176,14 @@ fn refusal(error: anyhow::Error) -> Reply {
 /// Executes REPLICAOF or SLAVEOF.
 pub fn replica_of(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let ends = is(args[0], "NO") && is(args[1], "ONE");
-    if ctx.session.keyspace == Keyspace::Announced || ends && Groups::of(ctx).is_err() {
+    if ctx.session.keyspace == Keyspace::Announced {
         let outcome = standalone::replica_of(&call.spec.full_name.to_uppercase(), args, ctx.session.keyspace);
         return ctx.reply(&outcome.unwrap_or_else(|refusal| refusal));
     }
     let begun = match ends {
-        true => Groups::of(ctx)
-            .map(|groups| reply_with(ctx, call, end_import(groups, admit(ctx).map(|_| client_of(ctx))))),
+        true => {
+            return reply_with(ctx, call, end_import(Groups::of(ctx), admit(ctx).map(|_| client_of(ctx))));
+        }
         false if ctx.worker.shared.settings.imports.spool_dir.is_none() => Err(Reply::error(NO_CONSENT)),
         false => admit(ctx).and_then(|_| start(ctx, plan_of(&ctx.worker, args)?, call)),
     };

@@ -96,9 +96,7 @@ pub(super) fn depends_on_marker(shared: &Shared) -> bool {
 
 /// Returns the way to the markers if this proxy's role depends on them.
 pub fn markers(ctx: &ClientContext) -> Option<Groups> {
-    // A proxy that has not heard from meta knows no format, and no role either.
-    let groups = || Groups::of(ctx).unwrap_or_else(|_| Groups::of_proxy(ctx.worker.clone()));
-    depends_on_marker(&ctx.worker.shared).then(groups)
+    depends_on_marker(&ctx.worker.shared).then(|| Groups::of(ctx))
 }
 
 /// Returns the way to the markers if the role that this client is shown depends on them.

@@ -81,7 +81,7 @@ impl Evaluator {
 
     /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
     pub(super) fn run_step(&mut self, step: impl FnOnce(&mut LoadTarget<'_>) -> LoadAnswer) -> LoadAnswer {
-        let (shared, format) = (self.shared.clone(), self.role.facts().format);
+        let shared = self.shared.clone();
         // An entry is written twice: to the log, and later to RocksDB.
         let room_bytes = (shared.node.disk_space.bytes() / 2)
             .min(self.measure_room().bytes)
@@ -108,7 +108,6 @@ impl Evaluator {
                 slots: before.clone(),
                 time_ms: self.time.now_ms(),
                 listed: facts.started_move.as_ref(),
-                format,
                 planted: shared.settings.planted,
                 room_bytes,
                 search,

@@ -9,7 +9,7 @@ use tokio::{
     time::Instant,
 };
 use tonic::Status;
-use topology::{Format, SlotSet, moves::Move};
+use topology::{SlotSet, moves::Move};
 
 /// The number of loads that may wait for one evaluator.
 const LOADS_MAX: usize = 16;
@@ -64,7 +64,6 @@ pub struct LoadTarget<'a> {
     pub time_ms: u64,
     /// The group's move that meta has started, as far as this node knows.
     pub listed: Option<&'a Move>,
-    pub format: Format,
     pub planted: planted::Planted,
     /// The bytes that the leader's disk has room for.
     pub room_bytes: u64,
