@@ -142,7 +142,7 @@ pub(super) fn servers(worker: &Worker, uses_tls: bool) -> Vec<String> {
 /// Returns the settings that decide which keys the cluster keeps, once its format allows a comparison.
 fn settings(worker: &Worker) -> Option<StandbySettings> {
     let state = &worker.cluster.routes().state;
-    state.allows(Feature::ComparedStandbys).then(|| StandbySettings {
+    state.allows(topology::Feature::ComparedStandbys).then(|| StandbySettings {
         databases: state.settings.databases.into(),
         maxmemory: state.settings.maxmemory,
         maxmemory_policy: state.settings.maxmemory_policy.name().to_owned(),

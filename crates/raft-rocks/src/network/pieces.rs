@@ -71,7 +71,8 @@ mod tests {
         assert_eq!(pieces[1].payload.as_ptr(), outgoing.rest[0].as_ptr());
         let mut joiner = Joiner::default();
         let joined: Vec<_> = pieces.into_iter().filter_map(|piece| joiner.join(piece).unwrap()).collect();
-        let payload = [&[outgoing.item.payload.clone()], &outgoing.rest[..]].concat().concat().into();
+        let payload =
+            [std::slice::from_ref(&outgoing.item.payload), &outgoing.rest[..]].concat().concat().into();
         assert!(joined == [RaftItem { payload, ..outgoing.item }]);
     }
 

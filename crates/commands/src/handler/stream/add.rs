@@ -58,14 +58,13 @@ fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, options: &Options<'_>, 
     };
     let (stream, kv) = edit.split();
     let message = options.producer.map(|producer| (producer.name, producer.message(fields)));
-    if let Some((producer, name)) = &message {
-        if id == NewId::Auto
-            && let Some(id) = stream.entry_of(kv, producer, name, cx.now_ms)?
-        {
-            stream.count_duplicate();
-            edit.save();
-            return Ok(show_id(id));
-        }
+    if let Some((producer, name)) = &message
+        && id == NewId::Auto
+        && let Some(id) = stream.entry_of(kv, producer, name, cx.now_ms)?
+    {
+        stream.count_duplicate();
+        edit.save();
+        return Ok(show_id(id));
     }
     stream.sweep_messages(kv, cx.now_ms)?;
     let last = stream.state().last;
