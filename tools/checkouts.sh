@@ -31,7 +31,8 @@ adopt_target() {
     local -A recorded=()
     # The time of creation tells a new clone from an earlier one in the same place.
     own=$(stat --format '%n %w' "$PWD")
-    [ "$own" != "$(cat "$target/checkout" 2>/dev/null)" ] || return 0
+    [ -e "$target/checkout" ] || echo "$own" >"$target/checkout"
+    [ "$own" != "$(cat "$target/checkout")" ] || return 0
     if [ -e "$target/sources" ]; then
         while read -r checksum time path; do recorded["$checksum $path"]="@$time"; done <"$target/sources"
     fi

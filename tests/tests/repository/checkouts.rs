@@ -35,7 +35,10 @@ fn a_fresh_clone_compiles_only_what_differs() {
     let dir = tempfile::tempdir().unwrap();
     let [first, clone, older] = ["first", "clone", "older"].map(|name| dir.path().join(name));
     check_out(&first, "one");
+    let modified = || fs::metadata(first.join("sample/src/main.rs")).unwrap().modified().unwrap();
+    let before = modified();
     assert_eq!(run(&first), ("one".to_owned(), true));
+    assert_eq!(modified(), before, "a new target directory outdates no build in another");
     fs::remove_dir_all(&first).unwrap();
     check_out(&clone, "one");
     assert_eq!(run(&clone), ("one".to_owned(), false));
