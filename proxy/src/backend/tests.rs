@@ -75,7 +75,12 @@ impl Store {
                 if waits {
                     return None;
                 }
-                wire::put_bytes(&mut replies, command.args.first().unwrap_or(&&b"+OK\r\n"[..]));
+                let mut outcome = command.args.first().map_or(b"+OK\r\n".to_vec(), |echo| echo.to_vec());
+                if command.id == commands::Id::StopWaiting as u16 {
+                    outcome.clear();
+                    wire::Outcome::Cancelled.encode(command.flags, &mut outcome);
+                }
+                wire::put_bytes(&mut replies, &outcome);
             }
             Some(BatchReply { id: batch.id, replies: replies.into(), ..BatchReply::default() })
         });

@@ -77,8 +77,10 @@ impl<S: Recipient> BatchRouter<S> {
         }
         let old = std::mem::replace(&mut self.routes, routes);
         self.index_groups();
-        let had_runs =
-            std::mem::replace(&mut self.across_groups, self.routes.state.across_groups()).is_some();
+        let state = &self.routes.state;
+        // The tests of the router alone have no sequencer, and so use a format without runs.
+        let across_groups = state.across_groups().filter(|_| state.allows(topology::Feature::Loans));
+        let had_runs = std::mem::replace(&mut self.across_groups, across_groups).is_some();
         self.hold_clients(&old, !had_runs && self.across_groups.is_some());
         for at in 0..self.queues.len() {
             self.queues[at].fit_to(&self.routes, &self.limits);

@@ -127,8 +127,12 @@ impl FakeBackend {
             }
             Id::Blpop => match data.get(&place(args[0])) {
                 Some(value) => Reply::Array(vec![Reply::bulk(args[0]), Reply::bulk(value)]),
-                // An empty reply means that there is no data and the command must be resent to block.
-                None => Reply::Raw(Bytes::new()),
+                None => {
+                    let mut outcome = Vec::new();
+                    commands::wire::Outcome::WouldBlock { args: Vec::new() }
+                        .encode(command.flags, &mut outcome);
+                    Reply::Raw(Bytes::from(outcome))
+                }
             },
             Id::Dbsize => Reply::Int(count(&data, command.target, db)),
             Id::Figures => {

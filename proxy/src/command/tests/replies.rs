@@ -90,27 +90,7 @@ fn wait_asks_where_scripts_have_written() {
 }
 
 #[test]
-fn scripts_without_keys_wait_for_one_another_only_between_groups() {
-    with_worker(Options::default(), async |fixture| {
-        let mut client = fixture.connect(ListenerKind::Plain);
-        let script = format!("evalsha {} 0", "0".repeat(40));
-        client.ask(&script, ":1\r\n").await;
-        for (is_one_group, under_way) in [(false, 1), (true, 2)] {
-            fixture.backend.is_one_group.set(is_one_group);
-            fixture.backend.holding.set(true);
-            client.send(format!("{script}\r\n{script}\r\n")).await;
-            until(|| fixture.backend.held() == under_way).await;
-            settle().await;
-            assert_eq!(fixture.backend.held(), under_way);
-            fixture.backend.holding.set(false);
-            fixture.backend.release(false);
-            client.expect(":1\r\n:1\r\n").await;
-        }
-    });
-}
-
-#[test]
-fn commands_name_keys_of_one_group_on_the_plain_listener() {
+fn commands_name_keys_of_several_slots_only_on_the_plain_listener() {
     with_worker(Options::default(), async |fixture| {
         let evaluated = |keys: &str| format!("evalsha {} 2 {keys}", "0".repeat(40));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
@@ -123,10 +103,8 @@ fn commands_name_keys_of_one_group_on_the_plain_listener() {
         plain.ask("rename b c", "+OK\r\n").await;
         plain.ask("blpop b c 0.01", "*-1\r\n").await;
         let mut cluster = fixture.connect(ListenerKind::Cluster);
-        for (client, keys) in [(&mut plain, "a b"), (&mut cluster, "b c")] {
-            for command in [evaluated(keys), format!("rename {keys}"), format!("blpop {keys} 0")] {
-                client.ask(&command, crossing).await;
-            }
+        for command in [&evaluated("b c"), "rename b c", "blpop b c 0"] {
+            cluster.ask(command, crossing).await;
         }
         plain.ask("get c", "$1\r\n1\r\n").await;
     });

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use raft_rocks::{ChangeMembers, Member, Payload};
 use tempfile::TempDir;
 use test_kit::TIMEOUT;
-use topology::{Format, GroupId, ReplicaId, SlotSet};
+use topology::{GroupId, ReplicaId, SlotSet};
 
 use super::*;
 use crate::{
@@ -16,6 +16,9 @@ use crate::{
 
 const GROUP: GroupId = GroupId(5);
 const REPLICA: u64 = 7;
+
+/// The time of the written entry, which is later than that of the leader's own entries.
+const TIME_MS: u64 = 4_102_444_800_000;
 
 fn member(id: u64) -> Member {
     Member { store: id, addr: format!("127.0.0.1:{id}") }
@@ -32,8 +35,7 @@ async fn start(dir: &TempDir) -> Replica {
 }
 
 async fn until_leading(replica: &Replica) {
-    // With this configuration the leader logs nothing by itself.
-    replica.set_desired(Desired::sample(0, SlotSet::default()).with(|facts| facts.format = Format(0)));
+    replica.set_desired(Desired::sample(0, SlotSet::default()));
     let leading = async {
         while !replica.is_serving() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -53,7 +55,7 @@ fn left_alone(dir: &TempDir) {
         let term = raft_rocks::metrics(replica.raft()).current_term;
         let mut effects = EffectsBuilder::default();
         effects.put(&[0xFF, 3, 1], b"value");
-        let written = replica.raft().client_write(Payload(effects.finish(term, 1234))).await;
+        let written = replica.raft().client_write(Payload(effects.finish(term, TIME_MS))).await;
         written.expect("written");
         for id in [8, 9] {
             replica.raft().add_learner(id, member(id), false).await.expect("added");
@@ -83,7 +85,7 @@ fn a_replica_is_inspected_and_made_the_only_member() {
     let described = inspect(dir.path()).expect("shown");
     assert_eq!((described.store, described.cluster_id.as_str(), described.start_number), (3, "c", 2));
     let [group] = &described.groups[..] else { panic!("{described:?}") };
-    assert_eq!((group.group, group.replica, group.time_ms), (GROUP.0, REPLICA, 1234));
+    assert_eq!((group.group, group.replica, group.time_ms), (GROUP.0, REPLICA, TIME_MS));
     assert_eq!(group.voters.keys().copied().collect::<Vec<_>>(), [7, 8, 9]);
     assert_eq!(group.voters[&8], "127.0.0.1:8");
     assert_eq!(inspect(dir.path()).expect("shown"), described, "it was only looked at");

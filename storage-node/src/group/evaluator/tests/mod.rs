@@ -539,7 +539,11 @@ async fn a_blocked_read_leaves_no_session() {
     let wait =
         |session| leader.send(session, 0, &[(Id::Xread, FLAG_BLOCK, &["BLOCK", "0", "STREAMS", "k", "0"])]);
     let (served, _ended) = (wait(5), wait(6));
-    assert_eq!(text(reply(&leader.send(6, 0, &[(Id::StopWaiting, 0, &[])])).await), "+OK\r\n");
+    assert_eq!(
+        text(reply(&leader.send(6, 0, &[(Id::StopWaiting, 0, &[])])).await),
+        "\x03",
+        "it is cancelled"
+    );
     assert_eq!(leader.write(7, Id::Xadd, &["k", "1-0", "field", "value"]).await, "$3\r\n1-0\r\n");
     assert!(text(reply(&served).await).contains("value"));
     assert_eq!(sessions(), 1);
@@ -564,7 +568,7 @@ async fn blocked_xreadgroup_creates_its_consumer_and_fails_when_the_stream_expir
     leader.write(5, Id::XgroupCreate, &["create", "k", "g", "0", "MKSTREAM"]).await;
     let read: &[&str] = &["GROUP", "g", "alice", "BLOCK", "0", "STREAMS", "k", ">"];
     let tried = reply(&leader.send(6, 1, &[(Id::Xreadgroup, FLAG_TRY, read)])).await;
-    assert_eq!(text(tried), "");
+    assert_eq!(wire::Outcome::decode(text(tried).into()), wire::Outcome::WouldBlock { args: Vec::new() });
     let seen = || leader.read(Id::XinfoConsumers, &["consumers", "k", "g"]);
     assert!(seen().await.contains("alice"));
     let reader = leader.send(7, 1, &[(Id::Xreadgroup, FLAG_BLOCK, read)]);

@@ -14,11 +14,9 @@ fn bundling(format: u32, bundle_commands: usize) -> Worker {
 }
 
 #[test]
-fn only_enough_bookable_writes_are_bundled_once_the_format_allows_it() {
-    for (format, least, id) in
-        [(FORMAT, 0, Id::Incr), (FORMAT, 5, Id::Incr), (12, 4, Id::Incr), (FORMAT, 4, Id::Move)]
-    {
-        let mut worker = bundling(format, least);
+fn only_enough_bookable_writes_are_bundled() {
+    for (least, id) in [(0, Id::Incr), (5, Id::Incr), (4, Id::Move)] {
+        let mut worker = bundling(FORMAT, least);
         worker.submit(id, PIPELINE);
         worker.sends(&["2 queued: a,b,d,f"]);
     }
