@@ -110,7 +110,7 @@ async fn writes_that_a_snapshot_has_forgotten_are_kept_and_reported() {
     }
     let meta = cluster.data_dir(MemberId::meta(1)).unwrap();
     let [dir, meta] = [&dir, &meta].map(|path| path.to_str().unwrap());
-    miraft_tests::miraft(["recover", dir, meta, "--yes"]).unwrap();
+    miraft_tests::miraft(["recover", dir, meta, "--write", "--yes"]).unwrap();
     for id in [MemberId::meta(1), witness, MemberId::proxy(1)] {
         cluster.restart(id).unwrap();
     }
