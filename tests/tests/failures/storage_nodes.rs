@@ -114,6 +114,8 @@ async fn writes_that_a_snapshot_has_forgotten_are_kept_and_reported() {
     for id in [MemberId::meta(1), witness, MemberId::proxy(1)] {
         cluster.restart(id).unwrap();
     }
+    let listens = async || tokio::net::TcpStream::connect(cluster.plain()).await.is_ok();
+    wait::until_true("the proxy listens", TIMEOUT, listens).await;
     served(&cluster).await;
     play(&mut cluster.connect().await, "GET lost => 1").await;
 }

@@ -169,6 +169,9 @@ async fn deleted_data_leaves_failures_of_indexes_scripts_and_the_memory_of_strea
     assert_eq!(evaluate(&mut client).await, "2");
     assert!(run(&mut client, "FT.INFO gone").await.contains("zzhush"));
     play(&mut client, "DEL user:zzhush k => 2\nXTRIM events MAXLEN 1 => 300").await;
+    // Until their second is over, the ids are live data.
+    let are_forgotten = async || run(&mut client, "XINFO STREAM events").await.contains("iids-tracked 0 ");
+    wait::until_true("the stream has forgotten the ids", TIMEOUT, are_forgotten).await;
 
     let erased = erase(&hosts).await.unwrap();
     assert_eq!(files_with_secret(&hosts.data_dir(1)), "", "{erased}");
