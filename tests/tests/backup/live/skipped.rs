@@ -1,5 +1,7 @@
 //! The way back leaves alone what only the origin has.
 
+use std::time::Duration;
+
 use miraft_tests::{
     cluster::{TestCluster, one_server, three_groups},
     resp::{Connection, play, run, send_all},
@@ -70,7 +72,8 @@ async fn keys_of_a_skipped_type_are_protected_by_name_or_need_a_pattern() {
         let mut last = 0;
         while run(old, &format!("VADD late:{} VALUES 2 1 2 one", last + 1)).await == "1" {
             run(old, &format!("DEL late:{last}")).await;
-            run(old, "XREAD BLOCK 20 STREAMS nothing $").await;
+            // The pause keeps the names few. A blocking command would not do, since the cut-over closes its connection.
+            tokio::time::sleep(Duration::from_millis(20)).await;
             last += 1;
         }
         last
