@@ -40,8 +40,17 @@ def main() -> None:
     print("ready", flush=True)
     sys.stdin.readline()
 
-    assert is_refused(plain) and is_refused(plain)
+    # No client on this host has read the new slots yet, so these ask one server for all keys.
+    for _ in range(2):
+        for client in (plain, pooled):
+            assert sorted(client.scan_iter(count=10)) == sorted(client.keys()) == KEYS
+            assert client.dbsize() == len(KEYS)
+    assert is_refused(redis.Redis(HOST, 6379, socket_timeout=TIMEOUT_S))
+
+    scan = pooled.scan_iter(count=10)
+    first = next(scan)
     fresh = redis.RedisCluster(HOST, 6379, socket_timeout=TIMEOUT_S)
+    assert sorted([first, *scan]) == KEYS
     assert sorted(pooled.scan_iter(count=10)) == KEYS
     assert sorted(fresh.keys(target_nodes=fresh.PRIMARIES)) == KEYS
 

@@ -1,7 +1,7 @@
 //! Keeps a client of the cluster listener from taking one master's keys for all (ADR 104).
 //!
 //! Invariant: a command that covers this proxy's slots is served only to a client that was told the present masters. Others
-//! get CLUSTERDOWN, which makes cluster clients read the slots again.
+//! get all keys if they surely ask no other master, and otherwise CLUSTERDOWN, which makes cluster clients read the slots again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -75,6 +75,10 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
     if ctx.conn.info.listener != ListenerKind::Cluster {
         return None;
     }
+    if ctx.session.keyspace == Keyspace::Announced && covers_own_slots(spec) && expects_all_keys(ctx, spec, args) {
+        ctx.session.keyspace = Keyspace::Whole;
+        return None;
+    }
     let dependence = dependence(ctx, spec, args)?;
     let backend = ctx.worker.backend.clone();
     let mut is_refused = false;
@@ -93,8 +97,36 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
     is_refused.then(|| error(ctx))
 }
 
+fn repeats_commands(ctx: &ClientContext) -> bool {
+    let library = &ctx.conn.info.names.lock().lib_name;
+    REPEATING_LIBRARIES.iter().any(|name| library.starts_with(name))
+}
+
+/// Returns true if a repeating library still takes this proxy for the one master, or goes on with a SCAN of that time.
+///
+/// A refusal would not reach its program: it would read the slots, and repeat DBSIZE or KEYS at one master alone.
+fn expects_all_keys(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> bool {
+    let (session, worker) = (&ctx.session, &ctx.worker);
+    if session.transaction.is_some() || !repeats_commands(ctx) {
+        return false;
+    }
+    let (readings, client) = (&worker.shared.readings, ClientKey::of(&ctx.conn.info));
+    if spec.id == Id::Scan
+        && let Ok(cursor) = commands::args::cursor(args[0])
+        && let Some(layout) = readings.layout_of_cursor(client, cursor)
+    {
+        return layout == Announced::UNDIVIDED;
+    }
+    let hears_of_readings = worker.backend.format().allows(Feature::ReadSlots) && worker.cluster.is_leased();
+    hears_of_readings
+        && session.has_seen_one_master
+        && matches!(&session.known_masters, KnownMasters::Presumed(known) | KnownMasters::Confirmed(known) if !known.are_several())
+        && readings.of(client).is_none_or(|reading| !reading.masters.are_several())
+}
+
 /// Returns true if the client gets each key once from the masters that it knows.
 fn knows_masters(ctx: &mut ClientContext, announced: &Announced, dependence: Dependence) -> bool {
+    let repeats_commands = repeats_commands(ctx);
     let known = &mut ctx.session.known_masters;
     let is_outdated = match &*known {
         KnownMasters::Confirmed(masters) if announced.suits(masters) => return true,
@@ -125,10 +157,9 @@ fn knows_masters(ctx: &mut ClientContext, announced: &Announced, dependence: Dep
         *known = KnownMasters::Presumed(announced.masters().clone());
         return false;
     }
-    let library = ctx.conn.info.names.lock().lib_name.clone();
     let must_be_fresh = dependence != Dependence::Events
         && reading.is_some_and(|reading| reading.is_doubted(now_ms))
-        && REPEATING_LIBRARIES.iter().any(|name| library.starts_with(name));
+        && repeats_commands;
     let is_right = announced.suits(&masters) && (is_fresh || !must_be_fresh);
     if is_right {
         *known = KnownMasters::Confirmed(masters);
@@ -177,6 +208,7 @@ impl ScanStep {
             ctx.worker.backend.with_announced(&mut |announced| layout = Some(announced.layout()));
         }
         let Some(layout) = layout else { return Ok(None) };
+        let layout = if ctx.session.keyspace == Keyspace::Whole { Announced::UNDIVIDED } else { layout };
         let shared = ctx.worker.shared.clone();
         let client = ClientKey::of(&ctx.conn.info);
         match shared.readings.layout_of_cursor(client, cursor) {

@@ -46,6 +46,9 @@ pub enum Relation {
 }
 
 impl Announced {
+    /// The [layout](Self::layout) for a client that gets all keys from one proxy.
+    pub const UNDIVIDED: u64 = 0;
+
     pub fn of(state: &ClusterState, me: &ProxyId) -> Self {
         let unlisted = Proxy::default();
         let realm = state.proxies.get(me).unwrap_or(&unlisted).realm;
@@ -77,8 +80,8 @@ impl Announced {
             false if known.is_empty() => Masters::of([me]),
             false => Masters::of(nodes.map(|node| node.id)),
         };
-        let shares = masters.iter().filter(|_| !has_one_master).map(|master| master.slots.to_bytes());
-        let layout = digest(Vec::from_iter(shares).iter().map(|share| &share[..]));
+        let shares = Vec::from_iter(masters.iter().map(|master| master.slots.to_bytes()));
+        let layout = digest(shares.iter().map(|share| &share[..]));
         Self {
             to_ask,
             as_replica: my_master.map(|_| Masters::of([me])),
@@ -114,7 +117,7 @@ impl Announced {
             || self.to_ask.suit(known) && !repeats_its_master
     }
 
-    /// Returns a digest of the way in which the slots are divided. It does not depend on which proxy is the one master.
+    /// Returns a digest of the way in which the slots are divided among the masters.
     pub fn layout(&self) -> u64 {
         self.layout
     }
