@@ -2,9 +2,6 @@
 #
 # Each kind of process has a variant for every value of MIRAFT_TLS. The compose files extend those at the end, which
 # select the variant.
-#
-# A program refuses options that it does not know. Those that came with version 0.3 have the prefix SINCE_0_3_, which an
-# older image ignores and container/miraft-entrypoint removes.
 services:
   process:
     image: ${MIRAFT_IMAGE:-miraft:latest}
@@ -48,12 +45,12 @@ services:
       MIRAFT_STORAGE_ARCHIVE_RECIPIENTS: ${MIRAFT_ARCHIVE_RECIPIENTS:-}
       MIRAFT_META_GROUPS: ${MIRAFT_GROUPS:-1}
       # Every layout announces three masters, although the default of `miraft server` is one.
-      SINCE_0_3_MIRAFT_META_ANNOUNCE: all-masters
+      MIRAFT_META_ANNOUNCE: all-masters
       MIRAFT_STORAGE_DURABILITY: ${MIRAFT_DURABILITY:-fsync}
       MIRAFT_STORAGE_BLOCK_CACHE_BYTES: ${MIRAFT_BLOCK_CACHE_BYTES:-268435456}
       MIRAFT_PROXY_ANNOUNCE_HOST: ${MIRAFT_ANNOUNCE_HOST:-127.0.0.1}
       MIRAFT_PROXY_PLAIN_LISTEN: 0.0.0.0:${MIRAFT_PLAIN_PORT_INSIDE:-6379}
-      SINCE_0_3_MIRAFT_PROXY_SENTINEL_LISTEN: 0.0.0.0:26379
+      MIRAFT_PROXY_SENTINEL_LISTEN: 0.0.0.0:26379
       MIRAFT_PROXY_REQUIREPASS: ${MIRAFT_PASSWORD:-}
       # Protected mode is off for the reason given at the service `proxy-tls-no` below.
       MIRAFT_PROXY_PROTECTED_MODE: "false"
@@ -92,7 +89,7 @@ services:
       MIRAFT_PROXY_META: meta-1:7300,meta-2:7300,meta-3:7300
       MIRAFT_PROXY_ANNOUNCE_HOST: ${MIRAFT_ANNOUNCE_HOST:-127.0.0.1}
       MIRAFT_PROXY_PLAIN_LISTEN: 0.0.0.0:${MIRAFT_PLAIN_PORT_INSIDE:-6379}
-      SINCE_0_3_MIRAFT_PROXY_SENTINEL_LISTEN: 0.0.0.0:26379
+      MIRAFT_PROXY_SENTINEL_LISTEN: 0.0.0.0:26379
       MIRAFT_PROXY_REQUIREPASS: ${MIRAFT_PASSWORD:-}
       # Clients connect through a published port, so none looks local to the proxy. Instead of protected mode, the port
       # is published on the loopback interface only, and start.sh requires a password for other addresses.
@@ -110,7 +107,7 @@ services:
       MIRAFT_SERVER_TLS_CA_CERT_FILE: /etc/miraft-tls/ca.crt
       MIRAFT_PROXY_CLUSTER_LISTENER_TLS: ${MIRAFT_TLS:-no}
       MIRAFT_PROXY_PLAIN_LISTENER_TLS: ${MIRAFT_TLS:-no}
-      SINCE_0_3_MIRAFT_PROXY_SENTINEL_LISTENER_TLS: ${MIRAFT_TLS:-no}
+      MIRAFT_PROXY_SENTINEL_LISTENER_TLS: ${MIRAFT_TLS:-no}
       MIRAFT_TLS_CERT_FILE: /etc/miraft-tls/admin.crt
       MIRAFT_TLS_KEY_FILE: /etc/miraft-tls/admin.key
       MIRAFT_TLS_CA_CERT_FILE: /etc/miraft-tls/ca.crt
@@ -149,7 +146,7 @@ services:
       MIRAFT_PROXY_TLS_CA_CERT_FILE: /etc/miraft-tls/ca.crt
       MIRAFT_PROXY_CLUSTER_LISTENER_TLS: ${MIRAFT_TLS:-no}
       MIRAFT_PROXY_PLAIN_LISTENER_TLS: ${MIRAFT_TLS:-no}
-      SINCE_0_3_MIRAFT_PROXY_SENTINEL_LISTENER_TLS: ${MIRAFT_TLS:-no}
+      MIRAFT_PROXY_SENTINEL_LISTENER_TLS: ${MIRAFT_TLS:-no}
     volumes:
       - ./certs/mounted/proxy:/etc/miraft-tls:ro,z
 

@@ -129,7 +129,7 @@ clusterDomain: cluster.local
 """,
     "two servers": """
 mode: servers
-image: {tag: 0.2.0}
+proxy: {sentinelPort: 0}
 servers: {replicas: 2}
 tls: {cluster: "yes", existingSecret: certificates}
 auth: {enabled: false}
@@ -329,16 +329,6 @@ def check_sentinel(objects, case):
     require(listen == (port and f"0.0.0.0:{port}"), f"sentinel_listen is {listen}")
     plain, sentinel = (environment.get(f"MIRAFT_PROXY_{kind}_LISTENER_TLS") for kind in ("PLAIN", "SENTINEL"))
     require(sentinel == plain, f"sentinel_listener_tls is {sentinel}")
-
-
-def check_earlier_images(helm, scratch):
-    """Checks that an image gets the variables of later options only if it knows them."""
-    for image, is_recent in [("tag: 0.7.0", False), ("tag: latest, version: v0.7.0", False), ("tag: 0.12.0", True)]:
-        for mode in ("parts", "servers"):
-            text = json.dumps(render(helm, scratch, f"{{mode: {mode}, image: {{{image}}}}}"))
-            for name in ("_SHARED_CONFIGURATION", "_OLD_CLUSTER_SECRET"):
-                require((name in text) == is_recent, f"{image}, {mode}: {name}")
-            require(CLUSTER_WIDE not in text, f"{image}, {mode}: {CLUSTER_WIDE}")
 
 
 def selected(objects, selector):
@@ -757,7 +747,6 @@ def main():
                 sys.exit(f"{case}: not refused")
             print(f"{case}: refused", file=sys.stderr)
         try:
-            check_earlier_images(helm, scratch)
         except Failed as failed:
             sys.exit(f"an earlier image: {failed}")
         try:

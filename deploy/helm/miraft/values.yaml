@@ -3,7 +3,6 @@
 image:
   repository: miraft
   tag: ""                    # empty: the chart's appVersion
-  version: ""                # the version of an earlier Miraft whose tag does not begin with it, such as "0.7.0"
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -70,7 +69,7 @@ proxy:
   announce: name
   clusterPort: 6380
   plainPort: 6379
-  # The port for Sentinel clients. 0: none, as an image older than 0.3 needs if its tag is not its version.
+  # The port for Sentinel clients. 0: none.
   sentinelPort: 26379
   options: {}                # for instance {workers: 4, maxclients: 50000}
   resources:

@@ -93,20 +93,9 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- include "miraft.options" (dict "part" "meta" "options" .root.Values.meta.options) }}
 {{- end }}
 
-{{- /* "true" if the image is older than version 0.`minor`, or else nothing. A process refuses the variables of options that
-it does not know. */ -}}
-{{- define "miraft.isBefore" -}}
-{{- $image := .root.Values.image -}}
-{{- with regexFind "^v?0\\.[0-9]+" ($image.version | default $image.tag | default "") -}}
-{{- if lt (splitList "." . | last | atoi) $.minor }}true{{ end -}}
-{{- end -}}
-{{- end }}
-
-{{- /* The port of the Sentinel listener, or nothing if it is off or the image's version would refuse the option. */ -}}
+{{- /* The port of the Sentinel listener, or nothing if it is off. */ -}}
 {{- define "miraft.sentinelPort" -}}
-{{- if not (include "miraft.isBefore" (dict "root" . "minor" 3)) -}}
 {{ with .Values.proxy.sentinelPort }}{{ int . }}{{ end }}
-{{- end -}}
 {{- end }}
 
 {{- /* "true" if the release is being installed, or else nothing. `helm template` cannot tell an installation from an
@@ -120,7 +109,7 @@ upgrade, and its lookups are empty: there, a release is new only if it gets a ne
 Scripts for an earlier release may visit each proxy, and would count every client several times. */ -}}
 {{- define "miraft.clusterWideClients" -}}
 {{- $isGiven := regexMatch "(?i)\"(miraft_[a-z_]+)?cluster_wide_clients\"" (toJson .root.Values) -}}
-{{- if not (or $isGiven (include "miraft.isBefore" (dict "root" .root "minor" 13))) -}}
+{{- if not $isGiven -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .root.Release.Namespace (printf "%s-%s" (include "miraft.name" .root) .part) -}}
 {{- $hasIt := contains "{\"name\":\"MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS\",\"value\":\"true\"}" (toJson $running) -}}
 {{- if or (include "miraft.isNew" .root) $hasIt }}true{{ end -}}
@@ -157,10 +146,8 @@ Scripts for an earlier release may visit each proxy, and would count every clien
 - name: MIRAFT_PROXY_META
   value: {{ include "miraft.metaAddresses" .root }}
 {{- end }}
-{{- if not (include "miraft.isBefore" (dict "root" .root "minor" 8)) }}
 - name: MIRAFT_PROXY_SHARED_CONFIGURATION
   value: "true"
-{{- end }}
 {{- if include "miraft.clusterWideClients" . }}
 - name: MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS
   value: "true"
@@ -321,7 +308,7 @@ would refuse those with one, so only an installation begins it. */ -}}
 {{- $isGiven := or $values.existingSecret (regexMatch "(?i)\"(miraft_[a-z]+_)?cluster_secret(_file)?\"" (toJson .Values)) -}}
 {{- if and $values.generate (not $isGiven) -}}
 {{- $isNew := include "miraft.isNew" . -}}
-{{- $isNeeded := and (ne (include "miraft.tlsMode" .) "yes") (not (include "miraft.isBefore" (dict "root" . "minor" 2))) -}}
+{{- $isNeeded := ne (include "miraft.tlsMode" .) "yes" -}}
 {{- if or (and $isNew $isNeeded) (lookup "v1" "Secret" .Release.Namespace $name) }}{{ $name }}{{ end -}}
 {{- end -}}
 {{- end }}
@@ -333,10 +320,8 @@ would refuse those with one, so only an installation begins it. */ -}}
 {{- range list "MIRAFT" (printf "MIRAFT_%s" (upper $.part)) }}
 - name: {{ . }}_CLUSTER_SECRET
   valueFrom: {secretKeyRef: {name: {{ $secret }}, key: secret}}
-{{- if not (include "miraft.isBefore" (dict "root" $.root "minor" 8)) }}
 - name: {{ . }}_OLD_CLUSTER_SECRET
   valueFrom: {secretKeyRef: {name: {{ $secret }}, key: old, optional: true}}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- with include "miraft.tlsMode" .root }}
