@@ -10,7 +10,7 @@ use daemon::{
 };
 
 use crate::{
-    hints,
+    disks, hints,
     hosts::Host,
     options::{Options, Role},
     redis,
@@ -121,6 +121,7 @@ impl Roles {
         add_obstacles(self.meta.as_ref(), action, &mut problems);
         add_obstacles(self.storage.as_ref(), action, &mut problems);
         add_obstacles(self.proxy.as_ref(), action, &mut problems);
+        problems.extend(self.bypassed_password().filter(|_| action != Action::Dump && problems.is_empty()));
         let listeners = self.listeners();
         for (at, &(role, key, address)) in listeners.iter().enumerate().filter(|_| action != Action::Dump) {
             let mut earlier = listeners[..at].iter().filter(|other| other.0 != role);
@@ -143,6 +144,21 @@ impl Roles {
             || self.storage.as_ref().is_some_and(|storage| {
                 storage.warn_of_open_ports && storage.security().is_open_at(&storage.listen)
             })
+    }
+
+    /// Returns a problem if a new server is to have passwords, which anyone could get past at its meta or storage port.
+    fn bypassed_password(&self) -> Option<Problem> {
+        let proxy = self.proxy.as_ref()?;
+        let has_logins = !proxy.requirepass.is_empty()
+            || proxy.requirepass_file.is_some()
+            || proxy.aclfile.is_some()
+            || !proxy.acl_users.is_empty();
+        let security = proxy.security();
+        let is_being_secured = security.has_secret() || security.tls_cluster != tls::TlsMode::No;
+        let fix = "is needed, because anyone on the network could get past the password at the meta and storage ports: give every \
+            machine the same output of `openssl rand -hex 32`, or set `warn_of_open_ports = false` to join a cluster without a secret";
+        (has_logins && !is_being_secured && self.warns_of_open_ports() && !disks::has_data(self))
+            .then(|| problem("meta", "cluster_secret", fix.to_owned()))
     }
 
     /// Returns the role, key and address of every listener.

@@ -66,8 +66,8 @@ macro_rules! server_options {
             /// Let a meta or storage node listen beyond loopback with neither a secret nor `tls_cluster`, so that
             /// anyone who reaches it can read and change all data. If false, it refuses to start.
             allow_open_ports: bool = true,
-            /// Log an error at the start for each port that `allow_open_ports` leaves open. Turn this off if everyone
-            /// who reaches the network may use all data.
+            /// Log an error at the start for each port that `allow_open_ports` leaves open, and refuse to start a new server
+            /// that has a password too. Turn this off if everyone who reaches the network may use all data.
             warn_of_open_ports: bool = true,
         }
     };

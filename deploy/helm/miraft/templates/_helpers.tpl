@@ -323,6 +323,11 @@ would refuse those with one, so only an installation begins it. */ -}}
 - name: {{ . }}_OLD_CLUSTER_SECRET
   valueFrom: {secretKeyRef: {name: {{ $secret }}, key: old, optional: true}}
 {{- end }}
+{{- else }}
+{{- /* A release without a secret relies on its network policies, and must still be able to add and replace servers. */ -}}
+{{- if and (eq .part "server") (not (include "miraft.tlsMode" .root)) }}
+- {name: MIRAFT_SERVER_WARN_OF_OPEN_PORTS, value: "false"}
+{{- end }}
 {{- end }}
 {{- with include "miraft.tlsMode" .root }}
 - {name: MIRAFT_{{ upper $.part }}_TLS_CLUSTER, value: {{ quote . }} }

@@ -61,6 +61,7 @@ fn a_mistake_fails_the_check_and_the_start_alike() {
         ("server", "storage.listen = '127.0.0.1:6380'", "also the port of [storage] `listen`"),
         ("server", "roles = ['proxy']", "must run a meta node"),
         ("server", "join = ['a'] | advertise = 'a' | allow_open_ports = false", "openssl rand -hex 32"),
+        ("server", "join = ['a'] | advertise = 'a' | proxy.requirepass = 'hush'", "get past the password"),
     ] {
         for program in programs.split(' ') {
             // The check comes first, so that a server which would run is never started.
