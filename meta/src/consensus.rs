@@ -63,6 +63,8 @@ pub(crate) struct Consensus {
     pub silence_max: Duration,
     /// True if the node was started with an empty Raft log.
     pub is_new: bool,
+    /// True if the node has a log, or an id under which it may have lost one.
+    pub may_have_voted: bool,
     /// The history id that the data directory contained when the node started.
     pub stored_history_id: Option<HistoryId>,
     /// The log entry written by `miraft recover`, if that was the last membership change when the node
@@ -203,7 +205,7 @@ impl Consensus {
     pub fn register_with(&self, registry: &Registry) {
         self.refuse_other_histories(registry);
         let handle = raft_rocks::raft_handle(self.raft.clone());
-        registry.insert(META_GROUP, self.id, handle, !self.is_new);
+        registry.insert(META_GROUP, self.id, handle, self.may_have_voted);
     }
 
     /// Makes `registry` refuse Raft peers with a different history id, if this node already knows its own.

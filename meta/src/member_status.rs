@@ -13,7 +13,8 @@
 //! other voters before it votes, until all have replied or a timeout has passed. If it learns of a newer
 //! [`HistoryId`](crate::history::HistoryId) than its own, it stops taking part and records that in its
 //! directory. If a leader replies, the node also waits until it has caught up with that leader, because its
-//! directory may be an older copy that lacks entries and votes.
+//! directory may be an older copy that lacks entries and votes. An empty directory under a configured id is the oldest
+//! such copy, unless the peers have never heard from that id.
 
 use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,6 +29,7 @@ use crate::{
     core::Core,
     discovery::{Discovery, Survey},
     formation::Stale,
+    generations::generation_in,
     identity,
 };
 
@@ -151,8 +153,10 @@ impl StatusMonitor {
         let own = consensus.members();
         self.discovery.update_raft_addresses(&own);
         if own.members.is_empty() {
-            // A node without a membership has no data that could be outdated, so it may vote at once.
-            self.start_voting();
+            if self.participation == Participation::Checking && self.has_never_voted(&own).await {
+                self.start_voting();
+            }
+            self.started = Instant::now();
             return Ok(MemberStatus::Waiting);
         }
         let leads = consensus.leading_term().is_some();
@@ -206,6 +210,24 @@ impl StatusMonitor {
             true => Ok(MemberStatus::Member),
             false => Ok(MemberStatus::CatchingUp),
         }
+    }
+
+    /// Returns true if this node, which has no log, cannot have lost one.
+    async fn has_never_voted(&mut self, own: &MembersResponse) -> bool {
+        let consensus = &self.core.consensus;
+        if !consensus.may_have_voted {
+            return true;
+        }
+        let survey = self.discovery.survey(consensus, own).await;
+        let views = survey.answers().map(|reply| &reply.view).filter(|view| view.own_id != own.own_id);
+        let Some(generation) = views.map(|view| generation_in(view, own.own_id)).max() else { return false };
+        if generation > 0 && self.missing.is_due() {
+            tracing::warn!(
+                "meta node {} has lost its directory, and votes again once a leader has rebuilt it: start the other meta nodes",
+                own.own_id
+            );
+        }
+        generation == 0
     }
 
     /// Returns true if this node picked its own id, and meta has given its place to a node that ran here with

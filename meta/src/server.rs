@@ -136,6 +136,7 @@ async fn run_node(
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
     let rpc = listener.local_addr()?;
     let Startup { formation, identity, own_address } = Startup::prepare(&options, &env, rpc)?;
+    let may_reuse_id = seat.is_none() && formation.may_reuse_id(identity.id);
     let formation = if seat.is_some() { Formation::Join } else { formation };
     let unnumbered_peers = options.unnumbered_peers();
     options.id = identity.id;
@@ -145,8 +146,9 @@ async fn run_node(
     let peers = peers.with_health(registry.health().clone());
     let stored_history_id = HistoryId::parse(&identity.history_id);
     let about = (unnumbered_peers, stored_history_id);
-    let (consensus, watches) = start_raft(&options, &env, &peers, about, log_disk).await?;
-    if !consensus.is_new {
+    let (mut consensus, watches) = start_raft(&options, &env, &peers, about, log_disk).await?;
+    consensus.may_have_voted |= may_reuse_id;
+    if consensus.may_have_voted {
         registry.withhold_votes();
     }
     let timer = raft_rocks::run_heartbeat_timer(registry.clone(), options.timings().heartbeat);
@@ -326,6 +328,7 @@ async fn start_raft(
         cluster,
         silence_max,
         is_new,
+        may_have_voted: !is_new,
         stored_history_id,
         recovered,
         peers,

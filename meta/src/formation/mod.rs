@@ -56,6 +56,16 @@ impl Startup {
 }
 
 impl Formation {
+    /// Returns true if an empty directory does not prove that the node `id` is new. The node that forms a group finds that
+    /// out in [`by_id`].
+    pub fn may_reuse_id(&self, id: u64) -> bool {
+        match self {
+            Self::Join => true,
+            Self::ById(members) => members.keys().next() != Some(&id),
+            Self::ByAddress(_) => false,
+        }
+    }
+
     /// Forms or joins meta's group, and returns when this node has nothing more to do for that.
     pub async fn run(self, consensus: &Consensus, env: &Env, options: &Options) -> anyhow::Result<()> {
         match self {

@@ -252,3 +252,30 @@ async fn a_founder_that_lost_its_log_does_not_begin_anew() {
         assert_eq!(metas.state().await.cluster_id, before.cluster_id);
     }
 }
+
+#[tokio::test]
+async fn a_member_that_lost_its_directory_does_not_elect_one_that_is_behind() {
+    let mut metas = Metas::start(3, default_options);
+    eventually("the first node knows the last one's directory", async || {
+        metas.members_at(1).await.members.iter().any(|it| it.id == 3 && it.generation > 0).then_some(())
+    })
+    .await;
+    // Only a node that stops in order is sure to have stored what it knows.
+    metas.stop(1).await;
+    change(&metas, 1).await;
+    for id in [2, 3] {
+        metas.kill(id);
+    }
+    std::fs::remove_dir_all(metas.data_dir(3)).unwrap();
+    for id in [1, 3] {
+        metas.start_node(id);
+    }
+    eventually("it serves", async || metas.admin(1).members(MembersRequest {}).await.ok()).await;
+    holds_for(Duration::from_secs(8), "nobody leads", async || metas.members_at(1).await.leader != 1).await;
+
+    metas.start_node(2);
+    metas.until("the change is there", |state| state.stores.contains_key(&StoreId(101))).await;
+    eventually("it is rebuilt", async || metas.is_ready(3).await.then_some(())).await;
+    metas.kill(2);
+    change(&metas, 2).await;
+}
