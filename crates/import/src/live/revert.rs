@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
 use proto::v1::{
     ImportPhase::{ImportFinished, ImportReturning},
     MarkerRequest,
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Cluster, Origin,
     cluster::phase_change,
+    link::Link,
     machine::{
         Note, Phase, Way,
         rules::{self, Revert},
@@ -75,13 +77,34 @@ pub async fn revert(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Ve
             "the two sides differ in the function libraries {libraries}: load those that you need at the origin"
         ));
     }
-    let infos = sides.servers.infos("persistence").await.unwrap_or_default();
-    if infos.iter().any(|info| info.text("aof_enabled") == "0") {
-        let warning = "the origin has no append-only file, so a crash would lose the cluster's writes there: send its \
-                       masters BGSAVE, and keep the cluster's keys until that has ended";
-        warnings.push(warning.to_owned());
+    if let Err(error) = try_join_all(sides.servers.links().map(save)).await {
+        warnings.push(format!(
+            "the origin has not saved the cluster's writes ({error:#}), so a crash would lose them there: keep the cluster's keys \
+             until its masters have completed a BGSAVE"
+        ));
     }
     Ok(warnings)
+}
+
+/// Makes a server without an append-only file save a dump, and waits for that.
+async fn save(link: &mut Link) -> anyhow::Result<()> {
+    let mut has_asked = false;
+    loop {
+        let info = link.info("persistence").await?;
+        if info.text("aof_enabled") != "0" {
+            return Ok(());
+        }
+        // A save that was under way already may lack the last writes.
+        if info.number("rdb_bgsave_in_progress") + info.number("aof_rewrite_in_progress") == 0 {
+            if has_asked {
+                ensure!(info.text("rdb_last_bgsave_status") == "ok", "the BGSAVE of {} has failed", link.name);
+                return Ok(());
+            }
+            link.call(&["BGSAVE"]).await?;
+            has_asked = true;
+        }
+        sleep(REWRITE_POLL).await;
+    }
 }
 
 impl Sides<'_> {

@@ -34,7 +34,9 @@ async fn the_side_that_has_the_only_copy_is_named() {
     import(proxy, url).await.unwrap();
     import(proxy, "cutover").await.unwrap();
     assert_refused(import(proxy, url).await, "has been cut over");
-    assert!(import(proxy, "revert").await.unwrap().contains("BGSAVE"));
+    // The server that may not save is left with no data after its restart.
+    play(&mut connect(&redis.address).await, "ACL SETUSER default -bgsave => OK").await;
+    assert!(import(proxy, "revert").await.unwrap().contains("has not saved the cluster's writes"));
     import(proxy, "status").await.unwrap();
 
     redis.restart(false).await;
@@ -45,6 +47,18 @@ async fn the_side_that_has_the_only_copy_is_named() {
     assert_refused(import(proxy, "revert").await, "its keys differ");
     import(proxy, "close --yes").await.unwrap();
     assert_refused(import(proxy, url).await, "their only copy");
+}
+
+#[tokio::test]
+async fn a_return_outlasts_the_crash_of_an_origin_without_an_append_only_file() {
+    let (mut redis, cluster) = sides(&[]).await;
+    let proxy = &cluster.plain();
+    import(proxy, &format!("redis://{}", redis.address)).await.unwrap();
+    import(proxy, "cutover").await.unwrap();
+    play(&mut connect(proxy).await, "INCR a => 2").await;
+    assert!(!import(proxy, "revert").await.unwrap().contains("BGSAVE"));
+    redis.restart(false).await;
+    await_reply(&mut connect(&redis.address).await, "GET a", "2").await;
 }
 
 #[tokio::test]
