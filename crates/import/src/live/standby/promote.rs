@@ -15,6 +15,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+use super::settings;
 use crate::live::{
     Cluster, Status,
     cluster::{IMPORT, RETRY_PAUSE},
@@ -56,6 +57,7 @@ pub async fn promote(cluster: &mut Cluster, seen: &Status) -> anyhow::Result<Sta
     while Instant::now() < deadline && is_draining(cluster.status().await?) {
         sleep(RETRY_PAUSE).await;
     }
+    settings::check_room(cluster).await?;
     end_by(cluster, seen, Parting::Promoted).await
 }
 

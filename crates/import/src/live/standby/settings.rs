@@ -34,6 +34,19 @@ pub(super) fn check(standby: &StandbyPage, origin: &StandbyPage) -> anyhow::Resu
     check_memory(own, theirs)
 }
 
+/// Fails if the standby would evict keys as soon as it is promoted. It ignores its `maxmemory` while it follows.
+pub(super) async fn check_room(standby: &mut Cluster) -> anyhow::Result<()> {
+    let info = standby.link().await?.info("memory").await?;
+    let (used, bound) = (info.number("used_memory"), info.number("maxmemory"));
+    // An origin with the same bound exceeds it by its last writes.
+    ensure!(
+        bound == 0 || used <= bound.saturating_add(bound / 50) || info.text("maxmemory_policy") == "noeviction",
+        "the standby stores {used} bytes, and would evict keys down to its `maxmemory` of {bound}: raise that with CONFIG SET, and \
+         repeat the command"
+    );
+    Ok(())
+}
+
 /// Fails if the standby's clock is so far ahead that it would delete keys before their time.
 pub(super) async fn check_clock(standby: &mut Cluster, origin: &mut Cluster) -> anyhow::Result<()> {
     // The standby is asked first, so that a slow answer cannot make it seem ahead.

@@ -110,6 +110,21 @@ async fn a_standby_gets_the_databases_and_no_writes_with_less_memory() {
 }
 
 #[tokio::test]
+async fn a_promotion_evicts_no_key() {
+    let (mut east, west) = tokio::join!(Region::start(1), Region::start(1));
+    let mut at_west = west.hosts.client(1).await;
+    play(&mut east.hosts.client(1).await, "SETRANGE large 99999 x => 100000").await;
+    play(&mut at_west, "CONFIG SET maxmemory 50kb maxmemory-policy allkeys-lru => OK").await;
+    west.follow(&east).await;
+    east.kill_all();
+    west.until_reply(1, "INFO memory", "used_memory:10").await;
+    assert_refused(west.standby("promote --yes").await, "would evict keys");
+    play(&mut at_west, "CONFIG SET maxmemory 1mb => OK").await;
+    west.standby("promote --yes").await.unwrap();
+    play(&mut at_west, "APPEND large x => 100001").await;
+}
+
+#[tokio::test]
 async fn a_switch_back_after_a_promotion_fails() {
     let (mut east, west) = tokio::join!(Region::start(1), Region::start(1));
     west.follow(&east).await;
