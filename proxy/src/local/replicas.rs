@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     export::{Destination as _, ExportError, Request},
+    routing::digest,
     transport::{Backoff, DelayRange},
-    worker::Shared,
+    worker::{Shared, Worker},
 };
 
 const POLL_DELAY: DelayRange = DelayRange { first_ms: 1, max_ms: 20 };
@@ -26,6 +27,37 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which a replica waits for an import to finish, because the origin connects just before that.
 const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 const ONE_GROUP: &str = "ERR only a cluster of one group and without namespaces can have a Redis replica: read the change stream, or copy the data with `redis-cli --rdb`";
+
+const OTHER_CLUSTER: &str = "NOMASTERLINK this replica has the data of another cluster that was at this address: save that \
+    data, and to give it up, send the replica REPLICAOF NO ONE and then REPLICAOF again";
+/// The zeros with which the id of a journal's history begins.
+const PADDING: &str = "000000000000000000000000";
+
+/// The digits that replace the [`PADDING`] for a replica: one half for this proxy's address, and one for its cluster.
+///
+/// A replica reconnects by itself, so a cluster that has lost its data and begun anew would otherwise empty the last copy.
+struct Label(String);
+
+impl Label {
+    fn of(worker: &Worker) -> Self {
+        let half = |text: &str| format!("{:012x}", digest([text.as_bytes()]) >> 16);
+        Self(half(worker.cluster.proxy_id().as_str()) + &half(&worker.cluster.routes().state.cluster_id))
+    }
+
+    fn put_on(&self, position: &ReplicationPosition) -> ReplicationPosition {
+        ReplicationPosition { id: position.id.replacen(PADDING, &self.0, 1), ..*position }
+    }
+
+    /// Returns a replica's position as the journal names it. Fails if another cluster has given it out at this address.
+    fn take_off(&self, position: ReplicationPosition) -> Result<ReplicationPosition, Reply> {
+        let (address, cluster) = self.0.split_at(PADDING.len() / 2);
+        match position.id.get(address.len()..).and_then(|rest| rest.strip_prefix(cluster)) {
+            Some(history) => Ok(ReplicationPosition { id: format!("{PADDING}{history}"), ..position }),
+            None if position.id.starts_with(address) => Err(Reply::error(OTHER_CLUSTER)),
+            None => Ok(position),
+        }
+    }
+}
 
 /// The entry of a client in the proxy's list of replicas, which it leaves when this is dropped.
 pub struct Listed {
@@ -120,7 +152,17 @@ impl Replica {
         wanted: Option<ReplicationPosition>,
         origin: Option<&Origin>,
     ) -> Result<Result<ReplicationPosition, ExportError>, Reply> {
-        let (deadline, after) = (Instant::now() + CUT_OVER_TIMEOUT, wanted.clone().unwrap_or_default());
+        self.group()?;
+        // The origin of a way back has guards of its own, which compare its ids with those of the journal.
+        let label = (origin.is_none() && !self.client.is_miraft).then(|| Label::of(&self.groups.worker));
+        let labelled = |position: &ReplicationPosition| {
+            label.as_ref().map_or_else(|| position.clone(), |label| label.put_on(position))
+        };
+        let mut after = wanted.clone().unwrap_or_default();
+        if let Some(label) = &label {
+            after = label.take_off(after)?;
+        }
+        let deadline = Instant::now() + CUT_OVER_TIMEOUT;
         let state = loop {
             let state = self.journal(Step::After(after.clone())).await?;
             match state.phase() {
@@ -144,7 +186,7 @@ impl Replica {
         };
         if let Some(end) = state.end.filter(|_| state.bytes.is_some()) {
             announce(&end).await?;
-            let continued = self.client.write(format!("+CONTINUE {}\r\n", end.id).as_bytes()).await;
+            let continued = self.client.write(format!("+CONTINUE {}\r\n", labelled(&end).id).as_bytes()).await;
             return Ok(continued.map(|()| ReplicationPosition { id: end.id, ..after }));
         }
         self.journal(Step::KeepForReplicas(true)).await?;
@@ -162,7 +204,7 @@ impl Replica {
         }
         announce(&position).await?;
         let sent = async {
-            self.client.send(export, wanted.map(|_| position.clone())).await?;
+            self.client.send(export, wanted.map(|_| labelled(&position))).await?;
             tracing::info!(replica = %self.client.conn.info.peer, "sent a replica its copy");
             if self.client.reads_end_mark { self.await_acknowledgement().await } else { Ok(()) }
         };

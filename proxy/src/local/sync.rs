@@ -176,7 +176,7 @@ pub(super) struct Client {
     groups: Groups,
     pub reads_end_mark: bool,
     /// True for another Miraft, which goes on from the file's position in the journal.
-    is_miraft: bool,
+    pub is_miraft: bool,
     /// The longest time for which the client may read nothing.
     stall_timeout: Duration,
 }

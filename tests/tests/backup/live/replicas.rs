@@ -2,12 +2,12 @@
 
 use miraft_tests::{
     cluster::{TestCluster, info_field, one_server, separate, three_groups},
-    hosts::text,
+    hosts::{Hosts, text},
     resp::{Connection, play, run, send_all},
     wait,
 };
 
-use super::{TIMEOUT, assert_refused, assert_same_contents, connect, origin, random::Writer, replace_leader};
+use super::{TIMEOUT, assert_refused, assert_same_contents, await_reply, connect, origin, random::Writer, replace_leader};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_get_a_copy_and_continue_over_a_failover() {
@@ -77,6 +77,32 @@ async fn replicas_get_a_copy_and_continue_over_a_failover() {
 async fn a_cluster_of_several_groups_has_no_replicas() {
     let cluster = TestCluster::start_with(three_groups).await;
     assert!(run(&mut cluster.connect().await, "PSYNC ? -1").await.contains("only a cluster of one group"));
+}
+
+#[tokio::test]
+async fn a_new_cluster_at_the_same_address_does_not_empty_a_replica() {
+    let (mut hosts, redis) = (Hosts::new(1), origin("", &[]).await.unwrap());
+    hosts.start(1);
+    play(&mut hosts.client(1).await, "SET only 1 => OK").await;
+    let replica = &mut connect(&redis.address).await;
+    let attach = format!("REPLICAOF {} => OK", hosts.plain(1).replace(':', " "));
+    play(replica, &attach).await;
+    await_reply(replica, "GET only", "1").await;
+
+    hosts.kill(1);
+    std::fs::remove_dir_all(hosts.data_dir(1)).unwrap();
+    hosts.start(1);
+    let client = &mut hosts.client(1).await;
+    play(client, "SET new 1 => OK").await;
+    let id = info_field(replica, "INFO replication", "master_replid").await.unwrap();
+    let refusal = run(&mut connect(&hosts.plain(1)).await, &format!("PSYNC {id} 1")).await;
+    assert!(refusal.contains("data of another cluster"), "{refusal}");
+    wait::until_true("the replica has asked too", TIMEOUT, async || {
+        !run(client, "INFO errorstats").await.contains("NOMASTERLINK:count=1\r")
+    })
+    .await;
+    play(replica, &format!("MGET only new => [1 nil]\nREPLICAOF NO ONE => OK\n{attach}")).await;
+    await_reply(replica, "GET new", "1").await;
 }
 
 /// Returns a connection that has become a replica without any REPLCONF, and has read its copy.
