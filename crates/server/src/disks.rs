@@ -25,7 +25,7 @@ const PACKAGE_DIR: &str = "/var/lib/miraft";
 /// mounted. If all hosts are in that state, nothing else shows that their cluster exists.
 pub(crate) async fn wait_until_mounted(options: &Options, roles: &Roles) {
     let mut reminder = Reminder::default();
-    while !has_data(roles) {
+    while !roles.has_data() {
         let [Ok(promised), Ok(mounted)] = ["/etc/fstab", MOUNTS].map(fs::read_to_string) else {
             return;
         };
@@ -53,7 +53,7 @@ pub(crate) fn warn_of_data_elsewhere(options: &Options, roles: &Roles) {
     ];
     let is_used = |dir: &PathBuf| storage_node::cluster_of(&dir.join("storage")).is_some();
     if let Some(other) =
-        usual.into_iter().flatten().find(is_used).filter(|_| roles.storage.is_some() && !has_data(roles))
+        usual.into_iter().flatten().find(is_used).filter(|_| roles.storage.is_some() && !roles.has_data())
     {
         tracing::warn!(
             "{} has no data, but {} has: if that is this server's, stop it and correct `data_dir`",
@@ -122,11 +122,6 @@ fn directories(options: &Options, roles: &Roles) -> Vec<PathBuf> {
     let of_roles =
         [roles.storage.as_ref().map(|it| &it.data_dir), roles.meta.as_ref().map(|it| &it.data_dir)];
     [&options.data_dir].into_iter().chain(of_roles.into_iter().flatten()).cloned().collect()
-}
-
-pub(crate) fn has_data(roles: &Roles) -> bool {
-    roles.storage.as_ref().is_some_and(|storage| storage_node::cluster_of(&storage.data_dir).is_some())
-        || roles.meta.as_ref().is_some_and(meta::combined::has_directory)
 }
 
 /// Returns the absolute path without the symbolic links in the part of it that exists.

@@ -57,7 +57,7 @@ impl RedisData {
             files: redis.files(options),
             data_dir: options.data_dir.clone(),
             storage_dir: roles.storage.as_ref().map(|storage| storage.data_dir.clone()),
-            has_data: disks::has_data(roles),
+            has_data: roles.has_data(),
             is_alone: options.join.is_empty() && has_own_proxy && roles.storage.is_some(),
         }
     }

@@ -6,11 +6,13 @@ use std::path::Path;
 use anyhow::Context as _;
 use daemon::{
     config::{self, Action, ConfigError, Origin, Problem, load_table},
-    logging, tls,
+    logging,
+    security::TlsMode,
+    tls,
 };
 
 use crate::{
-    disks, hints,
+    hints,
     hosts::Host,
     options::{Options, Role},
     redis,
@@ -146,6 +148,12 @@ impl Roles {
             })
     }
 
+    /// Returns true if the meta or storage node has a directory of a cluster.
+    pub fn has_data(&self) -> bool {
+        self.storage.as_ref().is_some_and(|storage| storage_node::cluster_of(&storage.data_dir).is_some())
+            || self.meta.as_ref().is_some_and(meta::combined::has_directory)
+    }
+
     /// Returns a problem if a new server is to have passwords, which anyone could get past at its meta or storage port.
     fn bypassed_password(&self) -> Option<Problem> {
         let proxy = self.proxy.as_ref()?;
@@ -154,10 +162,10 @@ impl Roles {
             || proxy.aclfile.is_some()
             || !proxy.acl_users.is_empty();
         let security = proxy.security();
-        let is_being_secured = security.has_secret() || security.tls_cluster != tls::TlsMode::No;
+        let is_being_secured = security.has_secret() || security.tls_cluster != TlsMode::No;
         let fix = "is needed, because anyone on the network could get past the password at the meta and storage ports: give every \
             machine the same output of `openssl rand -hex 32`, or set `warn_of_open_ports = false` to join a cluster without a secret";
-        (has_logins && !is_being_secured && self.warns_of_open_ports() && !disks::has_data(self))
+        (has_logins && !is_being_secured && self.warns_of_open_ports() && !self.has_data())
             .then(|| problem("meta", "cluster_secret", fix.to_owned()))
     }
 

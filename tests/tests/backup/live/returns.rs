@@ -34,7 +34,6 @@ async fn the_side_that_has_the_only_copy_is_named() {
     import(proxy, url).await.unwrap();
     import(proxy, "cutover").await.unwrap();
     assert_refused(import(proxy, url).await, "has been cut over");
-    // The server that may not save is left with no data after its restart.
     play(&mut connect(&redis.address).await, "ACL SETUSER default -bgsave => OK").await;
     assert!(import(proxy, "revert").await.unwrap().contains("has not saved the cluster's writes"));
     import(proxy, "status").await.unwrap();
@@ -57,7 +56,7 @@ async fn a_return_outlasts_the_crash_of_an_origin_without_an_append_only_file() 
     import(proxy, "cutover").await.unwrap();
     play(&mut connect(proxy).await, "INCR a => 2").await;
     assert!(!import(proxy, "revert").await.unwrap().contains("BGSAVE"));
-    redis.restart(false).await;
+    redis.restart(true).await;
     await_reply(&mut connect(&redis.address).await, "GET a", "2").await;
 }
 

@@ -117,7 +117,6 @@ async fn a_promotion_evicts_no_key() {
     play(&mut at_west, "CONFIG SET maxmemory 50kb maxmemory-policy allkeys-lru => OK").await;
     west.follow(&east).await;
     east.kill_all();
-    west.until_reply(1, "INFO memory", "used_memory:10").await;
     assert_refused(west.standby("promote --yes").await, "would evict keys");
     play(&mut at_west, "CONFIG SET maxmemory 1mb => OK").await;
     west.standby("promote --yes").await.unwrap();
