@@ -48,7 +48,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         "the password is empty; give one, or leave --password out for a random one"
     );
 
-    let (state, health) = (admin.snapshot().await?.state, admin.health().await.ok().flatten());
+    let (state, health) = (admin.snapshot().await?.state, admin.health().await.ok());
     let import = health.as_ref().and_then(|health| health.import(&state));
     if let Some(standby) = import.filter(|it| it.is_standby && !it.has_problem()) {
         bail!("the cluster is a standby, and has the users of {}: reset the password there", standby.origin);

@@ -242,7 +242,7 @@ async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
     let Some(snapshot) = snapshot.filter(|snapshot| snapshot.state.cluster_id == found.cluster_id) else {
         return Ok(Running { serving: BTreeSet::new(), meta_node, env });
     };
-    let health = admin.health().await.ok().flatten();
+    let health = admin.health().await.ok();
     let is_served = |group: &GroupId| match &health {
         Some(health) => health.is_served(*group),
         None => snapshot.leaders.contains_key(group),

@@ -100,20 +100,16 @@ impl Admin {
     /// leader would report some live nodes as down.
     pub async fn settled(&self) -> Result<Snapshot, AdminError> {
         let settled_at = Instant::now() + Duration::from_millis(reports::SETTLED_MS);
-        while self.health().await?.is_some_and(|health| !health.is_settled()) && Instant::now() < settled_at {
+        while !self.health().await?.is_settled() && Instant::now() < settled_at {
             sleep(POLL_INTERVAL).await;
         }
         self.snapshot().await
     }
 
-    /// Returns the nodes' health as meta's leader sees it, or `None` if meta is too old to report it.
-    pub async fn health(&self) -> Result<Option<Health>, AdminError> {
+    /// Returns the nodes' health as meta's leader sees it.
+    pub async fn health(&self) -> Result<Health, AdminError> {
         let call = async |mut admin: Stub| admin.get_health(GetHealthRequest {}).await;
-        match self.ask("report the health of nodes", call).await {
-            Ok(health) => Ok(Some(health.into())),
-            Err(AdminError::Unimplemented(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        self.ask("report the health of nodes", call).await.map(Health::from)
     }
 
     /// Returns the build and the certificates of this command.

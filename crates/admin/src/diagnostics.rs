@@ -8,7 +8,6 @@ use prost::Message as _;
 use proto::v1::{DiagnosticsRequest, ProcessFiles, diagnostics_client::DiagnosticsClient};
 use serde_json::Value;
 use tokio::time::timeout;
-use tonic::Code;
 use topology::ClusterState;
 
 use crate::Admin;
@@ -77,9 +76,6 @@ impl Admin {
         let mut client = DiagnosticsClient::new(channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
         match timeout(self.time_limit, client.collect(DiagnosticsRequest {})).await {
             Ok(Ok(files)) => Ok(files.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                Err("it offers no diagnostics".to_owned())
-            }
             Ok(Err(status)) => Err(grpc::cause_of(&status)),
             Err(_) => Err("no answer".to_owned()),
         }

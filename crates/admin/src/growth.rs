@@ -95,7 +95,7 @@ impl Admin {
     /// Returns the cluster's state, with as much of its health and traffic as meta reports.
     pub async fn situation(&self) -> Result<Situation, AdminError> {
         let state = self.settled().await?.state;
-        let health = self.health().await.ok().flatten();
+        let health = self.health().await.ok();
         let listeners = Listeners::of(&state, self.recent_figures().await.as_ref());
         Ok(Situation {
             state,

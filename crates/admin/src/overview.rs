@@ -18,12 +18,12 @@ pub struct Overview {
 impl Overview {
     pub async fn of(admin: &Admin) -> Result<Self, AdminError> {
         let (mut snapshot, mut health) = (admin.settled().await?, admin.health().await?);
-        if health.as_ref().is_some_and(|health| !health.is_settled()) {
+        if !health.is_settled() {
             // Meta's leader has changed between the two calls, and the new one takes running nodes for down.
             (snapshot, health) = (admin.settled().await?, admin.health().await?);
         }
         let metas = admin.query_each().await;
-        Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })
+        Ok(Self { snapshot, health: Some(health), members: admin.best_view(&metas)?, metas })
     }
 
     /// Returns true if the meta node at `address` replied to a direct query.

@@ -14,8 +14,7 @@ pub fn following(stores @ Stores { state, health }: &Stores) -> Vec<String> {
     if state.groups_of(&SlotSet::all()).len() > 1 || state.namespaces.rules().next().is_some() {
         return Vec::new();
     }
-    let proxies = health.iter().flat_map(|health| &health.proxies);
-    let live = proxies.filter(|(id, _)| state.proxies.get(id).is_some_and(|proxy| proxy.live));
+    let live = health.proxies.iter().filter(|(id, _)| state.proxies.get(id).is_some_and(|proxy| proxy.live));
     let remembered = regions::standbys(stores);
     let connected = live.flat_map(|(_, proxy)| &proxy.redis_replicas);
     let others = connected.filter(|address| remembered.is_empty() || !address.ends_with(STANDBY)).cloned();

@@ -70,25 +70,16 @@ impl RegionRow {
 
 /// Returns the names of the standbys that the cluster remembers. While no leader reports them, their users stand for them.
 pub(crate) fn standbys(Stores { state, health }: &Stores) -> Vec<String> {
-    match health.as_ref().filter(|health| state.groups.keys().all(|&id| health.leader_of(id).is_some())) {
-        Some(health) => {
-            let standbys = health.regions(state).filter(|region| region.relation() == Relation::Standby);
-            standbys.map(|region| region.url().to_owned()).collect()
-        }
-        None => state
-            .users
-            .by_name
-            .keys()
-            .filter(|name| name.starts_with(proto::STANDBY_USER_PREFIX))
-            .cloned()
-            .collect(),
+    if state.groups.keys().all(|&id| health.leader_of(id).is_some()) {
+        let standbys = health.regions(state).filter(|region| region.relation() == Relation::Standby);
+        return standbys.map(|region| region.url().to_owned()).collect();
     }
+    state.users.by_name.keys().filter(|name| name.starts_with(proto::STANDBY_USER_PREFIX)).cloned().collect()
 }
 
 /// Fails if the cluster is fenced. It then keeps its one group without namespaces, which a standby needs.
 pub fn check_unfenced(Stores { state, health }: &Stores) -> anyhow::Result<()> {
-    let mut regions = health.iter().flat_map(|health| health.regions(state));
-    if let Some(successor) = regions.find(|region| region.relation() == Relation::Successor) {
+    if let Some(successor) = health.regions(state).find(|region| region.relation() == Relation::Successor) {
         let RegionRow { text, next, .. } = RegionRow::of(successor);
         bail!("nothing was changed: {text}; {next}");
     }

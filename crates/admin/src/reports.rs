@@ -72,7 +72,7 @@ pub struct Member {
     pub older_copy: String,
 }
 
-/// The build of a process, and the certificates that it uses. Versions before 0.2.0 do not report them.
+/// The build of a process, and the certificates that it uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProcessInfo {
     pub version: String,

@@ -8,8 +8,7 @@ use crate::{Health, names, replicas};
 /// The storage nodes before a change.
 pub struct Stores {
     pub state: ClusterState,
-    /// The nodes' health, or `None` if meta is too old to report it.
-    pub health: Option<Health>,
+    pub health: Health,
 }
 
 impl Stores {
@@ -54,9 +53,8 @@ impl Stores {
         names::store(&self.state, store)
     }
 
-    /// Returns true if the storage node is up, or if meta reports no health.
     pub fn is_up(&self, store: StoreId) -> bool {
-        self.health.as_ref().is_none_or(|health| health.is_up(store))
+        self.health.is_up(store)
     }
 
     /// Returns the groups that have a replica on the storage node.
@@ -66,7 +64,7 @@ impl Stores {
 
     /// Returns an error if giving up the store's data would cost a group its last replica or its majority.
     pub fn check_no_loss(&self, store: StoreId) -> anyhow::Result<()> {
-        let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
+        let loss = replicas::Loss::of(&self.state, Some(&self.health), store);
         let name = self.name(store);
         let insist = format!("`miraft cluster storage replace {name} --lose-data`");
         ensure!(
@@ -82,7 +80,7 @@ impl Stores {
              a replica. If all are lost, {insist} for each of them lets the cluster continue without these \
              keys",
             names::groups(&loss.majority),
-            loss.others(&self.state, self.health.as_ref())
+            loss.others(&self.state, Some(&self.health))
         );
         Ok(())
     }
@@ -91,12 +89,12 @@ impl Stores {
     /// proceed.
     pub fn unnecessary_because(&self, store: StoreId, lose_data: bool) -> Option<String> {
         let name = self.name(store);
-        let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
+        let loss = replicas::Loss::of(&self.state, Some(&self.health), store);
         if self.state.stores[&store].gone {
             Some(format!(
                 "the data of {name} was already given up, and its storage node restarts empty automatically"
             ))
-        } else if self.health.is_some() && self.is_up(store) {
+        } else if self.is_up(store) {
             Some(format!("{name} is already up"))
         } else if loss.is_none() && !lose_data {
             Some(format!(
@@ -125,7 +123,7 @@ impl Stores {
             "{name} is down: start it first. If it will not come back, `miraft cluster storage remove {name} \
              --lost` rebuilds its replicas on other nodes"
         );
-        let mut others = replicas::target_stores(&self.state, self.health.as_ref());
+        let mut others = replicas::target_stores(&self.state, Some(&self.health));
         others.remove(&store);
         ensure!(
             others.len() >= wanted,
@@ -163,7 +161,7 @@ mod tests {
     fn cluster(change: impl FnOnce(&mut Overview)) -> Stores {
         let mut seen = sample::seen();
         change(&mut seen);
-        Stores { state: seen.snapshot.state, health: seen.health }
+        Stores { state: seen.snapshot.state, health: seen.health.unwrap() }
     }
 
     fn without(silent: &[u64]) -> Stores {

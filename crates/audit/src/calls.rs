@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesU
 use proto::v1::{AuditPositions, AuditRecords, audit_client::AuditClient};
 use serde::Serialize;
 use tokio::time::timeout;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::{DIRECTORY, Positions, Query, Record, Trail, query::keep_newest};
 
@@ -39,10 +39,7 @@ async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
     limit: Duration,
     call: impl FnOnce(AuditClient<MetaChannel>) -> F,
 ) -> Result<T, String> {
-    let cause = |status: Status| match status.code() {
-        Code::Unimplemented => "it keeps no audit trail".to_owned(),
-        _ => grpc::cause_of(&status),
-    };
+    let cause = |status: Status| grpc::cause_of(&status);
     let client = AuditClient::new(meta.channel_to(address).map_err(cause)?);
     let called = timeout(limit, call(client.max_decoding_message_size(grpc::MESSAGE_BYTES_MAX))).await;
     called.map_err(|_| "no answer")?.map(Response::into_inner).map_err(cause)

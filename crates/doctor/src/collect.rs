@@ -165,7 +165,7 @@ async fn watch_metas(admin: &Admin) -> Vec<MetaNodeReply> {
 /// Returns the nodes' health, and the replicas that stay behind. One sample cannot tell these from replicas whose
 /// heartbeats are merely older than their leaders', nor an unreachable replica from one whose leader is new.
 async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
-    let first = admin.health().await.ok()??;
+    let first = admin.health().await.ok()?;
     let (mut health, deadline) = (first.clone(), Instant::now() + CATCH_UP_TIME);
     loop {
         let behind = health.behind(&first);
@@ -173,7 +173,7 @@ async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
             return Some((health, behind));
         }
         sleep(POLL_INTERVAL).await;
-        health = admin.health().await.ok()??;
+        health = admin.health().await.ok()?;
     }
 }
 

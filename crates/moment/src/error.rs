@@ -9,10 +9,6 @@ use topology::GroupId;
 pub enum Error {
     #[error("another export is running; try again when it has finished")]
     Busy,
-    #[error(
-        "a storage node of group {0} runs a version of Miraft that cannot export; upgrade all storage nodes"
-    )]
-    Outdated(GroupId),
     #[error("group {0} has no leader that answers; see `miraft doctor`")]
     NoLeader(GroupId),
     #[error("group {group} cannot be copied now ({cause}); try again, or see `miraft doctor`")]
@@ -29,8 +25,6 @@ impl Error {
     pub(crate) fn of(group: GroupId, status: &Status) -> Self {
         match status.code() {
             Code::ResourceExhausted => Self::Busy,
-            // A node refuses a step that it does not know as an invalid argument.
-            Code::Unimplemented | Code::InvalidArgument => Self::Outdated(group),
             Code::FailedPrecondition => Self::Refused(status.message().to_owned()),
             _ => Self::Group { group, cause: grpc::cause_of(status) },
         }

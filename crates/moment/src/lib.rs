@@ -84,7 +84,7 @@ impl Moment {
                 Err(error) => Err(error),
             };
             match attempt {
-                Err(Error::Outdated(_) | Error::Refused(_)) | Ok(_) => return attempt,
+                Err(Error::Refused(_)) | Ok(_) => return attempt,
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(error) => tracing::debug!(%error, "cannot take a moment; retrying"),
             }

@@ -111,7 +111,7 @@ impl Cluster {
     /// Waits briefly until meta has heard that no group is loading, so that `miraft status` agrees with the result.
     pub(super) async fn await_reports(&self) {
         let reported = async {
-            while self.admin.health().await.is_ok_and(|it| it.is_some_and(|it| !it.loading().is_empty())) {
+            while self.admin.health().await.is_ok_and(|health| !health.loading().is_empty()) {
                 sleep(PAUSE).await;
             }
         };

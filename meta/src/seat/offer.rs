@@ -35,7 +35,7 @@ impl Offer {
     }
 
     /// Sends the offer to meta's leader at `addr`. Returns false if that leader takes no offers, because it is a
-    /// separate meta node or an earlier build. Other failures need no handling, since offers are repeated.
+    /// separate meta node. Other failures need no handling, since offers are repeated.
     pub async fn send(&mut self, addr: &str) -> bool {
         let kept = self.leader.take().filter(|(leader, _)| leader == addr).map(|(_, channel)| channel);
         let Some(channel) = kept.or_else(|| grpc::meta_channel(&self.env, addr).ok()) else { return true };

@@ -36,7 +36,7 @@ type Changed = Result<Response<v1::ChangeDone>, Status>;
 impl MetaAdmin for Service {
     async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {
         let Stores { state, health } = self.settled().await?;
-        Ok(Response::new(cluster::describe(&state, &health.unwrap_or_default())))
+        Ok(Response::new(cluster::describe(&state, &health)))
     }
 
     async fn drain_storage(&self, request: Request<v1::DrainStorageRequest>) -> Changed {
@@ -254,7 +254,7 @@ impl Service {
             if !health.is_settled() {
                 sleep(POLL_INTERVAL).await;
             } else if self.core.consensus.confirm().await {
-                return Ok(Stores { state: self.core.states.borrow().state.clone(), health: Some(health) });
+                return Ok(Stores { state: self.core.states.borrow().state.clone(), health });
             } else {
                 return Err(not_leader(&self.core));
             }

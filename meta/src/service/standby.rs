@@ -26,7 +26,7 @@ pub(super) fn refusal(
 
 /// Fails at a standby, whose users and functions are those of its origin.
 pub(super) fn check_copied_change(Stores { state, health }: &Stores) -> anyhow::Result<()> {
-    let report = health.as_ref().and_then(|health| health.import(state));
+    let report = health.import(state);
     ensure!(
         !report.is_some_and(|report| report.is_standby),
         "the cluster is a standby, which has the users and functions of its origin; make the change there"

@@ -241,7 +241,6 @@ async fn archive_tail(
     stream: &mut GroupStream,
     step: Step,
 ) -> Result<Option<(u64, Vec<Object>)>, Failure> {
-    let is_optional = matches!(step, Step::ArchiveEarlierTail(_));
     stream.send(step);
     let (group, mut objects) = (stream.group().0, Vec::new());
     let leader =
@@ -253,10 +252,7 @@ async fn archive_tail(
             let _ = backups.view.subscribe().wait_for(|view| leader(view) != first).await;
         };
         let answer = tokio::select! {
-            answer = stream.answer() => match answer {
-                Err(moment::Error::Outdated(_)) if is_optional => return Ok(None),
-                answer => answer?,
-            },
+            answer = stream.answer() => answer?,
             () = replaced => return Err(Failure::Transient(format!("the leader of group {group} has changed"))),
         };
         match answer {

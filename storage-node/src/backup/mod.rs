@@ -117,7 +117,7 @@ pub enum Failure {
 impl From<moment::Error> for Failure {
     fn from(error: moment::Error) -> Self {
         match error {
-            moment::Error::Refused(_) | moment::Error::Outdated(_) => Self::Permanent(error.to_string()),
+            moment::Error::Refused(_) => Self::Permanent(error.to_string()),
             _ => Self::Transient(error.to_string()),
         }
     }

@@ -19,8 +19,7 @@ use super::{Outcome, Target, storage};
 use crate::{confirm::confirmed, progress::Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// The time that a running server gets to hand over its vote, and later to end. One of an earlier build does
-/// neither by itself.
+/// The time that a running server gets to hand over its vote, and later to end.
 const SERVER_PATIENCE: Duration = Duration::from_secs(30);
 /// The time for which a refusal is checked again. A server that has just started may not have offered its meta node
 /// yet, and nodes reconnect after meta's leader has changed.

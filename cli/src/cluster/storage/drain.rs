@@ -46,7 +46,7 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
             break;
         }
         most = most.max(left.len());
-        let health = cluster.admin.health().await.ok().flatten();
+        let health = cluster.admin.health().await.ok();
         progress.show(most - left.len(), most, &waiting_for(&state, health.as_ref(), store, &left));
         sleep(POLL_INTERVAL).await;
     }

@@ -137,7 +137,7 @@ impl Cluster {
             self.stores.check_no_loss(store)?;
         }
         self.admin.apply(&Change::GiveUpStore { store }).await?;
-        let loss = replicas::Loss::of(&self.stores.state, self.stores.health.as_ref(), store);
+        let loss = replicas::Loss::of(&self.stores.state, Some(&self.stores.health), store);
         let is_kept = |group: &GroupId| !loss.last.contains(group) && !loss.majority.contains(group);
         let kept: Vec<GroupId> = self.stores.groups_on(store).into_iter().filter(is_kept).collect();
         let mut done = format!("the data of {name} is given up");
@@ -152,7 +152,7 @@ impl Cluster {
         let mut next = self.after_loss(store, &kept);
         if !loss.majority.is_empty() {
             let (groups, others) =
-                (names::groups(&loss.majority), loss.others(&self.stores.state, self.stores.health.as_ref()));
+                (names::groups(&loss.majority), loss.others(&self.stores.state, Some(&self.stores.health)));
             next.insert(
                 0,
                 format!("there is no majority left of {groups}: start {others}, or give up their data, too"),
@@ -164,7 +164,7 @@ impl Cluster {
     /// Returns the steps that an operator should take so that `groups` get back the replicas lost with
     /// `store`.
     fn after_loss(&self, store: StoreId, groups: &[GroupId]) -> Vec<String> {
-        let health = self.stores.health.as_ref();
+        let health = Some(&self.stores.health);
         let has_successor = self.stores.state.stores.values().any(|node| node.waits_for == Some(store));
         let has_target_store = |id: &GroupId| {
             replicas::has_target_store(&self.stores.state, health, &self.stores.state.groups[id])

@@ -126,14 +126,6 @@ impl Admin {
                 timeout(self.time_limit / 2, client(channel).get(request)).await.ok()
             });
         let answers = futures::future::join_all(calls).await;
-        if answers
-            .iter()
-            .flatten()
-            .any(|answer| answer.as_ref().is_err_and(|it| it.code() == tonic::Code::Unimplemented))
-            && !answers.iter().flatten().any(Result::is_ok)
-        {
-            return Err(AdminError::Unimplemented("report the cluster's activity"));
-        }
         let activities = answers.into_iter().flatten().flatten().map(tonic::Response::into_inner);
         let ranked = activities.filter_map(|it| Some(((it.state.as_ref()?.version, it.leads), it)));
         match ranked.max_by_key(|(rank, _)| *rank) {

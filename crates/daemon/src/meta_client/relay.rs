@@ -86,9 +86,6 @@ impl MetaClient {
             }
         };
         let ended = timeout(ANSWER_TIMEOUT + RELAY_TIMEOUT, round).await.map_err(|_| "no answer")?;
-        ended.map_err(|status: Status| match status.code() {
-            tonic::Code::Unimplemented => "it runs an older version".to_owned(),
-            _ => grpc::cause_of(&status),
-        })
+        ended.map_err(|status: Status| grpc::cause_of(&status))
     }
 }

@@ -174,9 +174,9 @@ impl Registry {
     }
 
     /// Removes a replica if the sender of this request lacks one of its committed entries. It then gets no message that
-    /// could change its files. Returns true if the replica is not here afterwards.
-    pub(super) fn remove_if_contradicted(&self, group: GroupId, replica: NodeId, request: &Append) -> bool {
-        let Some(hosted) = self.get(group, replica) else { return true };
+    /// could change its files. Returns true if the replica is here, and may get the request.
+    pub(super) fn admit_append(&self, group: GroupId, replica: NodeId, request: &Append) -> bool {
+        let Some(hosted) = self.get(group, replica) else { return false };
         // After a power cut, the state can be ahead of what the log knows to be committed.
         let applied = hosted.raft.applied();
         if let Some((vote, committed)) = self.log_room().vote_and_committed(group)
@@ -184,9 +184,9 @@ impl Registry {
         {
             self.remove(group);
             self.inner.contradicted.write().insert(group);
-            return true;
+            return false;
         }
-        false
+        true
     }
 
     /// Returns true once for a replica that was removed because its leader lacks committed entries.

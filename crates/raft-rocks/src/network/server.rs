@@ -178,7 +178,7 @@ impl Connection {
     fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
-        if self.registry.remove_if_contradicted(GroupId(item.group), item.to_replica, &request) {
+        if !self.registry.admit_append(GroupId(item.group), item.to_replica, &request) {
             self.streams.remove(&item.stream);
         }
         let room = self.bytes_to_log(&item, &request).map(|bytes| self.reserve(bytes));
