@@ -60,6 +60,7 @@ pub(super) fn greeting_for(worker: &Worker, marker: &MarkerState, other: &Region
         relation: other.relation,
         attempt: marker.attempt,
         receiver_attempt: None,
+        unseen_ms: other.unseen_ms,
         follows: relation == Relation::Origin && Status::from(marker.clone()).problem().is_none(),
         route: other.route.clone().filter(|_| is_callable).map(|route| way_back(worker, route)),
     }

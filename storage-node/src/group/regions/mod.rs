@@ -118,7 +118,11 @@ impl Regions {
             }
             return Ok(());
         };
-        let relation = after_greeting(record.relation, greeting.relation());
+        // If each takes the other for its standby, one has returned on disks from before a switch, and has the older news.
+        let outranks = [record.relation, greeting.relation()] == [Relation::Standby; 2]
+            && time_ms.saturating_sub(record.seen_ms) < greeting.unseen_ms;
+        let relation =
+            if outranks { Relation::EarlierOrigin } else { after_greeting(record.relation, greeting.relation()) };
         let follows = relation == Relation::Standby && greeting.follows;
         if relation != record.relation || follows && time_ms.abs_diff(record.seen_ms) >= SEEN_INTERVAL_MS {
             record.seen_ms = time_ms;

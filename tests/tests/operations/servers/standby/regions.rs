@@ -2,6 +2,7 @@
 
 use miraft_tests::{
     cluster::metrics::http_get,
+    copy_directory,
     hosts::Hosts,
     resp::{Connection, Value as Reply, encode, play, run},
     wait,
@@ -103,6 +104,23 @@ async fn a_promoted_cluster_fences_its_origin_through_restarts() {
     west.hosts.client(1).await;
     let refusal = west.standby(&format!("follow {} --replace --yes", east.url())).await.unwrap_err();
     assert!(refusal.contains("takes no writes"), "{refusal}");
+}
+
+#[tokio::test]
+async fn an_origin_on_disks_from_before_a_switch_is_fenced() {
+    let (mut east, west) = pair(Vec::new(), Vec::new()).await;
+    let (disk, older) = (east.hosts.data_dir(1), east.hosts.dir().join("older"));
+    east.hosts.stop(1).await;
+    copy_directory(&disk, &older);
+    east.start_all();
+    east.until_reply(1, "INCR order", "2").await;
+    west.until_reply(1, "GET order", "2").await;
+    west.standby("switch").await.unwrap();
+    east.kill_all();
+    std::fs::remove_dir_all(&disk).unwrap();
+    copy_directory(&older, &disk);
+    start_until_fenced(&mut east).await;
+    play(&mut west.hosts.client(1).await, "INCR order => 3").await;
 }
 
 // covers: R15
