@@ -747,9 +747,6 @@ def main():
                 sys.exit(f"{case}: not refused")
             print(f"{case}: refused", file=sys.stderr)
         try:
-        except Failed as failed:
-            sys.exit(f"an earlier image: {failed}")
-        try:
             check_release_is_kept(helm, scratch)
         except Failed as failed:
             sys.exit(f"a release that is there: {failed}")
