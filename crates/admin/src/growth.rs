@@ -181,6 +181,7 @@ impl Situation {
                 (Who::Pipelines, splits && adds_capacity),
             ]),
             loses: self.affected(&[
+                (Who::ClusterClients, splits && !spread && state.announces_one_master()),
                 (Who::PlainClients, ends_one_master),
                 (Who::SingleKeys, splits && !adds_capacity),
                 (Who::SeveralKeys, splits),
@@ -262,7 +263,8 @@ mod tests {
             [(Who::PlainClients, 90), (Who::SeveralKeys, 20), (Who::Pipelines, 30)]
         );
         let for_each_host = situation(1000.0).outlook(5, false);
-        assert!(for_each_host.gains.is_empty() && for_each_host.loses[0].who == Who::SingleKeys);
+        assert!(for_each_host.gains.is_empty() && for_each_host.loses[1].who == Who::SingleKeys);
+        assert_eq!(shares(&situation(1000.0).outlook(1, false).loses)[0], (Who::ClusterClients, 90));
     }
 
     #[test]

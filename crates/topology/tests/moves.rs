@@ -61,7 +61,7 @@ pub(super) fn carry_out(state: &mut ClusterState, wish: &Wish) {
 fn growing_gives_every_store_its_share_and_its_leader() {
     for (stores, groups) in [(4, 1), (6, 1), (7, 3), (100, 3)] {
         let mut state = cluster(stores, groups);
-        carry_out(&mut state, &Wish::Grow(None));
+        carry_out(&mut state, &Wish::Grow(Some(stores as usize)));
         let share = 16384 / stores as usize;
         assert!(state.groups.values().all(|group| group.slots.len().abs_diff(share) <= 1), "{stores}");
         for &store in state.stores.keys() {
@@ -73,13 +73,22 @@ fn growing_gives_every_store_its_share_and_its_leader() {
 }
 
 #[test]
+fn growing_makes_as_many_groups_as_fit_without_sharing_a_host() {
+    for (stores, groups) in [(3, 1), (5, 1), (6, 2), (10, 3)] {
+        let mut state = cluster(stores, 1);
+        carry_out(&mut state, &Wish::Grow(None));
+        assert_eq!(state.groups.len(), groups, "{stores}");
+    }
+}
+
+#[test]
 fn growing_follows_its_own_moves_but_not_those_of_shrinking() {
     for (groups, wish, expected) in
-        [(1, Wish::Grow(None), Ok(2)), (3, Wish::Shrink(1), Err(MoveRefused::Moving))]
+        [(1, Wish::Grow(Some(3)), Ok(2)), (3, Wish::Shrink(1), Err(MoveRefused::Moving))]
     {
         let mut state = cluster(3, groups);
         request(&mut state, &wish);
-        let planned = plan(&state, &facts(&state), &Wish::Grow(None));
+        let planned = plan(&state, &facts(&state), &Wish::Grow(Some(3)));
         assert_eq!(planned.map(|it| it.listed.len()), expected);
     }
 }

@@ -85,7 +85,7 @@ rolled_out
 step "scale up, and grow"
 upgrade servers.replicas=4
 eventually is_healthy
-miraft cluster grow --yes
+miraft cluster grow --groups 4 --yes
 
 step "scale down and up again"
 miraft cluster retire $SERVER-3 --yes

@@ -96,7 +96,7 @@ async fn jobs_without_hash_tags_run_once_while_three_servers_grow_to_six_and_shr
         stores.iter().filter(|it| it["disk_total_bytes"].as_u64() > Some(0)).count() == 6
     };
     wait::until_true("meta hears all six", TIMEOUT, has_six).await;
-    cluster("grow --yes").await;
+    cluster("grow --groups 6 --yes").await;
     jobs.wait_for_runs().await;
 
     let leads = async || {

@@ -17,13 +17,13 @@ const SPREADS: &str = "Each group's slots are announced at its own servers. Clus
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Grow {
-    /// Recommended: make few groups, on separate hosts, and spread cluster clients over the servers of their keys.
+    /// Also spread cluster clients over the servers of their keys, by announcing several masters.
     #[arg(long)]
     spread: bool,
     /// Confirm that only cluster clients use the cluster listener. Needed by --spread while one master is announced.
     #[arg(long, requires = "spread")]
     no_plain_clients: bool,
-    /// The number of groups afterwards [default: the number of hosts; with --spread, divided by the replicas of a group]
+    /// The number of groups afterwards [default: the number of hosts, divided by the replicas of a group]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     groups: Option<u32>,
     #[command(flatten)]
@@ -52,10 +52,11 @@ impl Grow {
                 "the cluster has {groups} groups: `miraft cluster shrink --groups {wanted}` makes fewer"
             );
         }
-        let wish = Wish::Grow(wanted.or_else(|| spread.then(|| situation.recommended_groups())));
+        let wish = Wish::Grow(wanted);
         let plan = admin.plan_moves(&wish, how.consent(), true).await?;
-        if plan.moves.is_empty() && wish == Wish::Grow(None) {
-            eprintln!("There is a group for each host. Add servers first, or ask for more with `--groups`.");
+        if plan.moves.is_empty() && wanted.is_none() && !spread {
+            let hosts = names::count(situation.state.replication as usize, "host");
+            eprintln!("A further group needs {hosts} of its own. Add servers first, or ask for more groups with `--groups`.");
         }
         let outlook = situation.outlook(plan.new_groups.len(), spread);
         let listeners = &situation.listeners;
@@ -145,9 +146,7 @@ fn describe(outlook: &Outlook, listeners: &Listeners, spread: bool) -> String {
             "The cluster has seen too little traffic to tell whether it needs further groups.\n".to_owned()
         }
     };
-    if !spread {
-        text += "For speed, `miraft cluster grow --spread` is recommended: it makes few groups, and spreads cluster clients.\n";
-    } else if groups_before > recommended_groups && outlook.advice != Advice::Grow {
+    if groups_before > recommended_groups && outlook.advice != Advice::Grow {
         text += &format!(
             "Fewer groups would cost less: see `miraft cluster shrink --groups {recommended_groups}`.\n"
         );
@@ -157,7 +156,10 @@ fn describe(outlook: &Outlook, listeners: &Listeners, spread: bool) -> String {
 
 fn effect(affected: &Affected, gains: bool) -> String {
     let (who, why) = match affected.who {
-        Who::ClusterClients => ("cluster clients", "use all servers"),
+        Who::ClusterClients if gains => ("cluster clients", "use all servers"),
+        Who::ClusterClients => {
+            ("cluster clients", "stay at one server, which must forward more of their commands; --spread avoids that")
+        }
         Who::PlainClients => ("plain clients at the cluster listener", "must change their port"),
         Who::SingleKeys if gains => ("single commands on one key", "get more leaders"),
         Who::SingleKeys => ("single commands on one key", "need more log entries on the same machines"),

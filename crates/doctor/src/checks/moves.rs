@@ -25,7 +25,7 @@ pub(super) fn load(seen: &Collected) -> CheckResult {
             leader.unwrap_or_default()
         ));
         Some(fault.because("commands queue up once it is full").next(
-            "see what `miraft cluster grow --spread --dry-run` would do; add servers first if each has a replica",
+            "see what `miraft cluster grow --dry-run` would do; add servers first if each has a replica",
         ))
     };
     Ok(state.groups.keys().filter_map(fault).collect())

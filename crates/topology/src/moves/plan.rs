@@ -219,7 +219,7 @@ impl<'a> Planner<'a> {
     fn grow(&mut self, groups: Option<usize>) -> Planned {
         let hosts: BTreeSet<&str> = self.usable_stores().map(|store| self.host(store)).collect();
         let serving: Vec<GroupId> = self.state.groups_of(&SlotSet::all());
-        let wanted = groups.unwrap_or(hosts.len());
+        let wanted = groups.unwrap_or(hosts.len() / self.state.replication.max(1) as usize);
         if wanted > GROUPS_MAX {
             return Err(MoveRefused::TooManyGroups(GROUPS_MAX));
         }

@@ -109,10 +109,11 @@ async fn three_servers_grow_to_six_under_writes_and_shrink_again() {
     .await;
     let writers = Writers::start(&[hosts.plain(1), hosts.plain(2)], count);
     let plan = cluster(&hosts, 1, "grow --dry-run").await;
-    assert!(plan["is_first_split"] == true && plan["new_groups"].as_array().unwrap().len() == 5, "{plan}");
+    assert!(plan["is_first_split"] == true && plan["new_groups"].as_array().unwrap().len() == 1, "{plan}");
+    assert_eq!(plan["outlook"]["loses"][0]["who"], "cluster-clients");
     assert_eq!(group_ids(&hosts, 1).await.len(), 1);
 
-    ask(&hosts, 1, "cluster grow --yes").unwrap();
+    ask(&hosts, 1, "cluster grow --groups 6 --yes").unwrap();
     let grown = groups(&hosts, 1).await;
     assert!(
         grown.len() == 6
