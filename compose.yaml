@@ -11,6 +11,7 @@ x-server: &server
   pull_policy: never
   environment:
     MIRAFT_TRUSTED_NETWORK: "yes"
+    # A cluster from before 0.14.0 has had this setting, and would lose it.
     MIRAFT_CLUSTER_WIDE_CLIENTS: "yes"
     MIRAFT_READY_LINE: >-
       ready: redis-cli -p ${MIRAFT_PLAIN_PORT_1:-6480} (plain) or redis-cli -c -p ${MIRAFT_PORT_1:-6380} (cluster);

@@ -20,7 +20,7 @@ services:
       MIRAFT_CLUSTER_SECRET_REQUIRED: ${MIRAFT_CLUSTER_SECRET_REQUIRED:-true}
       # HTTP ports are published on the loopback interface only. With TLS, clients may need a certificate.
       MIRAFT_PROTECTED_CONSOLE: ${MIRAFT_TLS:-no}
-      MIRAFT_CLUSTER_WIDE_CLIENTS: ${MIRAFT_CLUSTER_WIDE_CLIENTS:-no}
+      MIRAFT_CLUSTER_WIDE_CLIENTS: ${MIRAFT_CLUSTER_WIDE_CLIENTS:-}
 
   # Storage nodes write the archive, and `miraft backup` reads it in a container with a meta node.
   with-archive:

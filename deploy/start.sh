@@ -46,7 +46,6 @@ if $build || ! docker image inspect "$image" >/dev/null 2>&1; then
     "$deploy_dir/build-image.sh" --tag "$image" "${from[@]}"
 fi
 ! uses_tls || "$deploy_dir/certs.sh"
-if [ -z "${MIRAFT_CLUSTER_WIDE_CLIENTS:-}" ] && is_first_start; then remember_setting MIRAFT_CLUSTER_WIDE_CLIENTS yes; fi
 # Without a secret, meta and storage nodes would let every user of this machine past the password.
 if [[ -n ${MIRAFT_PASSWORD:-} && -z ${MIRAFT_CLUSTER_SECRET:-} ]] && ! uses_tls && is_first_start; then
     remember_setting MIRAFT_CLUSTER_SECRET "$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')"

@@ -159,7 +159,8 @@ daemon::server_options! {
         pub databases: Option<u16> = None,
         /// Classes of keyspace notifications, in Redis's letters.
         pub notify_keyspace_events: Option<String> = None,
-        /// Let CLIENT LIST, KILL and PAUSE, MONITOR, SLOWLOG and ACL LOG concern the clients of all servers.
+        /// Let CLIENT LIST, KILL and PAUSE, MONITOR, SLOWLOG and ACL LOG concern the clients of all servers. If it is not
+        /// given, it is true in a cluster that was created by version 0.14.0 or later.
         pub cluster_wide_clients: bool = false,
         /// Record successful logins in the audit trail too.
         #[advanced]

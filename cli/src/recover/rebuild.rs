@@ -92,6 +92,7 @@ pub(super) fn content(
         settings: old.settings,
         one_master: old.one_master,
         upgraded_from: old.earlier_format(),
+        created_in: old.created_in,
         spread: old.spread_in_force().cloned(),
         ..ClusterState::default()
     };

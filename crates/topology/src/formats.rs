@@ -70,6 +70,8 @@ pub enum Feature {
     SkippedKeys,
     /// Proxies tell each other which clients have read the slots, and a script may be refused a part of the keys.
     ReadSlots,
+    /// The cluster state has the format in which the cluster was created.
+    CreatedIn,
 }
 
 impl Feature {
@@ -86,7 +88,7 @@ impl Feature {
             Self::LongElements | Self::SortedPages => 10,
             Self::Loans => 11,
             Self::UpgradedFrom | Self::Spread | Self::DigestedKeys => 13,
-            Self::RememberedStandbys | Self::ComparedStandbys | Self::ReadSlots | Self::SkippedKeys => 14,
+            Self::RememberedStandbys | Self::ComparedStandbys | Self::ReadSlots | Self::SkippedKeys | Self::CreatedIn => 14,
         })
     }
 }

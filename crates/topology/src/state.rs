@@ -33,6 +33,9 @@ pub struct ClusterState {
     /// The stored value of [`Self::earlier_format`], once the format allows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgraded_from: Option<u32>,
+    /// The format in which the cluster was created, if that records it. Defaults that are only for new clusters follow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_in: Option<u32>,
     /// The next id to allocate. Groups, replicas, moves and realms share this counter, and ids are never reused.
     #[serde(default)]
     pub next_id: u64,
@@ -103,6 +106,7 @@ impl Default for ClusterState {
             cluster_id: String::new(),
             format: FORMAT,
             upgraded_from: None,
+            created_in: None,
             next_id: 0,
             replication: 0,
             stores: BTreeMap::new(),

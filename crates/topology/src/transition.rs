@@ -216,6 +216,7 @@ impl ClusterState {
     fn init(&mut self, cluster_id: &str, replication: u32, format: u32) {
         if self.cluster_id.is_empty() {
             self.format = format;
+            self.created_in = self.allows(crate::Feature::CreatedIn).then_some(format);
             self.cluster_id = cluster_id.to_owned();
             self.replication = replication.max(1);
             // Ids start at 1, because 0 is the id of meta's own Raft group.

@@ -259,7 +259,7 @@ async fn run_until_stopped(
 
 /// Applies the parameters and the users of a new cluster state. Returns true if the configured password is not in force.
 fn follow_state(shared: &Shared, state: &ClusterState) -> bool {
-    if shared.settings.follow(&state.parameters) {
+    if shared.settings.follow(&shared.settings.values_in(state)) {
         shared.tracking.trim();
         shared.clients.wake_all();
     }

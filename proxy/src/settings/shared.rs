@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use topology::Configuration;
+use topology::{ClusterState, Configuration};
 
 use super::{Kind, Number, Parameter, Settings, parameters};
 use crate::options::Options;
 
 type Values = BTreeMap<String, String>;
+
+/// The parameter whose default is another in a cluster that was created in format 14 or later, and that default.
+const NEW_DEFAULT: (&str, &str) = ("cluster-wide-clients", "yes");
 
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
@@ -85,6 +88,16 @@ impl Settings {
         Ok(())
     }
 
+    /// Returns the values that a cluster gives to the parameters of this proxy.
+    pub fn values_in(&self, state: &ClusterState) -> Values {
+        let (name, value) = NEW_DEFAULT;
+        let mut values = state.parameters.clone();
+        if state.created_in.is_some() && self.written_shared().all(|written| written != name) {
+            values.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+        values
+    }
+
     /// Applies the values of a new cluster state. Returns true if any has changed.
     pub fn follow(&self, stored: &Values) -> bool {
         let mut known = self.sharing.known.lock();
@@ -107,7 +120,7 @@ impl Settings {
         let remedy = format!("`miraft cluster settings --reset {name}` undoes that");
         if self.written_shared().any(|written| written == name) {
             tracing::warn!("the configured `{name}` is not in force, because {cause}: {remedy}");
-        } else {
+        } else if (name, stored) != NEW_DEFAULT {
             tracing::info!("`{name}` does not have its default, because {cause}: {remedy}");
         }
     }

@@ -6,7 +6,7 @@ use super::{Kind, Number, SetError, Settings, cluster_wide, parameters};
 use crate::options::{Options, UserField};
 
 /// The options that have a default and stand for a CONFIG parameter, each with the name of that parameter.
-const OPTIONS_WITH_DEFAULTS: [(&str, &str); 8] = [
+const OPTIONS_WITH_DEFAULTS: [(&str, &str); 9] = [
     ("maxclients", "maxclients"),
     ("timeout_s", "timeout"),
     ("proto_max_bulk_bytes", "proto-max-bulk-len"),
@@ -15,6 +15,7 @@ const OPTIONS_WITH_DEFAULTS: [(&str, &str); 8] = [
     ("slowlog_slower_us", "slowlog-log-slower-than"),
     ("slowlog_len", "slowlog-max-len"),
     ("protected_mode", "protected-mode"),
+    ("cluster_wide_clients", "cluster-wide-clients"),
 ];
 
 /// The result of setting a CONFIG parameter at the start.
@@ -108,7 +109,7 @@ impl Options {
                 ("tls-auth-clients-user", _) => moved.tls_auth_clients_user = UserField::Off,
                 // The line also has the limits for subscribers.
                 ("client-output-buffer-limit", _) => moved.config_set.push(line.clone()),
-                ("cluster-wide-clients" | "audit-logins", _) => {}
+                ("audit-logins", _) => {}
                 ("commandlog-execution-slower-than" | "commandlog-slow-execution-max-len", _) => {}
                 _ if OPTIONS_WITH_DEFAULTS.iter().any(|(_, parameter)| *parameter == name) => {}
                 _ => moved.config_set.push(line.clone()),

@@ -155,3 +155,15 @@ fn the_fast_users_follow_the_cluster() {
     settings.follow(&Default::default());
     assert_eq!(listed(), [false; 4]);
 }
+
+#[test]
+fn only_a_new_cluster_covers_the_clients_of_all_servers_unasked() {
+    let is_on = |created_in, config_set: &[&str]| {
+        let config_set = config_set.iter().map(|&line| line.to_owned()).collect();
+        let settings = Settings::new(&Options { config_set, ..Options::default() });
+        settings.follow(&settings.values_in(&topology::ClusterState { created_in, ..Default::default() }));
+        settings.number(Number::ClusterWideClients) != 0
+    };
+    assert!(is_on(Some(14), &[]) && is_on(None, &["cluster-wide-clients yes"]));
+    assert!(!is_on(None, &[]) && !is_on(Some(14), &["cluster-wide-clients no"]));
+}
