@@ -113,6 +113,13 @@ clusters() {
         done
 }
 
+# Prints the layout for a cluster of which no container or record exists. Only volumes may be left of an earlier one.
+first_layout() {
+    local volumes
+    volumes=$(docker volume ls --quiet --filter "label=com.docker.compose.project=${COMPOSE_PROJECT_NAME:-miraft}")
+    if [[ $volumes == *_storage-* ]]; then echo parts; else echo servers; fi
+}
+
 # find_layout [LAYOUT]: selects LAYOUT, or else the layout that has containers, or else the one started last.
 find_layout() {
     local found=${1:-}
@@ -124,7 +131,7 @@ find_layout() {
         found=$(layout_of "$(grep '^COMPOSE_FILE=' "$deploy_dir/.env")")
     fi
     # shellcheck disable=SC2086  # a layout, perhaps with its project
-    use_layout ${found:-parts}
+    use_layout ${found:-$(first_layout)}
 }
 
 # Succeeds if the cluster has containers, running or not.

@@ -4,7 +4,7 @@
 #   start.sh --servers        3 servers, each a meta node, storage node and proxy; forms by itself
 #   start.sh --parts          3 meta nodes, 3 storage nodes, 3 proxies, a container each; forms by itself
 #   start.sh --6node          3 meta nodes, 3 storage nodes, 6 proxies; then run init-cluster.sh
-#   start.sh                  the existing or most recent cluster; --parts the first time
+#   start.sh                  the existing or most recent cluster; --servers the first time
 #
 #   --tls                     require TLS from clients and between the processes, from now on (see certs.sh)
 #   --build                   build the image even if there is one

@@ -51,8 +51,9 @@ AUTHORITY_DATA = {"ca.crt": "b2xk", "ca.key": "a2VwdA=="}
 
 CASES = {
     "defaults": "",
-    "values from before there was a mode": """
-{clusterSecret: null, mode: null, servers: null, tls: null, archive: null, extraEnv: null, proxy: {sentinelPort: null}}
+    "parts": "mode: parts",
+    "values of an earlier chart": """
+{clusterSecret: null, mode: parts, servers: null, tls: null, archive: null, extraEnv: null, proxy: {sentinelPort: null}}
 """,
     "everything set": """
 image: {repository: registry.example/miraft, tag: v9, pullPolicy: Always}
@@ -99,13 +100,13 @@ proxy: {sentinelPort: 0}
 tls: {cluster: optional, existingSecret: certificates}
 """,
     "generated certificates": """
+mode: parts
 meta: {replicas: 1}
 storage: {replicas: 1}
 proxy: {replicas: 1}
 tls: {cluster: yes, generate: true}
 archive: {existingClaim: backups}
 """,
-    "servers": "mode: servers",
     "servers, everything set": """
 mode: servers
 zoneSpread: hard
@@ -137,20 +138,20 @@ auth: {enabled: false}
 }
 # How many pods each part has.
 PODS = {
-    "defaults": {"meta": 3, "storage": 3, "proxy": 3},
-    "values from before there was a mode": {"meta": 3, "storage": 3, "proxy": 3},
+    "defaults": {"server": 3},
+    "parts": {"meta": 3, "storage": 3, "proxy": 3},
+    "values of an earlier chart": {"meta": 3, "storage": 3, "proxy": 3},
     "everything set": {"meta": 5, "storage": 6, "proxy": 4},
     "no password": {"meta": 1, "storage": 1, "proxy": 3},
     "generated certificates": {"meta": 1, "storage": 1, "proxy": 1},
-    "servers": {"server": 3},
     "servers, everything set": {"server": 6},
     "two servers": {"server": 2},
 }
 # How many servers run a meta node, and how many storage nodes the first start waits for.
-JOINED = {"servers": (3, 3), "servers, everything set": (5, 6), "two servers": (1, 2)}
+JOINED = {"defaults": (3, 3), "servers, everything set": (5, 6), "two servers": (1, 2)}
 # The port for Sentinel clients, where it is not 26379.
 SENTINEL_PORTS = {
-    "values from before there was a mode": None,
+    "values of an earlier chart": None,
     "everything set": 7002,
     "no password": None,
     "two servers": None,

@@ -119,7 +119,8 @@ check_install() {
         done' || die "a configuration file, a manual page or a completion is wrong"
     inside systemctl --quiet enable --now miraft || die "the service does not start"
     wait_until 60 "the service answers" is_served
-    expect value "$(redis -c -p 6379 GET first)" "as a cluster client"
+    expect value "$(redis -c -p 6380 GET first)" "as a cluster client"
+    [[ $(redis -p 6379 INFO cluster) == *cluster_enabled:0* ]] || die "port 6379 is no standalone Redis"
     expect OK "$(redis -p 6379 MSET one 1 other 2)" "keys of two slots, as a plain client"
     expect miraft "$(inside stat --format %U /var/lib/miraft)" "owner of the data"
 }
@@ -132,7 +133,7 @@ check_examples() {
     inside systemctl restart miraft
     wait_until 60 "the service answers" is_served
     mapfile -t master < <(redis -p 26379 SENTINEL GET-MASTER-ADDR-BY-NAME mymaster)
-    expect "127.0.0.1 6380" "${master[*]}" "the master"
+    expect "127.0.0.1 6379" "${master[*]}" "the master"
     wait_until 30 "the eviction policy applies" evicts
 }
 
@@ -195,6 +196,7 @@ check_separate_services() {
     inside systemctl --quiet enable --now miraft-meta miraft-storage miraft-proxy
     wait_until 60 "the services answer" is_served
     expect "value:1" "$(redis -p 6380 GET live:1)" "data of before"
+    [[ $(redis -p 6379 INFO cluster) == *cluster_enabled:0* ]] || die "port 6379 is no standalone Redis"
 }
 
 check_removal() {

@@ -6,9 +6,9 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The layout of the pods, which cannot be changed later. servers: each pod runs a meta node, a storage node and a proxy
-# (recommended for a new release). parts: each pod runs one of them.
-mode: parts
+# The layout of the pods, which cannot be changed later. servers: each pod runs a meta node, a storage node and a proxy.
+# parts: each pod runs one of them. Empty: servers for a new release, and else the mode that the release has.
+mode: ""
 
 # How the pods of each kind are spread over the zones of the nodes. hard: evenly, or a pod waits. soft: evenly if possible.
 zoneSpread: none

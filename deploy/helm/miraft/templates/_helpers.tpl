@@ -5,9 +5,16 @@
 {{- $name | trunc 48 | trimSuffix "-" -}}
 {{- end }}
 
-{{- /* Releases installed before `mode` existed have no value for it. */ -}}
+{{- /* The mode that is given, or else that of the release or its volumes, or else servers for a new release. */ -}}
 {{- define "miraft.mode" -}}
-{{ .Values.mode | default "parts" }}
+{{- $name := include "miraft.name" . -}}
+{{- $found := "" -}}
+{{- range $part, $mode := dict "server" "servers" "storage" "parts" -}}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%s-0" $name $part) -}}
+{{- if and $claim (not $found) }}{{ $found = $mode }}{{ end -}}
+{{- if lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $part) }}{{ $found = $mode }}{{ end -}}
+{{- end -}}
+{{ .Values.mode | default $found | default (ternary "servers" "parts" (eq (include "miraft.isNew" .) "true")) }}
 {{- end }}
 
 {{- /* The parts of the release. Each has a StatefulSet, and the pods of the last one serve clients. */ -}}
