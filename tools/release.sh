@@ -52,7 +52,7 @@ build_release() {
     prepare_cargo 10 .
     missing=$(missing_for_profiles)
     if [ -n "$missing" ]; then
-        say "this release is built without profile-guided optimisation, and is slower, because $missing"
+        say "the program is built without profile-guided optimisation, and is slower, because $missing"
         build_product
         echo "not profile-guided, because $missing" >"$programs/optimisation"
         return
