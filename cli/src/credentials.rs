@@ -12,7 +12,8 @@ use daemon::{
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Credentials {
-    /// Certificate with the role admin, for a cluster with TLS [default: that of `miraft dev --tls`].
+    /// Certificate with the role admin, for a cluster with TLS [default: admin.crt beside the authority of the
+    /// server's file, or that of `miraft dev --tls`].
     #[arg(long, env = "MIRAFT_TLS_CERT_FILE", requires_all = ["tls_key_file", "tls_ca_cert_file"])]
     tls_cert_file: Option<PathBuf>,
     /// Private key of that certificate.

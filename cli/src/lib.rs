@@ -201,8 +201,8 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Token(args) => process::block_on(token::run(&args))?,
         Command::Backup(command) => backup::run(command),
         Command::Recover(args) => recover::run(&args),
-        Command::Import(args) => import::run(&args),
-        Command::Standby(command) => import::standby::run(&command),
+        Command::Import(args) => import::run(args),
+        Command::Standby(command) => import::standby::run(command),
         Command::Certs(args) => certs::run(&args).map(|()| Outcome::Fine),
         Command::BuildKind => {
             println!("{}", daemon::build::current().kind.name());

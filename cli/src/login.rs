@@ -8,7 +8,7 @@ use daemon::{env::Env, tls::Connector};
 use import::Destination;
 use topology::Proxy;
 
-use crate::target::Target;
+use crate::{server_file::ServerFile, target::Target};
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(group(clap::ArgGroup::new("any_password").args(["password", "password_from_file"]).multiple(true)))]
@@ -45,6 +45,13 @@ impl Login {
     /// Returns the password that the flags or the environment give.
     pub fn password(&self) -> Option<String> {
         self.password_from_file.clone().or_else(|| self.password.clone())
+    }
+
+    /// Adds the password and the authority of a server's file, unless the flags give their own.
+    pub fn complete_from(&mut self, file: &ServerFile) {
+        self.password = self.password.take().or_else(|| file.password());
+        self.cacert = self.cacert.take().or_else(|| file.authority_for_clients());
+        self.tls = self.cacert.is_some();
     }
 
     /// Returns the same flags with another user and password.

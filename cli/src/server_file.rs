@@ -10,6 +10,10 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
+use daemon::{
+    security::TlsMode,
+    tls::{Authority, Files, Role},
+};
 use serde::Deserialize;
 
 use crate::credentials::{ConfiguredSecrets, Credentials};
@@ -32,6 +36,10 @@ pub(crate) struct ServerFile {
     secrets: ConfiguredSecrets,
     requirepass: Option<String>,
     requirepass_file: Option<PathBuf>,
+    tls_cluster: Option<TlsMode>,
+    plain_listener_tls: Option<TlsMode>,
+    tls_ca_cert_file: Option<PathBuf>,
+    tls_cluster_ca_cert_file: Option<PathBuf>,
     storage: Option<Box<Self>>,
     proxy: Option<Box<Self>>,
 }
@@ -66,6 +74,20 @@ impl ServerFile {
     /// Returns `given` with the file's secrets, unless it has one.
     pub fn credentials(&self, given: &Credentials) -> Credentials {
         given.or_secret(&self.secrets)
+    }
+
+    /// Returns the certificate `admin` that lies beside the authority of a server with TLS, if this user may read its key.
+    pub fn admin_certificate(&self) -> Option<Files> {
+        self.tls_cluster.filter(|mode| *mode != TlsMode::No)?;
+        let authority = self.tls_cluster_ca_cert_file.as_ref().or(self.tls_ca_cert_file.as_ref())?;
+        let files = Authority::files(authority.parent()?, Role::Admin.name());
+        fs::File::open(&files.key).is_ok().then(|| Files { ca: Some(authority.clone()), ..files })
+    }
+
+    /// Returns the file of the authority if the plain listener demands TLS.
+    pub fn authority_for_clients(&self) -> Option<PathBuf> {
+        let demands_tls = self.tables().any(|table| table.plain_listener_tls == Some(TlsMode::Yes));
+        self.tables().find_map(|table| table.tls_ca_cert_file.clone()).filter(|_| demands_tls)
     }
 
     /// Returns the password of this machine's proxy, or `None` if it has none that this user can read.

@@ -56,7 +56,7 @@ impl Target {
     }
 
     /// Returns the environment for calls to meta, with the certificate and secret from the flags, or else with
-    /// the certificate of the cluster in `--dir` and the secret of the server's file.
+    /// those of the cluster in `--dir` or of the server's file.
     pub fn env(&self) -> anyhow::Result<Env> {
         self.server_file().credentials(&self.credentials).env(self.found_certificate())
     }
@@ -84,7 +84,10 @@ impl Target {
     }
 
     fn found_certificate(&self) -> Option<Files> {
-        Some(Authority::files(&self.manifest()?.certificates?, tls::Role::Admin.name()))
+        match self.manifest() {
+            Some(manifest) => Some(Authority::files(&manifest.certificates?, tls::Role::Admin.name())),
+            None => self.server_file().admin_certificate(),
+        }
     }
 
     /// Returns at least one meta address: from `--meta`, `--config` or `--dir`, or else from the `miraft server`

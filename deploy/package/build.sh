@@ -47,6 +47,7 @@ install -D --target-directory="$root/usr/bin" "$prebuilt/miraft"
 strip --strip-debug "$root/usr/bin/miraft"
 "$root/usr/bin/miraft" manual "$root/usr/share"
 install -D --mode=0644 --target-directory="$root/etc/miraft" "$here"/config/*.toml
+install -D --mode=0644 --target-directory="$root/usr/share/miraft" "$here/../production.toml"
 install -d "$root/lib/systemd/system" "$documents"
 unit miraft "/usr/bin/miraft server --config /etc/miraft/miraft.toml" "Miraft, a replicated store that speaks Redis's protocol"
 for part in "meta:Meta node" "storage:Storage node" "proxy:Proxy"; do
@@ -59,7 +60,7 @@ done
 (
     cd "$repository"
     find ./*.md docs -name '*.md' -o -name '*.png' -o -name '*.svg'
-    find LICENSE NOTICE proto/proto deploy/{alerts,.env.example,helm/miraft/values.yaml,package/unit.service.in} -type f
+    find LICENSE NOTICE proto/proto deploy/{alerts,.env.example,production.toml,helm/miraft/values.yaml,package/unit.service.in} -type f
 ) | xargs -I {} install -D --mode=0644 "$repository/{}" "$documents/{}"
 "$here/copyright.sh" >"$documents/copyright"
 cat >"$documents/changelog" <<END

@@ -1,7 +1,7 @@
 //! `miraft cluster doctor`: prints the cluster's problems, their consequences, and how to fix them.
 
 use admin::names;
-use doctor::{Finding, ProxyAccess, Report, Severity};
+use doctor::{Finding, ProxyAccess, Report, Scope, Severity};
 
 use super::{Outcome, Target};
 use crate::{login::read_password, styles};
@@ -14,27 +14,32 @@ pub(crate) struct Args {
     /// File that holds that password. It overrides --auth.
     #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
     password_from_file: Option<String>,
+    /// Also list what the cluster lacks for production: passwords, TLS, backups, metrics, zones and Sentinel.
+    #[arg(long)]
+    production: bool,
     #[command(flatten)]
     pub target: Target,
 }
 
 impl Args {
     pub(crate) async fn examine(&self, admin: &admin::Admin) -> Result<Report, doctor::Denied> {
-        let Self { auth, password_from_file, target } = self;
+        let Self { auth, password_from_file, production, target } = self;
         let access = ProxyAccess {
             user: None,
             password: password_from_file.clone().or(auth.clone()).or_else(|| target.server_file().password()),
             tls: target.connector(),
             known_addresses: target.proxies(),
         };
-        doctor::examine(admin, &access).await
+        doctor::examine(admin, &access, if *production { Scope::Production } else { Scope::Health }).await
     }
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     let report = args.examine(&super::admin(&args.target)?).await?;
     super::print(&args.target, &report, || text(&report))?;
-    Ok(if report.healthy { Outcome::Fine } else { Outcome::Findings })
+    // A list with an item that could not be checked is not passed.
+    let is_unproven = |it: &Finding| it.severity == Severity::Unknown && it.check.starts_with("production-");
+    Ok(if report.healthy && !report.findings.iter().any(is_unproven) { Outcome::Fine } else { Outcome::Findings })
 }
 
 fn text(report: &Report) -> String {

@@ -1,7 +1,7 @@
 //! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster, or follows a running server.
 
+mod listener;
 mod live;
-mod local_server;
 mod regions;
 mod report;
 pub(crate) mod standby;
@@ -13,10 +13,12 @@ use daemon::env::Env;
 use import::{Destination, Import, Imported, Records as _, ShowPass, Source, Survey, Without};
 use local_cluster::{Listener, Manifest};
 
+use self::listener::SECOND_PORT;
 use crate::{
     Outcome,
     login::Login,
     progress::Transfer,
+    server_file::ServerFile,
     target::{DEFAULT_DIR, parse_address},
 };
 
@@ -49,7 +51,8 @@ pub(crate) struct Args {
 /// The proxy that a command talks to, and the login there.
 #[derive(Debug, clap::Args)]
 struct Proxy {
-    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else that of the server on this machine].
+    /// A server, host:port [default: one of the cluster in --dir, else the one on this machine, with the password and the
+    /// authority of its miraft.toml].
     #[arg(long, value_parser = parse_address)]
     to: Option<String>,
     /// The directory of a running `miraft dev` [default: miraft-data].
@@ -60,21 +63,27 @@ struct Proxy {
 }
 
 impl Proxy {
+    /// Chooses a listener that has all keys. A server that does not answer is left for the command to report.
+    fn locate(&mut self) {
+        let dir = self.dir.as_deref().unwrap_or(DEFAULT_DIR.as_ref());
+        let nodes = Manifest::read(dir).map(|manifest| manifest.nodes).unwrap_or_default();
+        let of_dir = nodes.iter().find_map(|node| node.addresses.get(&Listener::Plain).cloned());
+        self.to = match self.to.take() {
+            Some(to) if listener::has_a_part(&to, &self.login) => listener::plain_listener(&to, &self.login).or(Some(to)),
+            Some(to) => Some(to),
+            None if of_dir.is_some() || self.dir.is_some() => of_dir,
+            None => {
+                let file = ServerFile::usual().and_then(|path| ServerFile::read(&path).ok());
+                self.login.complete_from(&file.unwrap_or_default());
+                listener::plain_listener(SECOND_PORT, &self.login).or_else(|| Some(SECOND_PORT.to_owned()))
+            }
+        };
+    }
+
     fn address(&self) -> anyhow::Result<String> {
-        if let Some(address) = &self.to {
-            return Ok(address.clone());
-        }
-        let dir = self.dir.clone().unwrap_or_else(|| DEFAULT_DIR.into());
-        let nodes = Manifest::read(&dir).map(|manifest| manifest.nodes).unwrap_or_default();
-        let plain = nodes.iter().find_map(|node| node.addresses.get(&Listener::Plain).cloned());
-        plain.or_else(|| self.dir.is_none().then(|| local_server::plain_listener(&self.login))).with_context(
-            || {
-                format!(
-                    "no cluster runs in {}: start one with `miraft dev`, or name a proxy with --to",
-                    dir.display()
-                )
-            },
-        )
+        let dir = self.dir.as_deref().unwrap_or(DEFAULT_DIR.as_ref()).display();
+        let none = || format!("no cluster runs in {dir}: start one with `miraft dev`, or name a server with --to");
+        self.to.clone().with_context(none)
     }
 }
 
@@ -84,7 +93,9 @@ impl Args {
     }
 }
 
-pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
+pub(crate) fn run(mut args: Args) -> anyhow::Result<Outcome> {
+    args.proxy.locate();
+    let args = &args;
     if let Some(words) = live::words(&args.paths) {
         return live::run(args, &words);
     }

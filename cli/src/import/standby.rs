@@ -86,9 +86,15 @@ pub(crate) struct SwitchArgs {
     unencrypted: bool,
 }
 
-pub(crate) fn run(command: &Command) -> anyhow::Result<Outcome> {
+pub(crate) fn run(mut command: Command) -> anyhow::Result<Outcome> {
+    let (Command::Follow(FollowArgs { proxy, .. })
+    | Command::Status(StatusArgs { proxy, .. })
+    | Command::Switch(SwitchArgs { proxy, .. })
+    | Command::Promote(regions::PromoteArgs { proxy, .. })
+    | Command::Forget(regions::ForgetArgs { proxy, .. })) = &mut command;
+    proxy.locate();
     process::block_on(Box::pin(async {
-        match command {
+        match &command {
             Command::Follow(args) => follow(args).await,
             Command::Status(args) => status(args).await,
             Command::Switch(args) => switch(args).await,

@@ -12,6 +12,8 @@ use crate::{build, config, env::Env, logging, memory::Budget, tls::Role};
 
 /// The command by which the relay asks a proxy.
 pub const COMMAND: &str = "DIAGNOSTICS";
+/// The name of the file with the options that differ from their defaults.
+pub const CONFIGURATION: &str = "configuration.toml";
 /// The files of the kernel that tell about the machine and its load.
 const SYSTEM_FILES: [&str; 9] = [
     "/proc/version",
@@ -50,7 +52,7 @@ pub fn collect(env: &Env) -> ProcessFiles {
         SYSTEM_FILES.iter().filter_map(|path| Some(format!("\n{path}:\n{}", fs::read_to_string(path).ok()?))),
     );
     let files = [
-        ("configuration.toml", configuration),
+        (CONFIGURATION, configuration),
         ("metrics.txt", metrics),
         ("log.txt", logging::recent_lines()),
         ("system.txt", system),

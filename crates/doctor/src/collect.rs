@@ -40,6 +40,8 @@ pub(crate) struct Collected {
     /// The figures of the last minutes, if the cluster has several groups.
     pub samples: Option<Vec<admin::activity::Sample>>,
     pub recent: Option<admin::activity::Recent>,
+    /// The options of each process by its address, as a table for each role; `None` unless all have been asked and have answered.
+    pub options: Option<BTreeMap<String, toml::Table>>,
     /// The build and the certificates of this command.
     pub own: ProcessInfo,
     /// The time on this machine, in Unix milliseconds.
@@ -120,6 +122,7 @@ impl Collected {
             snapshot,
             health,
             behind: behind.unwrap_or_default(),
+            options: None,
             own: admin.own_process(),
             probes,
             stores,
@@ -129,6 +132,15 @@ impl Collected {
             recent,
             now_ms: admin.env.clock.now_ms(),
         }
+    }
+
+    /// Asks every process for its options.
+    pub async fn ask_for_options(&mut self, admin: &Admin) {
+        let files = admin.diagnostics(self.state().ok()).await;
+        let parsed = files.processes.into_iter().map(|(address, files)| {
+            Some((address, files.get(daemon::diagnostics::CONFIGURATION)?.parse().ok()?))
+        });
+        self.options = parsed.collect::<Option<_>>().filter(|_| files.missing.is_empty() && self.snapshot.is_some());
     }
 
     pub fn snapshot(&self) -> Result<&Snapshot, Unknown> {

@@ -56,14 +56,27 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-/// Collects the data and runs all checks.
-pub async fn examine(admin: &Admin, access: &ProxyAccess) -> Result<Report, Denied> {
-    let (denial, collected) = tokio::join!(admin.denial(), Collected::ask(admin, access, ArchiveCheck::Now));
+/// The checks that an examination makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    Health,
+    /// Also those for what the cluster lacks for production.
+    Production,
+}
+
+/// Collects the data and runs the checks.
+pub async fn examine(admin: &Admin, access: &ProxyAccess, scope: Scope) -> Result<Report, Denied> {
+    let (denial, mut collected) = tokio::join!(admin.denial(), Collected::ask(admin, access, ArchiveCheck::Now));
     // Without this, a refusal would be reported as the loss of meta.
     if let (Some((address, reason)), None) = (denial, collected.members()) {
         return Err(Denied { address, reason });
     }
-    Ok(Report::of(checks::run(&collected)))
+    let mut findings = checks::run(&collected);
+    if scope == Scope::Production {
+        collected.ask_for_options(admin).await;
+        findings.extend(checks::for_production(&collected));
+    }
+    Ok(Report::of(findings))
 }
 
 impl Report {

@@ -95,6 +95,7 @@ async fn run(
         .port_defaults
         .adopt(&options.data_dir)
         .with_context(|| format!("data_dir: cannot write to {}", options.data_dir.display()))?;
+    daemon::diagnostics::note_options(&env, &options);
     own_secret::adopt(&mut roles, &options, &env);
     let secured = membership::secured(&env, &roles)?;
     let membership = Membership::prepare(&mut roles, &options, &own, &given);

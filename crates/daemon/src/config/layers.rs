@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use serde_json::Value;
-use toml::de::DeTable;
+use toml::de::{DeTable, DeValue};
 
 use super::{
     field::Field,
@@ -93,7 +93,14 @@ fn toml_text(
     };
     let mut spans = spans.get_ref();
     match part {
-        Part::Top { tables } => values.retain(|key, value| !(value.is_table() && tables.contains(&key))),
+        Part::Top { tables } => {
+            let before = problems.len();
+            report_placeholders(path, text, spans, problems);
+            if problems.len() > before {
+                return;
+            }
+            values.retain(|key, value| !(value.is_table() && tables.contains(&key)));
+        }
         Part::Table(name) => {
             let table = spans.iter().find(|(key, _)| key.get_ref() == name);
             let (Some(toml::Value::Table(own)), Some((_, of_table))) = (values.remove(name), table) else {
@@ -116,6 +123,28 @@ fn toml_text(
                 let fix = own.unwrap_or_else(|| suggestion(&key, fields.iter().map(|field| field.name)));
                 problems.push(Problem::UnknownKey { origin, key, fix });
             }
+        }
+    }
+}
+
+/// Reports each key, also in the tables, whose value is still a placeholder of the examples.
+fn report_placeholders(path: &Path, text: &str, table: &DeTable<'_>, problems: &mut Vec<Problem>) {
+    let is_placeholder =
+        |value: &DeValue<'_>| value.as_str().is_some_and(|it| it.starts_with("FILL-IN") || ["...", "…"].contains(&it));
+    let mut entries = Vec::from_iter(table.iter());
+    entries.sort_by_key(|(key, _)| key.span().start);
+    for (key, value) in entries {
+        let value = value.get_ref();
+        let mut items = value.as_array().into_iter().flat_map(|items| items.iter());
+        if let Some(table) = value.as_table() {
+            report_placeholders(path, text, table, problems);
+        } else if is_placeholder(value) || items.any(|item| is_placeholder(item.get_ref())) {
+            let line = text[..key.span().start].matches('\n').count() + 1;
+            problems.push(Problem::Invalid {
+                origin: Origin::File { path: path.to_owned(), line },
+                key: key.get_ref().to_string(),
+                fix: "is still the placeholder of the example: write your own value".to_owned(),
+            });
         }
     }
 }

@@ -16,6 +16,7 @@ mod meta;
 mod moves;
 mod outages;
 mod processor;
+mod production;
 mod proxies;
 mod regions;
 mod restore;
@@ -98,9 +99,29 @@ const CHECKS: &[Check] = &[
     check("passwords", "the password in every proxy's configuration is in force", access::passwords),
 ];
 
+/// The further checks of `miraft doctor --production`.
+const PRODUCTION: &[Check] = &[
+    check("production-machines", "the cluster has several machines", production::machines),
+    check("production-password", "clients need a password", production::password),
+    check("production-cluster-tls", "the machines require TLS from each other", production::cluster_tls),
+    check("production-client-tls", "clients need TLS", production::client_tls),
+    check("production-sentinel", "every proxy has a Sentinel listener", production::sentinel),
+    check("production-metrics", "every process serves its metrics", production::metrics),
+    check("production-zones", "every storage node has a zone", production::zones),
+    check("production-durability", "every write waits for the disks", production::durability),
+    check("production-backups", "backups are scheduled, and one is complete", production::backups),
+];
+
+fn findings_of(checks: &[Check], seen: &Collected) -> Vec<Finding> {
+    checks.iter().flat_map(|check| Finding::all(check.name, check.title, (check.run)(seen))).collect()
+}
+
+pub(super) fn for_production(seen: &Collected) -> Vec<Finding> {
+    findings_of(PRODUCTION, seen)
+}
+
 pub(super) fn run(seen: &Collected) -> Vec<Finding> {
-    let mut findings =
-        CHECKS.iter().flat_map(|check| Finding::all(check.name, check.title, (check.run)(seen))).collect();
+    let mut findings = findings_of(CHECKS, seen);
     outages::join(seen, &mut findings);
     findings
 }
