@@ -10,10 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
-use daemon::{
-    security::TlsMode,
-    tls::{Authority, Files, Role},
-};
+use daemon::tls::{Authority, Files, Role};
 use serde::Deserialize;
 
 use crate::credentials::{ConfiguredSecrets, Credentials};
@@ -36,8 +33,8 @@ pub(crate) struct ServerFile {
     secrets: ConfiguredSecrets,
     requirepass: Option<String>,
     requirepass_file: Option<PathBuf>,
-    tls_cluster: Option<TlsMode>,
-    plain_listener_tls: Option<TlsMode>,
+    tls_cluster: Option<toml::Value>,
+    plain_listener_tls: Option<toml::Value>,
     tls_ca_cert_file: Option<PathBuf>,
     tls_cluster_ca_cert_file: Option<PathBuf>,
     storage: Option<Box<Self>>,
@@ -78,7 +75,7 @@ impl ServerFile {
 
     /// Returns the certificate `admin` that lies beside the authority of a server with TLS, if this user may read its key.
     pub fn admin_certificate(&self) -> Option<Files> {
-        self.tls_cluster.filter(|mode| *mode != TlsMode::No)?;
+        self.tls_cluster.as_ref()?.as_str().filter(|mode| *mode != "no")?;
         let authority = self.tls_cluster_ca_cert_file.as_ref().or(self.tls_ca_cert_file.as_ref())?;
         let files = Authority::files(authority.parent()?, Role::Admin.name());
         fs::File::open(&files.key).is_ok().then(|| Files { ca: Some(authority.clone()), ..files })
@@ -86,7 +83,7 @@ impl ServerFile {
 
     /// Returns the file of the authority if the plain listener demands TLS.
     pub fn authority_for_clients(&self) -> Option<PathBuf> {
-        let demands_tls = self.tables().any(|table| table.plain_listener_tls == Some(TlsMode::Yes));
+        let demands_tls = self.tables().any(|table| table.plain_listener_tls == Some("yes".into()));
         self.tables().find_map(|table| table.tls_ca_cert_file.clone()).filter(|_| demands_tls)
     }
 

@@ -398,7 +398,7 @@ def check_secret(objects, values):
 
 
 def check_cluster_secret(objects, case):
-    expected = {"defaults": CLUSTER_SECRET, "servers": CLUSTER_SECRET, "servers, everything set": "shared"}.get(case)
+    expected = {"defaults": CLUSTER_SECRET, "parts": CLUSTER_SECRET, "servers, everything set": "shared"}.get(case)
     require((CLUSTER_SECRET in of_kind(objects, "Secret")) == (expected == CLUSTER_SECRET), "the cluster's Secret")
     for name, item in of_kind(objects, "StatefulSet").items():
         entries = [entry for entry in only_container(item)["env"] if entry["name"].endswith("_CLUSTER_SECRET")]

@@ -21,6 +21,7 @@ mod other_users;
 mod parts;
 mod password_files;
 mod placement;
+mod production;
 mod redis_files;
 mod redis_settings;
 mod report;
