@@ -99,6 +99,7 @@ impl Report {
             (false, _) => styles::BAD.apply_to("keys unavailable, see `miraft doctor`"),
             _ if !meta_has_leader => styles::WARNING.apply_to("meta has no leader, see `miraft doctor`"),
             (true, false) => styles::WARNING.apply_to("degraded, see `miraft doctor`"),
+            _ if summary.has_region_problem() => styles::BAD.apply_to("needs attention, see `miraft doctor`"),
             (true, true) => styles::GOOD.apply_to("all up"),
         };
         let time = |duration_us: Option<u64>| duration_us.map_or("-".to_owned(), names::micros);

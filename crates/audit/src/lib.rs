@@ -26,3 +26,8 @@ pub use trail::{Gaps, Positions, Segments, Trail};
 
 /// The directory of the trail within a meta node's.
 pub const DIRECTORY: &str = "audit";
+
+/// The details of the records by which a cluster begins or ceases to take the writes of two regions.
+pub const SWITCHED_HERE: &str = "take the writes, for miraft standby switch";
+pub const SWITCHED_AWAY: &str = "hand the writes over, for miraft standby switch";
+pub const PROMOTED: &str = "take the writes, for miraft standby promote";

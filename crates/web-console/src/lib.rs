@@ -125,7 +125,8 @@ async fn answer(
         return Err(Refusal::Forbidden(view.command()));
     }
     let facts = Facts {
-        findings: if is_allowed && view == View::Overview {
+        // The headline of every page depends on the findings.
+        findings: if View::Overview.is_open_to(&viewer) && (form == Form::Page || view == View::Overview) {
             source.findings(&observation, &viewer.for_doctor()).await
         } else {
             None

@@ -91,6 +91,8 @@ struct Frame {
     links: Vec<View>,
     /// The style and the words of the cluster's state.
     state: Option<(&'static str, &'static str)>,
+    /// The name of the cluster, and its part among the regions.
+    cluster: Option<(String, String)>,
     user: Option<String>,
     now_ms: u64,
 }
@@ -104,7 +106,7 @@ struct Message<'a> {
 
 /// Returns a page that has only a sentence, and nothing about the cluster.
 pub fn message(view: View, text: &str) -> askama::Result<String> {
-    Message { frame: Frame { view, links: Vec::new(), state: None, user: None, now_ms: 0 }, text }.render()
+    Message { frame: Frame { view, links: Vec::new(), state: None, cluster: None, user: None, now_ms: 0 }, text }.render()
 }
 
 /// Splits a text at its backticks: every other piece is code.
@@ -311,15 +313,20 @@ impl Facts {
     }
 
     fn frame(&self, view: View, cluster: &Cluster) -> Frame {
-        let state = match (cluster.summary.is_ok(), cluster.summary.is_whole()) {
+        let summary = &cluster.summary;
+        let has_errors = self.findings.as_ref().is_some_and(|(_, report)| report.errors > 0);
+        let may_see_state = self.viewer.may_run(View::Overview.command());
+        let state = match (summary.is_ok(), summary.is_whole()) {
             (false, _) => ("error", "Keys unavailable"),
             (true, false) => ("warning", "Degraded"),
+            _ if has_errors || summary.has_region_problem() => ("error", "Needs attention"),
             (true, true) => ("ok", "All up"),
         };
         Frame {
             view,
             links: View::ALL.into_iter().filter(|view| view.is_open_to(&self.viewer)).collect(),
-            state: self.viewer.may_run(View::Overview.command()).then_some(state),
+            state: may_see_state.then_some(state),
+            cluster: may_see_state.then(|| (name_of(cluster), summary.role())),
             user: self.viewer.name.as_deref().map(names::printable),
             now_ms: cluster.now.time_ms,
         }
@@ -339,6 +346,12 @@ impl Facts {
     fn slow(&self) -> Vec<SlowCommand> {
         self.observation.slow(&|db, key| self.viewer.may_read(db, key))
     }
+}
+
+/// Returns the name by which an operator tells a cluster from others: its first machine, and the beginning of its id.
+fn name_of(cluster: &Cluster) -> String {
+    let host = cluster.machines.first().map_or("", |machine| &machine.host);
+    format!("{host} ({})", String::from_iter(cluster.summary.cluster_id.chars().take(8)))
 }
 
 /// Counts commands, which are sorted with the slowest first, by their names.

@@ -1,8 +1,9 @@
-//! The bounded list of elections, moves, backups, flushes and silent processes.
+//! The bounded list of elections, moves, backups, silent processes, and of the users' flushes, switches and commands.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use admin::names;
+use audit::{Class, Outcome, Record, Via};
 use proto::v1::{ClusterEvent, cluster_event::Kind};
 use topology::{ClusterState, MoveId, moves::MovePhase};
 
@@ -13,7 +14,7 @@ pub struct Events {
     /// The events, the oldest first.
     list: VecDeque<ClusterEvent>,
     /// The number of events of each kind since this node started, by the kind's number.
-    pub counts: [u64; 5],
+    pub counts: [u64; 7],
     followed: Option<Followed>,
 }
 
@@ -33,6 +34,26 @@ impl Events {
         let at = self.list.iter().rposition(|earlier| earlier.time_ms <= time_ms).map_or(0, |at| at + 1);
         self.list.insert(at, ClusterEvent { time_ms, kind: kind.into(), text });
         self.trim();
+    }
+
+    /// Adds the event that a record of the audit trail stands for, unless it is listed already.
+    pub fn add_act(&mut self, record: &Record) {
+        let (kind, act) = match (&*record.action, &*record.details) {
+            _ if record.class != Class::Admin || record.outcome != Outcome::Ok => return,
+            (flush @ ("FLUSHALL" | "FLUSHDB"), _) => (Kind::Flush, format!("has run {flush}")),
+            (_, audit::SWITCHED_HERE) => (Kind::Region, "has switched the writes to this cluster".to_owned()),
+            (_, audit::SWITCHED_AWAY) => (Kind::Region, "has switched the writes to the standby".to_owned()),
+            (_, audit::PROMOTED) => (Kind::Region, "has promoted this cluster".to_owned()),
+            ("REPLICAOF" | "SLAVEOF", details) if details.eq_ignore_ascii_case("no one") => {
+                (Kind::Region, "has run REPLICAOF NO ONE".to_owned())
+            }
+            (command, _) if record.via == Via::CommandLine => (Kind::Command, format!("has run {command}")),
+            _ => return,
+        };
+        let text = format!("{} at {} {act}", record.user, record.address);
+        if !self.list.iter().any(|known| known.time_ms == record.time_ms && known.text == text) {
+            self.add(record.time_ms, kind, text);
+        }
     }
 
     /// Adds the events that have led to this state and this leader of meta since the last call.

@@ -126,15 +126,6 @@ impl Activity {
                 now_ms,
             );
         }
-        for flush in
-            ["flushall", "flushdb"].into_iter().filter(|flush| figures.by_command.contains_key(*flush))
-        {
-            self.events.add(
-                now_ms,
-                Kind::Flush,
-                format!("a client of {name} has run {}", flush.to_uppercase()),
-            );
-        }
         self.histories.record(&node, &figures);
         let earlier = self.nodes.remove(&node);
         if earlier.as_ref().is_some_and(|reports| !reports.is_up) {

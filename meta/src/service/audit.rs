@@ -70,6 +70,11 @@ impl AuditService {
         .await
     }
 
+    fn add_events(&self, records: &[Record]) {
+        let events = &mut self.0.core.activity.lock().events;
+        records.iter().for_each(|record| events.add_act(record));
+    }
+
     /// Returns the addresses of the other members of meta.
     fn others(&self) -> Vec<String> {
         let consensus = &self.0.core.consensus;
@@ -153,12 +158,14 @@ impl Audit for AuditService {
             record.address = address.clone().unwrap_or_default();
             record.name_machine();
         }
+        self.add_events(&records);
         let stored = self.with_trail(|trail, now_ms| trail.append(records, now_ms)).await?;
         Ok(Response::new(AuditReceipt { lacks_majority: !self.spread(&stored).await }))
     }
 
     async fn copy(&self, request: Request<AuditRecords>) -> Result<Response<AuditReceipt>, Status> {
         let records = records_of(request)?;
+        self.add_events(&records);
         if self.with_trail(|trail, now_ms| trail.copy(records, Gaps::Refused, now_ms)).await? {
             return Ok(Response::new(AuditReceipt::default()));
         }

@@ -209,7 +209,7 @@ impl Collector for ClusterMetrics {
                 activity.events.counts,
             )
         };
-        let help = "Elections, steps of moves, copies, flushes, and processes that went silent or came back";
+        let help = "The events that the console lists, such as elections, flushes and switches";
         let mut events =
             encoder.encode_descriptor("miraft_cluster_events", help, None, MetricType::Counter)?;
         for (kind, count) in (0..).map_while(|number| Kind::try_from(number).ok()).zip(counts) {

@@ -4,7 +4,10 @@
 use audit::text_of;
 use commands::{Id, Spec};
 use prost::Message as _;
-use proto::v1::{MarkerRequest, marker_request::Step};
+use proto::{
+    Parting,
+    v1::{ImportPhase, MarkerRequest, marker_request::Step},
+};
 
 use crate::{
     settings::Settings,
@@ -76,11 +79,29 @@ pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Op
     })
 }
 
+fn phase_in_words(phase: ImportPhase) -> &'static str {
+    match phase {
+        ImportPhase::NoImport => "no import",
+        ImportPhase::ImportLoading => "loading",
+        ImportPhase::ImportFollowing => "following",
+        ImportPhase::ImportFinished => "finished",
+        ImportPhase::ImportReturning => "returning",
+    }
+}
+
 /// Returns the details of a step of an import that begins or ends something.
 fn of_import(args: &[&[u8]]) -> Option<String> {
     match args {
         [word, request, command] if is_any(word, "MARK") => {
-            MarkerRequest::decode(*request).ok()?;
+            let decoded = MarkerRequest::decode(*request).ok()?;
+            match (&decoded.step, *command) {
+                (Some(Step::Claim(_)), b"switch") => return Some(audit::SWITCHED_AWAY.to_owned()),
+                (Some(Step::Change(_)), b"promote") => return Some(audit::PROMOTED.to_owned()),
+                (Some(Step::Change(_)), b"switch") if decoded.parting() == Parting::Switched => {
+                    return Some(audit::SWITCHED_HERE.to_owned());
+                }
+                _ => {}
+            }
             let step = of_import(&[word, request]).unwrap_or_else(|| "claim".to_owned());
             let is_known = is_any(command, "follow switch promote forget");
             Some(if is_known { format!("{step}, for miraft standby {}", text_of(command)) } else { step })
@@ -89,7 +110,7 @@ fn of_import(args: &[&[u8]]) -> Option<String> {
             Step::Begin(_) => Some("begin".to_owned()),
             Step::Fence(_) => Some("fence".to_owned()),
             Step::Change(change) => {
-                Some(format!("{} to {}", change.from().as_str_name(), change.to().as_str_name()))
+                Some(format!("from {} to {}", phase_in_words(change.from()), phase_in_words(change.to())))
             }
             Step::Region(_) => Some("forget another cluster".to_owned()),
             Step::Claim(_) | Step::Advance(_) => None,

@@ -146,6 +146,25 @@ impl Summary {
         self.is_ok() && has_meta && has_stores && proxies.live == proxies.total
     }
 
+    /// Returns the cluster's part among the regions, in words.
+    pub fn role(&self) -> String {
+        let urls = |relation: &str| {
+            names::list(self.regions.iter().filter(|it| it.relation == relation).map(|it| it.url.clone()))
+        };
+        let has = |relation: &str| self.regions.iter().any(|it| it.relation == relation);
+        match &self.standby {
+            Some(standby) => format!("standby of {}", standby.origin),
+            None if has("successor") => format!("fenced by {}", urls("successor")),
+            None if has("standby") => format!("origin of {}", urls("standby")),
+            None => "primary, without a standby".to_owned(),
+        }
+    }
+
+    /// Returns true if a standby does not follow, or if the regions need an operator for another reason.
+    pub fn has_region_problem(&self) -> bool {
+        self.standby.as_ref().is_some_and(|standby| !standby.follows) || self.regions.iter().any(|it| !it.ok)
+    }
+
     pub fn of(seen: &Overview) -> Self {
         let state = &seen.snapshot.state;
         let slots = slots(seen);

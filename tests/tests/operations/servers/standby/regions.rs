@@ -106,6 +106,30 @@ async fn a_promoted_cluster_fences_its_origin_through_restarts() {
     assert!(refusal.contains("takes no writes"), "{refusal}");
 }
 
+async fn until_console_shows(region: &Region, words: &[&str]) {
+    wait::until("the console shows it", TIMEOUT, async || {
+        let page = http_get(&format!("{}:8080", region.hosts.address(1)), "/").await.unwrap();
+        if words.iter().all(|words| page.contains(words)) { Ok(()) } else { Err(page) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_console_names_the_role_and_who_has_changed_it() {
+    let (east, mut west) = pair(Vec::new(), Vec::new()).await;
+    let own = format!("Cluster <b>{} (", west.hosts.address(1));
+    until_console_shows(&west, &[&own, "standby of redis://", "All up"]).await;
+    west.standby("switch").await.unwrap();
+    play(&mut west.hosts.client(1).await, "FLUSHALL => OK").await;
+    let events = ["default at 127.", "has switched the writes to this cluster", "has run FLUSHALL"];
+    until_console_shows(&west, &[&events[..], &["origin of redis://"]].concat()).await;
+    until_console_shows(&east, &["has switched the writes to the standby"]).await;
+    west.kill_all();
+    until_console_shows(&east, &["Needs attention"]).await;
+    east.standby("promote --yes").await.unwrap();
+    until_console_shows(&east, &["has promoted this cluster"]).await;
+}
+
 #[tokio::test]
 async fn an_origin_on_disks_from_before_a_switch_is_fenced() {
     let (mut east, west) = pair(Vec::new(), Vec::new()).await;
