@@ -9,7 +9,7 @@ use bytes::Bytes;
 use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
 use resp::{Protocol, Reply};
 use search::{
-    Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
+    Aggregation, Answer, Basis, Allowance, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
     Round, Search,
     backlog::{self, Slice},
 };
@@ -93,7 +93,7 @@ fn answer(
         slots: &admitted.slots,
         excluded: &[],
         now_ms: admitted.time_ms,
-        budget: Budget::new(is_late),
+        allowance: Allowance::new(is_late),
     };
     let answer = inquiry.answer(&mut context, &catalog);
     kv.ignore_loans(false);
@@ -126,7 +126,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
     let elapsed = kv.stopwatch();
     let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
     let mut basis = if coverage == Coverage::AllGroups { Basis::Unknown } else { Basis::Own };
-    let shares = loop {
+    let partials = loop {
         let mut answers = Vec::new();
         inquiry.set_basis(basis.clone());
         if coverage == Coverage::AllGroups {
@@ -135,7 +135,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
         }
         answers.push(past_marks(kv, cx.now_ms, &is_late, &|kv| Ok(answer(kv, &inquiry, cx, &is_late)?.0))?);
         match answers.into_iter().collect() {
-            Ok(Round::Done(shares)) => break shares,
+            Ok(Round::Done(partials)) => break partials,
             Ok(Round::Again(all)) => basis = all,
             Ok(Round::Stale(slots)) => return Err(Error::building(slots).into()),
             Ok(Round::Long) | Err(Error::Timeout) => {
@@ -146,9 +146,9 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
     };
     Ok(
         match inquiry.finish(
-            shares,
+            partials,
             (cx.protocol, elapsed().as_secs_f64() * 1e3),
-            &mut Budget::new(&is_late),
+            &mut Allowance::new(&is_late),
         )? {
             Finished::Reply(reply) => reply,
             Finished::Rows(mut table, _) => {
@@ -208,7 +208,7 @@ fn borrowed_answers(
     }));
     if !changed.is_empty() {
         kv.try_out(&mut |kv| {
-            answers.push(inquiry.answer_for_keys(kv, (index, &changed), cx.now_ms, Budget::new(is_late)))
+            answers.push(inquiry.answer_for_keys(kv, (index, &changed), cx.now_ms, Allowance::new(is_late)))
         });
     }
     Ok(answers)
@@ -226,8 +226,8 @@ pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Ve
         let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
         let (db, inquiry) = (kv.databases().stored(0), wrapped_inquiry(&args)?);
         let answered = past_marks(kv, now_ms, &is_late, &|kv| {
-            let (slots, budget) = (&admitted.slots, Budget::new(&is_late));
-            Ok(inquiry.answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, budget }, &catalog))
+            let (slots, allowance) = (&admitted.slots, Allowance::new(&is_late));
+            Ok(inquiry.answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, allowance }, &catalog))
         });
         Ok::<_, CommandError>(match answered? {
             Err(Error::Timeout) => Answer::Long(Default::default()),

@@ -10,7 +10,7 @@ use topology::SlotSet;
 use crate::{
     aggregate::{Aggregation, Contender, Cursor, Hybrid, Partial, Table},
     backlog,
-    budget::Budget,
+    allowance::Allowance,
     catalog::Catalog,
     codec::{CORRUPT, Decoder, Encoder, Wire, wire, wire_variants},
     definition::{Definition, Kind},
@@ -42,7 +42,7 @@ pub enum Inquiry {
 /// The answer of a group for some slots.
 #[derive(Debug)]
 pub enum Answer {
-    Done(Share),
+    Done(PartialResult),
     /// The index is not current in so many of the slots.
     Stale(usize),
     /// The inquiry takes long, and has to be sent again to a reader. It then runs as of this time in Unix milliseconds, in
@@ -54,7 +54,7 @@ pub enum Answer {
 
 /// The result of an inquiry in some slots.
 #[derive(Debug, Clone)]
-pub struct Share {
+pub struct PartialResult {
     /// The id of the index. Shares of different indexes cannot be merged.
     pub index: u32,
     pub prefixes: Vec<Bytes>,
@@ -79,7 +79,7 @@ struct Described {
 }
 
 wire_variants!(Answer { 0 => Done, 1 => Stale, 2 => Long, 3 => Statistics });
-wire!(Share { index, prefixes, result });
+wire!(PartialResult { index, prefixes, result });
 wire_variants!(Outcome { 0 => Found, 1 => Partial, 2 => Contenders, 3 => Info, 4 => Names });
 wire!(Described { commands, totals, stale });
 
@@ -98,7 +98,7 @@ impl Answer {
 
 /// The answers of all groups to one sending of an inquiry.
 pub enum Round {
-    Done(Vec<Share>),
+    Done(Vec<PartialResult>),
     /// The index is not current in so many slots.
     Stale(usize),
     /// A group has found the inquiry too long.
@@ -109,10 +109,10 @@ pub enum Round {
 
 impl FromIterator<Answer> for Round {
     fn from_iter<I: IntoIterator<Item = Answer>>(answers: I) -> Self {
-        let (mut shares, mut stale, mut statistics) = (Vec::new(), 0usize, None::<Statistics>);
+        let (mut partials, mut stale, mut statistics) = (Vec::new(), 0usize, None::<Statistics>);
         for answer in answers {
             match answer {
-                Answer::Done(share) => shares.push(share),
+                Answer::Done(partial) => partials.push(partial),
                 Answer::Stale(slots) => stale = stale.saturating_add(slots.max(1)),
                 Answer::Long(_) => return Self::Long,
                 Answer::Statistics(part) => statistics.get_or_insert_default().add(part),
@@ -121,7 +121,7 @@ impl FromIterator<Answer> for Round {
         match statistics {
             _ if stale > 0 => Self::Stale(stale),
             Some(all) => Self::Again(Basis::All(all.into())),
-            None => Self::Done(shares),
+            None => Self::Done(partials),
         }
     }
 }
@@ -192,7 +192,7 @@ impl Inquiry {
     pub fn answer(&self, cx: &mut Context<'_>, catalog: &Catalog) -> Result<Answer, Error> {
         let Some(name) = self.index() else {
             let names = catalog.indexes().iter().map(|index| index.definition.name.clone());
-            return Ok(Answer::Done(Share {
+            return Ok(Answer::Done(PartialResult {
                 index: 0,
                 prefixes: Vec::new(),
                 result: Outcome::Names(names.collect()),
@@ -209,11 +209,11 @@ impl Inquiry {
         kv: &mut dyn WriteView,
         (index, keys): (&Index, &[Bytes]),
         now_ms: u64,
-        budget: Budget<'_>,
+        allowance: Allowance<'_>,
     ) -> Result<Answer, Error> {
         let (scratch, db) = (Index { id: u32::MAX, ..index.clone() }, kv.databases().stored(0));
         keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, crate::index::first_number(now_ms)))?;
-        let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, budget };
+        let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, allowance };
         self.answer_with(&mut cx, &Catalog::default(), &scratch, 0)
     }
 
@@ -241,21 +241,21 @@ impl Inquiry {
             Self::Hybrid(hybrid) => Outcome::Contenders(hybrid.run(cx, index)?),
             Self::Tags(_, field) => Outcome::Names(tags_of(cx, index, field)?),
         };
-        Ok(Answer::Done(Share { index: index.id, prefixes: index.definition.prefixes.clone(), result }))
+        Ok(Answer::Done(PartialResult { index: index.id, prefixes: index.definition.prefixes.clone(), result }))
     }
 
     /// Merges the shares of all slots, which have taken `elapsed_ms`.
     pub fn finish(
         &self,
-        shares: Vec<Share>,
+        partials: Vec<PartialResult>,
         (protocol, elapsed_ms): (Protocol, f64),
-        budget: &mut Budget<'_>,
+        allowance: &mut Allowance<'_>,
     ) -> Result<Finished, Error> {
         let (mut found, mut partials, mut contenders, mut names) =
             (Found::default(), vec![], vec![], BTreeSet::new());
         let mut described = Described { commands: Vec::new(), totals: Totals::default(), stale: 0 };
-        for share in shares {
-            match share.result {
+        for partial in partials {
+            match partial.result {
                 Outcome::Found(other) => found.merge(other),
                 Outcome::Partial(other) => partials.push(other),
                 Outcome::Contenders(mut other) => contenders.append(&mut other),
@@ -268,12 +268,12 @@ impl Inquiry {
         }
         Ok(Finished::Reply(match self {
             Self::Search(search) => search.reply(found, protocol),
-            Self::Aggregate(aggregation) => match (aggregation.finish(partials, budget)?, aggregation.cursor)
+            Self::Aggregate(aggregation) => match (aggregation.finish(partials, allowance)?, aggregation.cursor)
             {
                 (table, Some(cursor)) => return Ok(Finished::Rows(table, cursor)),
                 (mut table, None) => table.take_reply(usize::MAX, protocol),
             },
-            Self::Hybrid(hybrid) => hybrid.finish(contenders, budget)?.into_hybrid_reply(elapsed_ms),
+            Self::Hybrid(hybrid) => hybrid.finish(contenders, allowance)?.into_hybrid_reply(elapsed_ms),
             Self::Info(_) => {
                 let definition = Definition::of_commands(&described.commands).ok_or(CORRUPT)?;
                 info(&definition, &described.totals, progress(described.stale), protocol)

@@ -1,7 +1,7 @@
 //! The logic of search indexes on hashes and JSON documents, on top of a key-value store (ADR 93).
 //!
 //! The layers, lowest first. A module uses only those before it.
-//! 1. `error`, `words`, `budget`, `codec`, `text`, `vector` and `value` are helpers.
+//! 1. `error`, `words`, `allowance`, `codec`, `text`, `vector` and `value` are helpers.
 //! 2. `expression` is the language of APPLY and FILTER.
 //! 3. `definition` has the schema of an index.
 //! 4. `index` derives the records of a key from its value, and keeps them in the store. `backlog` has the keys that
@@ -17,7 +17,7 @@
 mod aggregate;
 pub mod audit;
 pub mod backlog;
-mod budget;
+mod allowance;
 mod catalog;
 mod codec;
 mod definition;
@@ -38,12 +38,12 @@ mod vector;
 mod words;
 
 pub use aggregate::{Aggregation, Cursor, Hybrid, Table};
-pub use budget::Budget;
+pub use allowance::Allowance;
 pub use catalog::Catalog;
 pub use definition::Definition;
 pub use error::{Error, progress};
 pub use find::{Basis, Context};
 pub use index::{Index, Totals, first_number, keys::is_posting};
-pub use inquiry::{Answer, Finished, Inquiry, Round, Share};
+pub use inquiry::{Answer, Finished, Inquiry, Round, PartialResult};
 pub use request::Search;
 pub use words::check_size;

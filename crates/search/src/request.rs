@@ -291,7 +291,7 @@ impl Search {
         let mut bytes = 0;
         for (rank, hit) in best {
             let row = self.load(cx, index, rank, hit)?;
-            cx.budget.hold(&mut bytes, row.content.bytes())?;
+            cx.allowance.hold(&mut bytes, row.content.bytes())?;
             found.rows.push(row);
         }
         Ok(found)
@@ -312,8 +312,8 @@ impl Search {
             None => row.content.0 = [hit.distances.0, source.all(cx.kv, as_array)?.0].concat(),
             Some(returned) => {
                 for (identifier, name) in returned {
-                    cx.budget.spend(work_of_reading(identifier, &row.content))?;
-                    cx.budget.check_room(0)?;
+                    cx.allowance.spend(work_of_reading(identifier, &row.content))?;
+                    cx.allowance.check_room(0)?;
                     let value = match hit.distances.find(identifier) {
                         Some(distance) => Some(distance.clone()),
                         None => source.text(cx.kv, identifier, as_array)?.map(Value::Text),

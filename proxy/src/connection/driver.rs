@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    ClientContext, ClientSession, Connection, input::Input, long_request::LongRequest, turn::TaskTurn,
+    ClientContext, ClientSession, Connection, input::Input, long_request::LongRequest, time_slice::TimeSlice,
 };
 use crate::{
     backend_api::ReplyTarget,
@@ -102,7 +102,7 @@ pub async fn serve(
         ctx: ClientContext::new(Connection::new(worker, info, io), session),
         input: Input::default(),
         long_request: LongRequest::None,
-        turn: TaskTurn::default(),
+        slice: TimeSlice::default(),
         has_backlog: false,
         pause: None,
         eof: false,
@@ -145,7 +145,7 @@ struct Driver<E> {
     input: Input,
     long_request: LongRequest,
     /// The work done since the task was last woken.
-    turn: TaskTurn,
+    slice: TimeSlice,
     /// True if processing stopped early, so that `input` may still contain complete requests.
     has_backlog: bool,
     /// The timer for the end of CLIENT PAUSE, while a command is held back.
@@ -172,7 +172,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         }
         self.asked_in = asked_in;
         self.update_waker(cx);
-        self.turn = TaskTurn::default();
+        self.slice = TimeSlice::default();
         match self.run(cx) {
             Ok(()) => Poll::Pending,
             Err(Closed) => Poll::Ready(None),
@@ -193,7 +193,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             && Rc::strong_count(conn) == 1
     }
 
-    /// Reads, executes and writes until the task has to wait or its turn is over.
+    /// Reads, executes and writes until the task has to wait or its time slice is over.
     fn run(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         loop {
             self.ctx.refresh_user();
@@ -202,7 +202,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             self.run_continuation();
             let more = self.take_messages();
             self.write(cx)?;
-            if self.turn.is_over() {
+            if self.slice.is_over() {
                 // Yield: the task is woken again after all other tasks have run and the sockets have been
                 // polled.
                 let _ = pin!(yield_now()).poll(cx);
@@ -214,9 +214,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             }
             let conn = &self.ctx.conn;
             let is_held_up = || conn.has_pending_replies() || conn.worker.backend.is_congested(true);
-            let awaits_turn = self.long_request.must_wait(self.input.len(), is_held_up, cx);
+            let awaits_permit = self.long_request.must_wait(self.input.len(), is_held_up, cx);
             self.read_ahead(cx)?;
-            if awaits_turn || self.must_wait(cx) {
+            if awaits_permit || self.must_wait(cx) {
                 self.ctx.conn.output.borrow_mut().set_wakes_on_reply(true);
                 self.publish_sizes();
                 return Ok(());
@@ -498,7 +498,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     }
                     count += u64::from(!self.decoder.is_empty());
                     Counters::add(&self.ctx.conn.info.traffic.commands, u64::from(!self.decoder.is_empty()));
-                    self.turn.count_command(|| shared.now_us());
+                    self.slice.count_command(|| shared.now_us());
                     at += consumed;
                     self.requested += consumed;
                     // One long command can fill the backend's queue, which would refuse the next.
@@ -526,7 +526,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Returns true if another command may be executed without writing or yielding first.
     fn may_execute(&self, reply_bytes_max: usize) -> bool {
         let conn = &self.ctx.conn;
-        let is_open = !self.ctx.session.closing && !conn.is_busy() && !self.turn.is_over();
+        let is_open = !self.ctx.session.closing && !conn.is_busy() && !self.slice.is_over();
         is_open && !self.is_full() && conn.output.borrow().bytes() < reply_bytes_max
     }
 

@@ -13,12 +13,12 @@ use tokio::{
 
 use crate::clients::Clients;
 
-/// The length in bytes from which a request needs a turn.
+/// The length in bytes from which a request needs a permit.
 const LONG_BYTES: usize = 1 << 20;
-/// The time that a turn has at first, and that it gains for each [`LONG_BYTES`] that arrive.
-const TURN: Duration = Duration::from_secs(1);
-/// The most time that a turn has left, which is how long a sender that falls silent keeps others waiting.
-const TURN_MAX: Duration = Duration::from_secs(10);
+/// The time that a permit has at first, and that it gains for each [`LONG_BYTES`] that arrive.
+const PERMIT: Duration = Duration::from_secs(1);
+/// The most time that a permit has left, which is how long a sender that falls silent keeps others waiting.
+const PERMIT_MAX: Duration = Duration::from_secs(10);
 
 /// The stage of the request that a client is sending.
 pub enum LongRequest {
@@ -28,22 +28,22 @@ pub enum LongRequest {
         bytes: usize,
         _room: Option<OwnedSemaphorePermit>,
         ends: Pin<Box<Sleep>>,
-        /// The bytes for which the turn has gained its time, or that had arrived before it.
+        /// The bytes for which the permit has gained its time, or that had arrived before it.
         counted: usize,
     },
-    /// The turn has ended. The request needs another once this many bytes have arrived.
+    /// The permit has ended. The request needs another once this many bytes have arrived.
     Late(usize),
 }
 
 impl LongRequest {
     /// Notes that the incomplete request has at least this many bytes, of which some have `arrived`.
     pub fn expect(&mut self, bytes: usize, arrived: usize, clients: &Clients) {
-        let needs_turn = match self {
+        let needs_permit = match self {
             Self::None => bytes >= LONG_BYTES,
             Self::Late(until) => arrived >= *until,
             Self::Waiting(..) | Self::Arriving { .. } => false,
         };
-        if needs_turn {
+        if needs_permit {
             *self = Self::Waiting(bytes, Box::pin(clients.room_for_request(bytes)));
         }
     }
@@ -61,7 +61,7 @@ impl LongRequest {
         if let Self::Arriving { bytes, .. } = self { *bytes } else { 0 }
     }
 
-    /// Returns true if the request must wait for its turn. A turn does not end while all has `arrived` and the proxy itself
+    /// Returns true if the request must wait for its permit. A permit does not end while all has `arrived` and the proxy itself
     /// `is_held_up`.
     #[inline]
     pub fn must_wait(
@@ -72,18 +72,18 @@ impl LongRequest {
     ) -> bool {
         if let Self::Waiting(bytes, room) = self {
             let Poll::Ready(_room) = room.as_mut().poll(cx) else { return true };
-            *self = Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(TURN)), counted: arrived };
+            *self = Self::Arriving { bytes: *bytes, _room, ends: Box::pin(sleep(PERMIT)), counted: arrived };
         }
         let Self::Arriving { bytes, ends, counted, .. } = self else { return false };
         let gained = arrived.saturating_sub(*counted) / LONG_BYTES;
         if gained > 0 {
             *counted += gained * LONG_BYTES;
-            let extended = ends.deadline() + TURN * gained as u32;
-            ends.as_mut().reset(extended.min(Instant::now() + TURN_MAX));
+            let extended = ends.deadline() + PERMIT * gained as u32;
+            ends.as_mut().reset(extended.min(Instant::now() + PERMIT_MAX));
         }
         if ends.as_mut().poll(cx).is_ready() {
             if arrived >= *bytes && is_held_up() {
-                ends.as_mut().reset(Instant::now() + TURN);
+                ends.as_mut().reset(Instant::now() + PERMIT);
                 let _ = ends.as_mut().poll(cx);
             } else {
                 *self = Self::Late(arrived + LONG_BYTES);
@@ -123,23 +123,23 @@ mod tests {
         let mut requests = requests(&Clients::new(0).within(8 * MIB), [4 * MIB, 99 * MIB, MIB, 1000]);
         for (arrived, is_held_up) in [(0, false), (4 * MIB, false), (4 * MIB, true)] {
             assert_eq!(waiting(&mut requests, arrived, is_held_up), [false, true, true, false]);
-            sleep(3 * TURN).await;
+            sleep(3 * PERMIT).await;
         }
         assert_eq!(waiting(&mut requests, 4 * MIB, false), [false, false, true, false]);
         assert_eq!(requests.each_ref().map(LongRequest::room), [0, 99 * MIB, 0, 0]);
         requests[1].end();
         assert_eq!(waiting(&mut requests, 0, false), [false; 4]);
-        sleep(2 * TURN).await;
+        sleep(2 * PERMIT).await;
         waiting(&mut requests, 1000, true);
         assert_eq!(requests[2].room(), 0, "congestion does not excuse a slow sender");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sender_may_pause_for_a_while_and_after_that_needs_another_turn() {
+    async fn a_sender_may_pause_for_a_while_and_after_that_needs_another_permit() {
         let clients = Clients::new(0).within(64 * MIB);
         let mut requests = requests(&clients, [36 * MIB; 2]);
         for (arrived, pause) in
-            [(0, TURN / 2), (3 * MIB, 3 * TURN), (20 * MIB, 9 * TURN), (20 * MIB, 2 * TURN)]
+            [(0, PERMIT / 2), (3 * MIB, 3 * PERMIT), (20 * MIB, 9 * PERMIT), (20 * MIB, 2 * PERMIT)]
         {
             assert_eq!(waiting(&mut requests, arrived, false), [false, true]);
             sleep(pause).await;

@@ -25,7 +25,7 @@ mod pieces;
 mod promise;
 mod session;
 mod transaction;
-mod turn;
+mod time_slice;
 mod watched_keys;
 mod window;
 

@@ -8,7 +8,7 @@ use commands::{
     indexes::{deletes_keys, inquiry, overlapped_rule},
 };
 use resp::Reply;
-use search::{Budget, Definition, Error, Finished};
+use search::{Allowance, Definition, Error, Finished};
 use tokio::{
     sync::Semaphore,
     task::spawn_blocking,
@@ -111,25 +111,25 @@ impl SearchClient {
         {
             self.check_indexes(searcher, spec, args, &[name]).await?;
         }
-        let (mut shares, bytes) = searcher.inquire(spec.id, args, limit).await?;
-        let prefixes = shares.first().map(|share| share.prefixes.clone()).unwrap_or_default();
+        let (mut partials, bytes) = searcher.inquire(spec.id, args, limit).await?;
+        let prefixes = partials.first().map(|partial| partial.prefixes.clone()).unwrap_or_default();
         self.check_access(spec, args, &prefixes)?;
         let shared = &self.worker.shared;
         let bytes_max = shared.cursors.bytes_max;
         let has_steps = matches!(spec.id, Id::FtAggregate | Id::FtHybrid);
-        let finish = move |shares, is_late: &dyn Fn(usize) -> bool| {
+        let finish = move |partials, is_late: &dyn Fn(usize) -> bool| {
             let elapsed_ms = begun.elapsed().as_secs_f64() * 1e3;
-            inquiry.finish(shares, (protocol, elapsed_ms), &mut Budget::new(is_late).within(bytes_max))
+            inquiry.finish(partials, (protocol, elapsed_ms), &mut Allowance::new(is_late).within(bytes_max))
         };
         // Only the steps of an aggregation can make few bytes a long job.
-        let mut for_here = || if has_steps { shares.clone() } else { std::mem::take(&mut shares) };
+        let mut for_here = || if has_steps { partials.clone() } else { std::mem::take(&mut partials) };
         let finished = match (bytes <= BYTES_HERE_MAX)
             .then(|| finish(for_here(), &|work| has_steps && work > WORK_HERE_MAX))
         {
             None | Some(Err(Error::Timeout)) => {
                 let deadline = searcher.deadline(limit);
                 let turn = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
-                let merge = move || (finish(shares, &|_| Instant::now() >= deadline), turn).0;
+                let merge = move || (finish(partials, &|_| Instant::now() >= deadline), turn).0;
                 spawn_blocking(merge).await.unwrap_or(Err(Error::Timeout))
             }
             Some(finished) => finished,
@@ -184,8 +184,8 @@ impl SearchClient {
     ) -> Result<(), Reply> {
         for name in names {
             match searcher.inquire(Id::FtInfo, &[name], searcher.default_limit).await {
-                Ok((shares, _)) => {
-                    shares.iter().try_for_each(|share| self.check_access(spec, args, &share.prefixes))?
+                Ok((partials, _)) => {
+                    partials.iter().try_for_each(|partial| self.check_access(spec, args, &partial.prefixes))?
                 }
                 Err(error) if error == Error::UnknownIndex.into() => {}
                 Err(error) => return Err(error),

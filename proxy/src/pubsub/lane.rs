@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use proto::v1::{EventItem, EventQuestion, Turn, event_item};
+use proto::v1::{EventItem, EventQuestion, Ordinal, event_item};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::topic::Topic;
@@ -38,8 +38,8 @@ pub struct Item<W> {
     pub id: u64,
     pub topic: Topic,
     pub action: Action,
-    /// The turn of a message from a script or transaction.
-    pub turn: Option<Turn>,
+    /// The ordinal of a message from a script or transaction.
+    pub ordinal: Option<Ordinal>,
     /// The receiver of the item's result, if any is still waiting.
     pub waiter: Option<W>,
     /// The time, in milliseconds, at which the waiter gets a timeout error.
@@ -52,7 +52,7 @@ pub struct Item<W> {
 impl<W> Item<W> {
     /// Creates an item. Its id and deadline are assigned when it is queued.
     pub fn new(topic: Topic, action: Action, waiter: Option<W>) -> Self {
-        Self { id: 0, topic, action, turn: None, waiter, deadline_ms: u64::MAX, drop_on_restart: false }
+        Self { id: 0, topic, action, ordinal: None, waiter, deadline_ms: u64::MAX, drop_on_restart: false }
     }
 
     pub fn is_message(&self) -> bool {
@@ -107,7 +107,7 @@ impl<W> Item<W> {
             kind: self.topic.kind.into(),
             name: self.topic.name.clone(),
             action: Some(action),
-            turn: self.turn,
+            ordinal: self.ordinal,
         }
     }
 }

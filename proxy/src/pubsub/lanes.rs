@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal, Turn};
+use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal, Ordinal};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::{
@@ -150,8 +150,8 @@ impl<W> Lanes<W> {
     }
 
     /// Queues a message for the leader of its channel. The result appears later in the effects.
-    pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, turn: Option<Turn>, waiter: W) {
-        let item = Item { turn, ..Item::new(topic, Action::Publish(payload), Some(waiter)) };
+    pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, ordinal: Option<Ordinal>, waiter: W) {
+        let item = Item { ordinal, ..Item::new(topic, Action::Publish(payload), Some(waiter)) };
         self.route(now_ms, Pending::new(item));
     }
 

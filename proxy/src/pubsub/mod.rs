@@ -41,7 +41,7 @@ use bytes::Bytes;
 use commands::glob;
 use daemon::env::Env;
 use parking_lot::{Mutex, MutexGuard};
-use proto::v1::{Event, EventChanged, EventReply, Turn, event};
+use proto::v1::{Event, EventChanged, EventReply, Ordinal, event};
 use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, StoreId};
 
@@ -242,20 +242,20 @@ impl Hub {
 
     /// Publishes a message. The returned receiver resolves to the number of clients that it was sent to.
     pub fn publish_once(&self, now_ms: u64, topic: Topic, payload: Bytes) -> oneshot::Receiver<Outcome> {
-        self.publish_in_turn(now_ms, topic, payload, None)
+        self.publish_in_order(now_ms, topic, payload, None)
     }
 
-    /// Publishes a message like [`Self::publish_once`]. Its leader delivers it after the messages before `turn`.
-    pub fn publish_in_turn(
+    /// Publishes a message like [`Self::publish_once`]. Its leader delivers it after the messages before `ordinal`.
+    pub fn publish_in_order(
         &self,
         now_ms: u64,
         topic: Topic,
         payload: Bytes,
-        turn: Option<Turn>,
+        ordinal: Option<Ordinal>,
     ) -> oneshot::Receiver<Outcome> {
         let (done, outcome) = oneshot::channel();
         let mut state = self.state.lock();
-        state.lanes.publish(now_ms, topic, payload, turn, Waiter::Once(done));
+        state.lanes.publish(now_ms, topic, payload, ordinal, Waiter::Once(done));
         self.apply_effects(state, now_ms);
         outcome
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use commands::{Args, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
-use search::{Answer, Basis, Error, Inquiry, Round, Share};
+use search::{Answer, Basis, Error, Inquiry, Round, PartialResult};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -148,15 +148,15 @@ impl Searcher {
         id: Id,
         args: &[&[u8]],
         limit: Duration,
-    ) -> Result<(Vec<Share>, usize), Reply> {
+    ) -> Result<(Vec<PartialResult>, usize), Reply> {
         let mut basis = if self.backend.groups().len() > 1 { Basis::Unknown } else { Basis::Own };
         let mut pause = PAUSES.0;
         loop {
             let bytes = Cell::new(0);
             let answers = self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await?;
             let stale = match Round::from_iter(answers) {
-                Round::Done(shares) if shares.iter().all(|share| share.index == shares[0].index) => {
-                    return Ok((shares, bytes.take()));
+                Round::Done(partials) if partials.iter().all(|partial| partial.index == partials[0].index) => {
+                    return Ok((partials, bytes.take()));
                 }
                 Round::Done(_) => 0,
                 Round::Stale(slots) => slots,

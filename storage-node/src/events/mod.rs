@@ -7,14 +7,14 @@
 //! - A group's subscriptions exist only while the local replica leads. When it stops leading they are dropped
 //!   and their streams are notified, so that proxies subscribe at the next leader.
 //! - Events reach a stream in the order in which they took effect.
-//! - The messages of scripts and transactions are delivered in their turns.
+//! - The messages of scripts and transactions are delivered in the order of their ordinals.
 //! - A stream whose proxy does not read its events is closed; it never delays another stream.
 
 mod changed_keys;
 mod keyspace;
 mod outbox;
 mod subscriptions;
-mod turns;
+mod sequencer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::v1::{
-    Event, EventChanged, EventMessage, EventQuestion, EventTold, Publication, Turn, event,
+    Event, EventChanged, EventMessage, EventQuestion, EventTold, Publication, Ordinal, event,
     event_question::About,
 };
 use tokio::{sync::Notify, time::Instant};
@@ -38,9 +38,9 @@ pub use outbox::Outbox;
 use subscriptions::Subscriptions;
 pub use subscriptions::{Full, Kind, channel_kind};
 use topology::GroupId;
-pub use turns::{Deliver, Turns};
+pub use sequencer::{Deliver, Sequencer};
 
-/// The id of the proxy that published a message and the id that this proxy gave it, or else the message's turn.
+/// The id of the proxy that published a message and the id that this proxy gave it, or else the message's ordinal.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Origin {
     pub publisher: u64,
@@ -51,7 +51,7 @@ pub struct Origin {
 pub enum Announcement {
     Event(KeyspaceEvent),
     /// A message from a script or transaction, for a channel of the leader's own group.
-    Message(Turn, Box<Publication>),
+    Message(Ordinal, Box<Publication>),
 }
 
 #[derive(Default)]
@@ -67,8 +67,8 @@ struct State {
 pub struct Hub {
     /// The subscriptions and streams. The lock is held briefly and never across an await.
     state: Mutex<State>,
-    /// The messages that wait for their turns. This lock is taken before that of `state`.
-    turns: Mutex<Turns>,
+    /// The messages that wait for earlier ones. This lock is taken before that of `state`.
+    sequencer: Mutex<Sequencer>,
     /// Wakes the task that watches leadership when the first subscription is added, or a message has to wait.
     pub in_use: Notify,
     /// True while any stream subscribes to a key prefix (broadcast client tracking).
@@ -132,26 +132,26 @@ impl Hub {
         recipients.receivers
     }
 
-    /// Sends a message to all subscribers of its channel after the messages before its turn.
-    pub fn publish_in_turn(&self, group: GroupId, turn: Turn, message: Publication) {
-        if self.with_turns(|turns, now, deliver| turns.accept(group, turn, message, now, deliver)) {
+    /// Sends a message to all subscribers of its channel after the messages before its ordinal.
+    pub fn publish_in_order(&self, group: GroupId, ordinal: Ordinal, message: Publication) {
+        if self.with_sequencer(|sequencer, now, deliver| sequencer.accept(group, ordinal, message, now, deliver)) {
             self.in_use.notify_one();
         }
     }
 
     /// Runs `work` on the waiting messages. Returns true if any still wait afterwards.
-    pub fn with_turns(&self, work: impl FnOnce(&mut Turns, Instant, &mut Deliver<'_>)) -> bool {
-        let mut turns = self.turns.lock();
-        work(&mut turns, Instant::now(), &mut |group, turn, message| {
-            let origin = Origin { publisher: turn.sequence, id: turn.number };
+    pub fn with_sequencer(&self, work: impl FnOnce(&mut Sequencer, Instant, &mut Deliver<'_>)) -> bool {
+        let mut sequencer = self.sequencer.lock();
+        work(&mut sequencer, Instant::now(), &mut |group, ordinal, message| {
+            let origin = Origin { publisher: ordinal.sequence, id: ordinal.number };
             self.publish(group, channel_kind(message.shard), message.channel, message.payload, origin);
         });
-        turns.has_waiting()
+        sequencer.has_waiting()
     }
 
     /// Notes that this node has begun to lead a group, whose subscribers are about to arrive.
     pub fn open(&self, group: GroupId) {
-        self.turns.lock().open(group, Instant::now());
+        self.sequencer.lock().open(group, Instant::now());
     }
 
     /// Counts the clients that would receive a message on `channel`, from this node's subscriptions only. The
@@ -188,7 +188,7 @@ impl Hub {
         let has_subscribers = self.state.lock().subscriptions.has_group(group);
         for announcement in announcements {
             match announcement {
-                Announcement::Message(turn, message) => self.publish_in_turn(group, turn, *message),
+                Announcement::Message(ordinal, message) => self.publish_in_order(group, ordinal, *message),
                 Announcement::Event(event) if has_subscribers => {
                     for (channel, payload) in event.messages() {
                         self.publish(group, Kind::Channel, channel, payload, Origin::default());

@@ -50,7 +50,7 @@ pub use shared::{
 pub use store::effects::EffectsBuilder;
 pub use store::{
     effects::{Effects, Op},
-    memory::Budget,
+    memory::Pool,
     record_cache::RecordCache,
     sizes::is_size_record,
     state::{Applied, GroupState, applied_record, is_applied_record, stored_applied},

@@ -19,7 +19,7 @@ use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Budget, CommitDelay, Damaged, DiskSpace, RecordCache, ReplicaConfig, Scrubs, Workers},
+    group::{Pool, CommitDelay, Damaged, DiskSpace, RecordCache, ReplicaConfig, Scrubs, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,
@@ -78,8 +78,8 @@ impl NodeState {
         let peers =
             Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
         Ok(ReplicaConfig {
-            delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
-            scan_cache: Budget::new(memory.scan_cache),
+            delta: Pool::new(options.delta_bytes.unwrap_or(memory.delta)),
+            scan_cache: Pool::new(memory.scan_cache),
             records: RecordCache::new(caches.records),
             fetcher: self.fetcher.clone(),
             scrubs: Arc::new(Scrubs::new(options.scrub_rate)),
@@ -90,7 +90,7 @@ impl NodeState {
             log,
             peers: peers.with_health(registry.health().clone()),
             commit_delay: Arc::new(CommitDelay::new(Instant::now())),
-            expiry_turn: Arc::default(),
+            expiry_permit: Arc::default(),
             workers: Arc::new(Workers::new(registry.threads().clone())),
             registry,
             blocking: switches.blocking,

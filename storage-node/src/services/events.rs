@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use topology::{GroupId, notifications};
 
 use crate::{
-    events::{Hub, Kind, Origin, Outbox, Turns},
+    events::{Hub, Kind, Origin, Outbox, Sequencer},
     group::Replica,
     replicas::Replicas,
     services::duplex::{Duplex, StreamHandler},
@@ -141,9 +141,9 @@ impl EventsHandler {
                     shard: kind == Kind::Shard,
                     channel: item.name.clone(),
                     payload: payload.clone(),
-                    turn: None,
+                    ordinal: None,
                 });
-                let receivers = match item.turn {
+                let receivers = match item.ordinal {
                     None => self.hub.publish(
                         GroupId(group),
                         kind,
@@ -151,13 +151,13 @@ impl EventsHandler {
                         payload,
                         Origin { publisher, id: item.id },
                     ),
-                    Some(turn) => {
+                    Some(ordinal) => {
                         let receivers = self.hub.receivers(GroupId(group), kind, &item.name);
                         let (shard, channel) = (kind == Kind::Shard, item.name);
-                        self.hub.publish_in_turn(
+                        self.hub.publish_in_order(
                             GroupId(group),
-                            turn,
-                            Publication { shard, channel, payload, turn: None },
+                            ordinal,
+                            Publication { shard, channel, payload, ordinal: None },
                         );
                         receivers
                     }
@@ -206,14 +206,14 @@ impl Drop for EventsHandler {
 
 /// Drops the subscriptions of groups whose local leader has lost its lease. Runs forever. Without this, a
 /// partitioned leader would keep subscribers whose messages are published at the new leader. Also delivers
-/// the messages that have waited long enough for their turns.
+/// the messages that have waited long enough for earlier ones.
 pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
     loop {
         hub.in_use.notified().await;
         let mut without_lease_before: Vec<GroupId> = Vec::new();
         loop {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
-            let has_waiting = hub.with_turns(Turns::tick);
+            let has_waiting = hub.with_sequencer(Sequencer::tick);
             let groups = hub.groups();
             if groups.is_empty() && !has_waiting {
                 break;

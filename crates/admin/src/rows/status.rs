@@ -8,7 +8,7 @@ use topology::{ClusterState, Group, Replica, SlotSet};
 use super::nodes::MetaNode;
 use crate::{Health, Overview, Snapshot, names, processes, regions::RegionRow, roles};
 
-/// The build of one process. It is null if the process is down, or if it or meta's leader is older than 0.2.0.
+/// The build of one process. It is null if the process is down.
 #[derive(Debug, Serialize)]
 pub struct Process {
     pub role: &'static str,

@@ -257,7 +257,7 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 ///
 /// The transaction's group replies to such a PUBLISH with the number of receivers if it delivers the message
 /// itself. Otherwise the proxy must publish the message, and the reply is an array of the two numbers of its
-/// turn, a null if it has no turn, or an error from a node that is too old.
+/// ordinal, or a null if it has none.
 pub const SHARD_CHANNEL: &[u8] = b"shard";
 
 /// Appends an unsigned LEB128 number.

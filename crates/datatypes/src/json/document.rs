@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::focus::Focus;
 use super::location::Location;
 use super::query::{Query, Step};
-use super::select::{Budget, Found, found_max, select};
+use super::select::{WorkLimit, Found, found_max, select};
 use super::{DEPTH_MAX, Json, JsonError, MemoryBudget, Path, memory};
 use crate::kv::StoreError;
 
@@ -19,8 +19,8 @@ pub struct Document {
     pub(super) focus: Option<Focus>,
     /// The length in bytes of the stored text, which determines the work limit of path queries.
     bytes: usize,
-    /// The work budget that is left for this command's path queries and for processing their matches.
-    budget: RefCell<Budget>,
+    /// The work work limit that is left for this command's path queries and for processing their matches.
+    work_limit: RefCell<WorkLimit>,
 }
 
 impl Document {
@@ -35,7 +35,7 @@ impl Document {
     }
 
     fn of(root: Json, bytes: usize) -> Self {
-        Self { root, focus: None, bytes, budget: RefCell::new(Budget::for_document(bytes)) }
+        Self { root, focus: None, bytes, work_limit: RefCell::new(WorkLimit::for_document(bytes)) }
     }
 
     /// Serializes the document as compact text for storage. Fails if the document is too deep or too large.
@@ -69,7 +69,7 @@ impl Document {
     /// Charges the work of processing one matched value, which a path may have matched many times. The charge
     /// is capped at the size of the document.
     pub fn spend(&self, work: usize) -> Result<(), JsonError> {
-        self.budget.borrow_mut().spend(work.min(self.bytes))
+        self.work_limit.borrow_mut().spend(work.min(self.bytes))
     }
 
     /// Returns all values that `path` matches.
@@ -119,6 +119,6 @@ impl Document {
     }
 
     fn select<'j>(&'j self, steps: &[Step], found: &mut Found<'_, 'j>) -> Result<(), JsonError> {
-        self.budget.borrow_mut().share(self.bytes, |budget| select(steps, &self.root, budget, found))
+        self.work_limit.borrow_mut().share(self.bytes, |work_limit| select(steps, &self.root, work_limit, found))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A lazy DFA searches the text in one pass. The DFA gives up if its cache has to be rebuilt too often, and
 //! at word boundaries next to non-ASCII letters. The fallback engine may visit every state of the expression
-//! at each byte, so that cost is charged to the command's budget.
+//! at each byte, so that cost is charged to the command's work limit.
 
 use std::cell::{OnceCell, RefCell};
 
@@ -12,7 +12,7 @@ use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson;
 
 use super::JsonError;
-use super::select::Budget;
+use super::select::WorkLimit;
 
 /// The maximum memory, in bytes, of a compiled regular expression, and separately of its DFA cache.
 const BYTES_MAX: usize = 256 * 1024;
@@ -45,14 +45,14 @@ impl Expression {
     }
 
     /// Returns true if the regular expression matches anywhere in `text`.
-    pub fn is_match(&self, text: &str, budget: &mut Budget) -> Result<bool, JsonError> {
+    pub fn is_match(&self, text: &str, work_limit: &mut WorkLimit) -> Result<bool, JsonError> {
         let input = Input::new(text).earliest(true);
         let searched = self.automaton.try_search_fwd(&mut self.cache.borrow_mut(), &input);
         if let Ok(found) = searched {
             return Ok(found.is_some());
         }
         let states = self.automaton.get_nfa().states().len();
-        budget.spend_on_states(states.saturating_mul(text.len()))?;
+        work_limit.spend_on_states(states.saturating_mul(text.len()))?;
         let fallback = self.fallback.get_or_init(|| {
             let mut builder = RegexBuilder::new(&self.pattern);
             builder.size_limit(BYTES_MAX).dfa_size_limit(BYTES_MAX).build().ok()

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use super::expression::Expression;
 use super::query::{Filter, Operator, Pattern, Term};
-use super::select::{Budget, values_from};
+use super::select::{WorkLimit, values_from};
 use super::{Json, JsonError};
 
 /// The work units charged for compiling a regular expression.
@@ -21,25 +21,25 @@ pub(super) fn holds(
     filter: &Filter,
     value: &Json,
     root: &Json,
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<bool, JsonError> {
-    budget.spend(1)?;
+    work_limit.spend(1)?;
     match filter {
-        Filter::Any(any) => any_holds(any, true, value, root, budget),
-        Filter::All(all) => any_holds(all, false, value, root, budget).map(|failed| !failed),
-        Filter::Exists(term) => Ok(!find(term, value, root, budget)?.is_empty()),
+        Filter::Any(any) => any_holds(any, true, value, root, work_limit),
+        Filter::All(all) => any_holds(all, false, value, root, work_limit).map(|failed| !failed),
+        Filter::Exists(term) => Ok(!find(term, value, root, work_limit)?.is_empty()),
         Filter::Compare(left, operator, right) => {
-            let left = find(left, value, root, budget)?;
-            let right = find(right, value, root, budget)?;
-            compare(&left, *operator, &right, budget)
+            let left = find(left, value, root, work_limit)?;
+            let right = find(right, value, root, work_limit)?;
+            compare(&left, *operator, &right, work_limit)
         }
         Filter::Matches(left, pattern) => {
-            let left = find(left, value, root, budget)?;
+            let left = find(left, value, root, work_limit)?;
             match pattern {
-                Pattern::Fixed(pattern) => any_matches(pattern.as_deref(), &left, budget),
+                Pattern::Fixed(pattern) => any_matches(pattern.as_deref(), &left, work_limit),
                 Pattern::Found(term) => {
-                    let patterns = find(term, value, root, budget)?;
-                    any_matches_any(&patterns, &left, budget)
+                    let patterns = find(term, value, root, work_limit)?;
+                    any_matches_any(&patterns, &left, work_limit)
                 }
             }
         }
@@ -52,10 +52,10 @@ fn any_holds(
     wanted: bool,
     value: &Json,
     root: &Json,
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<bool, JsonError> {
     for filter in filters {
-        if holds(filter, value, root, budget)? == wanted {
+        if holds(filter, value, root, work_limit)? == wanted {
             return Ok(true);
         }
     }
@@ -66,12 +66,12 @@ fn find<'j>(
     term: &'j Term,
     value: &'j Json,
     root: &'j Json,
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<Vec<&'j Json>, JsonError> {
     match term {
         Term::Literal(literal) => Ok(vec![literal]),
-        Term::Here(steps) => values_from(steps, value, root, budget),
-        Term::Root(steps) => values_from(steps, root, root, budget),
+        Term::Here(steps) => values_from(steps, value, root, work_limit),
+        Term::Root(steps) => values_from(steps, root, root, work_limit),
     }
 }
 
@@ -79,7 +79,7 @@ fn compare(
     left: &[&Json],
     operator: Operator,
     right: &[&Json],
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<bool, JsonError> {
     let (opposite, test): (bool, fn(Ordering) -> bool) = match operator {
         Operator::Less => (false, Ordering::is_lt),
@@ -92,10 +92,10 @@ fn compare(
     let is_equality = matches!(operator, Operator::Equal | Operator::NotEqual);
     for a in left {
         for b in right {
-            budget.spend_on_text(shared_text(a, b))?;
+            work_limit.spend_on_text(shared_text(a, b))?;
             let holds = match order(a, b) {
                 Some(order) => test(order),
-                None => is_equality && deep_equal(a, b, budget)?,
+                None => is_equality && deep_equal(a, b, work_limit)?,
             };
             if holds {
                 return Ok(!opposite);
@@ -127,12 +127,12 @@ fn shared_text(a: &Json, b: &Json) -> usize {
 }
 
 /// Returns true if two JSON values are deeply equal, comparing integers and floats by numeric value.
-fn deep_equal(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError> {
-    budget.spend_on_text(shared_text(a, b))?;
+fn deep_equal(a: &Json, b: &Json, work_limit: &mut WorkLimit) -> Result<bool, JsonError> {
+    work_limit.spend_on_text(shared_text(a, b))?;
     match (a, b) {
         (Json::Array(a), Json::Array(b)) if a.len() == b.len() => {
             for (a, b) in a.iter().zip(b) {
-                if !deep_equal(a, b, budget)? {
+                if !deep_equal(a, b, work_limit)? {
                     return Ok(false);
                 }
             }
@@ -140,9 +140,9 @@ fn deep_equal(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError
         }
         (Json::Object(a), Json::Object(b)) if a.len() == b.len() => {
             for (name, a) in a.iter() {
-                budget.spend_on_text(name.len())?;
+                work_limit.spend_on_text(name.len())?;
                 let same = match b.get(name) {
-                    Some(b) => deep_equal(a, b, budget)?,
+                    Some(b) => deep_equal(a, b, work_limit)?,
                     None => false,
                 };
                 if !same {
@@ -155,11 +155,11 @@ fn deep_equal(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError
     }
 }
 
-fn any_matches_any(patterns: &[&Json], texts: &[&Json], budget: &mut Budget) -> Result<bool, JsonError> {
+fn any_matches_any(patterns: &[&Json], texts: &[&Json], work_limit: &mut WorkLimit) -> Result<bool, JsonError> {
     for pattern in patterns {
         let Json::String(pattern) = pattern else { continue };
-        budget.spend(REGEX_WORK + pattern.len())?;
-        if any_matches(Expression::compile(pattern).as_deref(), texts, budget)? {
+        work_limit.spend(REGEX_WORK + pattern.len())?;
+        if any_matches(Expression::compile(pattern).as_deref(), texts, work_limit)? {
             return Ok(true);
         }
     }
@@ -169,13 +169,13 @@ fn any_matches_any(patterns: &[&Json], texts: &[&Json], budget: &mut Budget) -> 
 fn any_matches(
     pattern: Option<&Expression>,
     texts: &[&Json],
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<bool, JsonError> {
     let Some(pattern) = pattern else { return Ok(false) };
     for text in texts {
         let Json::String(text) = text else { continue };
-        budget.spend(1 + text.len() / REGEX_BYTES_PER_WORK)?;
-        if pattern.is_match(text, budget)? {
+        work_limit.spend(1 + text.len() / REGEX_BYTES_PER_WORK)?;
+        if pattern.is_match(text, work_limit)? {
             return Ok(true);
         }
     }

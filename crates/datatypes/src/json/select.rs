@@ -35,7 +35,7 @@ const STATES_MAX: u64 = 1_000_000_000;
 
 /// The work units and regular expression state visits that a command may still use.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct WorkLimit {
     work: u64,
     states: u64,
 }
@@ -45,13 +45,13 @@ fn work_max(bytes: usize) -> u64 {
     WORK_MIN + WORK_PER_BYTE * bytes as u64
 }
 
-impl Budget {
-    /// Creates the budget that all paths of one command share on a document of `bytes` bytes.
+impl WorkLimit {
+    /// Creates the work limit that all paths of one command share on a document of `bytes` bytes.
     pub fn for_document(bytes: usize) -> Self {
         Self { work: PATHS_MAX * work_max(bytes), states: STATES_MAX }
     }
 
-    /// Runs `work` with one path's share of the budget for a document of `bytes` bytes, and deducts what it
+    /// Runs `work` with one path's share of the work limit for a document of `bytes` bytes, and deducts what it
     /// used.
     pub fn share<T>(
         &mut self,
@@ -89,10 +89,10 @@ pub(super) type Found<'s, 'j> = dyn FnMut(&'j Json, &[StepRef<'j>]) -> Result<()
 pub(super) fn select<'j>(
     steps: &[Step],
     root: &'j Json,
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
     found: &mut Found<'_, 'j>,
 ) -> Result<(), JsonError> {
-    Evaluation { root, budget, trail: Vec::new(), found }.evaluate(steps, root)
+    Evaluation { root, work_limit, trail: Vec::new(), found }.evaluate(steps, root)
 }
 
 /// Returns the values that `steps` match, starting from the value `start` inside the document `root`.
@@ -100,33 +100,33 @@ pub(super) fn values_from<'j>(
     steps: &[Step],
     start: &'j Json,
     root: &'j Json,
-    budget: &mut Budget,
+    work_limit: &mut WorkLimit,
 ) -> Result<Vec<&'j Json>, JsonError> {
     let mut values = Vec::new();
     let mut found = |value, _: &[StepRef<'j>]| {
         values.push(value);
         Ok(())
     };
-    Evaluation { root, budget, trail: Vec::new(), found: &mut found }.evaluate(steps, start)?;
+    Evaluation { root, work_limit, trail: Vec::new(), found: &mut found }.evaluate(steps, start)?;
     Ok(values)
 }
 
 struct Evaluation<'w, 's, 'j> {
     root: &'j Json,
-    budget: &'w mut Budget,
+    work_limit: &'w mut WorkLimit,
     trail: Vec<StepRef<'j>>,
     found: &'w mut Found<'s, 'j>,
 }
 
 impl<'j> Evaluation<'_, '_, 'j> {
     fn evaluate(&mut self, steps: &[Step], value: &'j Json) -> Result<(), JsonError> {
-        self.budget.spend(1)?;
+        self.work_limit.spend(1)?;
         let Some((step, rest)) = steps.split_first() else { return (self.found)(value, &self.trail) };
         if step.descend { self.descend(step, rest, value) } else { self.apply(step, rest, value) }
     }
 
     fn descend(&mut self, step: &Step, rest: &[Step], value: &'j Json) -> Result<(), JsonError> {
-        self.budget.spend(1)?;
+        self.work_limit.spend(1)?;
         self.apply(step, rest, value)?;
         for_each(value, &mut |step_ref, child| {
             self.trail.push(step_ref);
@@ -140,14 +140,14 @@ impl<'j> Evaluation<'_, '_, 'j> {
         match (&step.select, value) {
             (Selector::All, _) => for_each(value, &mut |step_ref, child| self.enter(rest, step_ref, child)),
             (Selector::Names(names), Json::Object(fields)) => names.iter().try_for_each(|name| {
-                self.budget.spend_on_text(name.len())?;
+                self.work_limit.spend_on_text(name.len())?;
                 match fields.get_key_value(name) {
                     Some((name, child)) => self.enter(rest, StepRef::Name(name), child),
                     None => Ok(()),
                 }
             }),
             (Selector::Indices(indices), Json::Array(items)) => indices.iter().try_for_each(|&index| {
-                self.budget.spend(1)?;
+                self.work_limit.spend(1)?;
                 let at = from_start(index, items.len());
                 items.get(at).map_or(Ok(()), |child| self.enter(rest, StepRef::Index(at), child))
             }),
@@ -159,7 +159,7 @@ impl<'j> Evaluation<'_, '_, 'j> {
                     .try_for_each(|at| self.enter(rest, StepRef::Index(at), &items[at]))
             }
             (Selector::Filter(condition), _) => for_each(value, &mut |step_ref, child| {
-                if filter::holds(condition, child, self.root, self.budget)? {
+                if filter::holds(condition, child, self.root, self.work_limit)? {
                     self.enter(rest, step_ref, child)?;
                 }
                 Ok(())

@@ -24,8 +24,8 @@ pub struct Group {
     pub pending: u64,
     /// The number of pending entries that have no consumer.
     pub released: u64,
-    /// The turn of the latest delivery, or `None` if the group keeps no [order](super::order).
-    pub(super) turns: Option<u64>,
+    /// The serial of the latest delivery, or `None` if the group keeps no [order](super::order).
+    pub(super) serials: Option<u64>,
 }
 
 /// The stored state of a consumer in a consumer group. Times are Unix milliseconds.
@@ -40,7 +40,7 @@ pub struct Consumer {
 
 impl Group {
     pub(super) fn new(number: u64, last: StreamId, entries_read: Option<u64>) -> Self {
-        Self { number, last, entries_read, consumers: 0, pending: 0, released: 0, turns: None }
+        Self { number, last, entries_read, consumers: 0, pending: 0, released: 0, serials: None }
     }
 
     fn encode(&self) -> Bytes {
@@ -51,8 +51,8 @@ impl Group {
         put_u64(&mut out, self.entries_read.unwrap_or(0));
         put_u64(&mut out, self.consumers);
         put_u64(&mut out, self.pending);
-        if let Some(turns) = self.turns {
-            put_u64(&mut out, turns);
+        if let Some(serials) = self.serials {
+            put_u64(&mut out, serials);
             put_u64(&mut out, self.released);
         }
         Bytes::from(out)
@@ -63,10 +63,10 @@ impl Group {
         let (number, last) = (source.u64()?, source.id()?);
         let (known, read) = (source.u64()? != 0, source.u64()?);
         let (consumers, pending) = (source.u64()?, source.u64()?);
-        let (turns, released) =
+        let (serials, released) =
             if source.is_empty() { (None, 0) } else { (Some(source.u64()?), source.u64()?) };
         source.end()?;
-        Ok(Self { number, last, entries_read: known.then_some(read), consumers, pending, released, turns })
+        Ok(Self { number, last, entries_read: known.then_some(read), consumers, pending, released, serials })
     }
 
     /// Returns the number of entries not yet delivered to the group, or `None` if the metadata cannot

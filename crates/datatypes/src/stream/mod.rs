@@ -10,7 +10,7 @@
 //!   04 group:u64be 01 name                            → consumer
 //!   04 group:u64be 02 entry:16                        → pending   delivery of an entry
 //!   04 group:u64be 03 length:u32be consumer entry:16  →           pending, by consumer
-//!   04 group:u64be 04 time:u64be turn:u64be entry:16  →           pending, by delivery; see [`order`]
+//!   04 group:u64be 04 time:u64be serial:u64be entry:16  →           pending, by delivery; see [`order`]
 //!   05 …                                              →           see [`producers`]
 //! ```
 //!

@@ -24,14 +24,14 @@ type VisitDelivered<'a> = dyn FnMut(StreamEntry, Pending) -> ControlFlow<()> + '
 impl Pending {
     fn place(&self) -> (u64, u64) {
         let time = self.consumer.as_ref().map_or(0, |_| self.delivered_ms.max(0).cast_unsigned() + 1);
-        (time, self.turn)
+        (time, self.serial)
     }
 }
 
 impl Group {
     /// Returns true if the group's pending entries are ordered by delivery.
     pub fn keeps_order(&self) -> bool {
-        self.turns.is_some()
+        self.serials.is_some()
     }
 }
 
@@ -39,7 +39,7 @@ impl GroupEdit {
     /// Starts to order the group's pending entries by delivery, unless it does so already.
     pub fn keep_order(&mut self, kv: &mut dyn KvMut) -> Result<(), StoreError> {
         if !self.group.keeps_order() {
-            self.group.turns = Some(0);
+            self.group.serials = Some(0);
             for (id, mut delivery) in self.stream.all_pending(kv, &self.group)? {
                 self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
             }
@@ -49,7 +49,7 @@ impl GroupEdit {
 }
 
 impl Stream {
-    /// Stores a delivery, and gives it the next turn if the group keeps an order.
+    /// Stores a delivery, and gives it the next serial if the group keeps an order.
     pub(super) fn put_pending(
         &self,
         kv: &mut dyn KvMut,
@@ -57,9 +57,9 @@ impl Stream {
         id: StreamId,
         delivery: &mut Pending,
     ) {
-        if let Some(turns) = &mut group.turns {
-            *turns += 1;
-            delivery.turn = *turns;
+        if let Some(serials) = &mut group.serials {
+            *serials += 1;
+            delivery.serial = *serials;
             kv.put(owned(&self.parts.by_delivery(group.number, delivery.place(), id)), Bytes::new());
         }
         kv.put(owned(&self.parts.pending(group.number, id)), delivery.encode());

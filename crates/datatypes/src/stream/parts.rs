@@ -128,8 +128,8 @@ impl Parts {
     }
 
     /// Returns the key of a pending entry in the index by delivery.
-    pub fn by_delivery(&self, group: u64, (time, turn): (u64, u64), id: StreamId) -> KeyBuf {
-        self.in_group(group, &[&[BY_DELIVERY], &time.to_be_bytes(), &turn.to_be_bytes(), &id.to_bytes()])
+    pub fn by_delivery(&self, group: u64, (time, serial): (u64, u64), id: StreamId) -> KeyBuf {
+        self.in_group(group, &[&[BY_DELIVERY], &time.to_be_bytes(), &serial.to_be_bytes(), &id.to_bytes()])
     }
 
     pub fn by_delivery_end(&self, group: u64) -> KeyBuf {

@@ -24,7 +24,7 @@ pub struct Pending {
     /// The name of the consumer that owns the pending entry, or `None` if XNACK has released it.
     pub consumer: Option<Bytes>,
     /// The entry's place among the deliveries of its group, or 0 if the group keeps no [order](super::order).
-    pub(super) turn: u64,
+    pub(super) serial: u64,
 }
 
 /// The callback of a scan over pending entries, called with each id and delivery state in id order.
@@ -33,12 +33,12 @@ pub type VisitPending<'a> = dyn FnMut(StreamId, Pending) -> ControlFlow<()> + 'a
 impl Pending {
     /// Describes a delivery to `consumer`.
     pub fn new(consumer: &Bytes, delivered_ms: i64, deliveries: u64) -> Self {
-        Self { delivered_ms, deliveries, consumer: Some(consumer.clone()), turn: 0 }
+        Self { delivered_ms, deliveries, consumer: Some(consumer.clone()), serial: 0 }
     }
 
     /// Describes an entry without a consumer, which any consumer may claim at once.
     pub fn released(deliveries: u64) -> Self {
-        Self { delivered_ms: 0, deliveries, consumer: None, turn: 0 }
+        Self { delivered_ms: 0, deliveries, consumer: None, serial: 0 }
     }
 
     /// Returns the number of deliveries after one more.
@@ -57,8 +57,8 @@ impl Pending {
         put_i64(&mut out, self.delivered_ms);
         put_u64(&mut out, self.deliveries);
         put_bytes(&mut out, consumer);
-        if self.turn > 0 {
-            put_u64(&mut out, self.turn);
+        if self.serial > 0 {
+            put_u64(&mut out, self.serial);
             put_u64(&mut out, self.consumer.is_none().into());
         }
         Bytes::from(out)
@@ -68,10 +68,10 @@ impl Pending {
         let mut source = Source::new(value);
         let (delivered_ms, deliveries) = (source.i64()?, source.u64()?);
         let consumer = Bytes::copy_from_slice(source.bytes()?);
-        let (turn, is_released) =
+        let (serial, is_released) =
             if source.is_empty() { (0, false) } else { (source.u64()?, source.u64()? != 0) };
         source.end()?;
-        Ok(Self { delivered_ms, deliveries, consumer: (!is_released).then_some(consumer), turn })
+        Ok(Self { delivered_ms, deliveries, consumer: (!is_released).then_some(consumer), serial })
     }
 
     /// Returns the milliseconds since the entry was last delivered.

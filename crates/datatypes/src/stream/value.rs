@@ -185,7 +185,7 @@ impl Stream {
         self.state.next_group += 1;
         self.state.groups += 1;
         let delivered: u64 = value.consumers.iter().map(|consumer| consumer.pending.len() as u64).sum();
-        group.turns = (!value.released.is_empty() || delivered >= ORDERED_FROM).then_some(0);
+        group.serials = (!value.released.is_empty() || delivered >= ORDERED_FROM).then_some(0);
         group.consumers = value.consumers.len() as u64;
         group.released = value.released.len() as u64;
         group.pending = group.released;

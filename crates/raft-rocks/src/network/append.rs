@@ -193,7 +193,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Disconnected> {
         while self.unanswered.len() < WINDOW && self.unanswered_bytes < WINDOW_BYTES {
             let Some(input) = &mut self.input else { break };
-            if self.pace.poll_turn(cx).is_pending() {
+            if self.pace.poll_ready(cx).is_pending() {
                 break;
             }
             let request = match input.poll_next_unpin(cx) {

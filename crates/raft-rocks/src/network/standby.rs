@@ -75,7 +75,7 @@ impl Pace {
     }
 
     /// Returns `Ready` if the stream may take a request.
-    pub fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let (Role::Paused, Some(pause)) = (self.role, &mut self.pause) {
             ready!(pause.as_mut().poll(cx));
             self.role = Role::Due;
@@ -168,7 +168,7 @@ mod tests {
 
     /// Sends `request` in the stream's next turn, and returns true if the stream then pauses.
     async fn pauses_after(pace: &mut Pace, request: Append) -> bool {
-        poll_fn(|cx| pace.poll_turn(cx)).await;
+        poll_fn(|cx| pace.poll_ready(cx)).await;
         pace.sent(&request, 100);
         pace.role == Role::Paused
     }

@@ -11,7 +11,7 @@ use super::{
     steps::{Order, Step},
 };
 use crate::{
-    budget::Budget,
+    allowance::Allowance,
     codec::{Decoder, Encoder, Wire},
     definition::{Field, Kind},
     error::{Error, check_limit},
@@ -274,14 +274,14 @@ impl Hybrid {
         let contenders = best.into_iter().map(|(id, (scores, hit))| {
             let distance = scores[1].map(|_| hit.distance);
             let (key, row) = (cx.key_of(index, &hit)?, self.aggregation.row(cx, index, &loads, hit)?);
-            cx.budget.hold(&mut bytes, row.bytes())?;
+            cx.allowance.hold(&mut bytes, row.bytes())?;
             Ok(Contender { id, key, scores, distance, row })
         });
         contenders.collect()
     }
 
     /// Fuses the rankings of the contenders of all slots, and runs the steps.
-    pub fn finish(&self, mut contenders: Vec<Contender>, budget: &mut Budget<'_>) -> Result<Table, Error> {
+    pub fn finish(&self, mut contenders: Vec<Contender>, allowance: &mut Allowance<'_>) -> Result<Table, Error> {
         if self.aggregation.scoring.formula == Formula::Bm25Normalized {
             let best = contenders.iter().filter_map(|it| it.scores[0]).fold(f64::MIN_POSITIVE, f64::max);
             contenders.iter_mut().flat_map(|it| &mut it.scores[0]).for_each(|score| *score /= best);
@@ -308,8 +308,8 @@ impl Hybrid {
         ranked.retain(|(_, contender)| contender.scores != [None; 2]);
         ranked.sort_by(|(a_fused, a), (b_fused, b)| b_fused.total_cmp(a_fused).then(a.id.cmp(&b.id)));
         let rows = Vec::from_iter(ranked.into_iter().map(|(fused, contender)| self.row(contender, fused)));
-        budget.check_room(rows.iter().map(Row::bytes).sum())?;
-        Table::after(&self.aggregation.steps, rows.len(), rows, budget)
+        allowance.check_room(rows.iter().map(Row::bytes).sum())?;
+        Table::after(&self.aggregation.steps, rows.len(), rows, allowance)
     }
 
     /// Adds the scores to a row. A command that loads nothing gets the key and the fused score.

@@ -15,7 +15,7 @@ use self::{
     steps::{Collected, Order, Placed, Stage, Step},
 };
 use crate::{
-    budget::Budget,
+    allowance::Allowance,
     codec::wire,
     definition::Definition,
     error::{Error, check_limit},
@@ -111,21 +111,21 @@ impl Table {
         mut steps: &[Step],
         mut total: usize,
         mut rows: Vec<Row>,
-        budget: &mut Budget<'_>,
+        allowance: &mut Allowance<'_>,
     ) -> Result<Self, Error> {
         while !steps.is_empty() {
             let stage;
             (stage, steps) = Stage::first_of(steps);
             let mut collected = Collected::default();
             for (number, row) in (0..).zip(rows) {
-                stage.add(&mut collected, Placed { place: (Value::Null, number), row }, budget)?;
+                stage.add(&mut collected, Placed { place: (Value::Null, number), row }, allowance)?;
             }
             let counted;
             (rows, counted) = stage.finish(collected);
             total = if stage.recounts() { counted } else { total };
         }
         let table = Self { total, rows: rows.into() };
-        budget.check_room(table.bytes()).map(|()| table)
+        allowance.check_room(table.bytes()).map(|()| table)
     }
 
     /// Returns the approximate memory of the rows, in bytes.
@@ -376,7 +376,7 @@ impl Aggregation {
         find(cx, index, &query, wanted, &mut |cx, hit| {
             let place = (Value::Number(hit.distance), hit.id.number);
             let row = self.row(cx, index, &loads, hit)?;
-            stage.add(&mut collected, Placed { place, row }, &mut cx.budget)
+            stage.add(&mut collected, Placed { place, row }, &mut cx.allowance)
         })?;
         stage.arrange(&mut collected);
         Ok(Partial { nearest, collected })
@@ -396,8 +396,8 @@ impl Aggregation {
         }
         let mut shadows = Vec::new();
         for load @ Load { identifier, name, is_implicit, .. } in loads {
-            cx.budget.spend(work_of_reading(identifier, &row))?;
-            cx.budget.check_room(0)?;
+            cx.allowance.spend(work_of_reading(identifier, &row))?;
+            cx.allowance.check_room(0)?;
             let value = match row.find(identifier).filter(|_| index.definition.field(identifier).is_none()) {
                 Some(computed) => computed.clone(),
                 None => source.value(cx.kv, identifier, as_array && !is_implicit)?,
@@ -423,7 +423,7 @@ impl Aggregation {
     }
 
     /// Merges the results of all slots, and runs the remaining steps.
-    pub fn finish(&self, partials: Vec<Partial>, budget: &mut Budget<'_>) -> Result<Table, Error> {
+    pub fn finish(&self, partials: Vec<Partial>, allowance: &mut Allowance<'_>) -> Result<Table, Error> {
         let nearest = partials.first().and_then(|partial| partial.nearest);
         let (stage, steps) = self.stages(nearest);
         let mut collected = Collected::default();
@@ -433,6 +433,6 @@ impl Aggregation {
             rows.truncate(count);
             total = rows.len();
         }
-        Table::after(steps, total, rows, budget)
+        Table::after(steps, total, rows, allowance)
     }
 }

@@ -120,7 +120,7 @@ impl Reducer {
             "MIN" => Function::Min,
             "MAX" => Function::Max,
             "QUANTILE" => match arguments.number()? {
-                share @ 0.0..=1.0 => Function::Quantile(share),
+                partial @ 0.0..=1.0 => Function::Quantile(partial),
                 _ => return Err(arguments.bad("a number from 0 to 1")),
             },
             "TOLIST" => Function::ToList,
@@ -261,8 +261,8 @@ impl Reducer {
             Function::Deviation => {
                 Value::Number(if count > 1.0 { (squares / (count - 1.0)).sqrt() } else { 0.0 })
             }
-            Function::Quantile(share) => {
-                values(((share * kept.len() as f64).ceil() as usize).saturating_sub(1), kept)
+            Function::Quantile(partial) => {
+                values(((partial * kept.len() as f64).ceil() as usize).saturating_sub(1), kept)
                     .next()
                     .unwrap_or_default()
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::reducer::{Reducer, State};
 use crate::{
-    budget::{BYTES_PER_WORK, Budget},
+    allowance::{BYTES_PER_WORK, Allowance},
     codec::wire,
     error::{Error, check_limit},
     expression::Expression,
@@ -120,8 +120,8 @@ fn bytes_of(values: &[Value]) -> usize {
 
 impl Collected {
     /// Makes sure that there is room for `bytes` more, beside a `row` that is on its way. Measuring takes amortised constant time.
-    fn offer(&mut self, bytes: usize, row: &Row, budget: &mut Budget<'_>) -> Result<(), Error> {
-        budget.spend(bytes / BYTES_PER_WORK)?;
+    fn offer(&mut self, bytes: usize, row: &Row, allowance: &mut Allowance<'_>) -> Result<(), Error> {
+        allowance.spend(bytes / BYTES_PER_WORK)?;
         self.offered += bytes;
         if self.offered > UNMEASURED_BYTES + self.measured / 4 {
             let rows = self.rows.iter().map(|(keys, placed)| bytes_of(keys) + placed.row.bytes());
@@ -130,7 +130,7 @@ impl Collected {
                 .iter()
                 .map(|(key, states)| bytes_of(key) + states.iter().map(State::bytes).sum::<usize>());
             (self.measured, self.offered) = (rows.chain(groups).sum::<usize>() + row.bytes() + bytes, 0);
-            budget.check_room(self.measured)?;
+            allowance.check_room(self.measured)?;
         }
         Ok(())
     }
@@ -165,18 +165,18 @@ impl<'a> Stage<'a> {
         &self,
         collected: &mut Collected,
         mut placed: Placed,
-        budget: &mut Budget<'_>,
+        allowance: &mut Allowance<'_>,
     ) -> Result<(), Error> {
-        budget.spend(self.lookups * (placed.row.0.len() + self.each.len()) / NAMES_PER_WORK)?;
+        allowance.spend(self.lookups * (placed.row.0.len() + self.each.len()) / NAMES_PER_WORK)?;
         for step in self.each {
             match step {
                 Step::Apply(expression, name) => {
-                    let value = expression.evaluate(&placed.row, budget)?;
-                    collected.offer(value.bytes(), &placed.row, budget)?;
+                    let value = expression.evaluate(&placed.row, allowance)?;
+                    collected.offer(value.bytes(), &placed.row, allowance)?;
                     placed.row.set(name, value);
                 }
                 Step::Filter(expression) => {
-                    if !expression.evaluate(&placed.row, budget)?.is_true() {
+                    if !expression.evaluate(&placed.row, allowance)?.is_true() {
                         return Ok(());
                     }
                 }
@@ -197,11 +197,11 @@ impl<'a> Stage<'a> {
                     reducers.iter().map(|reducer| size_of::<State>() + reducer.bytes_kept_of(row)).sum();
                 for number in 0..count {
                     let key = Vec::from_iter(combination(&values, number));
-                    budget.spend(1 + key.len() + reducers.len())?;
+                    allowance.spend(1 + key.len() + reducers.len())?;
                     collected.offer(
                         key.iter().map(|value| value.bytes()).sum::<usize>() + kept,
                         row,
-                        budget,
+                        allowance,
                     )?;
                     let key = key.into_iter().cloned().collect();
                     let states =
@@ -213,7 +213,7 @@ impl<'a> Stage<'a> {
                 }
             }
             Some(Step::Arrange { order, offset, count }) => {
-                collected.offer(order.bytes_of(row) + row.bytes(), row, budget)?;
+                collected.offer(order.bytes_of(row) + row.bytes(), row, allowance)?;
                 collected.rows.push((order.keys(row), placed));
                 if collected.rows.len() / 2 > offset.saturating_add(*count) {
                     self.arrange(collected);
@@ -221,7 +221,7 @@ impl<'a> Stage<'a> {
                 surplus_factor += 2 * usize::from(*count <= ROWS_MAX);
             }
             _ => {
-                collected.offer(row.bytes(), row, budget)?;
+                collected.offer(row.bytes(), row, allowance)?;
                 collected.rows.push((Vec::new(), placed));
             }
         }

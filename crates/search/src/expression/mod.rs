@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::functions::Function;
 pub use self::functions::parse_point;
 use crate::{
-    budget::{BYTES_PER_WORK, Budget},
+    allowance::{BYTES_PER_WORK, Allowance},
     error::{Error, check_limit},
     value::{Row, Value},
 };
@@ -73,11 +73,11 @@ pub struct Expression {
 }
 
 impl Expression {
-    /// Computes the value for a row. Fails only if values get too large, or the budget ends.
-    pub fn evaluate(&self, row: &Row, budget: &mut Budget<'_>) -> Result<Value, Error> {
+    /// Computes the value for a row. Fails only if values get too large, or the allowance ends.
+    pub fn evaluate(&self, row: &Row, allowance: &mut Allowance<'_>) -> Result<Value, Error> {
         let mut bytes = 0;
         let value = self.root.evaluate(row, &mut bytes)?;
-        budget.spend(self.work + bytes / BYTES_PER_WORK)?;
+        allowance.spend(self.work + bytes / BYTES_PER_WORK)?;
         Ok(value)
     }
 }
@@ -151,7 +151,7 @@ mod tests {
             [("n", Value::Number(7.0)), ("digits", Value::text("10")), ("name", Value::text("Ann, Bo"))];
         let row = Row(row.map(|(name, value)| (name.into(), value)).into());
         match Expression::parse(text.as_bytes(), Some(0))
-            .and_then(|expression| expression.evaluate(&row, &mut Budget::new(&|_| false)))
+            .and_then(|expression| expression.evaluate(&row, &mut Allowance::new(&|_| false)))
         {
             Ok(value) => {
                 value.printed().map_or(format!("{value:?}"), |text| String::from_utf8(text.into()).unwrap())

@@ -7,7 +7,7 @@ use datatypes::{
 
 use super::Distances;
 use crate::{
-    budget::Budget,
+    allowance::Allowance,
     definition::{Definition, Field},
     error::Error,
     index::{
@@ -29,22 +29,22 @@ pub struct Examined<'a> {
 }
 
 impl<'a> Examined<'a> {
-    pub fn meets(&self, node: &Node, budget: &mut Budget<'_>) -> Result<bool, Error> {
+    pub fn meets(&self, node: &Node, allowance: &mut Allowance<'_>) -> Result<bool, Error> {
         let document = self.document;
         let mut numbers = |field: &u16| {
             let numbers = document.numbers(*field);
-            budget.spend(numbers.len() / VALUES_PER_WORK).map(|()| numbers.iter())
+            allowance.spend(numbers.len() / VALUES_PER_WORK).map(|()| numbers.iter())
         };
         Ok(match node {
             Node::All | Node::Optional(_) => true,
             Node::Nothing => false,
-            Node::Terms(terms) => !self.occurrences(terms, budget)?.is_empty(),
+            Node::Terms(terms) => !self.occurrences(terms, allowance)?.is_empty(),
             Node::Tags { field, exact, patterns } => {
                 let Some(Content::Tags(tags)) = document.content(*field) else { return Ok(false) };
-                budget.spend(tags.len() / VALUES_PER_WORK)?;
+                allowance.spend(tags.len() / VALUES_PER_WORK)?;
                 tags.iter().any(|tag| exact.contains(&tag[..]))
                     || any(patterns, |pattern| {
-                        budget.spend(pattern.work(tags.iter()))?;
+                        allowance.spend(pattern.work(tags.iter()))?;
                         Ok(tags.iter().any(|tag| pattern.matches(tag)))
                     })?
             }
@@ -55,13 +55,13 @@ impl<'a> Examined<'a> {
             Node::Ball(at) => self.balls[*at].contains_key(&self.id),
             Node::Missing(field) => document.content(*field) == Some(&Content::Missing),
             Node::And(nodes, proximity) => {
-                !any(nodes, |node| Ok(!self.meets(node, budget)?))?
+                !any(nodes, |node| Ok(!self.meets(node, allowance)?))?
                     && (*proximity == Proximity::default()
-                        || are_near(&self.positions_of_each(nodes, budget)?, *proximity, budget)?)
+                        || are_near(&self.positions_of_each(nodes, allowance)?, *proximity, allowance)?)
             }
-            Node::Or(nodes) => any(nodes, |node| self.meets(node, budget))?,
-            Node::Not(node) => !self.meets(node, budget)?,
-            Node::Weighted(_, node) => self.meets(node, budget)?,
+            Node::Or(nodes) => any(nodes, |node| self.meets(node, allowance))?,
+            Node::Not(node) => !self.meets(node, allowance)?,
+            Node::Weighted(_, node) => self.meets(node, allowance)?,
         })
     }
 
@@ -69,7 +69,7 @@ impl<'a> Examined<'a> {
     pub fn occurrences(
         &self,
         terms: &Terms,
-        budget: &mut Budget<'_>,
+        allowance: &mut Allowance<'_>,
     ) -> Result<Vec<(&'a Field, &'a Term)>, Error> {
         let mut found = Vec::new();
         for (at, text) in self.document.texts() {
@@ -80,7 +80,7 @@ impl<'a> Examined<'a> {
                     found.extend(here.filter_map(|(name, _)| Some((field, text.term(name)?))));
                 }
                 Terms::Matching(pattern, fields) if fields & field.text_bit != 0 => {
-                    budget.spend(pattern.work(text.terms.iter().map(|term| &term.name)))?;
+                    allowance.spend(pattern.work(text.terms.iter().map(|term| &term.name)))?;
                     let matches =
                         |term: &&Term| term.name.strip_prefix(&[WORD]).is_some_and(|it| pattern.matches(it));
                     found.extend(text.terms.iter().filter(matches).map(|term| (field, term)));
@@ -89,16 +89,16 @@ impl<'a> Examined<'a> {
             }
         }
         // The callers read the positions.
-        budget.spend(found.iter().map(|(_, term)| term.bytes()).sum::<usize>() / VALUES_PER_WORK)?;
+        allowance.spend(found.iter().map(|(_, term)| term.bytes()).sum::<usize>() / VALUES_PER_WORK)?;
         Ok(found)
     }
 
     /// Returns the ascending positions of the terms of each node that has some.
-    pub fn positions_of_each(&self, nodes: &[Node], budget: &mut Budget<'_>) -> Result<Vec<Vec<u64>>, Error> {
+    pub fn positions_of_each(&self, nodes: &[Node], allowance: &mut Allowance<'_>) -> Result<Vec<Vec<u64>>, Error> {
         let mut lists = Vec::new();
         for node in nodes {
             let mut positions = Vec::new();
-            self.add_positions(node, &mut positions, budget)?;
+            self.add_positions(node, &mut positions, allowance)?;
             positions.sort_unstable();
             lists.extend(Some(positions).filter(|positions| !positions.is_empty()));
         }
@@ -109,11 +109,11 @@ impl<'a> Examined<'a> {
         &self,
         node: &Node,
         positions: &mut Vec<u64>,
-        budget: &mut Budget<'_>,
+        allowance: &mut Allowance<'_>,
     ) -> Result<(), Error> {
         match node {
             Node::Terms(terms) => {
-                for (field, term) in self.occurrences(terms, budget)? {
+                for (field, term) in self.occurrences(terms, allowance)? {
                     // Positions go on from one field to the next, with a gap so that no phrase spans two.
                     let earlier = self.document.texts().take_while(|(at, _)| *at < field.number.into());
                     let start: u64 = earlier.map(|(_, text)| u64::from(text.span) + 1).sum();
@@ -123,15 +123,15 @@ impl<'a> Examined<'a> {
             }
             // The words of an intersection count only if all are there, however near. Checking more would take exponential time.
             Node::And(nodes, _) => {
-                let each = self.positions_of_each(nodes, budget)?;
+                let each = self.positions_of_each(nodes, allowance)?;
                 if each.len() == nodes.iter().filter(|node| node.has_terms()).count() {
                     positions.extend(each.into_iter().flatten());
                 }
             }
             Node::Or(nodes) => {
-                nodes.iter().try_for_each(|node| self.add_positions(node, positions, budget))?
+                nodes.iter().try_for_each(|node| self.add_positions(node, positions, allowance))?
             }
-            Node::Weighted(_, node) => self.add_positions(node, positions, budget)?,
+            Node::Weighted(_, node) => self.add_positions(node, positions, allowance)?,
             _ => {}
         }
         Ok(())
@@ -150,7 +150,7 @@ fn any<T>(
 fn are_near(
     lists: &[Vec<u64>],
     Proximity { slop, is_in_order }: Proximity,
-    budget: &mut Budget<'_>,
+    allowance: &mut Allowance<'_>,
 ) -> Result<bool, Error> {
     let span_max = slop.map_or(u64::MAX, |slop| slop.saturating_add(lists.len().saturating_sub(1) as u64));
     let first_from =
@@ -161,7 +161,7 @@ fn are_near(
     };
     let starts = lists.iter().take(if is_in_order { 1 } else { lists.len() }).flatten();
     let is_start = |&start: &u64| {
-        budget.spend(lists.len() / VALUES_PER_WORK)?;
+        allowance.spend(lists.len() / VALUES_PER_WORK)?;
         Ok(end_from(start).is_some_and(|end| end - start <= span_max))
     };
     Ok(lists.is_empty() || any(starts, is_start)?)

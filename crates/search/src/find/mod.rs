@@ -25,7 +25,7 @@ pub use self::{
     statistics::{Basis, Statistics},
 };
 use crate::{
-    budget::{BYTES_PER_WORK, Budget},
+    allowance::{BYTES_PER_WORK, Allowance},
     codec::CORRUPT,
     error::Error,
     index::{Index, Source, Totals, derive, document::Document, keys::DocumentId, parse_id},
@@ -50,7 +50,7 @@ pub struct Context<'a> {
     /// The keys that do not count, because a transaction has changed them in another group.
     pub excluded: &'a [Bytes],
     pub now_ms: u64,
-    pub budget: Budget<'a>,
+    pub allowance: Allowance<'a>,
 }
 
 impl Context<'_> {
@@ -58,7 +58,7 @@ impl Context<'_> {
         let mut result = Ok(());
         self.kv.scan(from, to, &mut |stored, value| {
             let flow =
-                self.budget.spend(1 + value.len() / BYTES_PER_WORK).and_then(|()| visit(stored, value));
+                self.allowance.spend(1 + value.len() / BYTES_PER_WORK).and_then(|()| visit(stored, value));
             flow.unwrap_or_else(|error| {
                 result = Err(error);
                 ControlFlow::Break(())
@@ -87,7 +87,7 @@ impl Context<'_> {
 
     /// Returns the documents of the excluded keys.
     pub(crate) fn excluded_ids(&mut self, index: &Index) -> Result<Vec<DocumentId>, Error> {
-        self.budget.spend(READ_WORK * self.excluded.len())?;
+        self.allowance.spend(READ_WORK * self.excluded.len())?;
         let ids = self.excluded.iter().filter_map(|key| index.id_of(self.kv, key).transpose());
         Ok(ids.collect::<Result<_, _>>()?)
     }
@@ -107,14 +107,14 @@ impl Context<'_> {
 
     pub(crate) fn record(&mut self, index: &Index, id: DocumentId) -> Result<Bytes, Error> {
         let record = index.record(self.kv, id)?;
-        self.budget.spend(READ_WORK + record.len() / BYTES_PER_WORK)?;
+        self.allowance.spend(READ_WORK + record.len() / BYTES_PER_WORK)?;
         Ok(record)
     }
 
     /// Opens the value of a key that has matched.
     pub(crate) fn source<'i>(&mut self, index: &'i Index, key: Bytes) -> Result<Source<'i>, Error> {
         let source = Source::open(self.kv, &index.definition, (self.db, key), self.now_ms)?.ok_or(CORRUPT)?;
-        self.budget.spend(READ_WORK + source.record.payload.len() / BYTES_PER_WORK)?;
+        self.allowance.spend(READ_WORK + source.record.payload.len() / BYTES_PER_WORK)?;
         Ok(source)
     }
 
@@ -227,7 +227,7 @@ impl Finder<'_, '_> {
         let mut found = Candidates { ids: Vec::new(), need_check: true };
         if let Some(keys) = keys {
             for key in keys {
-                self.cx.budget.spend(READ_WORK)?;
+                self.cx.allowance.spend(READ_WORK)?;
                 found
                     .ids
                     .extend(self.index.id_of(self.cx.kv, key)?.filter(|id| self.cx.slots.contains(id.slot)));
@@ -246,7 +246,7 @@ impl Finder<'_, '_> {
 
     /// Returns the hit of a candidate, unless it does not match.
     fn examine(&mut self, id: DocumentId, distance: f64) -> Result<Option<Hit>, Error> {
-        self.cx.budget.spend(1)?;
+        self.cx.allowance.spend(1)?;
         let (document, needs_check) = match self.due.remove(&id) {
             Some(None) => return Ok(None),
             Some(present) => (present, true),
@@ -257,10 +257,10 @@ impl Finder<'_, '_> {
         };
         let mut score = self.constant_score;
         if let Some(document) = &document {
-            self.cx.budget.spend(self.query.clauses)?;
+            self.cx.allowance.spend(self.query.clauses)?;
             let examined = Examined { definition: &self.index.definition, balls: &self.balls, id, document };
             if !document.is_indexed()
-                || needs_check && !examined.meets(&self.query.root, &mut self.cx.budget)?
+                || needs_check && !examined.meets(&self.query.root, &mut self.cx.allowance)?
             {
                 return Ok(None);
             }

@@ -96,7 +96,7 @@ impl<'a> Finder<'a, '_> {
             }
         }
         loop {
-            let spend = &mut |bytes| self.cx.budget.spend(READ_WORK + bytes / CODE_BYTES_PER_WORK);
+            let spend = &mut |bytes| self.cx.allowance.spend(READ_WORK + bytes / CODE_BYTES_PER_WORK);
             let Some(id) = search.next(self.cx.kv, best.limit(), spend)? else { break };
             let (id, _) = parse_vector_id(&id)?;
             if !self.cx.slots.contains(id.slot) || !seen.insert(id) {
@@ -121,7 +121,7 @@ impl<'a> Finder<'a, '_> {
 
     fn vectors(&mut self, field: &Field, id: DocumentId) -> Result<Option<Bytes>, Error> {
         let vectors = self.cx.kv.get(&self.index.keys().vectors(field.number, id))?;
-        self.cx.budget.spend(READ_WORK + vectors.as_ref().map_or(0, Bytes::len) / BYTES_PER_WORK)?;
+        self.cx.allowance.spend(READ_WORK + vectors.as_ref().map_or(0, Bytes::len) / BYTES_PER_WORK)?;
         Ok(vectors)
     }
 

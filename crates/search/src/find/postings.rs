@@ -88,7 +88,7 @@ impl Postings<'_, '_> {
     pub fn frequency(&mut self, name: &[u8], counts: &dyn Fn(DocumentId) -> bool) -> Result<u64, Error> {
         let start = self.index.keys().postings(TERMS, &[&posted(name)[..], &[0]].concat());
         let mut count = 0;
-        self.cx.budget.spend(SEEK_WORK)?;
+        self.cx.allowance.spend(SEEK_WORK)?;
         self.cx.scan(&start, &keys::after(&start), &mut |stored, _| {
             count += u64::from(counts(DocumentId::split_off(stored).ok_or(CORRUPT)?.1));
             Ok(ControlFlow::Continue(()))
@@ -196,7 +196,7 @@ impl Postings<'_, '_> {
         if found.ids.len() > most {
             return Ok(None);
         }
-        self.cx.budget.spend(SEEK_WORK)?;
+        self.cx.allowance.spend(SEEK_WORK)?;
         self.cx.scan(from, to, &mut |stored, bits| {
             let (value, id) = keys::parse_posting(stored).ok_or(CORRUPT)?;
             let differing = match judge(value) {
@@ -265,7 +265,7 @@ impl Postings<'_, '_> {
         (most, found): (usize, &mut Candidates),
         note: &mut impl FnMut(&[u8]),
     ) -> Result<(), Error> {
-        self.cx.budget.spend(pattern.compiling_work())?;
+        self.cx.allowance.spend(pattern.compiling_work())?;
         let kind: &[u8] = if list == TERMS { &[WORD] } else { &[] };
         let start = [kind, &pattern.start()].concat();
         let start = self.index.keys().postings(list, &posted(&start));

@@ -10,7 +10,7 @@ use super::{
     statistics::Basis,
 };
 use crate::{
-    budget::Budget,
+    allowance::Allowance,
     definition::Definition,
     error::Error,
     index::{Totals, document::WORD},
@@ -169,7 +169,7 @@ impl<'a> Scorer<'a> {
                 frequencies.into_values().fold(0.0, f64::max)
             }
         };
-        let penalty = distance_penalty(examined, root, &mut postings.cx.budget)?;
+        let penalty = distance_penalty(examined, root, &mut postings.cx.allowance)?;
         Ok(if divisor > 0.0 { own * sum / divisor / penalty } else { 0.0 })
     }
 
@@ -183,13 +183,13 @@ impl<'a> Scorer<'a> {
             Node::Terms(terms) => self.of_terms(postings, examined, terms),
             Node::And(nodes, _) => nodes.iter().map(|node| self.sum(postings, examined, node)).sum(),
             Node::Or(nodes) => nodes.iter().try_fold(0.0, |sum: f64, node| {
-                if !examined.meets(node, &mut postings.cx.budget)? {
+                if !examined.meets(node, &mut postings.cx.allowance)? {
                     return Ok(sum);
                 }
                 let score = self.sum(postings, examined, node)?;
                 Ok(if self.scoring.formula == Formula::DisMax { sum.max(score) } else { sum + score })
             }),
-            Node::Optional(node) if examined.meets(node, &mut postings.cx.budget)? => {
+            Node::Optional(node) if examined.meets(node, &mut postings.cx.allowance)? => {
                 self.sum(postings, examined, node)
             }
             Node::Weighted(weight, node) => Ok(weight * self.sum(postings, examined, node)?),
@@ -205,7 +205,7 @@ impl<'a> Scorer<'a> {
         terms: &Terms,
     ) -> Result<f64, Error> {
         let mut frequencies = BTreeMap::<&Bytes, f64>::new();
-        for (field, term) in examined.occurrences(terms, &mut postings.cx.budget)? {
+        for (field, term) in examined.occurrences(terms, &mut postings.cx.allowance)? {
             *frequencies.entry(&term.name).or_default() += field.weight() * term.frequency();
         }
         let length = examined.document.length() as f64;
@@ -234,9 +234,9 @@ impl<'a> Scorer<'a> {
 }
 
 /// Returns the factor by which a score falls because the consecutive terms of an intersection are far apart.
-fn distance_penalty(examined: &Examined<'_>, root: &Node, budget: &mut Budget<'_>) -> Result<f64, Error> {
+fn distance_penalty(examined: &Examined<'_>, root: &Node, allowance: &mut Allowance<'_>) -> Result<f64, Error> {
     let Node::And(nodes, _) = root else { return Ok(1.0) };
-    let lists = examined.positions_of_each(nodes, budget)?;
+    let lists = examined.positions_of_each(nodes, allowance)?;
     let distances =
         lists.array_windows().map(|[first, second]| least_distance(first, second).min(DISTANCE_MAX));
     Ok((distances.map(|distance| distance * distance).sum::<u64>() as f64).sqrt().max(1.0))

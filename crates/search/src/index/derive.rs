@@ -11,7 +11,7 @@ use super::{
     document::{Content, Document, STEM, State, Term, Text, WORD},
 };
 use crate::{
-    budget::Budget,
+    allowance::Allowance,
     codec::Encoder,
     definition::{Definition, Field, Kind, VectorKind},
     error::{Error, Shown},
@@ -216,7 +216,7 @@ fn meets_filter(kv: &mut dyn ReadView, source: &mut Source<'_>) -> Result<bool, 
     for name in &filter.properties {
         row.set(name, source.value(kv, name, false)?);
     }
-    Ok(filter.evaluate(&row, &mut Budget::new(&|_| false))?.is_true())
+    Ok(filter.evaluate(&row, &mut Allowance::new(&|_| false))?.is_true())
 }
 
 /// Fills in the state, the score and the contents of a document.

@@ -21,7 +21,7 @@ pub enum Pattern {
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
     Wildcard(Vec<Piece>),
-    /// The automaton is compiled at its first use, so that a query's budget covers that.
+    /// The automaton is compiled at its first use, so that a query's allowance covers that.
     Fuzzy {
         word: String,
         distance: usize,

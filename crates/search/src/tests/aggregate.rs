@@ -3,7 +3,7 @@
 use resp::Protocol;
 
 use super::{Store, shown, split};
-use crate::{Aggregation, Budget, Cursor};
+use crate::{Aggregation, Allowance, Cursor};
 
 fn fruit() -> Store {
     Store::with("SCHEMA name TEXT colour TAG kg NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2")
@@ -126,17 +126,17 @@ fn a_table_is_returned_in_pieces() {
         Aggregation::parse(&split("idx `@kg:[2 10]` SORTBY 1 @kg WITHCURSOR COUNT 2 MAXIDLE 50")).unwrap();
     assert_eq!(aggregation.cursor, Some(Cursor { count: Some(2), idle_ms_max: Some(50) }));
     let (mut store, slots) = (fruit(), topology::SlotSet::all());
-    let (index, budget) = (store.index(), || Budget::new(&|_| false));
+    let (index, allowance) = (store.index(), || Allowance::new(&|_| false));
     let mut cx = crate::Context {
         kv: &mut store.kv,
         db: 0,
         slots: &slots,
         excluded: &[],
         now_ms: 0,
-        budget: budget(),
+        allowance: allowance(),
     };
     let mut table =
-        aggregation.finish(vec![aggregation.run(&mut cx, &index).unwrap()], &mut budget()).unwrap();
+        aggregation.finish(vec![aggregation.run(&mut cx, &index).unwrap()], &mut allowance()).unwrap();
     assert_eq!(shown(&table.take_reply(2, Protocol::Resp2)), "[3 {kg=2} {kg=4}]");
     assert!(
         shown(&table.take_reply(2, Protocol::Resp3))

@@ -18,7 +18,7 @@ use resp::{Protocol, Reply};
 use topology::SlotSet;
 
 use crate::{
-    Aggregation, Answer, Basis, Budget, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
+    Aggregation, Answer, Basis, Allowance, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
     Inquiry, Round, Search, backlog::Slice,
 };
 
@@ -53,9 +53,9 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
-/// Returns a budget that only a hostile query exceeds.
-fn budget() -> Budget<'static> {
-    Budget::new(&|work| work > 500_000).within(16 << 20)
+/// Returns an allowance that only a hostile query exceeds.
+fn allowance() -> Allowance<'static> {
+    Allowance::new(&|work| work > 500_000).within(16 << 20)
 }
 
 struct Store {
@@ -146,26 +146,26 @@ impl Store {
     fn inquire_by(&mut self, mut inquiry: Inquiry, parts: usize, basis: &Basis) -> Result<Reply, Error> {
         inquiry.set_basis(Basis::decode(&basis.encode())?);
         let mut answers = Vec::new();
-        for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
-            let budget = budget();
+        for slots in (0..parts).map(|part| SlotSet::partial(part, parts)) {
+            let allowance = allowance();
             let mut cx = Context {
                 kv: &mut self.kv,
                 db: 0,
                 slots: &slots,
                 excluded: &[],
                 now_ms: self.now_ms,
-                budget,
+                allowance,
             };
             let answer = inquiry.answer(&mut cx, &self.catalog);
-            self.work = cx.budget.spent();
+            self.work = cx.allowance.spent();
             answers.push(Answer::decode(&answer?.encode())?);
         }
-        let shares = match Round::from_iter(answers) {
-            Round::Done(shares) => shares,
+        let partials = match Round::from_iter(answers) {
+            Round::Done(partials) => partials,
             Round::Again(basis) => return self.inquire_by(inquiry, parts, &basis),
             Round::Stale(_) | Round::Long => return Ok(Reply::Simple("stale")),
         };
-        Ok(match inquiry.finish(shares, (self.protocol, 0.0), &mut budget())? {
+        Ok(match inquiry.finish(partials, (self.protocol, 0.0), &mut allowance())? {
             Finished::Reply(reply) => reply,
             Finished::Rows(mut table, _) => table.take_reply(usize::MAX, self.protocol),
         })

@@ -7,7 +7,7 @@ use datatypes::System;
 use topology::SlotSet;
 
 use super::{Store, split};
-use crate::{Budget, Catalog, Context, Definition, Error, Search};
+use crate::{Allowance, Catalog, Context, Definition, Error, Search};
 
 fn numbered(keys: usize) -> Store {
     let mut store = Store::with(
@@ -52,10 +52,10 @@ fn a_late_query_fails_and_has_no_partial_result() {
             slots: &slots,
             excluded: &[],
             now_ms: 0,
-            budget: Budget::new(&|_| true),
+            allowance: Allowance::new(&|_| true),
         };
         assert!(matches!(search.run(&mut cx, &index), Err(Error::Timeout)), "{query}");
-        assert!(cx.budget.spent() < 1100);
+        assert!(cx.allowance.spent() < 1100);
     }
 }
 

@@ -106,7 +106,7 @@ impl<S: Recipient> BatchRouter<S> {
                     Queue::new(route.id, self.rng.next_u64(), &self.limits),
                 );
                 if let Some(listed) = routes.move_of(route.id) {
-                    queue.turn_to(&self.queues[self.by_group[&listed.source]], self.rng.next_u64());
+                    queue.switch_to(&self.queues[self.by_group[&listed.source]], self.rng.next_u64());
                     self.moving.push(at);
                 }
                 match self.queues.get_mut(at) {
@@ -184,13 +184,13 @@ impl<S: Recipient> BatchRouter<S> {
     }
 
     /// Makes the emptied queue of a move try the move's other group.
-    fn turn(&mut self, at: usize) {
+    fn switch_group(&mut self, at: usize) {
         let Some(listed) = self.routes.move_of(self.queues[at].route) else { return };
         let other = if self.queues[at].group == listed.source { listed.target } else { listed.source };
         if let Some(Ok([queue, other])) =
             self.by_group.get(&other).map(|&other| self.queues.get_disjoint_mut([at, other]))
         {
-            queue.turn_to(other, self.rng.next_u64());
+            queue.switch_to(other, self.rng.next_u64());
         }
     }
 
@@ -201,7 +201,7 @@ impl<S: Recipient> BatchRouter<S> {
         let must_turn = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
         let batches = queue.take_all();
         if must_turn {
-            self.turn(at);
+            self.switch_group(at);
         }
         for batch in batches {
             self.queued_bytes -= batch.weight();

@@ -462,7 +462,7 @@ impl<S: Recipient> Queue<S> {
 
     /// Makes the empty queue of a move send to the group of `other`, which is that group's own queue. `session` is used
     /// unless the queue has sent there before.
-    pub fn turn_to(&mut self, other: &Self, session: SessionId) {
+    pub fn switch_to(&mut self, other: &Self, session: SessionId) {
         let known = self.other_session.take().filter(|(group, _)| *group == other.group);
         let session = known.map_or_else(|| WriteSession::new(session), |(_, session)| session);
         self.other_session = Some((self.group, std::mem::replace(&mut self.session, session)));

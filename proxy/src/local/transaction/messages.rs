@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use commands::{Id, wire};
-use proto::v1::Turn;
+use proto::v1::Ordinal;
 use resp::{Protocol, Reply};
 
 use crate::{
@@ -61,17 +61,17 @@ pub(super) async fn settle(shared: &Shared, queued: &mut [Queued], replies: Vec<
         };
         let spec = if kind == Kind::Shard { Id::Spublish } else { Id::Publish }.spec();
         let reply = replies.next().and_then(|reply| resp::parse(&reply, Protocol::Resp2).ok().flatten());
-        let turn = match reply.map(|(reply, _)| reply) {
+        let ordinal = match reply.map(|(reply, _)| reply) {
             Some(receivers @ Reply::Int(_)) => {
                 *queued = Queued::Answered(spec, receivers);
                 continue;
             }
-            Some(Reply::Array(numbers)) => turn_of(&numbers),
+            Some(Reply::Array(numbers)) => ordinal_of(&numbers),
             _ => None,
         };
         // Send all messages before waiting for any, because those of later commits wait for them.
         let topic = Topic::new(kind, channel);
-        let outcome = shared.pubsub.publish_in_turn(shared.now_ms(), topic, payload.clone(), turn);
+        let outcome = shared.pubsub.publish_in_order(shared.now_ms(), topic, payload.clone(), ordinal);
         sent.push((queued, spec, outcome));
     }
     for (queued, spec, outcome) in sent {
@@ -82,7 +82,7 @@ pub(super) async fn settle(shared: &Shared, queued: &mut [Queued], replies: Vec<
     keyed
 }
 
-fn turn_of(numbers: &[Reply]) -> Option<Turn> {
+fn ordinal_of(numbers: &[Reply]) -> Option<Ordinal> {
     let &[Reply::Int(sequence), Reply::Int(number)] = numbers else { return None };
-    Some(Turn { sequence: sequence.cast_unsigned(), number: number.cast_unsigned() })
+    Some(Ordinal { sequence: sequence.cast_unsigned(), number: number.cast_unsigned() })
 }

@@ -47,7 +47,7 @@ impl Evaluator {
     /// deletions.
     pub(super) fn expire_overdue(&mut self) {
         let has_ended = self.expiry.long_entry.take_if(|seq| self.proposals.is_settled(*seq)).is_some();
-        if has_ended && self.shared.node.expiry_turn.end() {
+        if has_ended && self.shared.node.expiry_permit.end() {
             // This group goes on at its next tick, and the others at theirs.
             self.expiry.overdue = None;
         }
@@ -106,7 +106,7 @@ impl Evaluator {
 
     /// Locks the state and adds the deletion of expired keys to the pending entry, unless a long round is under way.
     fn expire_keys(&mut self) {
-        if self.expiry.long_entry.is_some() || !self.shared.node.expiry_turn.is_free(Instant::now()) {
+        if self.expiry.long_entry.is_some() || !self.shared.node.expiry_permit.is_free(Instant::now()) {
             return;
         }
         let shared = self.shared.clone();
@@ -139,7 +139,7 @@ impl Evaluator {
                 self.expiry.overdue = is_full.then_some(entry_seq);
                 if self.pending.len() >= bytes_before + ENTRY_BYTES_MAX {
                     self.expiry.long_entry = Some(entry_seq);
-                    self.shared.node.expiry_turn.begin(Instant::now());
+                    self.shared.node.expiry_permit.begin(Instant::now());
                 }
                 self.shared.stats.expired_keys.fetch_add((expired - fields) as u64, Ordering::Relaxed);
                 self.shared.stats.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);

@@ -127,7 +127,7 @@ pub struct Evaluator {
     conversion: Conversion,
     /// The end of the pause after a slice of indexing has failed.
     indexing_paused_until: Option<Instant>,
-    waiting_readers: readers::Waiting,
+    waiting_readers: readers::HeldQueries,
     idle_sessions: IdleSessions,
 }
 

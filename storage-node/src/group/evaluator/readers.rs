@@ -11,7 +11,7 @@ use datatypes::{Kv, StoreError};
 use planted::Bug;
 use proto::v1::BatchReply;
 use resp::{Protocol, Reply};
-use search::{Answer, Budget, Catalog, Context, Error, backlog};
+use search::{Answer, Allowance, Catalog, Context, Error, backlog};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::Instant,
@@ -36,12 +36,12 @@ static READERS: Semaphore = Semaphore::const_new(READERS_MAX);
 
 /// The queries that get the log index for their snapshots once an entry is settled, because the applied state still has marks.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct HeldQueries {
     queries: Vec<oneshot::Sender<u64>>,
     awaited: EntrySeq,
 }
 
-impl Waiting {
+impl HeldQueries {
     /// Returns true if batches must wait, so that they leave no new marks before a snapshot is taken.
     #[inline]
     pub fn holds_batches(&self) -> bool {
@@ -95,7 +95,7 @@ impl Query {
                 slots: &self.slots,
                 excluded: &[],
                 now_ms: self.now_ms,
-                budget: Budget::new(&is_late),
+                allowance: Allowance::new(&is_late),
             };
             let answer = self.inquiry.answer(&mut cx, &catalog).map(|answer| answer.encode());
             if let Some(index) = self.inquiry.index().and_then(|name| catalog.index(name).ok()) {

@@ -83,7 +83,7 @@ impl Evaluator {
         let LoanScript { ran_ms, is_function: function, is_over: over, .. } = *script;
         let mut sinks = Vec::new();
         // The runs of this group may need keys of that one.
-        self.pending.loans().hold_up_for(INTERVAL);
+        self.pending.loans().note_script_delay(INTERVAL);
         if over {
             sinks.append(&mut self.script_notices.sinks);
         } else {

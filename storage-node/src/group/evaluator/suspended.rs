@@ -131,7 +131,7 @@ impl Evaluator {
         let Suspended { incoming, batch, sinks, notify_at, lost_tracking } = suspended;
         let is_function = batch.script().is_some_and(|script| script.is_function);
         if batch.script().is_some_and(|script| script.ran() >= NOTIFY_AFTER) {
-            self.pending.loans().hold_up_for(HELD_UP_FOR);
+            self.pending.loans().note_script_delay(HELD_UP_FOR);
         }
         let shared = self.shared.clone();
         let mut executed = self.execution(&shared.state.lock(), &incoming).resume(batch);

@@ -1,27 +1,27 @@
 //! Publishes the messages of scripts and transactions in the order of their commits (ADR 42).
 //!
-//! A message gets its [`Turn`] once its script or transaction can no longer be rolled back, so the numbers have no
+//! A message gets its [`Ordinal`] once its script or transaction can no longer be rolled back, so the numbers have no
 //! gaps. A message for a channel of this group then waits with the pending entry. Any other goes back to the proxy
 //! with the reply, and the leader of its channel restores the order.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::v1::{Publication, Turn};
+use proto::v1::{Publication, Ordinal};
 use resp::Reply;
 use topology::{GroupId, slot_of};
 
 use super::Execution;
 use crate::events::{Announcement, channel_kind};
 
-/// The turn of the last message for each group's channels, within one leadership.
+/// The ordinal of the last message for each group's channels, within one leadership.
 #[derive(Default)]
-pub struct Sequences(BTreeMap<GroupId, Turn>);
+pub struct Sequences(BTreeMap<GroupId, Ordinal>);
 
-/// Creates a message that has no turn yet.
+/// Creates a message that has no ordinal yet.
 pub fn message(shard: bool, channel: &[u8], payload: &[u8]) -> Publication {
     let copy = Bytes::copy_from_slice;
-    Publication { shard, channel: copy(channel), payload: copy(payload), turn: None }
+    Publication { shard, channel: copy(channel), payload: copy(payload), ordinal: None }
 }
 
 impl Execution<'_> {
@@ -42,32 +42,32 @@ impl Execution<'_> {
     pub(super) fn publish_for_transaction(&mut self, message: Publication) -> Reply {
         let kind = channel_kind(message.shard);
         let receivers = self.shared.node.events.receivers(self.shared.group, kind, &message.channel);
-        match self.publish(message).map(|message| message.turn) {
+        match self.publish(message).map(|message| message.ordinal) {
             None => Reply::Int(receivers.cast_signed()),
             Some(None) => Reply::Null,
-            Some(Some(turn)) => {
-                Reply::Array([turn.sequence, turn.number].map(|n| Reply::Int(n.cast_signed())).into())
+            Some(Some(ordinal)) => {
+                Reply::Array([ordinal.sequence, ordinal.number].map(|n| Reply::Int(n.cast_signed())).into())
             }
         }
     }
 
-    /// Gives a message its turn. Returns the message if its channel belongs to another group.
+    /// Gives a message its ordinal. Returns the message if its channel belongs to another group.
     fn publish(&mut self, mut message: Publication) -> Option<Publication> {
         let slot = slot_of(&message.channel);
         if self.routing.slots().contains(slot) {
-            let turn = self.next_turn(self.shared.group);
-            self.pending.notifications().events.push(Announcement::Message(turn, Box::new(message)));
+            let ordinal = self.next_ordinal(self.shared.group);
+            self.pending.notifications().events.push(Announcement::Message(ordinal, Box::new(message)));
             return None;
         }
         let owner = self.facts.directory.owner(slot);
-        message.turn = owner.map(|group| self.next_turn(group));
+        message.ordinal = owner.map(|group| self.next_ordinal(group));
         Some(message)
     }
 
-    fn next_turn(&mut self, group: GroupId) -> Turn {
-        let first = || Turn { sequence: self.random.next_u64().max(1), number: 0 };
-        let turn = self.sequences.0.entry(group).or_insert_with(first);
-        turn.number += 1;
-        *turn
+    fn next_ordinal(&mut self, group: GroupId) -> Ordinal {
+        let first = || Ordinal { sequence: self.random.next_u64().max(1), number: 0 };
+        let ordinal = self.sequences.0.entry(group).or_insert_with(first);
+        ordinal.number += 1;
+        *ordinal
     }
 }

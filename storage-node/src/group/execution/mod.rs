@@ -165,7 +165,7 @@ impl Executor {
             eviction::allowance(facts, assignment.slots, incoming.batch.allowance.or(self.allowance));
         let hidden_bytes = pending.hidden_bytes(state);
         let is_moving = facts.has_moves || pending.hidden_slots().is_some();
-        pending.limit_scan_cache(shared.node.scan_share.bytes());
+        pending.limit_scan_cache(shared.node.scan_portion.bytes());
         pending.usage().configure(&facts.settings);
         pending.loans().follow_slots(assignment.slots);
         let is_share = pending.loans().lender.bookings.is_running();

@@ -159,7 +159,7 @@ impl Loans {
     }
 
     /// Notes that a long script has held up the group, or one of its lenders, and may do so again within this time.
-    pub fn hold_up_for(&mut self, time: Duration) {
+    pub fn note_script_delay(&mut self, time: Duration) {
         self.held_up_until = self.held_up_until.max(Some(Instant::now() + time));
     }
 

@@ -18,7 +18,7 @@ use super::{
     group_named_by,
     guesses::Lists,
     is_of,
-    wide::Waiting,
+    wide::RecordWait,
 };
 use crate::group::{queues::Incoming, store::effects::EffectsBuilder};
 
@@ -58,7 +58,7 @@ pub struct RunTurn {
     /// True if the lender of a claimed key has no room for writes.
     pub is_out_of_memory: bool,
     pub is_disk_full: bool,
-    pub(super) waiting: Waiting,
+    pub(super) waiting: RecordWait,
     /// The lists from which the keys of a wide run are guessed.
     pub(super) lists: Lists,
 }
@@ -318,7 +318,7 @@ impl Loans {
         }
         let (seed, kept_time) = (ticket.seed(), run.kept_time);
         let waiting =
-            if run.is_wide && !self.lender.has_loans() { Waiting::Allowed } else { Waiting::Forbidden };
+            if run.is_wide && !self.lender.has_loans() { RecordWait::Allowed } else { RecordWait::Forbidden };
         let lists = match &run.work {
             Some(Work::Batch(incoming)) if run.is_wide && !run.charge.is_blind => {
                 Lists::of(&incoming.batch.commands, window)

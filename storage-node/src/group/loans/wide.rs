@@ -29,7 +29,7 @@ const LONG_READ_BYTES: usize = 32 << 10;
 const READ_BYTES_MIN: usize = 1 << 10;
 
 /// The state of an attempt with regard to records that it lacks.
-pub(super) enum Waiting {
+pub(super) enum RecordWait {
     /// A missing record voids the attempt.
     Forbidden,
     Allowed,
@@ -103,7 +103,7 @@ impl Loans {
     /// Returns true if the next command of a script may wait for records, and then counts its reads from zero.
     #[inline]
     pub fn prepare_wait(&mut self) -> bool {
-        let may_wait = self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::Allowed))
+        let may_wait = self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, RecordWait::Allowed))
             && matches!(self.access, Access::WaitQueue(_))
             && !self.misses.any();
         if may_wait {
@@ -124,19 +124,19 @@ impl Loans {
         let misses = std::mem::take(&mut self.misses);
         let loans = self.read_gaps(&misses, READ_BYTES_MIN, now);
         let turn = self.turn.as_mut().expect("only a run of the wait queue waits");
-        assert!(matches!(turn.waiting, Waiting::Allowed), "the wait was prepared");
-        turn.waiting = Waiting::For { loans, since: now };
+        assert!(matches!(turn.waiting, RecordWait::Allowed), "the wait was prepared");
+        turn.waiting = RecordWait::For { loans, since: now };
         true
     }
 
     pub fn awaits_records(&self) -> bool {
-        self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, Waiting::For { .. }))
+        self.turn.as_ref().is_some_and(|turn| matches!(turn.waiting, RecordWait::For { .. }))
     }
 
     /// Extends the deadline of the suspended script if its records have come.
     pub fn extend_if_answered(&mut self, now: Instant) {
         let Some(turn) = &self.turn else { return };
-        let Waiting::For { loans, .. } = &turn.waiting else { return };
+        let RecordWait::For { loans, .. } = &turn.waiting else { return };
         let is_answered = !loans.iter().any(|loan| self.home.is_reading(loan));
         let run = self.wait_queue.run_mut(turn.ticket);
         if is_answered && now.duration_since(run.entered_at) < self.script_limit {
@@ -148,7 +148,7 @@ impl Loans {
     /// or has borrowed more than `bytes_max`, goes on without the right to wait. Its next miss returns it to the wait queue.
     pub fn end_wait(&mut self, bytes_max: u64, now: Instant) -> bool {
         let Some(turn) = &mut self.turn else { return true };
-        let Waiting::For { loans, since } = &turn.waiting else { return true };
+        let RecordWait::For { loans, since } = &turn.waiting else { return true };
         assert!(!self.lender.has_loans(), "a home that waits has lent nothing");
         assert!(loans.iter().all(|loan| self.home.loan_of(loan).is_some()), "no loan ends during an attempt");
         let is_answered = !loans.iter().any(|loan| self.home.is_reading(loan));
@@ -159,7 +159,7 @@ impl Loans {
         let bytes: usize = self.home.held_slots().map(|(loan, _)| self.home.bytes_of(loan)).sum();
         let has_time = self.wait_queue.run(turn.ticket).deadline.is_none_or(|deadline| now < deadline);
         let may_wait = is_answered && has_time && bytes_max >= bytes as u64;
-        turn.waiting = if may_wait { Waiting::Allowed } else { Waiting::Forbidden };
+        turn.waiting = if may_wait { RecordWait::Allowed } else { RecordWait::Forbidden };
         true
     }
 }

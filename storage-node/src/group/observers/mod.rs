@@ -17,7 +17,7 @@ pub use self::{
     tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
     watches::Watches,
 };
-use super::queues::Waiting;
+use super::queues::WaitingBatches;
 use crate::events::{Announcement, ChangedKeys};
 
 /// The number of ticks without a lease after which another replica may be leading. A single tick is not
@@ -56,7 +56,7 @@ pub struct Notifications {
 /// The leader's tables of watched keys, blocked commands and tracked keys.
 pub struct Observers {
     pub watches: Watches,
-    pub waiting: Waiting,
+    pub waiting: WaitingBatches,
     pub tracking: Tracking,
     pub awaited: Awaited,
     /// The number of consecutive ticks at which keys were tracked and the lease was missing.
@@ -68,7 +68,7 @@ impl Observers {
     pub fn new(generation: u64) -> Self {
         Self {
             watches: Watches::new(generation),
-            waiting: Waiting::default(),
+            waiting: WaitingBatches::default(),
             tracking: Tracking::default(),
             awaited: Awaited::default(),
             ticks_without_lease: 0,

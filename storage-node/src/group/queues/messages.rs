@@ -17,11 +17,11 @@ pub struct Messages {
     /// True while the evaluator takes messages.
     is_open: AtomicBool,
     /// The queue, which the streams of all proxies fill. The lock is never held across an await.
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueuedMessages>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueuedMessages {
     messages: VecDeque<Publication>,
     bytes: usize,
     /// True if a message was dropped since the queue was last emptied.
@@ -42,7 +42,7 @@ impl Messages {
     #[inline]
     pub fn set_open(&self, is_open: bool) {
         if is_open != self.is_open() {
-            *self.waiting.lock() = Waiting::default();
+            *self.waiting.lock() = QueuedMessages::default();
             self.is_open.store(is_open, Relaxed);
         }
     }

@@ -15,4 +15,4 @@ pub use messages::Messages;
 pub use post::{Destination, Mailbox, Post};
 pub use replies::ReplyQueue;
 pub use stopwatch::{Lap, LongCommand, Stopwatch};
-pub use waiting::{Position, Reason, Waiting};
+pub use waiting::{Position, Reason, WaitingBatches};

@@ -69,7 +69,7 @@ struct Queue {
 
 /// All waiting batches of a group, indexed by key and by session.
 #[derive(Default)]
-pub struct Waiting {
+pub struct WaitingBatches {
     next_position: Position,
     waiting: BTreeMap<Position, WaitingBatch>,
     by_head: HashMap<Bytes, Queue>,
@@ -79,7 +79,7 @@ pub struct Waiting {
     next_check: Position,
 }
 
-impl Waiting {
+impl WaitingBatches {
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_resent_command_keeps_its_position() {
-        let mut blocked = Waiting::default();
+        let mut blocked = WaitingBatches::default();
         blocked.add(incoming(1, 10), heads(&["a", "b"]));
         blocked.add(incoming(2, 20), heads(&["a"]));
         blocked.add(incoming(1, 11), heads(&["a", "b"]));
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn commands_of_closed_streams_are_removed() {
-        let mut blocked = Waiting::default();
+        let mut blocked = WaitingBatches::default();
         let (gone, here) = (incoming(1, 1), incoming(2, 2));
         let sink = gone.sink.clone();
         blocked.add(here, heads(&["b"]));
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn refused_commands_are_removed() {
-        let mut blocked = Waiting::default();
+        let mut blocked = WaitingBatches::default();
         let refused = incoming(1, 1);
         let sink = refused.sink.clone();
         blocked.add(refused, heads(&["a"]));

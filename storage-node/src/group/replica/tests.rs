@@ -111,7 +111,7 @@ async fn apply(machine: &mut StateMachine, keys: std::ops::RangeInclusive<u64>) 
 #[tokio::test]
 async fn a_long_run_of_entries_is_flushed_while_it_is_applied() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let config = ReplicaConfig { delta: Budget::new(1 << 20), ..config(dir.path()) };
+    let config = ReplicaConfig { delta: Pool::new(1 << 20), ..config(dir.path()) };
     let replica = Replica::start(&config, GroupId(1), ReplicaId(1)).await.expect("started");
     let item = |index| -> io::Result<ApplyItem> {
         assert!(index - replica.shared.state.lock().stored_index() < 25, "entry {index} finds a backlog");

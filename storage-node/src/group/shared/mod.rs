@@ -3,7 +3,7 @@
 
 mod commit_delay;
 mod disk_space;
-mod expiry_turn;
+mod expiry_permit;
 mod indexes;
 mod place;
 mod settings;
@@ -21,7 +21,7 @@ use self::status::Status;
 pub use self::{
     commit_delay::CommitDelay,
     disk_space::{DiskSpace, DiskUsage},
-    expiry_turn::ExpiryTurn,
+    expiry_permit::ExpiryPermit,
     indexes::IndexFigures,
     place::{Load, Place, Workers},
     settings::Settings,
@@ -33,7 +33,7 @@ use super::{
     move_record::MoveRecord,
     queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Mailbox, Messages, Post, Request},
     store::{
-        memory::Share,
+        memory::Portion,
         record_cache::RecordCache,
         state::{Applied, GroupState},
     },
@@ -83,16 +83,16 @@ pub struct NodeServices {
     pub disk_space: Arc<DiskSpace>,
     pub log_room: LogRoom,
     /// This group's share of the memory for changes that are not in RocksDB yet.
-    pub delta_share: Share,
+    pub delta_portion: Portion,
     /// This group's share of the memory for scanned ranges.
-    pub scan_share: Share,
+    pub scan_portion: Portion,
     pub records: Arc<RecordCache>,
     /// The threads that read from the disk ahead of commands; `None` in the simulation.
     pub fetcher: Option<Fetcher>,
     /// The node's Pub/Sub hub, which delivers published messages to subscribers.
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,
-    pub expiry_turn: Arc<ExpiryTurn>,
+    pub expiry_permit: Arc<ExpiryPermit>,
     pub workers: Arc<Workers>,
     pub post: Arc<Post>,
 }

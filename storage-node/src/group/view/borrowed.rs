@@ -39,7 +39,7 @@ impl View<'_> {
     }
 
     /// Returns true if the command belongs to the attempt of a run in the wait queue.
-    pub fn has_turn(&self) -> bool {
+    pub fn is_from_wait_queue(&self) -> bool {
         self.overlay.loans.turn.is_some()
     }
 

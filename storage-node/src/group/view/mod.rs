@@ -368,7 +368,7 @@ impl Kv for View<'_> {
             Found::Below => self.state.get(key).map_err(|error| self.unreadable(error))?,
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
-        if self.has_turn() {
+        if self.is_from_wait_queue() {
             self.overlay.loans.misses.read_bytes += value.as_ref().map_or(0, Bytes::len);
         }
         Ok(value)

@@ -62,19 +62,19 @@ pub(super) struct Feed<'a> {
     cluster_id: String,
     pub servers: Vec<String>,
     /// The number of failures, which selects the proxy.
-    turn: usize,
+    failures: usize,
     link: Option<Link>,
 }
 
 impl<'a> Feed<'a> {
     pub fn new(origin: &'a Origin, notes: &Notes) -> Self {
         let (cluster_id, servers) = (notes.standby_of.clone(), notes.servers.clone());
-        Self { origin, cluster_id, servers, turn: 0, link: None }
+        Self { origin, cluster_id, servers, failures: 0, link: None }
     }
 
-    /// Returns the proxy whose turn it is. The one in the URL comes first.
+    /// Returns the proxy that is tried next. The one in the URL comes first.
     pub fn server(&self) -> &str {
-        match self.turn % (1 + self.servers.len()) {
+        match self.failures % (1 + self.servers.len()) {
             0 => &self.origin.address.server,
             at => &self.servers[at - 1],
         }
@@ -95,7 +95,7 @@ impl<'a> Feed<'a> {
                 }
                 Err(_) => {}
             }
-            self.turn += 1;
+            self.failures += 1;
         }
         // A refused login is tried again too, because a proxy that has just started does not know its users.
         Err(anyhow!("{:#}", failure.expect("a proxy was asked")))

@@ -81,7 +81,7 @@ impl Bundler {
         self.is_due = !self.by_home.is_empty();
     }
 
-    /// Sends the full bundles, and unless `more_may_join` also those whose turn has come. Returns the clients that must be
+    /// Sends the full bundles, and unless `more_may_join` also those that are due. Returns the clients that must be
     /// planned again.
     pub(super) fn send<S: Recipient>(
         &mut self,
@@ -92,9 +92,9 @@ impl Bundler {
     ) -> Vec<ClientId> {
         let mut unsent = Vec::new();
         self.by_home.retain(|&home, bundle| {
-            let has_turn =
+            let is_due =
                 || router.open_bundles_ms(home).max().is_none_or(|sent_ms| now_ms >= sent_ms + WAIT_MS_MAX);
-            if !bundle.is_full && (more_may_join || !has_turn()) {
+            if !bundle.is_full && (more_may_join || !is_due()) {
                 return true;
             }
             let carriers = bundle.begin_shares(home, router, now_ms);

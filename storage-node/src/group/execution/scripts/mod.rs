@@ -357,7 +357,7 @@ impl ActiveScript {
         messages: &mut Vec<Publication>,
         reads: Option<&Reads>,
     ) -> Step {
-        let is_scouted = view.is_void() && !view.has_turn();
+        let is_scouted = view.is_void() && !view.is_from_wait_queue();
         let mut result = self.run_lua(env, &mut view, reads);
         if result.is_none() && !is_scouted && view.is_void() {
             // A long script gets a multiple of its time to find further keys, so that it needs few attempts.

@@ -4,7 +4,7 @@
 //! A layer hides the lower layers for every key that it contains. Its points are divided among [tables](Table) by ranges
 //! of slots. Each grows and is sorted by itself, so neither stalls the group for longer in a large layer.
 
-mod budget;
+mod pool;
 mod cleared;
 mod key;
 mod prefetch;
@@ -13,7 +13,7 @@ mod value;
 
 use std::ops::{Bound, Range};
 
-pub use budget::{Budget, Share};
+pub use pool::{Pool, Portion};
 use bytes::Bytes;
 pub use cleared::Ranges as ClearedRanges;
 use datatypes::System;

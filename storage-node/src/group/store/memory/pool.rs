@@ -5,38 +5,38 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// The smallest share of a group, in bytes, however many groups the node has.
-const SHARE_MIN: usize = 1 << 20;
+/// The smallest portion of a group, in bytes, however many groups the node has.
+const PORTION_MIN: usize = 1 << 20;
 
 /// The memory that a node allows for one purpose, divided equally among its groups.
 #[derive(Debug)]
-pub struct Budget {
+pub struct Pool {
     bytes: usize,
     groups: AtomicUsize,
 }
 
-impl Budget {
+impl Pool {
     pub fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self { bytes, groups: AtomicUsize::new(0) })
     }
 
-    pub fn share(self: &Arc<Self>) -> Share {
+    pub fn portion(self: &Arc<Self>) -> Portion {
         self.groups.fetch_add(1, Ordering::Relaxed);
-        Share(self.clone())
+        Portion(self.clone())
     }
 }
 
-/// One group's share of the budget. Dropping it returns the share to the other groups.
+/// One group's portion of the pool. Dropping it returns the portion to the other groups.
 #[derive(Debug)]
-pub struct Share(Arc<Budget>);
+pub struct Portion(Arc<Pool>);
 
-impl Share {
+impl Portion {
     pub fn bytes(&self) -> usize {
-        (self.0.bytes / self.0.groups.load(Ordering::Relaxed).max(1)).max(SHARE_MIN)
+        (self.0.bytes / self.0.groups.load(Ordering::Relaxed).max(1)).max(PORTION_MIN)
     }
 }
 
-impl Drop for Share {
+impl Drop for Portion {
     fn drop(&mut self) {
         self.0.groups.fetch_sub(1, Ordering::Relaxed);
     }
@@ -47,15 +47,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_get_equal_shares_above_a_minimum() {
-        let budget = Budget::new(8 << 20);
-        let first = budget.share();
+    fn groups_get_equal_portions_above_a_minimum() {
+        let pool = Pool::new(8 << 20);
+        let first = pool.portion();
         assert_eq!(first.bytes(), 8 << 20);
-        let others: Vec<_> = (0..3).map(|_| budget.share()).collect();
+        let others: Vec<_> = (0..3).map(|_| pool.portion()).collect();
         assert_eq!((first.bytes(), others[2].bytes()), (2 << 20, 2 << 20));
         drop(others);
         assert_eq!(first.bytes(), 8 << 20);
-        let _many: Vec<_> = (0..100).map(|_| budget.share()).collect();
-        assert_eq!(first.bytes(), SHARE_MIN);
+        let _many: Vec<_> = (0..100).map(|_| pool.portion()).collect();
+        assert_eq!(first.bytes(), PORTION_MIN);
     }
 }

@@ -1,23 +1,23 @@
 //! Limits how long a connection's task runs before it yields to the other connections of its worker.
 
-/// The maximum number of commands executed in one turn.
+/// The maximum number of commands executed in one slice.
 const COMMANDS_MAX: u32 = 1024;
-/// The approximate maximum length of a turn, in microseconds.
+/// The approximate maximum length of a slice, in microseconds.
 const DURATION_US: u64 = 1000;
 /// The number of commands between two reads of the clock.
 const COMMANDS_PER_CLOCK_READ: u32 = 16;
 
 /// The work that a connection's task has done since it was last polled.
 #[derive(Debug, Default)]
-pub struct TaskTurn {
+pub struct TimeSlice {
     commands: u32,
-    /// The time of the turn's first command, in microseconds.
+    /// The time of the slice's first command, in microseconds.
     started_us: u64,
     is_over: bool,
 }
 
-impl TaskTurn {
-    /// Counts one executed command and ends the turn if a limit is reached. Calls `now_us` only occasionally.
+impl TimeSlice {
+    /// Counts one executed command and ends the slice if a limit is reached. Calls `now_us` only occasionally.
     pub fn count_command(&mut self, now_us: impl Fn() -> u64) {
         if self.commands == 0 {
             self.started_us = now_us();
@@ -38,11 +38,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_ends_by_count_or_by_time() {
+    fn a_slice_ends_by_count_or_by_time() {
         let commands = |us_each: u64| {
-            let (mut turn, mut count) = (TaskTurn::default(), 0);
-            while !turn.is_over() {
-                turn.count_command(|| count * us_each);
+            let (mut slice, mut count) = (TimeSlice::default(), 0);
+            while !slice.is_over() {
+                slice.count_command(|| count * us_each);
                 count += 1;
             }
             count

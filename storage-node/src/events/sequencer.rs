@@ -1,13 +1,13 @@
-//! Delivers the messages of scripts and transactions in their turns (ADR 42). This module is pure: it has no I/O,
+//! Delivers the messages of scripts and transactions in the order of their ordinals (ADR 42). This module is pure: it has no I/O,
 //! and gets the time as a parameter.
 //!
 //! Messages from another group's leader arrive through any proxies, so in any order, twice or not at all.
-//! Invariant: the numbers of a sequence's delivered messages ascend. A message that comes after its turn is
+//! Invariant: the numbers of a sequence's delivered messages ascend. A message that comes too late is
 //! dropped.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use proto::v1::{Publication, Turn};
+use proto::v1::{Publication, Ordinal};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -23,11 +23,11 @@ const SEQUENCES_MAX: usize = 4096;
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The callback that delivers a message to the subscribers of a group.
-pub type Deliver<'a> = dyn FnMut(GroupId, Turn, Publication) + 'a;
+pub type Deliver<'a> = dyn FnMut(GroupId, Ordinal, Publication) + 'a;
 
-/// The messages that wait for their turns, and the progress of each sequence.
+/// The messages that wait for earlier ones, and the progress of each sequence.
 #[derive(Default)]
-pub struct Turns {
+pub struct Sequencer {
     /// The sequences, by the group of their channels and their id.
     sequences: BTreeMap<(GroupId, u64), Sequence>,
     /// The time until which each group's messages are held back.
@@ -44,7 +44,7 @@ struct Sequence {
     moved_at: Instant,
 }
 
-impl Turns {
+impl Sequencer {
     /// Notes that this node has begun to lead `group`.
     pub fn open(&mut self, group: GroupId, now: Instant) {
         self.opens_at.insert(group, now + OPENING_WAIT);
@@ -54,29 +54,29 @@ impl Turns {
         self.waiting_bytes > 0
     }
 
-    /// Accepts a message for a channel of `group`, and delivers the messages whose turn has come.
+    /// Accepts a message for a channel of `group`, and delivers the messages that are next.
     pub fn accept(
         &mut self,
         group: GroupId,
-        turn: Turn,
+        ordinal: Ordinal,
         message: Publication,
         now: Instant,
         deliver: &mut Deliver<'_>,
     ) {
-        let key = (group, turn.sequence);
+        let key = (group, ordinal.sequence);
         if self.sequences.len() >= SEQUENCES_MAX && !self.sequences.contains_key(&key) {
             self.sequences.retain(|_, known| !known.waiting.is_empty() || now - known.moved_at < IDLE_AFTER);
         }
         let new = || Sequence { delivered: 0, waiting: BTreeMap::new(), moved_at: now };
         let sequence = self.sequences.entry(key).or_insert_with(new);
-        if turn.number <= sequence.delivered || sequence.waiting.contains_key(&turn.number) {
+        if ordinal.number <= sequence.delivered || sequence.waiting.contains_key(&ordinal.number) {
             return;
         }
         if sequence.waiting.is_empty() {
             sequence.moved_at = now;
         }
         self.waiting_bytes += memory_bytes(&message);
-        sequence.waiting.insert(turn.number, message);
+        sequence.waiting.insert(ordinal.number, message);
         self.advance(key, now, deliver);
     }
 
@@ -101,7 +101,7 @@ impl Turns {
             let (number, message) = first.remove_entry();
             (sequence.delivered, sequence.moved_at) = (number, now);
             self.waiting_bytes -= memory_bytes(&message);
-            deliver(group, Turn { sequence: id, number }, message);
+            deliver(group, Ordinal { sequence: id, number }, message);
         }
     }
 }
@@ -117,42 +117,42 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    /// Passes messages of `bytes` bytes with these numbers to `turns`, ticks, and returns the delivered numbers.
-    fn delivered(turns: &mut Turns, sequence: u64, numbers: &[u64], bytes: usize, now: Instant) -> Vec<u64> {
+    /// Passes messages of `bytes` bytes with these numbers to `sequencer`, ticks, and returns the delivered numbers.
+    fn delivered(sequencer: &mut Sequencer, sequence: u64, numbers: &[u64], bytes: usize, now: Instant) -> Vec<u64> {
         let mut delivered = Vec::new();
-        let mut deliver = |_: GroupId, turn: Turn, _: Publication| delivered.push(turn.number);
+        let mut deliver = |_: GroupId, ordinal: Ordinal, _: Publication| delivered.push(ordinal.number);
         for &number in numbers {
             let message = Publication { payload: vec![0; bytes].into(), ..Publication::default() };
-            turns.accept(GROUP, Turn { sequence, number }, message, now, &mut deliver);
+            sequencer.accept(GROUP, Ordinal { sequence, number }, message, now, &mut deliver);
         }
-        turns.tick(now, &mut deliver);
+        sequencer.tick(now, &mut deliver);
         delivered
     }
 
     #[test]
     fn messages_are_delivered_once_and_in_order() {
-        let (turns, now) = (&mut Turns::default(), Instant::now());
-        assert_eq!(delivered(turns, 1, &[3, 1, 3, 0], 1, now), [1]);
-        assert_eq!(delivered(turns, 2, &[1], 1, now), [1], "another leader's messages do not wait");
-        assert_eq!(delivered(turns, 1, &[2, 1, 4], 1, now), [2, 3, 4]);
-        assert!(!turns.has_waiting());
+        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        assert_eq!(delivered(sequencer, 1, &[3, 1, 3, 0], 1, now), [1]);
+        assert_eq!(delivered(sequencer, 2, &[1], 1, now), [1], "another leader's messages do not wait");
+        assert_eq!(delivered(sequencer, 1, &[2, 1, 4], 1, now), [2, 3, 4]);
+        assert!(!sequencer.has_waiting());
     }
 
     #[test]
     fn a_missing_message_is_skipped_after_a_while_and_dropped_if_it_comes() {
-        let (turns, now) = (&mut Turns::default(), Instant::now());
-        assert_eq!(delivered(turns, 1, &[1], 1, now), [1]);
+        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        assert_eq!(delivered(sequencer, 1, &[1], 1, now), [1]);
         let later = now + IDLE_AFTER;
-        assert!(delivered(turns, 1, &[3, 5], 1, later).is_empty(), "the wait begins with the gap");
-        assert_eq!(delivered(turns, 1, &[], 1, later + GAP_WAIT), [3, 5]);
-        assert_eq!(delivered(turns, 1, &[2, 4, 6], 1, later + GAP_WAIT), [6]);
+        assert!(delivered(sequencer, 1, &[3, 5], 1, later).is_empty(), "the wait begins with the gap");
+        assert_eq!(delivered(sequencer, 1, &[], 1, later + GAP_WAIT), [3, 5]);
+        assert_eq!(delivered(sequencer, 1, &[2, 4, 6], 1, later + GAP_WAIT), [6]);
     }
 
     #[test]
     fn a_new_leader_waits_for_subscriptions_but_keeps_little() {
-        let (turns, now) = (&mut Turns::default(), Instant::now());
-        turns.open(GROUP, now);
-        assert_eq!(delivered(turns, 1, &[1, 2], WAITING_BYTES_MAX / 2, now), [1]);
-        assert_eq!(delivered(turns, 1, &[], 1, now + OPENING_WAIT), [2]);
+        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        sequencer.open(GROUP, now);
+        assert_eq!(delivered(sequencer, 1, &[1, 2], WAITING_BYTES_MAX / 2, now), [1]);
+        assert_eq!(delivered(sequencer, 1, &[], 1, now + OPENING_WAIT), [2]);
     }
 }

@@ -8,7 +8,7 @@ const WORK_PER_LOOK: usize = 256;
 pub(crate) const BYTES_PER_WORK: usize = 256;
 
 /// The time and the memory that a query has left.
-pub struct Budget<'a> {
+pub struct Allowance<'a> {
     /// Gets the units of work so far.
     is_late: &'a dyn Fn(usize) -> bool,
     /// The units of work so far, and the number at which the clock is read next.
@@ -17,7 +17,7 @@ pub struct Budget<'a> {
     bytes_max: usize,
 }
 
-impl<'a> Budget<'a> {
+impl<'a> Allowance<'a> {
     pub fn new(is_late: &'a dyn Fn(usize) -> bool) -> Self {
         Self { is_late, spent: 0, next_look: WORK_PER_LOOK, bytes_max: usize::MAX }
     }
