@@ -67,9 +67,11 @@ impl MarkerState {
         Some(Region { cluster_id, relation: Relation::Origin.into(), route: Some(route), unseen_ms: 0 })
     }
 
-    /// Returns true if a standby has a complete copy, or has had one that it now replaces.
+    /// Returns true if a standby has a complete copy of its origin, or has had one that it now replaces.
     pub fn has_had_copy(&self) -> bool {
-        self.phase() == crate::v1::ImportPhase::ImportFollowing || !self.note("earlier_copy").is_empty()
+        let has_had_data =
+            self.phase() == crate::v1::ImportPhase::ImportFollowing || !self.note("earlier_copy").is_empty();
+        has_had_data && self.note("lacks_origin").is_empty()
     }
 
     /// Returns the promoted standby that has fenced this cluster.

@@ -65,6 +65,11 @@ pub(super) async fn promote(args: &PromoteArgs) -> anyhow::Result<Outcome> {
         let Some(RegionRow { text, next, .. }) = successor.map(RegionRow::of) else { bail!(NO_STANDBY) };
         bail!("{text}: {next}");
     }
+    ensure!(
+        !(status.notes.lacks_origin && status.has_whole_copy()),
+        "the standby has no copy of its origin yet, but only its own earlier data: wait for the copy, or keep that data with \
+         `miraft standby forget`"
+    );
     if !status.has_whole_copy() {
         let next = status.saved().unwrap_or("wait for it, or delete the part with `miraft standby forget`");
         bail!("the standby has no complete copy, and so no state that the origin once had: {next}");

@@ -155,7 +155,12 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
 pub(super) async fn end_load(work: &Work) -> anyhow::Result<()> {
     let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
     let saved_files = SavedFiles::in_dir(&work.room.dir);
-    let request = MarkerRequest { notes: Note::encode(work.figures()), ..change };
+    let mut notes = work.figures();
+    if let Some(standby) = &work.standby {
+        standby.borrow_mut().lacks_origin = false;
+        notes.push(Note::LacksOrigin(false));
+    }
+    let request = MarkerRequest { notes: Note::encode(notes), ..change };
     saved_files.remove_needless(&work.cluster.clone().mark(request).await?).await;
     Ok(())
 }

@@ -109,7 +109,7 @@ pub(super) async fn fence_before_promotion(groups: &Groups, request: &MarkerRequ
         && request.parting() == Parting::Promoted
         && let Ok(marker) = read(groups).await
         && (marker.attempt, marker.phase()) == (request.attempt, ImportPhase::ImportFollowing)
-        && let Some(origin) = marker.origin()
+        && let Some(origin) = marker.origin().filter(|_| marker.has_had_copy())
     {
         let mut caller = Caller::new(groups.clone(), origin.cluster_id);
         let _it_is_called_again =

@@ -258,6 +258,8 @@ notes! {
     Authorities authorities: String,
     /// True if the origin demands a client certificate.
     NeedsCertificate needs_certificate: bool,
+    /// True until the cluster has had a complete copy of this origin. Any data that it has until then is its own.
+    LacksOrigin lacks_origin: bool,
     /// The addresses of the origin's proxies.
     Servers servers: Vec<String>,
     /// The end of all that the standby has received. Without it, the operator has given up the standby's data.
@@ -272,7 +274,7 @@ notes! {
 
 impl Notes {
     /// Returns the notes by which a standby finds its origin, and logs in there.
-    pub fn way_to_origin(&self) -> [Note; 7] {
+    pub fn way_to_origin(&self) -> [Note; 8] {
         [
             Note::StandbyOf(self.standby_of.clone()),
             Note::Origin(self.origin.clone()),
@@ -281,6 +283,7 @@ impl Notes {
             Note::Password(self.password.clone()),
             Note::Authorities(self.authorities.clone()),
             Note::NeedsCertificate(self.needs_certificate),
+            Note::LacksOrigin(self.lacks_origin),
         ]
     }
 }

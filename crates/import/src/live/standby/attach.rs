@@ -130,6 +130,7 @@ impl Attachment {
         let has_user = users(&theirs)?.rules.contains_key(&user);
         let mut notes = route.notes(&theirs, user, password)?;
         notes.witness = status.notes.witness.clone().filter(|_| is_safe);
+        notes.lacks_origin = status.notes.lacks_origin || status.notes.standby_of != theirs.cluster_id;
         Ok(Self { status, notes, has_user, losses })
     }
 

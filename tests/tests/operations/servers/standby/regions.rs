@@ -10,7 +10,7 @@ use miraft_tests::{
 use prost::Message as _;
 use proto::v1::{Greeting, RegionRoute, StandbyRead, region::Relation};
 
-use super::{Region, TIMEOUT};
+use super::{Region, TIMEOUT, assert_refused, command, said};
 use crate::servers::support::{ask, expect, logs, until_doctor_says, until_healthy};
 
 const FENCED: &str =
@@ -193,6 +193,19 @@ async fn a_running_origin_is_fenced_first_and_takes_writes_again_only_on_request
         play(&mut region.hosts.client(1).await, "INCR order => 2").await;
         until_healthy(&region.hosts, 1).await;
     }
+}
+
+#[tokio::test]
+async fn a_cluster_that_has_only_its_own_data_fences_nobody() {
+    let small = vec![("MIRAFT_PROXY_SPOOL_BYTES", (1 << 20).to_string())];
+    let (east, west) = tokio::join!(Region::start(1), Region::start_with(Hosts::new(1), 1, small));
+    play(&mut east.hosts.client(1).await, "SETRANGE large 3000000 x => 3000001").await;
+    play(&mut west.hosts.client(1).await, "SET own 1 => OK").await;
+    west.standby(&format!("follow {} --replace --yes", east.url())).await.unwrap_err();
+    assert_refused(west.standby("promote --yes").await, "only its own earlier data");
+    play(&mut west.hosts.client(1).await, "REPLICAOF NO ONE => OK\nINCR own => 2").await;
+    east.until_reply(1, "ACL USERS", "[default]").await;
+    play(&mut east.hosts.client(1).await, "INCR order => 1").await;
 }
 
 #[tokio::test]
