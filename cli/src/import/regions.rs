@@ -1,6 +1,6 @@
 //! `miraft standby promote` and `miraft standby forget`: the two ways in which clusters part without a switch.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use admin::{Region, Relation, names, regions::RegionRow};
 use anyhow::{bail, ensure};
@@ -108,7 +108,8 @@ pub(super) async fn forget(args: &ForgetArgs) -> anyhow::Result<Outcome> {
     let (status, mut regions) = (cluster.status().await?, cluster.regions().await?);
     regions.retain(|region| region.relation() != Relation::Forgotten);
     let origin = status.is_standby().then_some(&*status.notes.origin);
-    let known = Vec::from_iter(origin.into_iter().chain(regions.iter().map(Region::url)));
+    let known = BTreeSet::from_iter(origin.into_iter().chain(regions.iter().map(Region::url)));
+    let known = Vec::from_iter(known);
     let list = || names::list(known.iter().map(|&url| url.to_owned()));
     let url = match (&args.url, &known[..]) {
         (_, []) => {
@@ -122,7 +123,9 @@ pub(super) async fn forget(args: &ForgetArgs) -> anyhow::Result<Outcome> {
             list()
         ),
     };
-    let region = regions.iter().find(|region| origin != Some(url) && region.url() == url);
+    // A new cluster may have the address of a lost one. The lost one is then forgotten first.
+    let at_url = regions.iter().filter(|region| region.url() == url);
+    let region = at_url.min_by_key(|region| region.relation() == Relation::Standby);
     println!("{}", region.map_or_else(|| detaching(&status), |region| Ok(forgetting(region)))?);
     if !confirmed(args.yes)? {
         return Ok(Outcome::Findings);

@@ -126,6 +126,13 @@ impl Execution<'_> {
             Ok(regions) => regions,
             Err(error) => return (Err(error.into()), view.discard()),
         };
+        // The origin of an import must not get the writes that a promoted standby has taken over.
+        if let Some(Step::Change(change)) = &request.step
+            && change.to() == ImportReturning
+            && regions.is_fenced()
+        {
+            return (Err(CommandError::Fenced), view.discard());
+        }
         let before = (remembers && !is_read).then(|| (marker.clone().state(time_ms), regions.clone()));
         let keys = if is_step { 0 } else { database::all().map(|db| view.key_count(db)).sum() };
         let earlier = marker.phase();

@@ -80,7 +80,9 @@ impl Regions {
                 // A cluster that has never had the origin's keys must not stop the only one that has them.
                 Parting::Promoted | Parting::Detached => Relation::Forgotten,
             };
-            self.0.retain(|record| record.cluster_id != cluster_id);
+            // A fence was meant for the data that the copy of this origin has replaced.
+            let is_outdated = |record: &Record| record.relation == Relation::Successor && before.has_had_copy();
+            self.0.retain(|record| record.cluster_id != cluster_id && !is_outdated(record));
             let route = route.unwrap_or_default();
             self.0.push(Record { cluster_id, relation, route, seen_ms: after.time_ms });
         }

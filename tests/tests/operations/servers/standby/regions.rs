@@ -4,6 +4,7 @@ use miraft_tests::{
     cluster::metrics::http_get,
     copy_directory,
     hosts::Hosts,
+    real_redis::RealRedis,
     resp::{Connection, Value as Reply, encode, play, run},
     wait,
 };
@@ -206,6 +207,45 @@ async fn a_cluster_that_has_only_its_own_data_fences_nobody() {
     play(&mut west.hosts.client(1).await, "REPLICAOF NO ONE => OK\nINCR own => 2").await;
     east.until_reply(1, "ACL USERS", "[default]").await;
     play(&mut east.hosts.client(1).await, "INCR order => 1").await;
+}
+
+#[tokio::test]
+async fn a_fence_ends_with_the_data_that_it_was_meant_for() {
+    let ((east, mut west), north) = tokio::join!(pair(Vec::new(), Vec::new()), Region::start(1));
+    west.standby("promote --yes").await.unwrap();
+    west.kill_all();
+    east.standby(&format!("follow {} --replace --yes", north.url())).await.unwrap();
+    east.standby("switch").await.unwrap();
+    play(&mut east.hosts.client(1).await, "INCR order => 1").await;
+}
+
+#[tokio::test]
+async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
+    let (mut east, west) = pair(Vec::new(), Vec::new()).await;
+    east.kill_all();
+    west.standby("promote --yes").await.unwrap();
+    std::fs::remove_dir_all(east.hosts.data_dir(1)).unwrap();
+    east.start_all();
+    east.hosts.client(1).await;
+    east.follow(&west).await;
+    east.standby("switch").await.unwrap();
+    west.standby("forget --yes").await.unwrap();
+    play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+    west.until_reply(1, "GET order", "2").await;
+    until_healthy(&west.hosts, 1).await;
+}
+
+#[tokio::test]
+async fn a_fenced_cluster_gives_no_writes_back_to_its_redis() {
+    let redis = RealRedis::start(&["--repl-diskless-sync-delay", "0"]);
+    let (east, west, redis) = tokio::join!(Region::start(1), Region::start(1), redis);
+    let import = async |words: &str| said(command(&format!("import {words} --to {}", east.hosts.plain(1)))).await;
+    import(&format!("redis://{}", redis.address)).await.unwrap();
+    import("cutover").await.unwrap();
+    west.follow(&east).await;
+    west.standby("promote --yes").await.unwrap();
+    assert_refused(import("revert").await, "has been promoted");
+    expect(&mut Connection::open(&redis.address).await.unwrap(), &[("SET a 1", "READONLY")]).await;
 }
 
 #[tokio::test]
