@@ -53,8 +53,9 @@ pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Op
                 let is_pattern = rule.first().is_some_and(|start| b"+-~%&".contains(start));
                 is_pattern && !rule.contains(&b' ') || is_any(rule, PLAIN_RULES)
             };
-            // The name may be missing before a password or its hash.
-            let names = usize::from(first.first().is_none_or(|start| !b"><#!".contains(start)));
+            // The name may be missing before a password or its hash, or be quoted together with the rules.
+            let is_name = first.first().is_none_or(|start| !b"><#!".contains(start));
+            let names = usize::from(is_name && !first.iter().any(u8::is_ascii_whitespace));
             joined(
                 words
                     .enumerate()
@@ -134,6 +135,7 @@ mod tests {
                 Some("bob on (redacted) (redacted) (redacted) ~k:* +get"),
             ),
             ("ACL SETUSER >hush on", Some("(redacted) on")),
+            ("ACL SETUSER bob\ton\t>hush", Some("(redacted)")),
             ("REPLICAOF redis://hush@host 1", Some("(redacted) 1")),
             ("CONFIG SET timeout 5 RequirePass hush", Some("timeout 5 RequirePass (redacted)")),
             ("CONFIG SET requirepas hush", Some("(redacted) (redacted)")),
