@@ -22,9 +22,8 @@ use proxy::FirstClient;
 use tokio::sync::oneshot;
 
 use crate::{
-    disks,
     options::Options,
-    redis::{RedisFiles, RedisSettings},
+    redis::{RedisFiles, RedisSettings, last_change},
     roles::Roles,
 };
 
@@ -79,6 +78,7 @@ impl RedisData {
     /// Returns the files that this start must load. Fails if the operator must choose first. Nothing is changed.
     pub fn to_load(&self) -> anyhow::Result<Option<FileSet>> {
         if self.has_data && !self.has_mark(LOADING) {
+            self.refuse_newer_files()?;
             return Ok(None);
         }
         let set = self.files.choose()?;
@@ -99,6 +99,18 @@ impl RedisData {
             "with `cluster-enabled yes`, {path} may have only the keys of one node of Redis: {BY_IMPORT}"
         );
         Ok(Some(set))
+    }
+
+    /// Fails if a Redis has written its files since this server last ran, because those may be the present data.
+    fn refuse_newer_files(&self) -> anyhow::Result<()> {
+        let ran = self.storage_dir.as_ref().filter(|_| self.is_alone).and_then(|dir| last_change(dir, 2));
+        let Some(path) = ran.and_then(|ran| self.files.written_after(ran)) else { return Ok(()) };
+        bail!(
+            "{} of Redis is newer than this server's own data in {}: to load Redis's files, move `meta` and `storage` away \
+             from there, and to keep the server's data, move Redis's files away",
+            path.display(),
+            self.data_dir.display()
+        )
     }
 
     /// Checks the files that are to be loaded, and returns the switches with which the proxy has them loaded.

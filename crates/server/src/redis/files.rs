@@ -4,8 +4,10 @@
 //! nothing is chosen.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read as _},
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::{Context as _, bail};
@@ -65,11 +67,29 @@ impl RedisSettings {
     }
 }
 
+/// Returns the time of the last write to a file, or to the files up to `depth` levels below a directory.
+pub(crate) fn last_change(path: &Path, depth: u8) -> Option<SystemTime> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().filter_map(|entry| last_change(&entry.path(), depth.checked_sub(1)?)).max(),
+        Err(_) => path.metadata().and_then(|it| it.modified()).ok(),
+    }
+}
+
 impl RedisFiles {
     /// Returns those of the dump file, the append-only file and the append-only directory that exist.
     pub fn present(&self) -> Vec<&Path> {
         let all = [&self.dump, &self.log, &self.log_dir].into_iter().map(PathBuf::as_path);
         all.filter(|path| path.symlink_metadata().is_ok()).collect()
+    }
+
+    /// Returns a file that a Redis has written after `time`. An export of Miraft under the dump's name does not count.
+    pub fn written_after(&self, time: SystemTime) -> Option<&Path> {
+        let is_export = |path: &Path| {
+            // The first field follows the header of nine bytes. In a file of Redis it is the version.
+            let mut head = [0; 16];
+            fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head.ends_with(b"ctime")
+        };
+        self.present().into_iter().find(|path| last_change(path, 1) > Some(time) && !is_export(path))
     }
 
     /// Returns the files to load, or `None` if the directory has no data of Redis. Fails if the operator must choose.

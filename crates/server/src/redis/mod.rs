@@ -21,7 +21,7 @@ use proxy::PortTls;
 
 use self::source::Directive;
 pub(crate) use self::{
-    files::RedisFiles,
+    files::{RedisFiles, last_change},
     flags::{CommandLine, HELP},
 };
 use crate::{Options, hosts::Host, port_defaults::PortDefaults};

@@ -118,6 +118,29 @@ async fn a_dump_is_loaded_once_and_never_passes_for_a_backup() {
 }
 
 #[tokio::test]
+async fn a_second_try_does_not_serve_the_data_of_the_first() {
+    let mut place = Place::new();
+    play(&mut place.start("").await, "SET counter 1 => OK").await;
+    place.hosts.kill(1);
+    let (redis, mut old) = place.redis("").await;
+    play(&mut old, "SET counter 7 => OK\nSAVE => OK").await;
+    drop(redis);
+    place.assert_refused("", "is newer than this server's own data").await;
+    for part in ["meta", "storage"] {
+        fs::remove_dir_all(place.dir.join(part)).unwrap();
+    }
+    let mut new = place.start("").await;
+    play(&mut new, "INCR counter => 8").await;
+
+    // An export under the name of the dump is no sign of a Redis.
+    new.write(b"SYNC\r\n").await.unwrap();
+    let export = new.read_file().await.unwrap();
+    place.hosts.kill(1);
+    fs::write(place.dir.join("dump.rdb"), export).unwrap();
+    play(&mut place.start("").await, "INCR counter => 9").await;
+}
+
+#[tokio::test]
 async fn the_settings_choose_between_the_dump_and_the_append_only_files() {
     for (flags, expected) in [("--appendonly yes", "2"), ("--appendonly no", "1")] {
         let mut place = Place::new();
