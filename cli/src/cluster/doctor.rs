@@ -39,7 +39,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     super::print(&args.target, &report, || text(&report))?;
     // A list with an item that could not be checked is not passed.
     let is_unproven = |it: &Finding| it.severity == Severity::Unknown && it.check.starts_with("production-");
-    Ok(if report.healthy && !report.findings.iter().any(is_unproven) { Outcome::Fine } else { Outcome::Findings })
+    Ok(if report.healthy && !report.findings.iter().any(is_unproven) {
+        Outcome::Fine
+    } else {
+        Outcome::Findings
+    })
 }
 
 fn text(report: &Report) -> String {

@@ -13,15 +13,18 @@ const LIMITS: Limits = Limits { line_bytes: 4096, bulk_bytes: 64 << 10, timeout:
 
 /// Returns the plain listener that the server at `address` names, if it answers.
 pub(super) fn plain_listener(address: &str, login: &Login) -> Option<String> {
-    let bound: SocketAddr = field(address, login, &["INFO", "server"], "miraft_plain_listener:")?.parse().ok()?;
+    let bound: SocketAddr =
+        field(address, login, &["INFO", "server"], "miraft_plain_listener:")?.parse().ok()?;
     let host = address.rsplit_once(':')?.0;
     Some(if bound.ip().is_unspecified() { format!("{host}:{}", bound.port()) } else { bound.to_string() })
 }
 
 /// Returns true if `address` is the cluster listener of one among several masters, and so lacks keys.
 pub(super) fn has_a_part(address: &str, login: &Login) -> bool {
-    let is_node = field(address, login, &["INFO", "cluster"], "cluster_enabled:").is_some_and(|is_on| is_on == "1");
-    is_node && field(address, login, &["CLUSTER", "INFO"], "cluster_size:").is_some_and(|masters| masters != "1")
+    let is_node =
+        field(address, login, &["INFO", "cluster"], "cluster_enabled:").is_some_and(|is_on| is_on == "1");
+    is_node
+        && field(address, login, &["CLUSTER", "INFO"], "cluster_size:").is_some_and(|masters| masters != "1")
 }
 
 /// Returns the rest of the line that begins with `name` in the reply to a command.

@@ -69,7 +69,9 @@ impl Proxy {
         let nodes = Manifest::read(dir).map(|manifest| manifest.nodes).unwrap_or_default();
         let of_dir = nodes.iter().find_map(|node| node.addresses.get(&Listener::Plain).cloned());
         self.to = match self.to.take() {
-            Some(to) if listener::has_a_part(&to, &self.login) => listener::plain_listener(&to, &self.login).or(Some(to)),
+            Some(to) if listener::has_a_part(&to, &self.login) => {
+                listener::plain_listener(&to, &self.login).or(Some(to))
+            }
             Some(to) => Some(to),
             None if of_dir.is_some() || self.dir.is_some() => of_dir,
             None => {
@@ -82,7 +84,8 @@ impl Proxy {
 
     fn address(&self) -> anyhow::Result<String> {
         let dir = self.dir.as_deref().unwrap_or(DEFAULT_DIR.as_ref()).display();
-        let none = || format!("no cluster runs in {dir}: start one with `miraft dev`, or name a server with --to");
+        let none =
+            || format!("no cluster runs in {dir}: start one with `miraft dev`, or name a server with --to");
         self.to.clone().with_context(none)
     }
 }

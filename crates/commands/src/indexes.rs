@@ -9,7 +9,7 @@ use bytes::Bytes;
 use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
 use resp::{Protocol, Reply};
 use search::{
-    Aggregation, Answer, Basis, Allowance, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
+    Aggregation, Allowance, Answer, Basis, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
     Round, Search,
     backlog::{self, Slice},
 };
@@ -227,7 +227,8 @@ pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Ve
         let (db, inquiry) = (kv.databases().stored(0), wrapped_inquiry(&args)?);
         let answered = past_marks(kv, now_ms, &is_late, &|kv| {
             let (slots, allowance) = (&admitted.slots, Allowance::new(&is_late));
-            Ok(inquiry.answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, allowance }, &catalog))
+            Ok(inquiry
+                .answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, allowance }, &catalog))
         });
         Ok::<_, CommandError>(match answered? {
             Err(Error::Timeout) => Answer::Long(Default::default()),

@@ -140,7 +140,8 @@ impl Collected {
         let parsed = files.processes.into_iter().map(|(address, files)| {
             Some((address, files.get(daemon::diagnostics::CONFIGURATION)?.parse().ok()?))
         });
-        self.options = parsed.collect::<Option<_>>().filter(|_| files.missing.is_empty() && self.snapshot.is_some());
+        self.options =
+            parsed.collect::<Option<_>>().filter(|_| files.missing.is_empty() && self.snapshot.is_some());
     }
 
     pub fn snapshot(&self) -> Result<&Snapshot, Unknown> {

@@ -66,7 +66,8 @@ pub enum Scope {
 
 /// Collects the data and runs the checks.
 pub async fn examine(admin: &Admin, access: &ProxyAccess, scope: Scope) -> Result<Report, Denied> {
-    let (denial, mut collected) = tokio::join!(admin.denial(), Collected::ask(admin, access, ArchiveCheck::Now));
+    let (denial, mut collected) =
+        tokio::join!(admin.denial(), Collected::ask(admin, access, ArchiveCheck::Now));
     // Without this, a refusal would be reported as the loss of meta.
     if let (Some((address, reason)), None) = (denial, collected.members()) {
         return Err(Denied { address, reason });

@@ -9,8 +9,8 @@ use topology::SlotSet;
 
 use crate::{
     aggregate::{Aggregation, Contender, Cursor, Hybrid, Partial, Table},
-    backlog,
     allowance::Allowance,
+    backlog,
     catalog::Catalog,
     codec::{CORRUPT, Decoder, Encoder, Wire, wire, wire_variants},
     definition::{Definition, Kind},
@@ -241,7 +241,11 @@ impl Inquiry {
             Self::Hybrid(hybrid) => Outcome::Contenders(hybrid.run(cx, index)?),
             Self::Tags(_, field) => Outcome::Names(tags_of(cx, index, field)?),
         };
-        Ok(Answer::Done(PartialResult { index: index.id, prefixes: index.definition.prefixes.clone(), result }))
+        Ok(Answer::Done(PartialResult {
+            index: index.id,
+            prefixes: index.definition.prefixes.clone(),
+            result,
+        }))
     }
 
     /// Merges the shares of all slots, which have taken `elapsed_ms`.
@@ -268,11 +272,12 @@ impl Inquiry {
         }
         Ok(Finished::Reply(match self {
             Self::Search(search) => search.reply(found, protocol),
-            Self::Aggregate(aggregation) => match (aggregation.finish(partials, allowance)?, aggregation.cursor)
-            {
-                (table, Some(cursor)) => return Ok(Finished::Rows(table, cursor)),
-                (mut table, None) => table.take_reply(usize::MAX, protocol),
-            },
+            Self::Aggregate(aggregation) => {
+                match (aggregation.finish(partials, allowance)?, aggregation.cursor) {
+                    (table, Some(cursor)) => return Ok(Finished::Rows(table, cursor)),
+                    (mut table, None) => table.take_reply(usize::MAX, protocol),
+                }
+            }
             Self::Hybrid(hybrid) => hybrid.finish(contenders, allowance)?.into_hybrid_reply(elapsed_ms),
             Self::Info(_) => {
                 let definition = Definition::of_commands(&described.commands).ok_or(CORRUPT)?;

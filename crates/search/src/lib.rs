@@ -15,9 +15,9 @@
 //! slots that a query covers.
 
 mod aggregate;
+mod allowance;
 pub mod audit;
 pub mod backlog;
-mod allowance;
 mod catalog;
 mod codec;
 mod definition;
@@ -44,6 +44,6 @@ pub use definition::Definition;
 pub use error::{Error, progress};
 pub use find::{Basis, Context};
 pub use index::{Index, Totals, first_number, keys::is_posting};
-pub use inquiry::{Answer, Finished, Inquiry, Round, PartialResult};
+pub use inquiry::{Answer, Finished, Inquiry, PartialResult, Round};
 pub use request::Search;
 pub use words::check_size;

@@ -88,7 +88,11 @@ impl Feature {
             Self::LongElements | Self::SortedPages => 10,
             Self::Loans => 11,
             Self::UpgradedFrom | Self::Spread | Self::DigestedKeys => 13,
-            Self::RememberedStandbys | Self::ComparedStandbys | Self::ReadSlots | Self::SkippedKeys | Self::CreatedIn => 14,
+            Self::RememberedStandbys
+            | Self::ComparedStandbys
+            | Self::ReadSlots
+            | Self::SkippedKeys
+            | Self::CreatedIn => 14,
         })
     }
 }

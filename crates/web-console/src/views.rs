@@ -106,7 +106,11 @@ struct Message<'a> {
 
 /// Returns a page that has only a sentence, and nothing about the cluster.
 pub fn message(view: View, text: &str) -> askama::Result<String> {
-    Message { frame: Frame { view, links: Vec::new(), state: None, cluster: None, user: None, now_ms: 0 }, text }.render()
+    Message {
+        frame: Frame { view, links: Vec::new(), state: None, cluster: None, user: None, now_ms: 0 },
+        text,
+    }
+    .render()
 }
 
 /// Splits a text at its backticks: every other piece is code.

@@ -24,8 +24,8 @@ mod permissions;
 mod pieces;
 mod promise;
 mod session;
-mod transaction;
 mod time_slice;
+mod transaction;
 mod watched_keys;
 mod window;
 

@@ -75,7 +75,10 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
     if ctx.conn.info.listener != ListenerKind::Cluster {
         return None;
     }
-    if ctx.session.keyspace == Keyspace::Announced && covers_own_slots(spec) && expects_all_keys(ctx, spec, args) {
+    if ctx.session.keyspace == Keyspace::Announced
+        && covers_own_slots(spec)
+        && expects_all_keys(ctx, spec, args)
+    {
         ctx.session.keyspace = Keyspace::Whole;
         return None;
     }

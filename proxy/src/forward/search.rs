@@ -184,9 +184,9 @@ impl SearchClient {
     ) -> Result<(), Reply> {
         for name in names {
             match searcher.inquire(Id::FtInfo, &[name], searcher.default_limit).await {
-                Ok((partials, _)) => {
-                    partials.iter().try_for_each(|partial| self.check_access(spec, args, &partial.prefixes))?
-                }
+                Ok((partials, _)) => partials
+                    .iter()
+                    .try_for_each(|partial| self.check_access(spec, args, &partial.prefixes))?,
                 Err(error) if error == Error::UnknownIndex.into() => {}
                 Err(error) => return Err(error),
             }

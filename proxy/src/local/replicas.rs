@@ -186,7 +186,8 @@ impl Replica {
         };
         if let Some(end) = state.end.filter(|_| state.bytes.is_some()) {
             announce(&end).await?;
-            let continued = self.client.write(format!("+CONTINUE {}\r\n", labelled(&end).id).as_bytes()).await;
+            let continued =
+                self.client.write(format!("+CONTINUE {}\r\n", labelled(&end).id).as_bytes()).await;
             return Ok(continued.map(|()| ReplicationPosition { id: end.id, ..after }));
         }
         self.journal(Step::KeepForReplicas(true)).await?;

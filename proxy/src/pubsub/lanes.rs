@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal, Ordinal};
+use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Ordinal, Refusal};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::{
@@ -150,7 +150,14 @@ impl<W> Lanes<W> {
     }
 
     /// Queues a message for the leader of its channel. The result appears later in the effects.
-    pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, ordinal: Option<Ordinal>, waiter: W) {
+    pub fn publish(
+        &mut self,
+        now_ms: u64,
+        topic: Topic,
+        payload: Bytes,
+        ordinal: Option<Ordinal>,
+        waiter: W,
+    ) {
         let item = Item { ordinal, ..Item::new(topic, Action::Publish(payload), Some(waiter)) };
         self.route(now_ms, Pending::new(item));
     }

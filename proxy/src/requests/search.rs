@@ -10,7 +10,7 @@ use bytes::Bytes;
 use commands::{Args, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
-use search::{Answer, Basis, Error, Inquiry, Round, PartialResult};
+use search::{Answer, Basis, Error, Inquiry, PartialResult, Round};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -155,7 +155,9 @@ impl Searcher {
             let bytes = Cell::new(0);
             let answers = self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await?;
             let stale = match Round::from_iter(answers) {
-                Round::Done(partials) if partials.iter().all(|partial| partial.index == partials[0].index) => {
+                Round::Done(partials)
+                    if partials.iter().all(|partial| partial.index == partials[0].index) =>
+                {
                     return Ok((partials, bytes.take()));
                 }
                 Round::Done(_) => 0,

@@ -13,8 +13,8 @@
 mod changed_keys;
 mod keyspace;
 mod outbox;
-mod subscriptions;
 mod sequencer;
+mod subscriptions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::v1::{
-    Event, EventChanged, EventMessage, EventQuestion, EventTold, Publication, Ordinal, event,
+    Event, EventChanged, EventMessage, EventQuestion, EventTold, Ordinal, Publication, event,
     event_question::About,
 };
 use tokio::{sync::Notify, time::Instant};
@@ -35,10 +35,10 @@ use tokio::{sync::Notify, time::Instant};
 pub use changed_keys::ChangedKeys;
 pub use keyspace::KeyspaceEvent;
 pub use outbox::Outbox;
+pub use sequencer::{Deliver, Sequencer};
 use subscriptions::Subscriptions;
 pub use subscriptions::{Full, Kind, channel_kind};
 use topology::GroupId;
-pub use sequencer::{Deliver, Sequencer};
 
 /// The id of the proxy that published a message and the id that this proxy gave it, or else the message's ordinal.
 #[derive(Debug, Clone, Copy, Default)]
@@ -134,7 +134,9 @@ impl Hub {
 
     /// Sends a message to all subscribers of its channel after the messages before its ordinal.
     pub fn publish_in_order(&self, group: GroupId, ordinal: Ordinal, message: Publication) {
-        if self.with_sequencer(|sequencer, now, deliver| sequencer.accept(group, ordinal, message, now, deliver)) {
+        if self
+            .with_sequencer(|sequencer, now, deliver| sequencer.accept(group, ordinal, message, now, deliver))
+        {
             self.in_use.notify_one();
         }
     }

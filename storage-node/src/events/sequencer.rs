@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use proto::v1::{Publication, Ordinal};
+use proto::v1::{Ordinal, Publication};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -118,7 +118,13 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     /// Passes messages of `bytes` bytes with these numbers to `sequencer`, ticks, and returns the delivered numbers.
-    fn delivered(sequencer: &mut Sequencer, sequence: u64, numbers: &[u64], bytes: usize, now: Instant) -> Vec<u64> {
+    fn delivered(
+        sequencer: &mut Sequencer,
+        sequence: u64,
+        numbers: &[u64],
+        bytes: usize,
+        now: Instant,
+    ) -> Vec<u64> {
         let mut delivered = Vec::new();
         let mut deliver = |_: GroupId, ordinal: Ordinal, _: Publication| delivered.push(ordinal.number);
         for &number in numbers {

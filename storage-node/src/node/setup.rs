@@ -19,7 +19,7 @@ use crate::{
     backup::Backups,
     engine::{Engine, Fetcher},
     events::Hub,
-    group::{Pool, CommitDelay, Damaged, DiskSpace, RecordCache, ReplicaConfig, Scrubs, Workers},
+    group::{CommitDelay, Damaged, DiskSpace, Pool, RecordCache, ReplicaConfig, Scrubs, Workers},
     options::{Durability, Options},
     paths::{GROUPS, LOG},
     replicas::Replicas,

@@ -56,7 +56,9 @@ impl Grow {
         let plan = admin.plan_moves(&wish, how.consent(), true).await?;
         if plan.moves.is_empty() && wanted.is_none() && !spread {
             let hosts = names::count(situation.state.replication as usize, "host");
-            eprintln!("A further group needs {hosts} of its own. Add servers first, or ask for more groups with `--groups`.");
+            eprintln!(
+                "A further group needs {hosts} of its own. Add servers first, or ask for more groups with `--groups`."
+            );
         }
         let outlook = situation.outlook(plan.new_groups.len(), spread);
         let listeners = &situation.listeners;
@@ -157,9 +159,10 @@ fn describe(outlook: &Outlook, listeners: &Listeners, spread: bool) -> String {
 fn effect(affected: &Affected, gains: bool) -> String {
     let (who, why) = match affected.who {
         Who::ClusterClients if gains => ("cluster clients", "use all servers"),
-        Who::ClusterClients => {
-            ("cluster clients", "stay at one server, which must forward more of their commands; --spread avoids that")
-        }
+        Who::ClusterClients => (
+            "cluster clients",
+            "stay at one server, which must forward more of their commands; --spread avoids that",
+        ),
         Who::PlainClients => ("plain clients at the cluster listener", "must change their port"),
         Who::SingleKeys if gains => ("single commands on one key", "get more leaders"),
         Who::SingleKeys => ("single commands on one key", "need more log entries on the same machines"),

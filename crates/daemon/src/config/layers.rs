@@ -129,8 +129,9 @@ fn toml_text(
 
 /// Reports each key, also in the tables, whose value is still a placeholder of the examples.
 fn report_placeholders(path: &Path, text: &str, table: &DeTable<'_>, problems: &mut Vec<Problem>) {
-    let is_placeholder =
-        |value: &DeValue<'_>| value.as_str().is_some_and(|it| it.starts_with("FILL-IN") || ["...", "…"].contains(&it));
+    let is_placeholder = |value: &DeValue<'_>| {
+        value.as_str().is_some_and(|it| it.starts_with("FILL-IN") || ["...", "…"].contains(&it))
+    };
     let mut entries = Vec::from_iter(table.iter());
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::focus::Focus;
 use super::location::Location;
 use super::query::{Query, Step};
-use super::select::{WorkLimit, Found, found_max, select};
+use super::select::{Found, WorkLimit, found_max, select};
 use super::{DEPTH_MAX, Json, JsonError, MemoryBudget, Path, memory};
 use crate::kv::StoreError;
 
@@ -119,6 +119,8 @@ impl Document {
     }
 
     fn select<'j>(&'j self, steps: &[Step], found: &mut Found<'_, 'j>) -> Result<(), JsonError> {
-        self.work_limit.borrow_mut().share(self.bytes, |work_limit| select(steps, &self.root, work_limit, found))
+        self.work_limit
+            .borrow_mut()
+            .share(self.bytes, |work_limit| select(steps, &self.root, work_limit, found))
     }
 }

@@ -155,7 +155,11 @@ fn deep_equal(a: &Json, b: &Json, work_limit: &mut WorkLimit) -> Result<bool, Js
     }
 }
 
-fn any_matches_any(patterns: &[&Json], texts: &[&Json], work_limit: &mut WorkLimit) -> Result<bool, JsonError> {
+fn any_matches_any(
+    patterns: &[&Json],
+    texts: &[&Json],
+    work_limit: &mut WorkLimit,
+) -> Result<bool, JsonError> {
     for pattern in patterns {
         let Json::String(pattern) = pattern else { continue };
         work_limit.spend(REGEX_WORK + pattern.len())?;

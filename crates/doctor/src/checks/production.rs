@@ -11,9 +11,14 @@ use crate::{
 const IN_TURN: &str = "and restart the servers one at a time";
 
 /// Returns a warning that begins with `what` and names the processes whose options `lack` something, if there are any.
-fn processes(seen: &Collected, what: &str, lack: impl Fn(&toml::Table) -> bool) -> Result<Option<Fault>, Unknown> {
+fn processes(
+    seen: &Collected,
+    what: &str,
+    lack: impl Fn(&toml::Table) -> bool,
+) -> Result<Option<Fault>, Unknown> {
     let all = seen.options.as_ref().ok_or(Unknown("not every process has shown its options"))?;
-    let lacking = Vec::from_iter(all.iter().filter(|(_, options)| lack(options)).map(|(name, _)| name.clone()));
+    let lacking =
+        Vec::from_iter(all.iter().filter(|(_, options)| lack(options)).map(|(name, _)| name.clone()));
     Ok((!lacking.is_empty()).then(|| Fault::warning(format!("{what} {}", names::list(lacking)))))
 }
 
@@ -72,7 +77,8 @@ pub(super) fn client_tls(seen: &Collected) -> CheckResult {
 }
 
 pub(super) fn sentinel(seen: &Collected) -> CheckResult {
-    let lack = |roles: &toml::Table| roles.get("proxy").is_some_and(|proxy| proxy.get("sentinel_listen").is_none());
+    let lack =
+        |roles: &toml::Table| roles.get("proxy").is_some_and(|proxy| proxy.get("sentinel_listen").is_none());
     found(
         processes(seen, "there is no Sentinel listener at", lack)?,
         "some Sentinel clients cannot find another server when theirs fails",
@@ -84,17 +90,21 @@ pub(super) fn metrics(seen: &Collected) -> CheckResult {
     let serves = |role: &toml::Value| role.get("http_listen").is_some();
     // The listener of a server has the metrics of all its roles.
     let lack = |roles: &toml::Table| {
-        !roles.get("server").is_some_and(serves) && roles.iter().any(|(name, role)| name != "server" && !serves(role))
+        !roles.get("server").is_some_and(serves)
+            && roles.iter().any(|(name, role)| name != "server" && !serves(role))
     };
     found(
         processes(seen, "there are no metrics and health checks of", lack)?,
         "nobody learns of a failure until the next one stops the cluster",
-        format!("set `http_listen = \"0.0.0.0:8080\"`, {IN_TURN}; then load the alerts (docs/operating/monitoring.md)"),
+        format!(
+            "set `http_listen = \"0.0.0.0:8080\"`, {IN_TURN}; then load the alerts (docs/operating/monitoring.md)"
+        ),
     )
 }
 
 pub(super) fn zones(seen: &Collected) -> CheckResult {
-    let lack = |roles: &toml::Table| roles.get("storage").is_some_and(|storage| storage.get("zone").is_none());
+    let lack =
+        |roles: &toml::Table| roles.get("storage").is_some_and(|storage| storage.get("zone").is_none());
     found(
         processes(seen, "there is no zone for", lack)?,
         "a cluster that grows may put two replicas of a group into one rack or zone",

@@ -97,7 +97,11 @@ async fn save(link: &mut Link) -> anyhow::Result<()> {
         // A save that was under way already may lack the last writes.
         if info.number("rdb_bgsave_in_progress") + info.number("aof_rewrite_in_progress") == 0 {
             if has_asked {
-                ensure!(info.text("rdb_last_bgsave_status") == "ok", "the BGSAVE of {} has failed", link.name);
+                ensure!(
+                    info.text("rdb_last_bgsave_status") == "ok",
+                    "the BGSAVE of {} has failed",
+                    link.name
+                );
                 return Ok(());
             }
             link.call(&["BGSAVE"]).await?;

@@ -281,7 +281,11 @@ impl Hybrid {
     }
 
     /// Fuses the rankings of the contenders of all slots, and runs the steps.
-    pub fn finish(&self, mut contenders: Vec<Contender>, allowance: &mut Allowance<'_>) -> Result<Table, Error> {
+    pub fn finish(
+        &self,
+        mut contenders: Vec<Contender>,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<Table, Error> {
         if self.aggregation.scoring.formula == Formula::Bm25Normalized {
             let best = contenders.iter().filter_map(|it| it.scores[0]).fold(f64::MIN_POSITIVE, f64::max);
             contenders.iter_mut().flat_map(|it| &mut it.scores[0]).for_each(|score| *score /= best);

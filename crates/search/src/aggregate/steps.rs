@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::reducer::{Reducer, State};
 use crate::{
-    allowance::{BYTES_PER_WORK, Allowance},
+    allowance::{Allowance, BYTES_PER_WORK},
     codec::wire,
     error::{Error, check_limit},
     expression::Expression,

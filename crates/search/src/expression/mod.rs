@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::functions::Function;
 pub use self::functions::parse_point;
 use crate::{
-    allowance::{BYTES_PER_WORK, Allowance},
+    allowance::{Allowance, BYTES_PER_WORK},
     error::{Error, check_limit},
     value::{Row, Value},
 };

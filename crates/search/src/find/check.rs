@@ -94,7 +94,11 @@ impl<'a> Examined<'a> {
     }
 
     /// Returns the ascending positions of the terms of each node that has some.
-    pub fn positions_of_each(&self, nodes: &[Node], allowance: &mut Allowance<'_>) -> Result<Vec<Vec<u64>>, Error> {
+    pub fn positions_of_each(
+        &self,
+        nodes: &[Node],
+        allowance: &mut Allowance<'_>,
+    ) -> Result<Vec<Vec<u64>>, Error> {
         let mut lists = Vec::new();
         for node in nodes {
             let mut positions = Vec::new();

@@ -25,7 +25,7 @@ pub use self::{
     statistics::{Basis, Statistics},
 };
 use crate::{
-    allowance::{BYTES_PER_WORK, Allowance},
+    allowance::{Allowance, BYTES_PER_WORK},
     codec::CORRUPT,
     error::Error,
     index::{Index, Source, Totals, derive, document::Document, keys::DocumentId, parse_id},

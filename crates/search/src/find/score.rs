@@ -234,7 +234,11 @@ impl<'a> Scorer<'a> {
 }
 
 /// Returns the factor by which a score falls because the consecutive terms of an intersection are far apart.
-fn distance_penalty(examined: &Examined<'_>, root: &Node, allowance: &mut Allowance<'_>) -> Result<f64, Error> {
+fn distance_penalty(
+    examined: &Examined<'_>,
+    root: &Node,
+    allowance: &mut Allowance<'_>,
+) -> Result<f64, Error> {
     let Node::And(nodes, _) = root else { return Ok(1.0) };
     let lists = examined.positions_of_each(nodes, allowance)?;
     let distances =

@@ -18,7 +18,7 @@ use resp::{Protocol, Reply};
 use topology::SlotSet;
 
 use crate::{
-    Aggregation, Answer, Basis, Allowance, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
+    Aggregation, Allowance, Answer, Basis, Catalog, Context, Definition, Error, Finished, Hybrid, Index,
     Inquiry, Round, Search, backlog::Slice,
 };
 

@@ -70,7 +70,9 @@ impl RedisSettings {
 /// Returns the time of the last write to a file, or to the files up to `depth` levels below a directory.
 pub(crate) fn last_change(path: &Path, depth: u8) -> Option<SystemTime> {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().filter_map(|entry| last_change(&entry.path(), depth.checked_sub(1)?)).max(),
+        Ok(entries) => {
+            entries.flatten().filter_map(|entry| last_change(&entry.path(), depth.checked_sub(1)?)).max()
+        }
         Err(_) => path.metadata().and_then(|it| it.modified()).ok(),
     }
 }
@@ -87,7 +89,8 @@ impl RedisFiles {
         let is_export = |path: &Path| {
             // The first field follows the header of nine bytes. In a file of Redis it is the version.
             let mut head = [0; 16];
-            fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head.ends_with(b"ctime")
+            fs::File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+                && head.ends_with(b"ctime")
         };
         self.present().into_iter().find(|path| last_change(path, 1) > Some(time) && !is_export(path))
     }

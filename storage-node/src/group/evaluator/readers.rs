@@ -11,7 +11,7 @@ use datatypes::{Kv, StoreError};
 use planted::Bug;
 use proto::v1::BatchReply;
 use resp::{Protocol, Reply};
-use search::{Answer, Allowance, Catalog, Context, Error, backlog};
+use search::{Allowance, Answer, Catalog, Context, Error, backlog};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::Instant,

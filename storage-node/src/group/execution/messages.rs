@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::v1::{Publication, Ordinal};
+use proto::v1::{Ordinal, Publication};
 use resp::Reply;
 use topology::{GroupId, slot_of};
 

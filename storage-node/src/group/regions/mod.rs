@@ -81,7 +81,8 @@ impl Regions {
                 Parting::Promoted | Parting::Detached => Relation::Forgotten,
             };
             // A fence was meant for the data that the copy of this origin has replaced.
-            let is_outdated = |record: &Record| record.relation == Relation::Successor && before.has_had_copy();
+            let is_outdated =
+                |record: &Record| record.relation == Relation::Successor && before.has_had_copy();
             self.0.retain(|record| record.cluster_id != cluster_id && !is_outdated(record));
             let route = route.unwrap_or_default();
             self.0.push(Record { cluster_id, relation, route, seen_ms: after.time_ms });
@@ -123,8 +124,11 @@ impl Regions {
         // If each takes the other for its standby, one has returned on disks from before a switch, and has the older news.
         let outranks = [record.relation, greeting.relation()] == [Relation::Standby; 2]
             && time_ms.saturating_sub(record.seen_ms) < greeting.unseen_ms;
-        let relation =
-            if outranks { Relation::EarlierOrigin } else { after_greeting(record.relation, greeting.relation()) };
+        let relation = if outranks {
+            Relation::EarlierOrigin
+        } else {
+            after_greeting(record.relation, greeting.relation())
+        };
         let follows = relation == Relation::Standby && greeting.follows;
         if relation != record.relation || follows && time_ms.abs_diff(record.seen_ms) >= SEEN_INTERVAL_MS {
             record.seen_ms = time_ms;

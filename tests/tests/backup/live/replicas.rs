@@ -7,7 +7,10 @@ use miraft_tests::{
     wait,
 };
 
-use super::{TIMEOUT, assert_refused, assert_same_contents, await_reply, connect, origin, random::Writer, replace_leader};
+use super::{
+    TIMEOUT, assert_refused, assert_same_contents, await_reply, connect, origin, random::Writer,
+    replace_leader,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_get_a_copy_and_continue_over_a_failover() {

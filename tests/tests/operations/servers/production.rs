@@ -10,7 +10,8 @@ use super::support::{TIMEOUT, logs};
 /// Returns the doctor's checks for production that a cluster fails or that cannot be made.
 fn lacking(target: [&str; 2]) -> Result<BTreeSet<String>, String> {
     let (Ok(said) | Err(said)) = miraft(["doctor", "--production", "--json"].into_iter().chain(target));
-    let report: Value = serde_json::from_str(&said[said.find('{').unwrap_or(0)..]).map_err(|_| said.clone())?;
+    let report: Value =
+        serde_json::from_str(&said[said.find('{').unwrap_or(0)..]).map_err(|_| said.clone())?;
     let findings = report["findings"].as_array().unwrap().iter().filter(|it| it["severity"] != "ok");
     let names = findings.filter_map(|it| it["check"].as_str()?.strip_prefix("production-"));
     Ok(names.map(str::to_owned).collect())
@@ -71,7 +72,8 @@ async fn three_servers_with_the_example_pass_the_checklist() {
 async fn a_server_with_the_defaults_is_told_each_step() {
     let mut hosts = Hosts::new(1);
     hosts.start(1);
-    let all = ["backups", "client-tls", "cluster-tls", "machines", "metrics", "password", "sentinel", "zones"];
+    let all =
+        ["backups", "client-tls", "cluster-tls", "machines", "metrics", "password", "sentinel", "zones"];
     wait::until("the list is whole", TIMEOUT, async || match lacking(["--meta", &hosts.meta(1)]) {
         Ok(found) if found.iter().eq(all) => Ok(()),
         found => Err(format!("{found:?}")),

@@ -40,7 +40,9 @@ pub(super) async fn check_room(standby: &mut Cluster) -> anyhow::Result<()> {
     let (used, bound) = (info.number("used_memory"), info.number("maxmemory"));
     // An origin with the same bound exceeds it by its last writes.
     ensure!(
-        bound == 0 || used <= bound.saturating_add(bound / 50) || info.text("maxmemory_policy") == "noeviction",
+        bound == 0
+            || used <= bound.saturating_add(bound / 50)
+            || info.text("maxmemory_policy") == "noeviction",
         "the standby stores {used} bytes, and would evict keys down to its `maxmemory` of {bound}: raise that with CONFIG SET, and \
          repeat the command"
     );

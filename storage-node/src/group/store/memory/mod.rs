@@ -4,20 +4,20 @@
 //! A layer hides the lower layers for every key that it contains. Its points are divided among [tables](Table) by ranges
 //! of slots. Each grows and is sorted by itself, so neither stalls the group for longer in a large layer.
 
-mod pool;
 mod cleared;
 mod key;
+mod pool;
 mod prefetch;
 mod table;
 mod value;
 
 use std::ops::{Bound, Range};
 
-pub use pool::{Pool, Portion};
 use bytes::Bytes;
 pub use cleared::Ranges as ClearedRanges;
 use datatypes::System;
 pub use key::Key;
+pub use pool::{Pool, Portion};
 pub use prefetch::Prefetch;
 use topology::SLOT_COUNT;
 pub use value::Value;

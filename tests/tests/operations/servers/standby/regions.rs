@@ -239,7 +239,8 @@ async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
 async fn a_fenced_cluster_gives_no_writes_back_to_its_redis() {
     let redis = RealRedis::start(&["--repl-diskless-sync-delay", "0"]);
     let (east, west, redis) = tokio::join!(Region::start(1), Region::start(1), redis);
-    let import = async |words: &str| said(command(&format!("import {words} --to {}", east.hosts.plain(1)))).await;
+    let import =
+        async |words: &str| said(command(&format!("import {words} --to {}", east.hosts.plain(1)))).await;
     import(&format!("redis://{}", redis.address)).await.unwrap();
     import("cutover").await.unwrap();
     west.follow(&east).await;
