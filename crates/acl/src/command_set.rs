@@ -80,7 +80,8 @@ impl CommandSet {
 
     fn apply_command(&mut self, allow: bool, name: &[u8]) -> Result<(), RuleError> {
         if let (true, Some(at)) = (allow, name.iter().rposition(|&byte| byte == b'|')) {
-            let (command, sub) = (&name[..at], &name[at + 1..]);
+            let command = &name[..at];
+            let sub = &name[at + 1..];
             let command = introspect::by_full_name(command).ok_or(RuleError::Unknown)?;
             if command.full_name.contains('|') {
                 return Err(RuleError::FirstArgOfSubcommand);
@@ -107,7 +108,8 @@ impl CommandSet {
     fn change(&mut self, spec: &Spec, allow: bool) {
         self.first_args.retain(|(id, _)| *id != spec.id);
         for id in std::iter::once(spec.id).chain(spec.subcommands.iter().map(|sub| sub.id)) {
-            let (word, bit) = (id as usize / 64, 1 << (id as usize % 64));
+            let word = id as usize / 64;
+            let bit = 1 << (id as usize % 64);
             if allow {
                 self.bits[word] |= bit;
             } else {

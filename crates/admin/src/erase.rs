@@ -102,8 +102,8 @@ impl Admin {
 
     /// Lets a group settle at whichever node leads it.
     async fn settle(&self, group: GroupId, is_final: bool, patience: Duration) -> Result<Settled, String> {
-        let (begun, request) =
-            (Instant::now(), SettleRequest { group: group.0, patience_s: patience.as_secs(), is_final });
+        let begun = Instant::now();
+        let request = SettleRequest { group: group.0, patience_s: patience.as_secs(), is_final };
         loop {
             let Snapshot { state, leaders } = self.snapshot().await.map_err(|error| error.to_string())?;
             if !state.groups.contains_key(&group) {

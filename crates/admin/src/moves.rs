@@ -112,7 +112,8 @@ impl Admin {
         let Consent { drop_replicas } = consent;
         let options = PlanOptions { dry_run, drop_replicas, operation_id: self.operation_id(), force: false };
         let call = |mut admin: Stub| {
-            let (wish, options) = (wish.clone(), Some(options.clone()));
+            let wish = wish.clone();
+            let options = Some(options.clone());
             async move {
                 match wish {
                     Wish::Split(group) => {

@@ -7,7 +7,8 @@ use topology::{ClusterState, GroupId, Proxy, ProxyId, SlotSet, StoreId};
 
 /// Returns a proxy's announced address as host:port, with brackets around an IPv6 host.
 pub fn address(proxy: &Proxy) -> String {
-    let (host, port) = (&proxy.announce_host, proxy.announce_port);
+    let host = &proxy.announce_host;
+    let port = proxy.announce_port;
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -17,7 +17,8 @@ pub struct Overview {
 
 impl Overview {
     pub async fn of(admin: &Admin) -> Result<Self, AdminError> {
-        let (mut snapshot, mut health) = (admin.settled().await?, admin.health().await?);
+        let mut snapshot = admin.settled().await?;
+        let mut health = admin.health().await?;
         if !health.is_settled() {
             // Meta's leader has changed between the two calls, and the new one takes running nodes for down.
             (snapshot, health) = (admin.settled().await?, admin.health().await?);

@@ -30,7 +30,8 @@ pub struct RegionRow {
 
 impl RegionRow {
     pub fn of(region: &Region) -> Self {
-        let (url, since) = (region.url(), names::lag(region.unseen_ms));
+        let url = region.url();
+        let since = names::lag(region.unseen_ms);
         let follow =
             "save what only it has, and make it the standby with `miraft standby follow URL --replace`";
         let (ok, text, next) = match region.relation() {

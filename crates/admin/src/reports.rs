@@ -439,7 +439,8 @@ impl From<v1::GetHealthResponse> for Health {
             .flat_map(|store| store.damage.iter().map(|it| (StoreId(store.store_id), it.clone())));
         let replicas = answer.stores.iter().filter(|store| store.connected).flat_map(|store| &store.replicas);
         let checks = replicas.map(|it| (ReplicaId(it.replica), it.check.unwrap_or_default()));
-        let (damage, checks) = (damage.collect(), checks.collect());
+        let damage = damage.collect();
+        let checks = checks.collect();
         let stores = answer.stores.into_iter().map(|store| (StoreId(store.store_id), store.into()));
         let proxies = answer.proxies.into_iter();
         let proxies = proxies.filter_map(|proxy| Some((ProxyId::parse(&proxy.proxy_id)?, proxy.into())));

@@ -110,7 +110,8 @@ impl Stores {
     /// Returns an error if the node cannot be drained: it is gone, waiting or down, or too few other nodes can
     /// take its replicas.
     pub fn check_drainable(&self, store: StoreId) -> anyhow::Result<()> {
-        let (name, node) = (self.name(store), &self.state.stores[&store]);
+        let name = self.name(store);
+        let node = &self.state.stores[&store];
         ensure!(!node.gone, "{name} is no longer part of the cluster");
         ensure!(
             node.waits_for.is_none(),
@@ -136,7 +137,8 @@ impl Stores {
     /// Returns an error if the store still has replicas, unless it is down, `lost` is set, and no group needs
     /// them.
     pub fn check_removable(&self, store: StoreId, lost: bool) -> anyhow::Result<()> {
-        let (name, groups) = (self.name(store), self.groups_on(store));
+        let name = self.name(store);
+        let groups = self.groups_on(store);
         if groups.is_empty() || self.state.stores[&store].gone {
             return Ok(());
         }

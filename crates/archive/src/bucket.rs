@@ -134,14 +134,16 @@ impl Bucket {
         bytes_max: u64,
         patience: &Patience,
     ) -> Result<Option<Vec<u8>>, Error> {
-        let (path, read) = (Path::from(name), RefCell::new(Vec::new()));
+        let path = Path::from(name);
+        let read = RefCell::new(Vec::new());
         let length = || read.borrow().len() as u64;
         // Each call adds to `read`, and returns the length of the object.
         let read_more = || async {
             let before = length();
             let options = GetOptions::new().with_range((before > 0).then_some(before..));
             let found = unless_stalled(self.transfers.get_opts(&path, options)).await?;
-            let (size, mut chunks) = (found.meta.size, found.into_stream());
+            let size = found.meta.size;
+            let mut chunks = found.into_stream();
             while length() < size && size <= bytes_max {
                 match unless_stalled(chunks.try_next()).await {
                     Ok(Some(chunk)) => read.borrow_mut().extend_from_slice(&chunk),
@@ -167,7 +169,8 @@ impl Bucket {
         patience: &Patience,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (limit, factor) = (STALL + Duration::from_secs((bytes / UPLOAD_RATE) as u64), Cell::new(1));
+        let limit = STALL + Duration::from_secs((bytes / UPLOAD_RATE) as u64);
+        let factor = Cell::new(1);
         let limited = || async {
             timeout(limit * factor.get(), call()).await.unwrap_or_else(|_| {
                 // A small upload is not slow, but stalled.
@@ -187,7 +190,8 @@ impl Bucket {
         patience: &Patience,
         call: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (began, mut pause) = (Instant::now(), PAUSES.0);
+        let began = Instant::now();
+        let mut pause = PAUSES.0;
         loop {
             let outcome = call().await;
             let failure = outcome.as_ref().err().and_then(cause_of::<reqwest::Error>);

@@ -27,7 +27,8 @@ pub(crate) fn put(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         }
     }
     // Listings leave out a name that ends with `#` and digits.
-    let (path, staged) = (root.join(name), root.join(format!("{name}#1")));
+    let path = root.join(name);
+    let staged = root.join(format!("{name}#1"));
     let written = write(&staged, bytes, mode & 0o660).and_then(|()| fs::rename(&staged, path));
     written.inspect_err(|_| _ = fs::remove_file(&staged))?;
     File::open(folder)?.sync_all()

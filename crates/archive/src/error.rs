@@ -68,7 +68,8 @@ impl Error {
     pub(crate) fn of_store(location: &Location, name: &str, error: &object_store::Error) -> Self {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
         // The library keeps the status and the XML of a reply to itself, except in its text.
-        let (archive, text) = (location.to_string(), error.to_string());
+        let archive = location.to_string();
+        let text = error.to_string();
         let code = text.split_once("<Code>").and_then(|(_, rest)| Some(rest.split_once("</Code>")?.0));
         let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
         let deepest = causes(error).last().map(ToString::to_string).unwrap_or_default();

@@ -63,7 +63,8 @@ fn s3(rest: &str) -> Result<Kind, &'static str> {
     if !is_word(bucket) {
         return Err("must name a bucket, as in s3://bucket/prefix");
     }
-    let (mut endpoint, mut region) = (None, None);
+    let mut endpoint = None;
+    let mut region = None;
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
         match parameter.split_once('=') {
             Some(("endpoint", url)) if is_http_url(url) => endpoint = Some(url.to_owned()),
@@ -74,7 +75,8 @@ fn s3(rest: &str) -> Result<Kind, &'static str> {
             _ => return Err("may only have the parameters `endpoint` and `region`"),
         }
     }
-    let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
+    let bucket = bucket.to_owned();
+    let prefix = prefix.trim_matches('/').to_owned();
     Ok(Kind::S3(S3 { bucket, prefix, endpoint, region }))
 }
 

@@ -51,7 +51,8 @@ fn parsed(lines: &[String]) -> impl Iterator<Item = Record> {
 
 /// Gives records ids that ascend, so that those of one millisecond keep their order.
 pub(crate) fn give_ids(env: &Env, records: &mut [Record]) {
-    let (time_us, random) = (env.clock.now_us(), env.entropy.next_u64() as u32);
+    let time_us = env.clock.now_us();
+    let random = env.entropy.next_u64() as u32;
     for (at, record) in records.iter_mut().enumerate() {
         record.id = format!("{time_us:014x}{random:08x}{at:04x}");
     }
@@ -79,14 +80,17 @@ pub(crate) async fn append_from(
     first: &mut usize,
     records: &[Record],
 ) -> Result<(), String> {
-    let (addresses, lines) = (meta.addresses(), Vec::from_iter(records.iter().map(Record::line)));
+    let addresses = meta.addresses();
+    let lines = Vec::from_iter(records.iter().map(Record::line));
     let append_at = |at: usize| {
         let request = AuditRecords { lines: lines.clone() };
         let append = |mut client: AuditClient<_>| async move { client.append(request).await };
         call(meta, &addresses[at], APPEND_TIMEOUT, append).map(move |receipt| (at, receipt))
     };
     let mut untried = (*first..*first + addresses.len()).map(|at| at % addresses.len());
-    let (mut calls, mut causes, mut is_stored) = (FuturesUnordered::new(), Vec::new(), false);
+    let mut calls = FuturesUnordered::new();
+    let mut causes = Vec::new();
+    let mut is_stored = false;
     loop {
         calls.extend(untried.next().map(append_at));
         match timeout(NEXT_AFTER, calls.next()).await {

@@ -96,7 +96,8 @@ impl Recorder {
         server: String,
     ) -> impl Future<Output = ()> + Send + use<> {
         self.0.is_started.store(!env.is_simulated, Relaxed);
-        let (recorder, clock) = (self.clone(), env.clock.clone());
+        let recorder = self.clone();
+        let clock = env.clock.clone();
         let listener: Arc<Listener> =
             Arc::new(move |attempt| recorder.record(record_of(attempt, clock.now_ms())));
         env.local.attempts.listen(&listener);
@@ -108,7 +109,8 @@ impl Recorder {
     }
 
     async fn send(self, env: Env, meta: MetaClient, server: String) {
-        let (mut due, mut first) = (Instant::now(), 0);
+        let mut due = Instant::now();
+        let mut first = 0;
         loop {
             let is_due = Instant::now() >= due || self.0.is_flushing.load(Relaxed);
             let (mut records, count, is_empty) = {

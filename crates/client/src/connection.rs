@@ -114,7 +114,8 @@ impl Connection {
     /// Reads the next reply, and returns its elements in order, without nulls. An error reply becomes an error with its text.
     pub async fn elements(&mut self) -> io::Result<Vec<Element>> {
         // Each open array has the number of its elements that are still to come.
-        let (mut elements, mut open) = (Vec::new(), vec![1]);
+        let mut elements = Vec::new();
+        let mut open = vec![1];
         for _ in 0..ELEMENTS_MAX {
             while open.pop_if(|left| *left <= 0).is_some() {}
             let Some(depth) = open.len().checked_sub(1) else { return Ok(elements) };

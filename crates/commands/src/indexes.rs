@@ -222,11 +222,15 @@ pub fn answer_home(kv: &mut dyn ReadView, mut request: &[u8], now_ms: u64) -> Ve
         let changed = Vec::from_iter(
             std::iter::from_fn(|| wire::take_bytes(&mut request).ok()).map(Bytes::copy_from_slice),
         );
-        let (catalog, admitted, elapsed) = (Catalog::read(kv)?, kv.admit_keys(&|_| false)?, kv.stopwatch());
+        let catalog = Catalog::read(kv)?;
+        let admitted = kv.admit_keys(&|_| false)?;
+        let elapsed = kv.stopwatch();
         let is_late = |work| work > ATOMIC_WORK_MAX || elapsed() > ATOMIC_TIME_MAX;
-        let (db, inquiry) = (kv.databases().stored(0), wrapped_inquiry(&args)?);
+        let db = kv.databases().stored(0);
+        let inquiry = wrapped_inquiry(&args)?;
         let answered = past_marks(kv, now_ms, &is_late, &|kv| {
-            let (slots, allowance) = (&admitted.slots, Allowance::new(&is_late));
+            let slots = &admitted.slots;
+            let allowance = Allowance::new(&is_late);
             Ok(inquiry
                 .answer(&mut Context { kv, db, slots, excluded: &changed, now_ms, allowance }, &catalog))
         });
@@ -262,12 +266,14 @@ pub fn alter(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 pub fn add_alias(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (alias, name) = (args.at(0)?, args.at(1)?);
+    let alias = args.at(0)?;
+    let name = args.at(1)?;
     define(kv, cx, |catalog| catalog.set_alias(alias, name, false))
 }
 
 pub fn update_alias(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (alias, name) = (args.at(0)?, args.at(1)?);
+    let alias = args.at(0)?;
+    let name = args.at(1)?;
     define(kv, cx, |catalog| catalog.set_alias(alias, name, true))
 }
 
@@ -326,7 +332,9 @@ pub fn purge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let slot = |at| {
         u16::try_from(args.int(at)?).ok().filter(|it| *it <= SLOT_COUNT).ok_or(CommandError::InvalidSlot)
     };
-    let (first, end, catalog) = (slot(1)?, slot(2)?, catalog(kv, cx)?);
+    let first = slot(1)?;
+    let end = slot(2)?;
+    let catalog = catalog(kv, cx)?;
     let index = catalog.index(args.at(0)?).ok();
     kv.admit_keys(&|key| index.is_some_and(|index| index.definition.covers(key)))?;
     let index = index.ok_or(Error::UnknownIndex)?;

@@ -146,11 +146,13 @@ impl<'a> Task<'a> {
     /// means that these shards are exhausted.
     fn scan(&self, kv: &mut dyn ReadView, cx: &Cx) -> Result<Reply, CommandError> {
         let args = Args::new(&self.args);
-        let (name, cursor) = (args.at(0)?, Cursor::parse(args.at(1)?)?);
+        let name = args.at(0)?;
+        let cursor = Cursor::parse(args.at(1)?)?;
         let Options { count, names_only, .. } = Options::of_elements(args.from(2), Type::Hash)?;
         let width = if names_only { 1 } else { 2 };
         let mut shards = self.shards.iter().filter(|slot| slot.number() >= cursor.slot).peekable();
-        let (mut found, mut visited) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut visited = 0;
         while let Some(&slot) = shards.next() {
             let key = shard_key(slot, name);
             if Reader::new(kv, cx.db, cx.now_ms).lookup(&key)?.is_none() {

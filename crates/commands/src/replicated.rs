@@ -30,7 +30,8 @@ pub fn execute(spec: &Spec, kv: &mut dyn WriteView, args: &[&[u8]], cx: &Cx) -> 
     if let (Id::Lrem, &[key, b"-9223372036854775808", element]) = (spec.id, args) {
         return execute(spec, kv, &[key, b"0", element], cx);
     }
-    let (cx, args) = (Cx { now_ms: time_for(spec, kv, args, cx)?, ..*cx }, Args::new(args));
+    let cx = Cx { now_ms: time_for(spec, kv, args, cx)?, ..*cx };
+    let args = Args::new(args);
     let write: WriteFn = match spec.handler() {
         _ if spec.id == Id::Xadd => stream::recorded_xadd,
         _ if spec.id == Id::Xtrim => stream::recorded_xtrim,

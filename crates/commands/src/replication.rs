@@ -35,7 +35,8 @@ impl Progress {
             Some(&Reply::Int(n)) => u64::try_from(n).ok(),
             _ => None,
         };
-        let (index, replicas) = (number(0)?, number(1)?);
+        let index = number(0)?;
+        let replicas = number(1)?;
         Some(Self { index, replicas, local: number(2)? > 0, durable: number(3)? > 0 })
     }
 }

@@ -91,7 +91,8 @@ fn channel_to(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-        let (env, target) = (env.clone(), target.clone());
+        let env = env.clone();
+        let target = target.clone();
         async move {
             env.security
                 .dial(&*env.net, &*env.entropy, &target, role)
@@ -174,7 +175,8 @@ pub async fn serve_in(
     let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
         let env = env.clone();
         async move {
-            let (address, attempts) = (accepted.peer, env.local.attempts);
+            let address = accepted.peer;
+            let attempts = env.local.attempts;
             let (io, caller) =
                 env.security.accept(&*env.entropy, &env.clock, &attempts, accepted, is_on_loopback).await?;
             let end = caller.is_stranger().then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));

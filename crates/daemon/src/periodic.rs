@@ -8,7 +8,8 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Sleeps until the next multiple of `period`, and so for at most that long.
 pub fn next_tick(period: Duration) -> Sleep {
-    let (epoch, now) = (*EPOCH, Instant::now());
+    let epoch = *EPOCH;
+    let now = Instant::now();
     let passed = now.duration_since(epoch).as_nanos() % period.as_nanos();
     sleep_until(now + (period - Duration::from_nanos(passed as u64)))
 }

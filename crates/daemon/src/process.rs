@@ -114,7 +114,8 @@ pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
 /// Cancels `stop` at the first SIGTERM or SIGINT. A second signal exits the process at once, without a
 /// graceful shutdown.
 pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::spawn(async move {
         let mut either = async || {
             tokio::select! {

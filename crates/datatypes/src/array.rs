@@ -72,7 +72,8 @@ impl Array {
         end: u64,
         visit: &mut VisitElement<'_>,
     ) -> Result<(), StoreError> {
-        let (low, high) = (start.min(end), start.max(end).saturating_add(1).min(self.len));
+        let low = start.min(end);
+        let high = start.max(end).saturating_add(1).min(self.len);
         let visit = &mut |stored: &[u8], value: &[u8]| {
             visit(stored.last_chunk().map_or(0, |index| u64::from_be_bytes(*index)), value)
         };
@@ -119,7 +120,8 @@ impl<'kv> Keyspace<'kv> {
     /// checked the type.
     pub fn edit_array(&mut self, entry: Entry) -> Result<ArrayEdit<'_, 'kv>, StoreError> {
         let Some(record) = entry.live() else { return self.create_array(entry, None) };
-        let (array, expiry_ms) = (Array::under(record, entry.head())?, record.expiry_ms);
+        let array = Array::under(record, entry.head())?;
+        let expiry_ms = record.expiry_ms;
         Ok(ArrayEdit { keyspace: self, entry, expiry_ms, array })
     }
 
@@ -162,8 +164,11 @@ impl ArrayEdit<'_, '_> {
 
     /// Deletes the elements at these indices, and returns their number.
     pub fn remove(&mut self, indices: RangeInclusive<u64>) -> Result<u64, StoreError> {
-        let (low, high, array) = (*indices.start(), *indices.end(), self.array);
-        let (mut count, mut first) = (0, Vec::new());
+        let low = *indices.start();
+        let high = *indices.end();
+        let array = self.array;
+        let mut count = 0;
+        let mut first = Vec::new();
         if low == high {
             first.extend(self.get(low)?.map(|_| low));
             count = first.len() as u64;

@@ -50,7 +50,8 @@ pub fn count_all(bytes: &[u8]) -> u64 {
 
 /// Returns the position of the first bit in `range` that equals `bit`. The range must lie within `bytes`.
 pub fn find(bytes: &[u8], range: BitRange, bit: bool) -> Option<u64> {
-    let (first, last) = (range.first_byte(), range.last_byte());
+    let first = range.first_byte();
+    let last = range.last_byte();
     // To find a zero bit, invert each byte and search for a one bit.
     let flip = if bit { 0 } else { 0xFF };
     let hit = |at: usize, mask: u8| match (bytes[at] ^ flip) & mask {

@@ -15,8 +15,10 @@ type Collection = (u16, u8, u64);
 /// other.
 pub fn check_invariants(kv: &MemKv) {
     let mut counts: BTreeMap<(u8, u16), u64> = BTreeMap::new();
-    let (mut indexed, mut expiring) = (Vec::new(), Vec::new());
-    let (mut listed, mut displaced) = (Vec::new(), Vec::new());
+    let mut indexed = Vec::new();
+    let mut expiring = Vec::new();
+    let mut listed = Vec::new();
+    let mut displaced = Vec::new();
     let mut named: BTreeMap<Collection, u64> = BTreeMap::new();
     let mut stored_parts: BTreeMap<Collection, u64> = BTreeMap::new();
     for (stored, value) in kv.pairs() {

@@ -45,7 +45,8 @@ pub fn advance(kv: &mut dyn WriteView, mut cursor: Bytes, now_ms: u64) -> Result
         return Ok(Bytes::from_static(END));
     }
     let first = key::slot_of_stored(&cursor).map_or(0, |slot| slot.number());
-    let (slots, mut work) = (key::slots(first, SLOT_COUNT.min(first + SLICE_SLOTS)), 0);
+    let slots = key::slots(first, SLOT_COUNT.min(first + SLICE_SLOTS));
+    let mut work = 0;
     while work < SLICE_WORK && cursor[..] < slots.to[..] {
         let due;
         (cursor, due) = search(kv, (&cursor[..]).max(&slots.from[..]), &slots.to, now_ms, &mut work)?;
@@ -111,7 +112,9 @@ fn inline(
     work: &mut usize,
 ) -> Result<Option<Bytes>, StoreError> {
     let Some(large) = Large::of(record, head)? else { return Ok(None) };
-    let (mut small, format, mut fits) = (Small::new(), kv.format(), true);
+    let mut small = Small::new();
+    let format = kv.format();
+    let mut fits = true;
     *work += SEEK_WORK;
     large.scan_parts(kv, 0, &mut |part| {
         let bytes = part.name.len() + part.value.len();

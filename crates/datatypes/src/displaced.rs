@@ -44,7 +44,8 @@ pub(crate) fn key_of(parts: &Parts) -> Bytes {
 
 /// Returns all displaced values, in the order of their parts.
 pub fn all(kv: &mut dyn Kv) -> Result<Vec<Displaced>, StoreError> {
-    let (range, mut all) = (System::Displaced.range(), Vec::new());
+    let range = System::Displaced.range();
+    let mut all = Vec::new();
     kv.scan(&range.from, &range.to, &mut |stored, head| {
         all.push(Displaced::parse(stored, head));
         ControlFlow::Continue(())

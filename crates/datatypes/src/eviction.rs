@@ -90,7 +90,8 @@ impl Sweep {
                 Some(entry) => Step::Take(Candidate { head: entry.head, expiry_ms: Some(entry.when_ms) }),
                 None => Step::Pass,
             })?;
-        let (mut sample, mut passed) = (Vec::with_capacity(listed.len()), 0);
+        let mut sample = Vec::with_capacity(listed.len());
+        let mut passed = 0;
         for Candidate { head, expiry_ms: listed_ms } in listed {
             let Some((at, when_ms)) = key::parse_head(&head).zip(listed_ms) else { continue };
             let is_hidden = kv.is_withheld(&head);
@@ -121,7 +122,8 @@ impl Sweep {
         judge: &dyn Fn(&[u8], &[u8]) -> Step,
     ) -> Result<Vec<Candidate>, StoreError> {
         let start = std::mem::take(&mut self.0).max(range.from.to_vec());
-        let (mut sample, mut work) = (Vec::new(), 0);
+        let mut sample = Vec::new();
+        let mut work = 0;
         for (from, to) in [(&start[..], &range.to[..]), (&range.from[..], &start[..])] {
             let mut next = Some(from.to_vec());
             while let Some(from) = next.take() {

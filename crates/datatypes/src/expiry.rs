@@ -43,7 +43,9 @@ struct Work {
 /// Deletes up to `limit` keys and hash fields that have expired at `now_ms`; fewer if names or values are
 /// long.
 pub fn active_expire(kv: &mut dyn WriteView, now_ms: u64, limit: usize) -> Result<Round, StoreError> {
-    let (mut round, mut work, mut written) = (Round::default(), 0, 0);
+    let mut round = Round::default();
+    let mut work = 0;
+    let mut written = 0;
     for entry in &expired_entries(kv, now_ms, limit)? {
         let done = expire(kv, entry, now_ms, limit - work)?;
         round.expired += done.expired;
@@ -84,7 +86,8 @@ pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
 }
 
 fn expired_entries(kv: &mut dyn Kv, now_ms: u64, limit: usize) -> Result<Vec<ExpiryKey>, StoreError> {
-    let (mut entries, mut names) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut names = 0;
     if limit == 0 {
         return Ok(entries);
     }

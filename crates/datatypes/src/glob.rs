@@ -26,7 +26,8 @@ pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Returns true if `text` matches `pattern` when the bytes of both are compared after `fold`.
 fn matches_with(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // The backtracking point: the pattern position after the last star, and the first text byte that the star
     // has not consumed.
     let mut retry: Option<(usize, usize)> = None;

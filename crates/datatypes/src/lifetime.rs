@@ -61,7 +61,9 @@ fn sample(
     let Some(counts) = kv.key_counts(counted) else { return Ok(Sample::default()) };
     let count_of = |slot: Slot| u64::from(counts[usize::from(slot.number())]);
     let total: u64 = slots.iter().map(count_of).sum();
-    let (mut passed, mut taken, mut sample) = (0, 0, Sample { total, ..Sample::default() });
+    let mut passed = 0;
+    let mut taken = 0;
+    let mut sample = Sample { total, ..Sample::default() };
     for slot in slots.iter().filter(|&slot| count_of(slot) > 0) {
         passed += count_of(slot);
         let quota = passed * total.min(SAMPLES) / total;
@@ -83,7 +85,9 @@ fn sample_slot(
     sample: &mut Sample,
 ) -> Result<(), StoreError> {
     let range = key::heads_of_slot(slot, db);
-    let (mut found, mut passed, mut failed) = (0, 0, None);
+    let mut found = 0;
+    let mut passed = 0;
+    let mut failed = None;
     kv.scan(&range.from, &range.to, &mut |_, value| {
         passed += 1;
         match measure(value) {

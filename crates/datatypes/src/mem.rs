@@ -244,7 +244,8 @@ impl Savepoints for MemKv {
     fn roll_back(&mut self) {
         let mark = self.savepoints.pop().expect("a savepoint exists");
         let undo = self.undo.as_mut().expect("savepoints are used only inside a transaction");
-        let (changes, counts) = (undo.changes.split_off(mark.changes), undo.counts.split_off(mark.counts));
+        let changes = undo.changes.split_off(mark.changes);
+        let counts = undo.counts.split_off(mark.counts);
         self.undo(Undo { changes, counts });
     }
 }

@@ -55,7 +55,8 @@ impl Renumbering<'_> {
         let Some(first) = key::slot_of_stored(&from).filter(|_| self.from != self.to) else {
             return vec![(from, to)];
         };
-        let (last, owned) = (key::slot_of_stored(&to), Bytes::copy_from_slice);
+        let last = key::slot_of_stored(&to);
+        let owned = Bytes::copy_from_slice;
         let is_first_cut = from.len() > size_of::<u16>();
         let whole = key::slots(
             first.number() + u16::from(is_first_cut),
@@ -65,7 +66,8 @@ impl Renumbering<'_> {
             Vec::from_iter((whole.from < whole.to).then(|| (owned(&whole.from), owned(&whole.to))));
         let cut = last.into_iter().chain((is_first_cut && last != Some(first)).then_some(first));
         for range in cut.flat_map(|slot| (0..=u8::MAX).map(move |db| key::database_in_slot(slot, db))) {
-            let (start, end) = ((&from[..]).max(&range.from[..]), (&to[..]).min(&range.to[..]));
+            let start = (&from[..]).max(&range.from[..]);
+            let end = (&to[..]).min(&range.to[..]);
             ranges.extend((start < end).then(|| (self.key(owned(start)), self.key(owned(end)))));
         }
         ranges
@@ -170,7 +172,10 @@ pub fn forget_expiries(
     slots: &SlotSet,
     from: &[u8],
 ) -> Result<Option<Bytes>, StoreError> {
-    let (all, mut entries, mut work, mut next) = (key::expiry_all(), Vec::new(), 0, None);
+    let all = key::expiry_all();
+    let mut entries = Vec::new();
+    let mut work = 0;
+    let mut next = None;
     kv.scan(from.max(&all.from[..]), &all.to, &mut |stored, _| {
         if work >= INDEX_ENTRIES_MAX {
             next = Some(Bytes::copy_from_slice(stored));

@@ -63,8 +63,11 @@ impl Staged {
 
     /// Returns the ranges to delete instead of `from <= key < to`. Some may be empty.
     pub fn deletions(&self, from: &[u8], to: &[u8]) -> Vec<(Bytes, Bytes)> {
-        let (original, copy, owned) = (self.original(), self.copy(), Bytes::copy_from_slice);
-        let (first, end) = (from.max(&original.from[..]), to.min(&original.to[..]));
+        let original = self.original();
+        let copy = self.copy();
+        let owned = Bytes::copy_from_slice;
+        let first = from.max(&original.from[..]);
+        let end = to.min(&original.to[..]);
         let around =
             [(owned(from), owned(to.min(&copy.from[..]))), (owned(from.max(&copy.to[..])), owned(to))];
         around.into_iter().chain((first < end).then(|| (self.in_copy(first), self.in_copy(end)))).collect()
@@ -77,7 +80,8 @@ impl Staged {
 
     /// Returns the value if its key is still in the slot of the copy.
     fn value(&self, kv: &mut dyn KvMut) -> Result<Option<Displaced>, StoreError> {
-        let (parts, slot) = (self.original(), key::slot_of_head(&self.copy().from));
+        let parts = self.original();
+        let slot = key::slot_of_head(&self.copy().from);
         let head = kv.get(&displaced::key_of(&parts))?.filter(|head| key::slot_of_head(head) == slot);
         Ok(head.map(|head| Displaced { parts, head }))
     }
@@ -89,7 +93,8 @@ impl Staged {
         value: &Displaced,
         room: &mut usize,
     ) -> Result<Option<Self>, StoreError> {
-        let (mut parts, mut next) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut next = None;
         kv.scan(&self.cursor, &value.parts.to, &mut |part, contents| {
             if *room == 0 {
                 next = Some(part.to_vec());
@@ -211,7 +216,8 @@ impl Search {
                 ControlFlow::Continue(())
             })?;
         }
-        let (first, mut values) = (Vec::from_iter(self.found.iter().take(VALUES_MAX).cloned()), Vec::new());
+        let first = Vec::from_iter(self.found.iter().take(VALUES_MAX).cloned());
+        let mut values = Vec::new();
         for stored in first {
             let value =
                 kv.get(&stored)?.map(|head| Displaced::parse(&stored, &head).ok_or(DAMAGED)).transpose()?;

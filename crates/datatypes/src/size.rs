@@ -38,7 +38,8 @@ pub fn stored_bytes(
         Type::String | Type::Json | Type::Bloom => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
         Type::SortedSet if large.pages().is_some() => {
-            let (mut seen, mut bytes) = (0, 0);
+            let mut seen = 0;
+            let mut bytes = 0;
             large.scan(kv, 0, &mut |_, member, _| {
                 (seen, bytes) = (seen + 1, bytes + MEMBER_OVERHEAD_BYTES + 2 * member.len() as u64);
                 if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -65,7 +66,8 @@ pub fn stored_bytes(
 
 /// Estimates the total bytes of about `len` pairs in a key range by measuring the first `samples` pairs.
 fn measure(kv: &mut dyn Kv, from: &[u8], to: &[u8], samples: u64, len: u64) -> Result<u64, StoreError> {
-    let (mut seen, mut bytes) = (0u64, 0u64);
+    let mut seen = 0u64;
+    let mut bytes = 0u64;
     kv.scan(from, to, &mut |stored, value| {
         seen += 1;
         bytes += (stored.len() + value.len()) as u64;

@@ -73,7 +73,8 @@ pub fn walk(
     now_ms: u64,
     visit: &mut VisitStored<'_>,
 ) -> Result<(), StoreError> {
-    let (counts, end) = (kv.key_counts(db), range.end.min(SLOT_COUNT));
+    let counts = kv.key_counts(db);
+    let end = range.end.min(SLOT_COUNT);
     let used = |number: u16| {
         let has_keys = counts.as_ref().is_none_or(|counts| counts[usize::from(number)] > 0);
         Slot::new(number).filter(|&slot| has_keys && slots.contains(slot))
@@ -82,14 +83,16 @@ pub fn walk(
     while let Some(slot) = (next..end).find_map(used) {
         let mut from = KeyBuf::from_slice(&key::heads_of_slot(slot, db).from);
         from.extend_from_slice(if slot.number() == range.start { first } else { b"" });
-        let (mut last, run_end) = (slot, end.min(slot.number() + RUN_SLOTS_MAX));
+        let mut last = slot;
+        let run_end = end.min(slot.number() + RUN_SLOTS_MAX);
         while let Some(near) =
             (last.number() + 1..run_end.min(last.number() + 2 + GAP_SLOTS_MAX)).find_map(used)
         {
             last = near;
         }
         next = last.number() + 1;
-        let (mut others, mut outcome) = (0, None);
+        let mut others = 0;
+        let mut outcome = None;
         kv.scan(&from, &key::heads_of_slot(last, db).to, &mut |stored, value| {
             let Some(head) =
                 key::parse_head(stored).filter(|head| head.db == db && slots.contains(head.slot))
@@ -177,7 +180,9 @@ fn key_counts(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<u64>, Stor
 }
 
 fn count_by_scanning(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<u64, StoreError> {
-    let (mut from, mut count, mut failed) = (first, 0, None);
+    let mut from = first;
+    let mut count = 0;
+    let mut failed = None;
     let expires = |value: &[u8]| record::peek(value).map(|(_, expiry_ms)| expiry_ms.is_some());
     while let Some(slot) = next_used_slot(kv, from, last + 1, database::counted_by(db))? {
         let range = key::heads_of_slot(slot, database::counted_by(db));
@@ -253,7 +258,9 @@ pub fn flush_all(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> 
 /// deletes. Otherwise it takes one for each range of slots, or one for each slot if other databases have keys
 /// in the range.
 pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
-    let (mut emptied, mut used, mut removed) = (Vec::new(), BTreeSet::new(), 0);
+    let mut emptied = Vec::new();
+    let mut used = BTreeSet::new();
+    let mut removed = 0;
     for &db in flushed {
         for counted in [db, database::expiring_of(db)] {
             let counts = key_counts(kv, slots, counted)?;
@@ -305,7 +312,8 @@ fn remove_pairs(
 ) -> Result<(), StoreError> {
     let others: Vec<u8> = database::all().filter(|db| !flushed.contains(db)).collect();
     for (first, last) in ranges {
-        let (range, mut is_shared) = (SlotSet::from_ranges([(first, last)]), false);
+        let range = SlotSet::from_ranges([(first, last)]);
+        let mut is_shared = false;
         for &db in &others {
             is_shared |= !used_slots(kv, &range, db)?.is_empty();
         }
@@ -332,7 +340,8 @@ pub fn used_slots(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<Slot>,
     if let Some(counts) = kv.key_counts(db) {
         return Ok(slots.iter().filter(|slot| counts[usize::from(slot.number())] > 0).collect());
     }
-    let (mut used, mut from) = (Vec::new(), 0);
+    let mut used = Vec::new();
+    let mut from = 0;
     while let Some(slot) = next_used_slot_of(kv, slots, from, SLOT_COUNT, db)? {
         used.push(slot);
         from = slot.number() + 1;
@@ -347,7 +356,8 @@ const INDEX_ENTRIES_MAX: usize = 10_000;
 
 fn remove_from_index(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
     let is_flushed = |(slot, db)| flushed.contains(&db) && slots.contains(slot);
-    let (mut entries, mut seen) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut seen = 0;
     let all = key::expiry_all();
     kv.scan(&all.from, &all.to, &mut |stored, _| {
         if key::expiry_place(stored).is_some_and(is_flushed) {

@@ -70,7 +70,8 @@ impl Text {
 
     /// Returns the bytes in `range`, as far as the string has them, in the buffers of the store.
     pub fn pieces(&self, kv: &mut dyn Kv, range: Range<usize>) -> Result<Vec<Bytes>, StoreError> {
-        let (range, mut pieces) = (self.clamp(range), Vec::new());
+        let range = self.clamp(range);
+        let mut pieces = Vec::new();
         match self {
             Self::Whole(bytes) => pieces.push(bytes.slice(range)),
             Self::Chunked(chunks) => {

@@ -33,7 +33,9 @@ impl Checkup {
         let last = self.state.borrow().last.clone().map(|(began, report)| (began.elapsed(), report));
         let is_due = last.as_ref().is_none_or(|(age, _)| *age > age_max);
         if is_due && self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_running, true)) {
-            let (admin, state, access) = (self.admin.clone(), self.state.clone(), access.clone());
+            let admin = self.admin.clone();
+            let state = self.state.clone();
+            let access = access.clone();
             tokio::spawn(async move {
                 let began = Instant::now();
                 let collected = Collected::ask(&admin, &access, ArchiveCheck::Last).await;

@@ -179,7 +179,8 @@ async fn watch_metas(admin: &Admin) -> Vec<MetaNodeReply> {
 /// heartbeats are merely older than their leaders', nor an unreachable replica from one whose leader is new.
 async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
     let first = admin.health().await.ok()?;
-    let (mut health, deadline) = (first.clone(), Instant::now() + CATCH_UP_TIME);
+    let mut health = first.clone();
+    let deadline = Instant::now() + CATCH_UP_TIME;
     loop {
         let behind = health.behind(&first);
         if behind.is_empty() && !health.has_unreached() || Instant::now() >= deadline {

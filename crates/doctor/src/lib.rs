@@ -84,7 +84,8 @@ impl Report {
     pub fn of(mut findings: Vec<Finding>) -> Self {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
-        let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
+        let errors = count(Severity::Error);
+        let warnings = count(Severity::Warning);
         let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
         let unchecked = unknown.map(|finding| finding.check).collect::<BTreeSet<_>>().len();
         let notices = count(Severity::Notice);

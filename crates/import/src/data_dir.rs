@@ -24,7 +24,8 @@ const FILE_CLOCK_LAG_MS: u64 = 20;
 
 /// Returns the files in `dir` that have the server's latest data.
 pub(crate) fn choose(dir: &Path) -> anyhow::Result<FileSet> {
-    let (mut dumps, mut logs) = (Vec::new(), Vec::new());
+    let mut dumps = Vec::new();
+    let mut logs = Vec::new();
     for path in manifest::entries(dir)?.into_iter().filter(|path| !manifest::is_unfinished(path)) {
         let name = plain_name(&path);
         if path.is_file() {
@@ -52,12 +53,14 @@ pub(crate) fn choose(dir: &Path) -> anyhow::Result<FileSet> {
 
 /// Returns the one to import of an RDB file and append-only data, with the reason.
 fn later(dump: FileSet, log: FileSet) -> (FileSet, String) {
-    let (dump_ms, log_ms) = (modified_ms(&dump.files), modified_ms(&log.files));
+    let dump_ms = modified_ms(&dump.files);
+    let log_ms = modified_ms(&log.files);
     // A copy can give a file a later time, so the time that the dump states counts too.
     let stated_s =
         Input::open(&dump.path, &std::env::temp_dir()).ok().and_then(|input| source::saved_s(&input));
     let stated_ms = stated_s.map(|stated_s| stated_s.saturating_mul(1000));
-    let (saved, written) = (time(stated_ms.unwrap_or(dump_ms)), time(log_ms));
+    let saved = time(stated_ms.unwrap_or(dump_ms));
+    let written = time(log_ms);
     if dump_ms > log_ms && stated_ms.is_some_and(|stated_ms| stated_ms > log_ms + FILE_CLOCK_LAG_MS) {
         let other = log.path.display();
         let reason = format!("which was saved at {saved}, after the last write to {other} at {written}");

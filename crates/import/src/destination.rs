@@ -225,7 +225,8 @@ impl Destination {
         if !self.make_room(key, "a key of this name exists")? {
             return Ok(());
         }
-        let (mut queued, mut bytes) = (0, 0);
+        let mut queued = 0;
+        let mut bytes = 0;
         journal::add_elements(&key.name, &value, &mut |id, args| {
             self.connection.queue(&[&[id.spec().full_name.as_bytes()], args].concat());
             (queued, bytes) = (queued + 1, bytes + args.iter().map(|word| word.len()).sum::<usize>());

@@ -47,7 +47,8 @@ fn set_of(path: &Path, named: &[PathBuf]) -> anyhow::Result<FileSet> {
         );
         return FileSet::of_file(path);
     };
-    let (set, dir) = (FileSet::of_file(&manifest)?, manifest::parent(&manifest));
+    let set = FileSet::of_file(&manifest)?;
+    let dir = manifest::parent(&manifest);
     let is_named = |path: &Path| named.contains(&canonical(path));
     ensure!(
         is_named(&manifest) || is_named(dir) || set.files.iter().all(|file| is_named(file)),
@@ -61,7 +62,8 @@ fn set_of(path: &Path, named: &[PathBuf]) -> anyhow::Result<FileSet> {
 /// Returns the manifest beside `file` that lists it, or of whose directory it is a left-over.
 fn owner(file: &Path) -> Option<PathBuf> {
     let entries = manifest::entries(manifest::parent(file)).ok()?;
-    let (manifests, name) = (manifest::manifests(&entries), manifest::plain_name(file));
+    let manifests = manifest::manifests(&entries);
+    let name = manifest::plain_name(file);
     let lists = |path: &Path| Manifest::read(path).is_ok_and(|manifest| manifest.lists(&name));
     let is_left_over = name.contains(".base.") || name.contains(".incr.") || manifest::is_unfinished(file);
     let shares_name = |path: &Path| {

@@ -71,7 +71,8 @@ impl Input {
     /// Returns a reader of the unpacked content from its start. It tells `progress` the length of each piece that
     /// it takes from the file.
     pub fn content<'a>(&'a self, progress: &'a dyn Fn(u64)) -> io::Result<Box<dyn Read + 'a>> {
-        let (mut pass, mut magic) = (Pass { input: self, offset: 0, progress }, Vec::new());
+        let mut pass = Pass { input: self, offset: 0, progress };
+        let mut magic = Vec::new();
         pass.by_ref().take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
         let is_gzip = magic == GZIP_MAGIC;
         let bytes = io::Cursor::new(magic).chain(pass);

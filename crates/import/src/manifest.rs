@@ -80,7 +80,8 @@ pub(crate) struct Manifest {
 
 impl Manifest {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let (input, mut text) = (Input::open(path, &std::env::temp_dir())?, Vec::new());
+        let input = Input::open(path, &std::env::temp_dir())?;
+        let mut text = Vec::new();
         let read = input.content(&|_| {}).and_then(|all| all.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
         read.with_context(|| format!("cannot read {}", path.display()))?;
         let parsed = Self::parse(&String::from_utf8_lossy(&text));
@@ -126,7 +127,8 @@ impl Manifest {
     pub fn files(&self, path: &Path) -> anyhow::Result<Vec<PathBuf>> {
         const ADVICE: &str = "stop the server's writers, and copy the whole directory again";
         let has_bytes = |file: &Path| file.metadata().is_ok_and(|metadata| metadata.len() > 0);
-        let (shown, mut files) = (path.display(), Vec::new());
+        let shown = path.display();
+        let mut files = Vec::new();
         for name in self.needed() {
             let forms = [path.with_file_name(name), path.with_file_name(format!("{name}.gz"))];
             let file = forms.into_iter().find(|file| file.is_file());

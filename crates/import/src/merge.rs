@@ -76,7 +76,9 @@ pub fn preview(source: &dyn Records, destination: &mut Destination, now_ms: u64)
         }
         anyhow::Ok(())
     };
-    let (mut db, mut names, mut bytes) = (0, Vec::new(), 0);
+    let mut db = 0;
+    let mut names = Vec::new();
+    let mut bytes = 0;
     let (expired, _) = each_live_key(source, "comparing", now_ms, |key| {
         if key.db != db || names.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
             ask(db, std::mem::take(&mut names))?;
@@ -117,7 +119,8 @@ fn each_live_key(
     now_ms: u64,
     mut visit: impl FnMut(Key) -> anyhow::Result<()>,
 ) -> anyhow::Result<(u64, Covering)> {
-    let (mut expired, mut covering) = (0, Covering::default());
+    let mut expired = 0;
+    let mut covering = Covering::default();
     source.read(activity, &mut |record| {
         match record {
             Record::Key(key) if has_expired(&key, now_ms) => expired += 1,

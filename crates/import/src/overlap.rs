@@ -23,7 +23,8 @@ pub(crate) fn first(
     let names: Vec<_> = sources.iter().map(|(source, _)| source.name().to_owned()).collect();
     // A key is remembered by 128 bits of hash, which take less memory than its name.
     let hashers = [RandomState::new(), RandomState::new()];
-    let (mut owners, mut shared) = (HashMap::new(), None);
+    let mut owners = HashMap::new();
+    let mut shared = None;
     for (number, (source, replay)) in sources.iter_mut().enumerate() {
         if shared.is_some() || replay.slots().is_disjoint(&shared_slots) {
             continue;
@@ -35,7 +36,9 @@ pub(crate) fn first(
             {
                 let hash = hashers.each_ref().map(|hasher| hasher.hash_one((key.db, &key.name)));
                 shared = owners.insert(hash, number).filter(|&earlier| earlier != number).map(|earlier| {
-                    let (first, second, name) = (&names[earlier], &names[number], printable(&key.name));
+                    let first = &names[earlier];
+                    let second = &names[number];
+                    let name = printable(&key.name);
                     format!("{first} and {second} both have the key \"{name}\" in database {}", key.db)
                 });
             }

@@ -156,7 +156,9 @@ impl Replay {
 
     fn execute(&mut self, spec: &Spec, db: u8, args: &[&[u8]]) -> anyhow::Result<Reply> {
         self.executed += 1;
-        let (seed, protocol, limits) = (self.executed, Protocol::Resp2, EncodingLimits::DEFAULT);
+        let seed = self.executed;
+        let protocol = Protocol::Resp2;
+        let limits = EncodingLimits::DEFAULT;
         let cx = Cx {
             now_ms: self.now_ms,
             ttl_margin_ms: 0,

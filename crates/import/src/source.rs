@@ -180,7 +180,8 @@ fn read_file(buffer: &mut Buffer<'_>, place: Place, visit: &mut Visit<'_>) -> an
 fn skip_trailer(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<()> {
     /// The number of bytes that are searched twice, so that no sign of data is cut by the end of the buffer.
     const OVERLAP_BYTES: usize = 8;
-    let (end, rest) = (buffer.offset, buffer.unconsumed());
+    let end = buffer.offset;
+    let rest = buffer.unconsumed();
     if rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
         return Ok(());
     }
@@ -259,7 +260,9 @@ fn explain(error: &FileError, buffer: &Buffer<'_>) -> anyhow::Error {
 /// Reads commands up to the end of the file. Returns false if the file ends in the middle of a command or a
 /// transaction, which is then dropped, as Redis drops it.
 fn read_commands(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<bool> {
-    let (mut decoder, mut db, mut transaction) = (Decoder::default(), 0, None::<Vec<Record>>);
+    let mut decoder = Decoder::default();
+    let mut db = 0;
+    let mut transaction = None::<Vec<Record>>;
     while let Some(words) = next_command(buffer, &mut decoder)? {
         match &words[..] {
             [] => {}

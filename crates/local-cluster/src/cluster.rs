@@ -290,7 +290,8 @@ impl LocalCluster {
     }
 
     fn warnings(&self, topology: &Topology, is_denied: bool) -> Vec<String> {
-        let (dir, bind) = (self.dir.display(), &self.config.bind);
+        let dir = self.dir.display();
+        let bind = &self.config.bind;
         let missing = match self.config.bootstrap {
             Bootstrap::Auto => topology.missing(),
             Bootstrap::Manual => Vec::new(),
@@ -446,7 +447,8 @@ async fn reserve_layout(config: &Config, dir: &Path) -> anyhow::Result<(Layout, 
     let time_limit = if known.members.is_empty() { Duration::ZERO } else { config.port_timeout };
     let deadline = Instant::now() + time_limit;
     loop {
-        let (mut layout, mut ports) = (known.clone(), Ports::default());
+        let mut layout = known.clone();
+        let mut ports = Ports::default();
         match layout.grow(config, &mut ports) {
             Ok(()) => return Ok((layout, ports)),
             Err(error) if Instant::now() >= deadline => return Err(error),

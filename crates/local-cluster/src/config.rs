@@ -125,7 +125,8 @@ impl Config {
     /// Requires TLS between all members. Issues a new certificate for each role and one named `client`, from an
     /// authority that is created at the first start.
     pub fn with_tls(mut self) -> anyhow::Result<Self> {
-        let (dir, now_s) = (std::path::absolute(self.certificates())?, Env::real().clock.now_ms() / 1000);
+        let dir = std::path::absolute(self.certificates())?;
+        let now_s = Env::real().clock.now_ms() / 1000;
         let authority = Authority::open_or_create(&dir, now_s)?;
         let issue = |name: &str, role: Option<tls::Role>| {
             let mut subject = Subject { roles: role.into_iter().collect(), ..Subject::new(name, now_s) };

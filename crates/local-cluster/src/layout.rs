@@ -168,8 +168,9 @@ impl Layout {
         if self.members.is_empty() {
             return Ok(());
         }
-        let (meta, nodes, proxies) =
-            (self.count(Role::Meta), self.count(Role::Storage), self.count(Role::Proxy));
+        let meta = self.count(Role::Meta);
+        let nodes = self.count(Role::Storage);
+        let proxies = self.count(Role::Proxy);
         let dir = config.dir.display();
         if self.servers {
             let fits = config.servers && config.nodes == nodes;

@@ -85,7 +85,8 @@ async fn measure(durability: Durability, groups: u64) {
         first_write(raft).await;
     }
     leader.spawn(write(rafts.clone(), WARM_UP)).await.expect("warm");
-    let (cpu_before, begin) = (cpu(), Instant::now());
+    let cpu_before = cpu();
+    let begin = Instant::now();
     leader.spawn(write(rafts, ENTRIES)).await.expect("measured");
     print(durability, &groups.to_string(), cpu() - cpu_before, begin.elapsed() * groups as u32);
 }
@@ -112,7 +113,8 @@ fn measure_floor(durability: Durability) {
         followers.iter_mut().for_each(|stream| stream.read_exact(&mut [0; ANSWER_BYTES]).expect("answered"));
     };
     (0..WARM_UP).for_each(|_| replicate());
-    let (cpu_before, begin) = (cpu(), Instant::now());
+    let cpu_before = cpu();
+    let begin = Instant::now();
     (0..ENTRIES).for_each(|_| replicate());
     print(durability, "without Raft", cpu() - cpu_before, begin.elapsed());
 }

@@ -79,7 +79,8 @@ async fn is_pausing<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> bool {
 
 /// Returns true if a leader pauses after its quorum has been silent for `silence`.
 fn falls_in_pause(silence: Duration, lease: Duration) -> bool {
-    let (leases, pause) = (silence.as_millis() / lease.as_millis(), u128::from(PAUSE_LEASES));
+    let leases = silence.as_millis() / lease.as_millis();
+    let pause = u128::from(PAUSE_LEASES);
     (1..=pause).contains(&(leases % (2 * pause)))
 }
 

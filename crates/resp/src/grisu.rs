@@ -17,13 +17,16 @@ const FRACTION_BITS_MAX: i32 = 60;
 
 /// Returns the digits of a finite, positive double as an integer, and the power of ten to multiply them by.
 pub fn digits(value: f64) -> (u64, i32) {
-    let (stored_exponent, fraction) = ((value.to_bits() >> 52) as i32, value.to_bits() & ((1 << 52) - 1));
+    let stored_exponent = (value.to_bits() >> 52) as i32;
+    let fraction = value.to_bits() & ((1 << 52) - 1);
     let significand = fraction | u64::from(stored_exponent > 0) << 52;
     let shift = significand.leading_zeros();
-    let (middle, exponent) = (significand << shift, stored_exponent.max(1) - 1075 - shift as i32);
+    let middle = significand << shift;
+    let exponent = stored_exponent.max(1) - 1075 - shift as i32;
     // The numbers within half a gap parse to this double. Below a power of two, the gap is half as wide.
     let half_gap = 1 << (shift - 1);
-    let (low, high) = (middle - (half_gap >> u32::from(fraction == 0)), middle + half_gap);
+    let low = middle - (half_gap >> u32::from(fraction == 0));
+    let high = middle + half_gap;
 
     let least = (f64::from(-FRACTION_BITS_MAX - 1 - exponent) * LOG10_2).ceil() as i32;
     let index = (least - POWER_FIRST + POWER_STEP - 1) / POWER_STEP;
@@ -41,11 +44,13 @@ pub fn digits(value: f64) -> (u64, i32) {
 /// Takes the digits of `high` until they are not below `low`, and then moves the last one towards `middle`. Returns them
 /// with the power of ten of the last one.
 fn shortest_between([low, middle, high]: [u64; 3], fraction_bits: u32) -> (u64, i32) {
-    let (mut width, mut to_middle) = (high - low, high - middle);
+    let mut width = high - low;
+    let mut to_middle = high - middle;
     let mut place = (high >> fraction_bits).ilog10() as i32;
     // The value of one unit of the last digit, and the distance from the digits up to `high`.
     let mut unit = 10u64.pow(place as u32) << fraction_bits;
-    let (mut digits, mut rest) = (high / unit, high % unit);
+    let mut digits = high / unit;
+    let mut rest = high % unit;
     while rest > width || place < 0 && rest == width {
         if place > 0 {
             unit /= 10;

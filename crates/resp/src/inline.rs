@@ -26,7 +26,8 @@ pub fn split(line: &[u8], text: &mut Vec<u8>, ends: &mut Vec<u32>) -> Result<(),
 
 /// Splits `line` into unescaped arguments and returns them.
 pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Unbalanced> {
-    let (mut text, mut ends) = (Vec::new(), Vec::new());
+    let mut text = Vec::new();
+    let mut ends = Vec::new();
     split(line, &mut text, &mut ends)?;
     let mut start = 0;
     let ends = ends.into_iter().map(|end| end as usize);

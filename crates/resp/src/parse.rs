@@ -60,7 +60,8 @@ fn check_depth(mut rest: &[u8]) -> Result<(), ParseError> {
         }
         *left -= 1;
         let Some(end) = memmem::find(rest, b"\r\n") else { break };
-        let (kind, number) = (rest[0], rest.get(1..end).and_then(parse_i64));
+        let kind = rest[0];
+        let number = rest.get(1..end).and_then(parse_i64);
         rest = &rest[end + 2..];
         match (kind, number) {
             (b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(', _) | (b'$' | b'*', Some(-1)) => {}

@@ -47,7 +47,9 @@ impl Loader<'_> {
         let estimate = |(copy, tails): (u64, u64)| 2 * copy + tails;
         let mut later: u64 = plan.groups().map(|group| estimate(plan.bytes_of(group))).sum();
         progress(Progress::Bytes { done: 0, total: later });
-        let (mut loaded, mut scripts, mut done) = (Loaded::default(), HashSet::new(), 0);
+        let mut loaded = Loaded::default();
+        let mut scripts = HashSet::new();
+        let mut done = 0;
         let mut catalog = (0, Bytes::new());
         for source in plan.groups() {
             let rebuilt = Arc::new(self.rebuild(source, done, done + later).await?);
@@ -66,7 +68,9 @@ impl Loader<'_> {
             let new = rebuilt.scripts()?.into_iter().filter(|script| scripts.insert(script.clone()));
             self.send_scripts(new.collect()).await?;
 
-            let (all_keys, keys, bytes) = (plan.keys_of(source), Cell::new(0), Cell::new(0));
+            let all_keys = plan.keys_of(source);
+            let keys = Cell::new(0);
+            let bytes = Cell::new(0);
             let count = |page_keys: u64, page_bytes: u64| {
                 keys.set(keys.get() + page_keys);
                 bytes.set(bytes.get() + page_bytes);
@@ -118,7 +122,8 @@ impl Loader<'_> {
     ) -> anyhow::Result<u64> {
         let pages = stream::try_unfold(Some(Vec::new()), async |from: Option<Vec<u8>>| {
             let Some(from) = from else { return anyhow::Ok(None) };
-            let (rebuilt, slots) = (rebuilt.clone(), slots.clone());
+            let rebuilt = rebuilt.clone();
+            let slots = slots.clone();
             let Page { pairs, keys, next } = spawn_blocking(move || rebuilt.page(&slots, &from)).await??;
             Ok((!pairs.is_empty()).then_some(((pairs, keys), next)))
         });
@@ -136,7 +141,8 @@ impl Loader<'_> {
     /// Sends scripts to every group, because any of them may get the keys that a script is called with.
     async fn send_scripts(&self, mut scripts: Vec<Bytes>) -> anyhow::Result<()> {
         while !scripts.is_empty() {
-            let (mut load, mut bytes) = (RestoreLoad::default(), 0);
+            let mut load = RestoreLoad::default();
+            let mut bytes = 0;
             while let Some(script) = scripts.pop_if(|_| bytes < SCRIPT_BYTES) {
                 bytes += script.len();
                 load.scripts.push(script);

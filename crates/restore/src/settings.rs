@@ -56,7 +56,8 @@ pub(super) async fn add_namespaces(cluster: &Cluster, backup: &Namespaces) -> an
         if phase().await? == Some(Phase::Active) {
             continue;
         }
-        let (add, deadline) = (Command::AddNamespace { rule: rule.to_owned() }, Instant::now() + PATIENCE);
+        let add = Command::AddNamespace { rule: rule.to_owned() };
+        let deadline = Instant::now() + PATIENCE;
         cluster.apply(&add).await?;
         while phase().await? == Some(Phase::Adding) && Instant::now() < deadline {
             sleep(PAUSE).await;
@@ -71,7 +72,8 @@ pub(super) async fn add_namespaces(cluster: &Cluster, backup: &Namespaces) -> an
 
 /// Restores the settings that the backup changed and the cluster has not, and at least the backup's databases.
 async fn configure(cluster: &Cluster, backup: topology::Settings) -> anyhow::Result<()> {
-    let (own, defaults) = (cluster.state().await?.settings, topology::Settings::default().to_list());
+    let own = cluster.state().await?.settings;
+    let defaults = topology::Settings::default().to_list();
     let is_due = |((wanted, present), default): &((Setting, Setting), Setting)| match wanted {
         Setting::Databases(count) => *count > own.databases,
         _ => wanted != default && present == default,
@@ -114,7 +116,8 @@ pub(super) async fn restore(
 /// Returns the change that adds the users of a backup, and the names of those that the cluster already has with
 /// other rules, which it keeps. Only a default user that is still open to everyone is replaced.
 fn merge_users(own: &Users, backup: &Users) -> (UsersChange, Vec<String>) {
-    let (mut rules, mut kept) = (BTreeMap::new(), Vec::new());
+    let mut rules = BTreeMap::new();
+    let mut kept = Vec::new();
     for (name, user) in &backup.by_name {
         let is_open = |text: &str| {
             name == "default" && text.split(' ').filter(|word| *word != "sanitize-payload").eq(OPEN_RULES)

@@ -361,7 +361,8 @@ fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSet
 
 /// Ends a run and returns its reply, or the error for which its effects must be rolled back.
 fn reply(vm: &Vm, host: &dyn Host, ran: mlua::Result<RunResult>, name: &str) -> Result<Reply, ScriptError> {
-    let (stopped, result) = (vm.finish(), ran?);
+    let stopped = vm.finish();
+    let result = ran?;
     let place = result.as_ref().err().and_then(place);
     if let Some(why) = stopped {
         return Err(ScriptError::Stopped(Stopped { why, name: name.to_owned(), place }));
@@ -391,7 +392,8 @@ fn failure_text(failure: &Value) -> Vec<u8> {
 /// Returns the `source:line` position stored in a Lua error table.
 fn place(failure: &Value) -> Option<String> {
     let table = failure.as_table()?;
-    let (source, line) = (text(&field(table, "source"))?, text(&field(table, "line"))?);
+    let source = text(&field(table, "source"))?;
+    let line = text(&field(table, "line"))?;
     Some(format!("{}:{}", String::from_utf8_lossy(&source), String::from_utf8_lossy(&line)))
 }
 

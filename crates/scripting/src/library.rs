@@ -81,7 +81,8 @@ impl Library {
         if take_byte(&mut rest)? != FORMAT_VERSION {
             return Err(Malformed);
         }
-        let (name, code) = (text(&mut rest)?, text(&mut rest)?);
+        let name = text(&mut rest)?;
+        let code = text(&mut rest)?;
         let count = take_varint(&mut rest)?;
         let mut functions = Vec::new();
         for _ in 0..count {

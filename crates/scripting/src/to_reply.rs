@@ -115,7 +115,8 @@ impl<'a> Builder<'a> {
     }
 
     fn map(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
-        let (mut pairs, mut cursor) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut cursor = 0;
         while stack.push_next(table, &mut cursor) {
             pairs.push((self.value(stack, stack.top() - 1)?, self.value(stack, stack.top())?));
             stack.pop(2);
@@ -124,7 +125,8 @@ impl<'a> Builder<'a> {
     }
 
     fn set(&mut self, stack: &mut Stack<'_>, table: Slot) -> Built {
-        let (mut members, mut cursor) = (Vec::new(), 0);
+        let mut members = Vec::new();
+        let mut cursor = 0;
         while stack.push_next(table, &mut cursor) {
             members.push(self.value(stack, stack.top() - 1)?);
             stack.pop(2);

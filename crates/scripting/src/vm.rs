@@ -232,7 +232,8 @@ impl Vm {
         let interrupter = &self.state.interrupter;
         interrupter.begin_slice();
         let thread = coroutine.thread.take().ok_or(mlua::Error::CoroutineUnresumable)?;
-        let (mut has_ended, mut reply) = (false, None);
+        let mut has_ended = false;
+        let mut reply = None;
         let run = |stack: &mut Stack<'_>| {
             has_ended = stack.resume(1);
             if has_ended {
@@ -508,7 +509,8 @@ type Failed = (Value, Option<mlua::String>, Option<mlua::String>);
 fn explain(lua: &Lua, state: &RunState, (failure, here, name): Failed) -> Result<Value> {
     note_lack_of_memory(state, &failure);
     let known = |text: Option<mlua::String>| text.map(|text| text.to_string_lossy()).unwrap_or_default();
-    let (here, name) = (known(here), known(name));
+    let here = known(here);
+    let name = known(name);
     let words = match &failure {
         Value::Error(error) => Some(dialect::message(error)),
         Value::String(text) => text.to_str().ok().and_then(|text| dialect::translate(&text, &here, &name)),

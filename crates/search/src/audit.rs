@@ -95,13 +95,17 @@ impl Audit {
     }
 
     fn advance(&mut self, kv: &mut dyn ReadView) -> Result<Progress, Error> {
-        let (keys, db) = (self.index.keys(), kv.databases().stored(0));
+        let keys = self.index.keys();
+        let db = kv.databases().stored(0);
         let [from, to] = match self.phase {
             Phase::Documents => [0, SLOT_COUNT].map(|slot| keys.id_of(slot, b"")),
             Phase::Postings => [keys.postings(0, b""), after(&keys.partitions(u16::MAX))],
             Phase::Keys => [0, SLOT_COUNT].map(|slot| slot.to_be_bytes().into()),
         };
-        let (mut names, mut records, mut bytes, mut next) = (Vec::new(), 0, 0, None);
+        let mut names = Vec::new();
+        let mut records = 0;
+        let mut bytes = 0;
+        let mut next = None;
         kv.scan((&from).max(&self.next), &to, &mut |stored, value| {
             if records == STEP_RECORDS || bytes >= STEP_BYTES {
                 next = Some(stored.to_vec());
@@ -145,7 +149,8 @@ impl Audit {
     }
 
     fn check(&mut self, kv: &mut dyn ReadView, db: u8, name: Bytes) -> Result<Progress, Error> {
-        let (index, is_current) = (&self.index, self.slots.contains(slot_of(&name)));
+        let index = &self.index;
+        let is_current = self.slots.contains(slot_of(&name));
         if self.phase == Phase::Keys {
             let is_missing = is_current
                 && index.definition.covers(&name)

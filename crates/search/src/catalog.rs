@@ -76,8 +76,8 @@ impl Catalog {
         now_ms: u64,
         change: impl FnOnce(&mut Self) -> Result<(), Error>,
     ) -> Result<Bytes, Error> {
-        let (mut next, mut encoder) =
-            (Self { version: now_ms.max(self.version + 1), ..self.clone() }, Encoder::default());
+        let mut next = Self { version: now_ms.max(self.version + 1), ..self.clone() };
+        let mut encoder = Encoder::default();
         change(&mut next)?;
         encoder.number(FORMAT);
         next.put(&mut encoder);
@@ -88,7 +88,8 @@ impl Catalog {
     /// Stores a record, unless the store has that version or a later one. Deletes the indexes that it lacks, and makes all slots
     /// stale in those that ask for it.
     pub fn adopt(kv: &mut dyn KvMut, record: &Bytes) -> Result<(), StoreError> {
-        let (old, new) = (Self::read(kv)?, Self::decode(record)?);
+        let old = Self::read(kv)?;
+        let new = Self::decode(record)?;
         if new.version <= old.version {
             return Ok(());
         }
@@ -158,7 +159,8 @@ impl Catalog {
         }
         check_limit(self.indexes.len() + 1, INDEXES_MAX, "indexes")?;
         check_limit(self.next_id as usize, u32::MAX as usize - 1, "indexes that were ever created")?;
-        let (id, scans) = (self.next_id, (!definition.skips_initial_scan).into());
+        let id = self.next_id;
+        let scans = (!definition.skips_initial_scan).into();
         self.indexes.push(Index { id, text_version: text::VERSION, scans, definition: Arc::new(definition) });
         self.next_id += 1;
         Ok(())
@@ -234,7 +236,9 @@ impl Wire for Index {
     }
 
     fn take(decoder: &mut Decoder<'_>) -> Result<Self, StoreError> {
-        let (id, text_version, scans) = (decoder.number()?, decoder.number()?, decoder.number()?);
+        let id = decoder.number()?;
+        let text_version = decoder.number()?;
+        let scans = decoder.number()?;
         let definition = Definition::of_commands(&Vec::take(decoder)?).ok_or(CORRUPT)?;
         Ok(Self { id, text_version, scans, definition: Arc::new(definition) })
     }

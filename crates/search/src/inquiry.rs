@@ -109,7 +109,9 @@ pub enum Round {
 
 impl FromIterator<Answer> for Round {
     fn from_iter<I: IntoIterator<Item = Answer>>(answers: I) -> Self {
-        let (mut partials, mut stale, mut statistics) = (Vec::new(), 0usize, None::<Statistics>);
+        let mut partials = Vec::new();
+        let mut stale = 0usize;
+        let mut statistics = None::<Statistics>;
         for answer in answers {
             match answer {
                 Answer::Done(partial) => partials.push(partial),
@@ -211,7 +213,8 @@ impl Inquiry {
         now_ms: u64,
         allowance: Allowance<'_>,
     ) -> Result<Answer, Error> {
-        let (scratch, db) = (Index { id: u32::MAX, ..index.clone() }, kv.databases().stored(0));
+        let scratch = Index { id: u32::MAX, ..index.clone() };
+        let db = kv.databases().stored(0);
         keys.iter().try_for_each(|key| scratch.refresh(kv, db, key, crate::index::first_number(now_ms)))?;
         let mut cx = Context { kv, db, slots: &SlotSet::all(), excluded: &[], now_ms, allowance };
         self.answer_with(&mut cx, &Catalog::default(), &scratch, 0)
@@ -255,8 +258,10 @@ impl Inquiry {
         (protocol, elapsed_ms): (Protocol, f64),
         allowance: &mut Allowance<'_>,
     ) -> Result<Finished, Error> {
-        let (mut found, mut partials, mut contenders, mut names) =
-            (Found::default(), vec![], vec![], BTreeSet::new());
+        let mut found = Found::default();
+        let mut partials = vec![];
+        let mut contenders = vec![];
+        let mut names = BTreeSet::new();
         let mut described = Described { commands: Vec::new(), totals: Totals::default(), stale: 0 };
         for partial in partials {
             match partial.result {
@@ -294,7 +299,8 @@ impl Inquiry {
 fn tags_of(cx: &mut Context<'_>, index: &Index, name: &Bytes) -> Result<BTreeSet<Bytes>, Error> {
     let field = index.definition.field(name).filter(|field| matches!(field.kind, Kind::Tag { .. }));
     let field = field.ok_or(Error::BadArgument { option: name.into(), expected: "a TAG field" })?;
-    let (all, mut tags) = (Query::parse(b"*", &index.definition, &Syntax::default())?, BTreeSet::new());
+    let all = Query::parse(b"*", &index.definition, &Syntax::default())?;
+    let mut tags = BTreeSet::new();
     find(cx, index, &all, Wanted { scoring: None, document: true, keys: None }, &mut |_, hit| {
         if let Some(Content::Tags(own)) = hit.document.as_ref().and_then(|it| it.content(field.number)) {
             tags.extend(own.iter().map(|tag| Bytes::copy_from_slice(tag)));

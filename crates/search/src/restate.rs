@@ -112,7 +112,8 @@ impl Attribute {
 
 fn arguments_of(info: &Reply) -> Vec<Bytes> {
     let texts = |reply: &Reply| Vec::from_iter(items(reply).into_iter().map(text));
-    let (mut words, definition) = (vec![text(entry(info, "index_name"))], entry(info, "index_definition"));
+    let mut words = vec![text(entry(info, "index_name"))];
+    let definition = entry(info, "index_definition");
     for (name, option) in OPTIONS {
         let value = Some(text(entry(definition, name))).filter(|value| !value.is_empty());
         words.extend(value.into_iter().flat_map(|value| [option.into(), value]));
@@ -126,7 +127,8 @@ fn arguments_of(info: &Reply) -> Vec<Bytes> {
     for field in items(entry(info, "attributes")) {
         let [identifier, name, kind] =
             ["identifier", "attribute", "type"].map(|name| text(entry(field, name)));
-        let (mut attribute, is_vector) = (Attribute::default(), kind == "VECTOR");
+        let mut attribute = Attribute::default();
+        let is_vector = kind == "VECTOR";
         attribute.read(field);
         words.extend([identifier, "AS".into(), name, kind]);
         words.extend(counted(attribute.algorithm, attribute.vector_options).filter(|_| is_vector));

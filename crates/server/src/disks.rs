@@ -145,7 +145,8 @@ fn missing_mount(promised: &str, mounted: &str, dir: &Path) -> Option<PathBuf> {
             .map(|point| point.replace("\\040", " ").into())
             .collect()
     };
-    let (promised, mounted) = (points(promised).into_iter().map(|point| resolved(&point)), points(mounted));
+    let promised = points(promised).into_iter().map(|point| resolved(&point));
+    let mounted = points(mounted);
     let innermost =
         promised.filter(|point| dir.starts_with(point)).max().filter(|point| point != Path::new("/"))?;
     let is_covered = mounted.iter().any(|point| dir.starts_with(point) && point.starts_with(&innermost));

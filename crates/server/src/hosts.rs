@@ -78,7 +78,8 @@ pub(crate) async fn own(hosts: &[Host], advertise: &str) -> Host {
     }
     let mut reminder = Reminder::default();
     loop {
-        let (mut unknown, mut calls_from) = (Vec::new(), None);
+        let mut unknown = Vec::new();
+        let mut calls_from = None;
         for host in hosts {
             let addresses = lookup_host(host.meta_address()).await.map(Vec::from_iter).unwrap_or_default();
             if addresses.iter().any(|address| is_own(address.ip())) {

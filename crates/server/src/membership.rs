@@ -97,7 +97,8 @@ impl Membership {
     pub async fn keep(mut self, env: Env) -> PathBuf {
         let contacts = self.server.contacts.clone();
         let remember = async {
-            let (mut reminder, mut mending) = (Reminder::default(), Reminder::default());
+            let mut reminder = Reminder::default();
+            let mut mending = Reminder::default();
             while self.has_file || !self.data_dir.join(FILE).exists() {
                 if let Err(error) = self.save_if_changed()
                     && reminder.is_due()
@@ -127,8 +128,8 @@ impl Membership {
         if meta == self.remembered.meta || self.storage_dir.as_deref().is_some_and(waits) {
             return Ok(());
         }
-        let (current, file) =
-            (Remembered { join: self.remembered.join.clone(), meta }, self.data_dir.join(FILE));
+        let current = Remembered { join: self.remembered.join.clone(), meta };
+        let file = self.data_dir.join(FILE);
         files::create_dir(&self.data_dir)
             .and_then(|()| daemon::checked_file::save(&file, &current))
             .with_context(|| {

@@ -252,7 +252,8 @@ impl RedisData {
                 .and_then(|()| fs::rename(path, dir.join(name)))
                 .and_then(|()| sync(&dir))
                 .and_then(|()| sync(&self.files.dir));
-            let (path, dir) = (path.display(), dir.display());
+            let path = path.display();
+            let dir = dir.display();
             match moved {
                 Ok(()) => tracing::info!("moved {path} into {dir}, because it gets no further writes"),
                 Err(error) => tracing::warn!(

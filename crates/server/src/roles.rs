@@ -46,7 +46,8 @@ pub(crate) struct Roles {
 impl Roles {
     /// Decides which roles the host `own` runs, and loads the options of each.
     pub fn load(options: &Options, own: &Host, given: &ConfigSources) -> anyhow::Result<Self> {
-        let (file, variables) = (given.file.as_deref(), &given.variables);
+        let file = given.file.as_deref();
+        let variables = &given.variables;
         let is_alone = options.join.is_empty();
         let meta_hosts = if is_alone { vec![own.clone()] } else { options.meta_hosts() };
         let is_meta_host = meta_hosts.contains(own);
@@ -107,7 +108,8 @@ impl Roles {
             ..proxy::Options::default().with_security(options.security())
         });
 
-        let (meta, proxy) = (load(meta, file, variables)?, load(proxy, file, variables)?);
+        let meta = load(meta, file, variables)?;
+        let proxy = load(proxy, file, variables)?;
         let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone, defaults)).transpose()?;
         let conflicts = proxy.iter().flat_map(config::Options::check);
         refuse(conflicts.map(|(key, fix)| problem("proxy", key, fix)).collect())?;

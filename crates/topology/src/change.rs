@@ -112,7 +112,8 @@ impl ClusterState {
     }
 
     fn meet(&mut self, at: &ProxyId, node: &ProxyId) -> Result<(), Refused> {
-        let (mine, theirs) = (self.proxy(at)?.realm, self.proxy(node)?);
+        let mine = self.proxy(at)?.realm;
+        let theirs = self.proxy(node)?;
         if !theirs.live {
             return Err(Refused::ProxyNotLive(node.clone()));
         }

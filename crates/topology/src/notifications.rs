@@ -56,7 +56,8 @@ pub fn messages(
 ) -> Vec<[Vec<u8>; 2]> {
     let counted = |text: &[u8]| [format!("{}:", text.len()).as_bytes(), text].concat();
     let list = || fields.iter().map(|field| counted(field.as_ref())).collect::<Vec<_>>().join(&b',');
-    let (event, mut messages) = (event.as_bytes(), Vec::new());
+    let event = event.as_bytes();
+    let mut messages = Vec::new();
     for (kind, prefix) in CHANNELS.into_iter().filter(|(kind, _)| wanted.contains(*kind)) {
         let mut add = |name: &[&[u8]], payload: &[&[u8]]| {
             messages

@@ -94,7 +94,8 @@ impl SlotSet {
     /// size.
     pub fn share(index: usize, parts: usize) -> Self {
         let bound = |i: usize| (i * usize::from(SLOT_COUNT) / parts) as u16;
-        let (first, end) = (bound(index), bound(index + 1));
+        let first = bound(index);
+        let end = bound(index + 1);
         if first == end { Self::default() } else { Self { ranges: vec![(first, end - 1)] } }
     }
 

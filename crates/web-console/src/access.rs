@@ -56,7 +56,8 @@ impl fmt::Display for Refusal {
 
 /// Returns true if a request comes from this machine, and not from a foreign page whose name resolves to it.
 pub fn is_local(peer: Peer, headers: &HeaderMap) -> bool {
-    let (remote, local) = (peer.remote.ip().to_canonical(), peer.local.ip().to_canonical());
+    let remote = peer.remote.ip().to_canonical();
+    let local = peer.local.ip().to_canonical();
     (remote.is_loopback() || remote == local) && is_direct(headers)
 }
 

@@ -168,7 +168,8 @@ impl Period<'_> {
     /// Returns the seconds that the charts show. A young history fills them too.
     fn span_s(&self) -> f64 {
         let first_ms = self.history.samples.first().map_or(self.now.time_ms, |sample| sample.time_ms);
-        let (age_s, whole_s) = (self.now.time_ms.saturating_sub(first_ms) / 1000, self.history.span_s.into());
+        let age_s = self.now.time_ms.saturating_sub(first_ms) / 1000;
+        let whole_s = self.history.span_s.into();
         (age_s + 1).next_multiple_of(60).max(whole_s / 6 / 60 * 60).min(whole_s) as f64
     }
 
@@ -233,14 +234,14 @@ impl Period<'_> {
 
     fn chart(&self, title: &'static str, unit: Unit, series: Vec<Series>) -> Chart {
         let lines: Vec<_> = series.iter().map(|line| self.pieces(line)).collect();
-        let (mut legend, mut top, mut svg) = (Vec::new(), 1.0_f64, String::new());
+        let mut legend = Vec::new();
+        let mut top = 1.0_f64;
+        let mut svg = String::new();
         for ((name, values), pieces) in series.into_iter().zip(&lines) {
             let mut sorted: Vec<f64> = pieces.iter().flatten().map(|point| point.1).collect();
             sorted.sort_by(|one, other| other.total_cmp(one));
-            let (peak, usual) = (
-                sorted.first().copied(),
-                sorted.get(sorted.len() / 10).filter(|_| matches!(unit, Unit::Micros)),
-            );
+            let peak = sorted.first().copied();
+            let usual = sorted.get(sorted.len() / 10).filter(|_| matches!(unit, Unit::Micros));
             top = top.max(peak.unwrap_or(0.0).min(usual.map_or(f64::MAX, |usual| SPIKE_FACTOR * usual)));
             legend.push((name, unit.show(values.last().and_then(|last| last.1)), unit.show(peak)));
         }
@@ -271,7 +272,8 @@ impl Period<'_> {
         top: f64,
     ) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
         let (divisor, suffix) = unit.scale(top);
-        let (top, font) = (1.08 * top / divisor, ("sans-serif", 14).into_font().color(&TEXT));
+        let top = 1.08 * top / divisor;
+        let font = ("sans-serif", 14).into_font().color(&TEXT);
         let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = ChartBuilder::on(&area)
             .margin_top(16)

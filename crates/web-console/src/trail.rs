@@ -45,7 +45,9 @@ pub fn name_among<'a>(users: &Users, name: &'a [u8]) -> &'a [u8] {
 
 /// Records a request to the console.
 pub fn record(env: &Env, peer: Peer, user: &[u8], (action, details): (&str, &str), verdict: Verdict) {
-    let (user, action, details) = (audit::text_of(user), action.to_owned(), details.to_owned());
+    let user = audit::text_of(user);
+    let action = action.to_owned();
+    let details = details.to_owned();
     env.local.attempts.report(Attempt {
         is_of_console: true,
         address: peer.remote,

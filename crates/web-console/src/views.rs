@@ -224,7 +224,8 @@ pub struct Facts {
 
 impl Facts {
     pub fn page(&self, view: View) -> askama::Result<String> {
-        let (cluster, events) = (&self.observation.cluster(), &self.observation.events());
+        let cluster = &self.observation.cluster();
+        let events = &self.observation.events();
         let frame = self.frame(view, cluster);
         let charts = |count: usize| {
             let period = Period { history: &self.history(), now: cluster.now, events };
@@ -294,7 +295,8 @@ impl Facts {
     }
 
     pub fn json(&self, view: View) -> serde_json::Result<String> {
-        let (observation, backups) = (&self.observation, &self.observation.overview.snapshot.state.backups);
+        let observation = &self.observation;
+        let backups = &self.observation.overview.snapshot.state.backups;
         serde_json::to_string_pretty(&match view {
             View::Overview => {
                 let Cluster { summary, meta_has_leader, now, .. } = observation.cluster();

@@ -56,7 +56,8 @@ struct Segment {
 impl Segment {
     fn new(dir: &Path, class: Class, number: u64) -> Self {
         let path = dir.join(format!("{}.{number:06}.jsonl", class.name()));
-        let (times_ms, positions) = ((u64::MAX, 0), Positions::new());
+        let times_ms = (u64::MAX, 0);
+        let positions = Positions::new();
         Self { path, class, number, bytes: 0, records: 0, times_ms, positions, dropped: None }
     }
 
@@ -163,7 +164,8 @@ impl Trail {
 
     /// Stores those of another node's records that this one lacks. Returns false if it has refused one for a gap.
     pub fn copy(&mut self, records: Vec<Record>, gaps: Gaps, now_ms: u64) -> io::Result<bool> {
-        let (mut positions, mut is_whole) = (self.positions.clone(), true);
+        let mut positions = self.positions.clone();
+        let mut is_whole = true;
         let mut new = Vec::new();
         for record in records.into_iter().map(Record::bounded) {
             let last = positions.entry(record.sequence.clone()).or_default();
@@ -200,7 +202,8 @@ impl Trail {
                 segments.push_back(Arc::new(Segment::new(&self.dir, class, number)));
             }
             let segment = Arc::make_mut(segments.back_mut().expect("there is a segment"));
-            let (mut lines, mut count) = (String::new(), 0);
+            let mut lines = String::new();
+            let mut count = 0;
             while count == 0
                 || count < records.len() && segment.bytes + (lines.len() as u64) < self.segment_bytes
             {

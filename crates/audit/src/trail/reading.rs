@@ -51,7 +51,8 @@ impl Segments {
         };
         let mut segments = Vec::from_iter(self.0.iter().filter(may_match));
         segments.sort_by_key(|segment| Reverse(segment.times_ms.1));
-        let (mut found, mut dropped) = (Vec::<Record>::new(), Vec::<&Record>::new());
+        let mut found = Vec::<Record>::new();
+        let mut dropped = Vec::<&Record>::new();
         for segment in segments {
             let is_first = |new: &&Record| dropped.iter().all(|known| known.class != new.class);
             dropped.extend(segment.dropped.as_ref().filter(|it| it.time_ms >= since_ms).filter(is_first));

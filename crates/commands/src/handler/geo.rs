@@ -38,7 +38,8 @@ fn unit_m(name: &[u8]) -> Result<f64, GeoError> {
 /// Formats a distance as a bulk string with four decimal places.
 fn distance(length: f64) -> Reply {
     let scaled = (length * 10_000.0).round_ties_even() as i64;
-    let (sign, size) = (if scaled < 0 { "-" } else { "" }, scaled.unsigned_abs());
+    let sign = if scaled < 0 { "-" } else { "" };
+    let size = scaled.unsigned_abs();
     Reply::Bulk(Bytes::from(format!("{sign}{}.{:04}", size / 10_000, size % 10_000)))
 }
 

@@ -78,7 +78,8 @@ pub fn pfmerge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`. GETREG also converts the value to the dense
 /// encoding, as in Redis.
 pub fn pfdebug(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (subcommand, key) = (args.at(0)?, args.at(1)?);
+    let subcommand = args.at(0)?;
+    let key = args.at(1)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(key)?;
     let Some(value) = old_string(&mut keyspace, &entry)? else { return Err(HllDebugError::NoKey.into()) };

@@ -223,7 +223,8 @@ impl Change<'_> {
             results[*at] = Some(change(value)?);
             document.spend(moved)?;
         }
-        let (last, hidden) = (ordered.last().map(|(at, _)| *at), document.hidden());
+        let last = ordered.last().map(|(at, _)| *at);
+        let hidden = document.hidden();
         if last.is_some() {
             put(&mut keyspace, entry, document)?;
             keyspace.notify(self.key, Event::module(self.name));

@@ -86,7 +86,8 @@ fn sorted(
     }
     // Each GET pattern multiplies the size of the result, so check the size limit first.
     datatypes::memory::check_for::<(Option<Bytes>, Reply)>(chosen.len().saturating_mul(options.get.len()))?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     for element in &chosen {
         for pattern in &options.get {
             let value = pattern.lookup(kv, element, cx)?;
@@ -106,7 +107,8 @@ fn chosen(
     cx: &Cx,
 ) -> Result<Vec<Bytes>, CommandError> {
     let source = Source::open(kv, key, cx)?;
-    let (is_set, len) = (source.is_set(), source.len()?);
+    let is_set = source.is_set();
+    let len = source.len()?;
     let window = window(options.limit, len);
     if options.keeps_order() && !is_set {
         // Without sorting, only the elements within LIMIT need to be read.
@@ -122,7 +124,8 @@ fn chosen(
     if !options.keeps_order() || forced {
         elements = order::sort(kv, elements, options, forced, cx)?;
     }
-    let (skipped, taken) = (window.start as usize, (window.end - window.start) as usize);
+    let skipped = window.start as usize;
+    let taken = (window.end - window.start) as usize;
     Ok(elements.into_iter().skip(skipped).take(taken).collect())
 }
 

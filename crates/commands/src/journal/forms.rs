@@ -157,7 +157,8 @@ impl Recorder<'_> {
         if self.kv.journal_spares(Spared::Indexes) {
             return Ok(());
         }
-        let (catalog, db) = (Catalog::read(self.kv)?, self.kv.databases().stored(0));
+        let catalog = Catalog::read(self.kv)?;
+        let db = self.kv.databases().stored(0);
         let known = |forms: [Id; 2]| forms.into_iter().find(|id| !self.kv.journal_refuses(*id as u16));
         let Some(create) = known([Id::FtCreateifnx, Id::FtCreate]) else { return Ok(()) };
         let add_alias = known([Id::FtAliasaddifnx, Id::FtAliasupdate]);
@@ -175,7 +176,8 @@ impl Recorder<'_> {
     }
 
     fn field(&mut self, key: &[u8], name: &[u8], has_value: bool) -> Result<(), CommandError> {
-        let (db, now_ms) = (self.cx.db, self.cx.now_ms);
+        let db = self.cx.db;
+        let now_ms = self.cx.now_ms;
         let hash = self
             .record(db, key)?
             .map_or(Ok(Elements::None), |record| Elements::of(&record, db, key)?.at(now_ms))?;

@@ -85,7 +85,8 @@ pub fn record(
     args: &Args<'_>,
     cx: &Cx,
 ) -> Result<Reply, CommandError> {
-    let (rules, words) = (kv.write_rules(), args.from(0));
+    let rules = kv.write_rules();
+    let words = args.from(0);
     if !rules.has_journal {
         return run(kv, args, cx);
     }

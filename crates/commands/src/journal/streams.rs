@@ -102,9 +102,11 @@ impl Recorder<'_> {
         reply: &Reply,
         before: &Before,
     ) -> Result<(), CommandError> {
-        let (key, options) = (args[0], Options::of(&args[1..]));
+        let key = args[0];
+        let options = Options::of(&args[1..]);
         let Some(stream) = open(self.kv, key, self.cx)? else { return Ok(()) };
-        let (len, added) = (stream.state().len, stream.state().added - before.counts.1);
+        let len = stream.state().len;
+        let added = stream.state().added - before.counts.1;
         if let (Id::Xadd, 1, Some(id), [_, fields @ ..]) = (spec.id, added, text(reply), options.rest) {
             self.put(Id::Xadd, &[&[key, id], fields].concat())?;
             // With the producer in XADD, a server that still remembers the message would drop the entry.
@@ -155,8 +157,8 @@ impl Recorder<'_> {
                     None => self.put(Id::Xack, &[key, name, shown.as_bytes()])?,
                     Some(pending) => {
                         let Some(owner) = &pending.consumer else { continue };
-                        let (time, count) =
-                            (pending.delivered_ms.to_string(), pending.deliveries.to_string());
+                        let time = pending.delivered_ms.to_string();
+                        let count = pending.deliveries.to_string();
                         let state = [
                             &b"TIME"[..],
                             time.as_bytes(),
@@ -173,8 +175,8 @@ impl Recorder<'_> {
                 }
             }
             if (group.last, group.entries_read) != (earlier.last, earlier.entries_read) {
-                let (last, read) =
-                    (group.last.to_string(), group.entries_read.map_or(-1, u64::cast_signed).to_string());
+                let last = group.last.to_string();
+                let read = group.entries_read.map_or(-1, u64::cast_signed).to_string();
                 self.put(
                     Id::XgroupSetid,
                     &[b"SETID", key, name, last.as_bytes(), b"ENTRIESREAD", read.as_bytes()],

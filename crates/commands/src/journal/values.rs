@@ -46,7 +46,8 @@ pub fn add_elements<E>(key: &[u8], value: &Value<'_>, emit: &mut Emit<'_, E>) ->
             }
         }
         Value::VectorSet(VectorSetValue { shape, members }) => {
-            let (dimensions, links) = (shape.dimensions.to_string(), shape.links.to_string());
+            let dimensions = shape.dimensions.to_string();
+            let links = shape.links.to_string();
             let reduce: &[&[u8]] =
                 if shape.projected_from > 0 { &[b"REDUCE", dimensions.as_bytes()] } else { &[] };
             for Member { name, vector, attributes } in members {
@@ -91,7 +92,9 @@ fn in_groups<E, const N: usize>(
     elements: impl Iterator<Item = [Bytes; N]>,
     emit: &mut Emit<'_, E>,
 ) -> Result<(), E> {
-    let (mut elements, mut words, mut bytes) = (elements.peekable(), Vec::new(), 0);
+    let mut elements = elements.peekable();
+    let mut words = Vec::new();
+    let mut bytes = 0;
     while let Some(element) = elements.next() {
         bytes += element.iter().map(Bytes::len).sum::<usize>();
         words.extend(element);

@@ -94,7 +94,8 @@ impl Inspection {
             return;
         }
         let resolved = |address: &str| address.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
-        let (bound, mut dialled) = (resolved(listen), resolved(advertise));
+        let bound = resolved(listen);
+        let mut dialled = resolved(advertise);
         dialled.retain(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_heard = |dialled: &SocketAddr| bound.iter().any(|bound| covers(*bound, *dialled));
         if !dialled.is_empty() && !dialled.iter().any(is_heard) {

@@ -79,7 +79,8 @@ pub fn load_matched<T: Options>(
     tables: &[&str],
 ) -> Result<Loaded<T>, ConfigError> {
     let fields = flags::fields::<T>();
-    let (mut settings, mut problems) = (Settings::default(), Vec::new());
+    let mut settings = Settings::default();
+    let mut problems = Vec::new();
     let file = matches.get_one::<String>(flags::CONFIG).map(PathBuf::from);
     if let Some(path) = &file {
         layers::file(path, Part::Top { tables }, &fields, &mut settings, &mut problems);
@@ -112,7 +113,8 @@ pub fn load_table<T: Options>(
     file: Option<&Path>,
     variables: &[(String, String)],
 ) -> Result<T, ConfigError> {
-    let (mut settings, mut problems) = (Settings::default(), Vec::new());
+    let mut settings = Settings::default();
+    let mut problems = Vec::new();
     if let Some(path) = file {
         layers::file(path, Part::Table(T::SECTION), T::FIELDS, &mut settings, &mut problems);
     }

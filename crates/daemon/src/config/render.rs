@@ -21,7 +21,8 @@ pub fn dump<T: Options>(options: &T, logging: &logging::Options) -> String {
 /// Renders the options that differ from their defaults, for a bug report. It also leaves out the parameters of CONFIG SET and
 /// the addresses with logins, which may have passwords.
 pub fn summary<T: Options>(options: &T) -> String {
-    let (values, defaults) = (flags::object(options), flags::defaults::<T>());
+    let values = flags::object(options);
+    let defaults = flags::defaults::<T>();
     let changed = T::FIELDS.iter().filter(|field| values[field.name] != defaults[field.name]);
     let line = |field: &Field| match toml_text(&values[field.name]) {
         text if field.is_secret() || field.name == "config_set" || may_have_login(&text) => {

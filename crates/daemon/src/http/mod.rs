@@ -100,7 +100,8 @@ fn router(shown: Shown) -> Router {
         .route("/metrics", get(async move || metrics(&parts, &process)))
         .route("/log-level", get(log_level));
     for role in shown.roles.iter().copied().map(Some).chain([None]) {
-        let (path, shown) = (role.map(|role| format!("/{role}")).unwrap_or_default(), shown.clone());
+        let path = role.map(|role| format!("/{role}")).unwrap_or_default();
+        let shown = shown.clone();
         let handler = async move |uri: Uri| {
             let wanted = if uri.query() == Some("partly") { Degree::Partly } else { Degree::Fully };
             readyz(shown.obstacle(role, wanted))
@@ -119,7 +120,8 @@ fn readyz(obstacle: Option<String>) -> (StatusCode, String) {
 
 fn metrics(parts: &Parts, process: &Registry) -> Response {
     const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let (mut text, parts) = (String::new(), parts.all());
+    let mut text = String::new();
+    let parts = parts.all();
     let mut registries = parts.iter().map(|part| &part.registry).chain([process]);
     let encoded = registries.try_for_each(|registry| encode_registry(&mut text, registry));
     match encoded.and_then(|()| encode_eof(&mut text)) {

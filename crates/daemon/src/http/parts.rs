@@ -110,7 +110,8 @@ impl Shown {
     /// there is one, because clients go by it, and otherwise all roles do.
     pub fn obstacle(&self, role: Option<Role>, wanted: Degree) -> Option<String> {
         let role = role.or(self.roles.contains(&Role::Proxy).then_some(Role::Proxy));
-        let (parts, now_s) = (self.parts.all(), self.clock.now_ms() / 1000);
+        let parts = self.parts.all();
+        let now_s = self.clock.now_ms() / 1000;
         self.roles.iter().filter(|&&own| role.is_none_or(|role| role == own)).find_map(|&role| {
             let part = parts.iter().rfind(|part| part.role == role);
             let mut expiries = part.into_iter().flat_map(|part| part.security.expiries());

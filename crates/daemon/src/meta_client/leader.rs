@@ -70,7 +70,9 @@ impl LeaderTracker {
 
     /// Closes the channels to addresses that are no longer configured, learned or the leader's.
     fn close_unused_channels(&mut self) {
-        let (leader, learned, configured) = (&self.leader, &self.learned, &self.configured);
+        let leader = &self.leader;
+        let learned = &self.learned;
+        let configured = &self.configured;
         self.channels.retain(|(addr, _)| {
             leader.as_ref() == Some(addr) || learned.contains(addr) || configured.contains(addr)
         });

@@ -36,7 +36,8 @@ impl MetaClient {
         addresses: &[String],
         mut request: RelayRequest,
     ) -> Result<Answers, String> {
-        let (mut answers, mut causes) = (Answers::default(), Vec::new());
+        let mut answers = Answers::default();
+        let mut causes = Vec::new();
         let mut absent = None;
         for address in addresses {
             let mut first = Vec::new();

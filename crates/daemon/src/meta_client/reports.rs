@@ -35,7 +35,8 @@ impl Reporter {
 
     /// Sends a report, with the part of `totals` that is new. Returns true if somebody is watching the keys.
     pub async fn send(&mut self, report: ActivityReport, totals: Figures) -> bool {
-        let (now, totals) = (Instant::now(), with_process(&self.meta, totals));
+        let now = Instant::now();
+        let totals = with_process(&self.meta, totals);
         let elapsed_ms = (now - self.last.0).as_millis() as u64;
         let report =
             ActivityReport { figures: Some(Figures { elapsed_ms, ..totals.since(&self.last.1) }), ..report };

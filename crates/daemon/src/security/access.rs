@@ -267,7 +267,8 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let (method, connected) = (request.uri().path(), request.extensions().get::<Connected>());
+        let method = request.uri().path();
+        let connected = request.extensions().get::<Connected>();
         let caller =
             Caller::or_unknown(connected.map(|it| &it.caller)).with_headers(method, request.headers());
         match caller.and_then(|caller| caller.may_call(method).map(|()| caller)) {

@@ -105,7 +105,8 @@ impl Security {
         if let Some((key, problem)) = options.problems().into_iter().next() {
             anyhow::bail!("{key} {problem}");
         }
-        let (tls, http) = (options.cluster_files(), options.http_files());
+        let tls = options.cluster_files();
+        let http = options.http_files();
         let tls = tls.map(|files| Credentials::load_for(role, files, clock.clone())).transpose()?;
         let http = http.map(|files| Credentials::load(files, clock.clone())).transpose()?;
         let mut security = Self {
@@ -179,7 +180,8 @@ impl Security {
         role: Role,
     ) -> io::Result<BoxIo> {
         let Some(own) = &self.inner else { return net.dial(addr).await };
-        let (mut tls, mut secrets) = (own.tls.as_ref(), self.secrets());
+        let mut tls = own.tls.as_ref();
+        let mut secrets = self.secrets();
         loop {
             let mut io = net.dial(addr).await?;
             let authenticated = async {
@@ -228,7 +230,9 @@ impl Security {
         let authenticated = own.accept(entropy, clock, io).await;
         if let Some(failure) = authenticated.as_ref().err().filter(|failure| !failure.is_outage()) {
             own.log(Direction::Incoming, &address.to_string(), failure);
-            let (user, action, details) = (String::new(), "connect".to_owned(), failure.to_string());
+            let user = String::new();
+            let action = "connect".to_owned();
+            let details = failure.to_string();
             attempts.report(Attempt {
                 is_of_console: false,
                 address,

@@ -102,7 +102,8 @@ server_options! {
 impl Options {
     /// Returns the options of a process that requires TLS between processes, with this certificate.
     pub fn with_tls(files: Files) -> Self {
-        let (tls_cert_file, tls_key_file) = (Some(files.cert), Some(files.key));
+        let tls_cert_file = Some(files.cert);
+        let tls_key_file = Some(files.key);
         Self {
             tls_cluster: TlsMode::Yes,
             tls_cert_file,

@@ -105,7 +105,8 @@ impl Authority {
 
     /// Creates an authority that is valid for ten years, and `dir` if it is missing.
     pub fn create(dir: &Path, now_s: u64) -> Result<Self, IssueError> {
-        let (cert_file, key_file) = (dir.join(Self::CERT_FILE), dir.join(Self::KEY_FILE));
+        let cert_file = dir.join(Self::CERT_FILE);
+        let key_file = dir.join(Self::KEY_FILE);
         if let Some(existing) = [&cert_file, &key_file].into_iter().find(|file| file.exists()) {
             return Err(IssueError::Exists(existing.clone()));
         }
@@ -126,7 +127,8 @@ impl Authority {
 
     /// Opens the authority that [`create`](Self::create) made in `dir`.
     pub fn open(dir: &Path) -> Result<Self, IssueError> {
-        let (cert, key) = (Pem::read(&dir.join(Self::CERT_FILE))?, Pem::read(&dir.join(Self::KEY_FILE))?);
+        let cert = Pem::read(&dir.join(Self::CERT_FILE))?;
+        let key = Pem::read(&dir.join(Self::KEY_FILE))?;
         let (_, own) = pem::identity(&cert, &key)?;
         let name = own.common_name.filter(|name| name.starts_with(AUTHORITY_NAME));
         let key = str::from_utf8(&key.bytes).ok().and_then(|text| KeyPair::from_pem(text).ok());
@@ -156,7 +158,8 @@ impl Authority {
         let authority = first(&dir.join(Self::CERT_FILE));
         let name_of = |file: PathBuf| {
             let name = file.file_name()?.to_str()?.strip_suffix(".crt")?;
-            let (certificate, authority) = (first(&file)?, authority.as_ref()?.tbs_certificate());
+            let certificate = first(&file)?;
+            let authority = authority.as_ref()?.tbs_certificate();
             let claims = certificate.tbs_certificate();
             let holder = String::from(claims.subject().common_name().ok()??);
             let has_key = Self::files(dir, name).key.exists();

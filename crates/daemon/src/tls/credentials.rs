@@ -202,14 +202,17 @@ impl fmt::Debug for Credentials {
 }
 
 async fn watch(shared: Weak<Shared>) {
-    let (mut logged, mut warn_at_s) = (None, 0);
+    let mut logged = None;
+    let mut warn_at_s = 0;
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         let Some(credentials) = shared.upgrade().map(Credentials) else { return };
         let reading = credentials.clone();
         let Ok(reloaded) = tokio::task::spawn_blocking(move || reading.reload()).await else { return };
-        let (current, now_s) = (credentials.current(), credentials.now_s());
-        let (file, own) = (current.files.cert.display(), &current.own);
+        let current = credentials.current();
+        let now_s = credentials.now_s();
+        let file = current.files.cert.display();
+        let own = &current.own;
         if let Ok(true) = reloaded {
             tracing::info!(%file, expires = date(own.not_after_s), "loaded the new TLS certificate");
         }
@@ -228,7 +231,8 @@ async fn watch(shared: Weak<Shared>) {
 
 impl Contents {
     fn read(files: &Files) -> Result<Self, LoadError> {
-        let (cert, key) = (Pem::read(&files.cert)?, Pem::read(&files.key)?);
+        let cert = Pem::read(&files.cert)?;
+        let key = Pem::read(&files.key)?;
         Ok(Self { cert, key, ca: files.ca.as_deref().map(Pem::read).transpose()? })
     }
 }
@@ -289,7 +293,8 @@ fn check_own(
     as_server: &AnyHost,
     now_s: u64,
 ) -> Result<(), rustls::Error> {
-    let (own, intermediates) = (&key.cert[0], &key.cert[1..]);
+    let own = &key.cert[0];
+    let intermediates = &key.cert[1..];
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
     as_client.verify_client_cert(own, intermediates, now)?;
     match role {

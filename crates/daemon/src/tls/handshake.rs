@@ -156,7 +156,8 @@ where
             };
             match accepted {
                 Ok(accepted) => {
-                    let (handshake, done) = (handshake(accepted), done.clone());
+                    let handshake = handshake(accepted);
+                    let done = done.clone();
                     tokio::spawn(async move {
                         if let Some(result) = handshake.await {
                             // An error means that the server has stopped.

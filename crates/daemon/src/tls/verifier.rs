@@ -37,11 +37,13 @@ pub(super) struct RedisClients {
 impl RedisClients {
     /// Returns true if a trusted certificate may issue `certificate` and has signed it.
     fn has_issued(&self, certificate: &Certificate) -> bool {
-        let (claims, algorithm) = (certificate.tbs_certificate(), certificate.signature_algorithm());
+        let claims = certificate.tbs_certificate();
+        let algorithm = certificate.signature_algorithm();
         let (Ok(message), Some(signature)) = (claims.to_der(), certificate.signature().as_bytes()) else {
             return false;
         };
-        let (all, id) = (provider().signature_verification_algorithms.all, encoded(algorithm));
+        let all = provider().signature_verification_algorithms.all;
+        let id = encoded(algorithm);
         let fitting: Vec<_> = all.iter().copied().filter(|known| *known.signature_alg_id() == *id).collect();
         let is_issuer = |authority: Certificate| {
             let authority = authority.tbs_certificate();
@@ -148,14 +150,17 @@ fn may_issue_any_name(authority: &TbsCertificate) -> bool {
 
 /// Returns true if the certificate's key usages, where it has any, allow a TLS client's signature.
 fn is_for_clients(claims: &TbsCertificate) -> bool {
-    let (basic, extended) = (claims.get_extension::<KeyUsage>(), claims.get_extension::<ExtendedKeyUsage>());
+    let basic = claims.get_extension::<KeyUsage>();
+    let extended = claims.get_extension::<ExtendedKeyUsage>();
     basic.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.digital_signature()))
         && extended.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&CLIENT_AUTH)))
 }
 
 fn check_dates(claims: &TbsCertificate, time: UnixTime) -> Result<(), CertificateError> {
-    let (validity, now) = (claims.validity(), Duration::from_secs(time.as_secs()));
-    let (start, end) = (validity.not_before.to_unix_duration(), validity.not_after.to_unix_duration());
+    let validity = claims.validity();
+    let now = Duration::from_secs(time.as_secs());
+    let start = validity.not_before.to_unix_duration();
+    let end = validity.not_after.to_unix_duration();
     if now < start {
         return Err(CertificateError::NotValidYetContext {
             time,

@@ -27,11 +27,13 @@ impl BitRange {
         let bytes = i64::try_from(len).unwrap_or(i64::MAX / 8);
         let total = if unit == Unit::Bit { bytes * 8 } else { bytes };
         let absolute = |index: i64| if index < 0 { (total + index).max(0) } else { index };
-        let (start, end) = (absolute(start), absolute(end).min(total - 1));
+        let start = absolute(start);
+        let end = absolute(end).min(total - 1);
         if start > end {
             return None;
         }
-        let (start, end) = (start.cast_unsigned(), end.cast_unsigned());
+        let start = start.cast_unsigned();
+        let end = end.cast_unsigned();
         Some(match unit {
             Unit::Bit => Self { first: start, last: end },
             Unit::Byte => Self { first: start * 8, last: end * 8 + 7 },

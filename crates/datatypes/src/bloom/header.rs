@@ -154,14 +154,19 @@ impl Header {
 
     /// Decodes a header. Returns `None` unless it is consistent and within the limits.
     pub fn decode(mut rest: &[u8]) -> Option<Self> {
-        let (items, count) = (rest.try_get_u64_le().ok()?, rest.try_get_u32_le().ok()?);
-        let (options, expansion) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
+        let items = rest.try_get_u64_le().ok()?;
+        let count = rest.try_get_u32_le().ok()?;
+        let options = rest.try_get_u32_le().ok()?;
+        let expansion = rest.try_get_u32_le().ok()?;
         let (layers, []) = rest.as_chunks::<53>() else { return None };
         let layer = |encoded: &[u8; 53]| {
             let mut rest = &encoded[..];
             let [bytes, bits, items] = [(); 3].map(|()| rest.get_u64_le());
-            let (error_rate, bits_per_item) = (rest.get_f64_le(), rest.get_f64_le());
-            let (hashes, capacity, log2) = (rest.get_u32_le(), rest.get_u64_le(), rest.get_u8());
+            let error_rate = rest.get_f64_le();
+            let bits_per_item = rest.get_f64_le();
+            let hashes = rest.get_u32_le();
+            let capacity = rest.get_u64_le();
+            let log2 = rest.get_u8();
             (bytes.checked_mul(8) == Some(bits)).then_some(Layer {
                 bytes,
                 items,

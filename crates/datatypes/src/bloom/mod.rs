@@ -133,7 +133,8 @@ impl<'kv> Keyspace<'kv> {
     /// Opens the filter at the entry's key for editing. The caller must have checked that the key has one.
     pub fn edit_bloom(&mut self, entry: Entry) -> Result<BloomEdit<'_, 'kv>, StoreError> {
         let record = entry.live().ok_or_else(corrupt)?;
-        let (bloom, expiry_ms) = (Bloom::under(record, entry.head())?, record.expiry_ms);
+        let bloom = Bloom::under(record, entry.head())?;
+        let expiry_ms = record.expiry_ms;
         Ok(BloomEdit { keyspace: self, entry, expiry_ms, bloom })
     }
 

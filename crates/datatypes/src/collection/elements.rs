@@ -198,7 +198,8 @@ impl Elements {
         let mut page = Page::default();
         // A cursor beyond the largest position has no elements left.
         let Ok(from) = u32::try_from(from) else { return Ok(page) };
-        let (mut last, mut bytes) = (from, 0);
+        let mut last = from;
+        let mut bytes = 0;
         let bytes_max = Page::bytes_max(count);
         large.scan(kv, from, &mut |position, name, value| {
             bytes += name.len() + value.len();

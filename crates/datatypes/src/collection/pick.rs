@@ -85,7 +85,8 @@ impl Elements {
         wanted: Wanted,
         random: &mut Random,
     ) -> Result<Vec<Element>, StoreError> {
-        let (len, mut sample) = (self.len()?, Vec::new());
+        let len = self.len()?;
+        let mut sample = Vec::new();
         if cheaper_to_read_all(len, count) {
             // This is selection sampling (Knuth, The Art of Computer Programming, section 3.4.2, algorithm S).
             let mut unseen = len;
@@ -115,7 +116,8 @@ impl Elements {
         indexes: &[u64],
         wanted: Wanted,
     ) -> Result<Vec<Element>, StoreError> {
-        let (mut found, mut at) = (Vec::with_capacity(indexes.len()), 0);
+        let mut found = Vec::with_capacity(indexes.len());
+        let mut at = 0;
         self.each(kv, &mut |name, value| {
             let times = indexes[found.len()..].iter().take_while(|&&index| index == at).count();
             if times > 0 {
@@ -149,8 +151,10 @@ fn pick_in_window(
     random: &mut Random,
 ) -> Result<Option<Element>, StoreError> {
     let width = ((1 << 32) * WINDOW_AVERAGE / large.live_len().max(1)).max(1);
-    let (start, ticket) = (random.next_u64() as u32, random.below(WINDOW_MAX));
-    let (mut picked, mut seen) = (None, 0);
+    let start = random.next_u64() as u32;
+    let ticket = random.below(WINDOW_MAX);
+    let mut picked = None;
+    let mut seen = 0;
     let end = u64::from(start) + width;
     let mut visit = |from: u32, end: u64| {
         large.scan(kv, from, &mut |position, name, value| {

@@ -53,7 +53,8 @@ impl Shape {
             }
             Self::Circle { radius, unit_m } => radius * unit_m,
             Self::Box { width, height, unit_m } => {
-                let (width, height) = (width / 2.0, height / 2.0);
+                let width = width / 2.0;
+                let height = height / 2.0;
                 (width * width + height * height).sqrt() * unit_m
             }
         }
@@ -91,7 +92,8 @@ impl Shape {
 /// Returns true if a ray from `point` to the east crosses an odd number of the polygon's edges.
 fn encloses(corners: &[Point], point: Point) -> bool {
     let crosses = |(from, to): &(&Point, &Point)| {
-        let (run, rise) = (to.longitude - from.longitude, to.latitude - from.latitude);
+        let run = to.longitude - from.longitude;
+        let rise = to.latitude - from.latitude;
         (from.latitude > point.latitude) != (to.latitude > point.latitude)
             && point.longitude < run * (point.latitude - from.latitude) / rise + from.longitude
     };
@@ -100,9 +102,12 @@ fn encloses(corners: &[Point], point: Point) -> bool {
 
 /// Returns the point on the globe above the mean of the corners, from which distances in a polygon are measured.
 pub fn middle_of(corners: &[Point]) -> Point {
-    let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+    let mut x = 0.0;
+    let mut y = 0.0;
+    let mut z = 0.0;
     for corner in corners {
-        let (longitude, latitude) = (to_radians(corner.longitude), to_radians(corner.latitude));
+        let longitude = to_radians(corner.longitude);
+        let latitude = to_radians(corner.latitude);
         x += latitude.cos() * longitude.cos();
         y += latitude.cos() * longitude.sin();
         z += latitude.sin();

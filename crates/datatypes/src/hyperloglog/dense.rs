@@ -29,7 +29,8 @@ pub(super) fn encode(registers: &Registers) -> impl Iterator<Item = u8> {
 
 /// Raises the register at `index` to `count` if it is lower. Returns true if the register changed.
 pub(super) fn raise(registers: &mut [u8], index: usize, count: u8) -> bool {
-    let (at, shift) = (index * BITS / 8, index * BITS % 8);
+    let at = index * BITS / 8;
+    let shift = index * BITS % 8;
     // The last register ends in the last byte, so a following byte may not exist.
     let pair = [registers[at], registers.get(at + 1).copied().unwrap_or(0)];
     let old = u16::from_le_bytes(pair);

@@ -18,7 +18,8 @@ pub enum SelfTestError {
 /// Adds 20,000 elements to a sparse and a dense HyperLogLog, checking that both agree and estimate
 /// accurately.
 pub fn self_test() -> Result<(), SelfTestError> {
-    let (mut compact, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
+    let mut compact = HyperLogLog::default();
+    let mut dense = HyperLogLog::default();
     dense.make_dense()?;
     for count in 1..=ELEMENTS {
         let element = count.to_le_bytes();

@@ -76,7 +76,8 @@ pub(super) fn kept_by_trim(len: usize, start: i64, stop: i64) -> std::ops::Range
     if len == 0 || usize::try_from(start).is_ok_and(|start| start >= len) {
         return 0..0;
     }
-    let (start, stop) = (nearest(start, len), nearest(stop, len));
+    let start = nearest(start, len);
+    let stop = nearest(stop, len);
     if start > stop { 0..0 } else { start..stop + 1 }
 }
 

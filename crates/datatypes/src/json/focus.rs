@@ -61,7 +61,8 @@ impl Focus {
         need: Need,
     ) -> Result<(Self, Vec<u8>), StoreError> {
         let (mut hops, mut old) = walk(kv, &tree, steps)?;
-        let (next, mut slice) = (steps.get(hops.len()), None);
+        let next = steps.get(hops.len());
+        let mut slice = None;
         if let Some(Stored::Split(array @ Container { is_object: false, len: len @ 1.., .. })) = old {
             match (need, next) {
                 (Need::Element(index), None) => {
@@ -198,7 +199,8 @@ pub(super) fn walk(
     tree: &Tree,
     steps: &[Step],
 ) -> Result<(Vec<Hop>, Option<Stored>), StoreError> {
-    let (mut hops, mut value) = (Vec::new(), Some(tree.root.clone()));
+    let mut hops = Vec::new();
+    let mut value = Some(tree.root.clone());
     for step in steps.iter().take_while(|step| step.is_static()) {
         let Some(Stored::Split(container)) = value else { break };
         let hop = Hop::of(kv, tree, container, &step.select)?;

@@ -75,7 +75,8 @@ impl Json {
 /// Deletes several array elements in one pass, to avoid shifting the tail for each. `indices` must be
 /// descending.
 fn remove_elements(items: &mut Vec<Json>, mut indices: Vec<usize>) -> usize {
-    let (before, mut at) = (items.len(), 0);
+    let before = items.len();
+    let mut at = 0;
     items.retain(|_| {
         let goes = indices.pop_if(|index| *index == at).is_some();
         at += 1;

@@ -17,7 +17,9 @@ const LOCATION_COPIES: usize = 4;
 
 /// Estimates the memory, in bytes, that the JSON `text` will use once it is parsed.
 pub fn parsed_bytes(text: &[u8]) -> usize {
-    let (mut bytes, mut in_string, mut escaped) = (text.len(), false, false);
+    let mut bytes = text.len();
+    let mut in_string = false;
+    let mut escaped = false;
     for byte in text {
         match byte {
             _ if escaped => escaped = false,

@@ -114,11 +114,13 @@ impl Stored {
         if kind == 0 {
             return take_bytes(all, rest).map(Self::Short);
         }
-        let (node, width) = (varint::take(rest)?, varint::take(rest)?);
+        let node = varint::take(rest)?;
+        let width = varint::take(rest)?;
         match kind {
             1 => Some(Self::Long { node, bytes: width }),
             2..=4 => {
-                let (len, first) = (varint::take(rest)?, if kind == 4 { varint::take(rest)? } else { 0 });
+                let len = varint::take(rest)?;
+                let first = if kind == 4 { varint::take(rest)? } else { 0 };
                 Some(Self::Split(Container { node, is_object: kind == 3, width, len, first }))
             }
             _ => None,
@@ -162,7 +164,8 @@ impl Tree {
     pub fn of(record: &Record, head: &[u8]) -> Result<Option<Self>, StoreError> {
         let decode = |parts: key::Parts| {
             let rest = &mut record.payload.get(16..)?;
-            let (parsed, next) = (varint::take(rest)?, varint::take(rest)?);
+            let parsed = varint::take(rest)?;
+            let next = varint::take(rest)?;
             Some(Self { prefix: parts.from, next, parsed, root: Stored::decode(&record.payload, rest)? })
         };
         record.parts(head).map(|parts| decode(parts).ok_or_else(corrupt)).transpose()
@@ -252,14 +255,16 @@ impl Tree {
             *at = scalar_end(text, start);
             return Ok(None);
         }
-        let (mut container, mut pending) = (None, Vec::new());
+        let mut container = None;
+        let mut pending = Vec::new();
         // Each member follows a bracket or a comma, and the closing bracket follows the last one.
         *at += usize::from(matches!(text[start + 1], b']' | b'}'));
         while !matches!(text[*at], b']' | b'}') {
             *at += 1;
             let name = &text[*at..if is_object { scalar_end(text, *at) } else { *at }];
             *at += name.len() + usize::from(is_object);
-            let (begin, child) = (*at, self.split(kv, text, at)?);
+            let begin = *at;
+            let child = self.split(kv, text, at)?;
             pending.push((name, &text[begin..*at], child));
             let is_last = text[*at] != b',';
             if *at - start > WHOLE_BYTES_MAX && (is_last || pending.len() >= PENDING_MAX) {
@@ -407,7 +412,8 @@ impl Tree {
         }
         let blank = Member { name: Bytes::new(), value: Stored::Short(Bytes::new()) };
         for (number, indices) in array.runs(positions.clone()) {
-            let (mut run, is_used_up) = (self.run(kv, array, number)?, indices.end == RUN as usize);
+            let mut run = self.run(kv, array, number)?;
+            let is_used_up = indices.end == RUN as usize;
             removed.extend(run[indices].iter_mut().map(|member| std::mem::replace(member, blank.clone())));
             self.put_run(kv, array, number, if is_used_up { &[] } else { &run });
         }
@@ -443,7 +449,8 @@ impl Tree {
 
     /// Stores a run, or deletes it if it has no members.
     fn put_run(&self, kv: &mut dyn KvMut, container: &Container, number: u64, members: &[Member]) {
-        let (key, mut run) = (self.key(container.node, RUNS, &number.to_be_bytes()), BytesMut::new());
+        let key = self.key(container.node, RUNS, &number.to_be_bytes());
+        let mut run = BytesMut::new();
         for Member { name, value } in members {
             varint::put(&mut run, name.len() as u64);
             run.extend_from_slice(name);

@@ -130,7 +130,8 @@ impl Chunked {
     }
 
     fn put(&self, kv: &mut dyn KvMut, index: usize, chunk: &[u8]) {
-        let (key, chunk) = (self.key_to_replace(kv, index), kv.share(chunk));
+        let key = self.key_to_replace(kv, index);
+        let chunk = kv.share(chunk);
         kv.put(key, chunk);
     }
 

@@ -183,7 +183,8 @@ pub fn expired_names(
         let found = large.fields_expiring_until(kv, now_ms, limit, WRITTEN_BYTES_MAX)?;
         return Ok(found.into_iter().map(|(_, name)| name).collect());
     }
-    let (mut cursor, mut names) = (Cursor::new(&record.payload)?, Vec::new());
+    let mut cursor = Cursor::new(&record.payload)?;
+    let mut names = Vec::new();
     while let Some(found) = cursor.next()? {
         if found.expiry_ms.is_some_and(|when| when <= now_ms) {
             names.push(Bytes::copy_from_slice(found.name));
@@ -303,7 +304,8 @@ impl Large {
         limit: usize,
         bytes: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        let (mut found, mut names) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut names = 0;
         if limit == 0 {
             return Ok(found);
         }
@@ -323,8 +325,8 @@ impl Large {
         until_ms: u64,
         visit: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (from, mut to) =
-            (self.expiry_index_prefix(from_ms), self.expiry_index_prefix(until_ms.saturating_add(1)));
+        let from = self.expiry_index_prefix(from_ms);
+        let mut to = self.expiry_index_prefix(until_ms.saturating_add(1));
         if until_ms == NEVER {
             to.truncate(PREFIX);
             to[PREFIX - 1] += 1;

@@ -60,7 +60,8 @@ impl<'a> Cursor<'a> {
             return Ok(None);
         }
         let start = self.at();
-        let (name, value) = (self.bytes()?, self.bytes()?);
+        let name = self.bytes()?;
+        let value = self.bytes()?;
         let expiry_ms =
             if is_expiring(self.payload) { Some(self.number()?).filter(|&ms| ms > 0) } else { None };
         Ok(Some(Located { name, value, expiry_ms, start, end: self.at() }))
@@ -209,7 +210,9 @@ impl Small {
 
     /// Deletes the fields that have expired at `now_ms` and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64) -> Result<usize, StoreError> {
-        let (mut kept, mut next, mut removed) = (Vec::new(), NEVER, 0);
+        let mut kept = Vec::new();
+        let mut next = NEVER;
+        let mut removed = 0;
         let mut cursor = self.cursor();
         while let Some(found) = cursor.next()? {
             if found.expiry_ms.is_some_and(|when| when <= now_ms) {
@@ -267,7 +270,8 @@ impl Small {
         is_before: impl Fn(&Located<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
         let end = self.payload.len();
-        let (mut at, mut cursor) = (end, self.cursor());
+        let mut at = end;
+        let mut cursor = self.cursor();
         while let Some(found) = cursor.next()? {
             if !is_before(&found)? {
                 at = found.start;

@@ -20,7 +20,8 @@ pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
     .expect("readable elements");
     assert_eq!(elements, len);
     let Some(tree) = list.tree() else { return 0 };
-    let (height, weight) = (tree.height(), tree.weight());
+    let height = tree.height();
+    let weight = tree.weight();
     let root = tree.root(kv).expect("a root").clone();
     assert_eq!(sum(&root), weight);
     assert!(height == 1 || root.len() > 1, "a root above other nodes has only one child");

@@ -177,7 +177,8 @@ impl Pack {
 
     /// Replaces the elements in the range `indices` with `element`, or deletes them if `element` is `None`.
     pub fn splice(&mut self, indices: Range<u64>, element: Option<&[u8]>) -> Result<(), StoreError> {
-        let (start, end) = (self.offset(indices.start)?, self.offset(indices.end)?);
+        let start = self.offset(indices.start)?;
+        let end = self.offset(indices.end)?;
         let entries = self.entries();
         let mut out = self.begin(element.map_or(0, <[u8]>::len));
         out.put_slice(&entries[..start]);
@@ -194,7 +195,9 @@ impl Pack {
     pub fn remove(&mut self, indices: impl Iterator<Item = u64>) -> Result<(), StoreError> {
         let mut indices = indices.peekable();
         let mut out = self.begin(0);
-        let (mut cursor, mut index, mut count) = (self.cursor(), 0, 0);
+        let mut cursor = self.cursor();
+        let mut index = 0;
+        let mut count = 0;
         loop {
             let before = cursor.entries;
             if cursor.next()?.is_none() {
@@ -237,7 +240,8 @@ impl Pack {
     pub fn split(&self, bytes_max: usize) -> Result<Vec<Self>, StoreError> {
         let pieces = self.entries_bytes().div_ceil(bytes_max).max(1);
         let enough = self.entries_bytes().div_ceil(pieces);
-        let (mut split, mut rest) = (Vec::new(), self.clone());
+        let mut split = Vec::new();
+        let mut rest = self.clone();
         while rest.entries_bytes() > enough {
             let (piece, others) = rest.cut(rest.count_within(enough)?)?;
             split.push(piece);
@@ -251,7 +255,8 @@ impl Pack {
 
     /// Returns how many elements at the front of the block fit in `bytes` bytes, but at least one.
     pub fn count_within(&self, bytes: usize) -> Result<u64, StoreError> {
-        let (mut cursor, mut count) = (self.cursor(), 0);
+        let mut cursor = self.cursor();
+        let mut count = 0;
         while cursor.next()?.is_some() {
             if count > 0 && self.entries_bytes() - cursor.entries.len() > bytes {
                 return Ok(count);
@@ -263,7 +268,8 @@ impl Pack {
 
     /// Returns how many elements at the back of the block fit in `bytes` bytes, but at least one.
     pub fn count_within_back(&self, bytes: usize) -> Result<u64, StoreError> {
-        let (mut cursor, mut count) = (self.cursor(), 0);
+        let mut cursor = self.cursor();
+        let mut count = 0;
         while cursor.next_back()?.is_some() {
             if count > 0 && self.entries_bytes() - cursor.entries.len() > bytes {
                 return Ok(count);

@@ -56,15 +56,18 @@ impl List {
             };
         }
         let mut number = || payload.try_get_u64().map_err(|_| corrupt());
-        let (id, len) = (number()?, number()?);
+        let id = number()?;
+        let len = number()?;
         let height = payload.try_get_u8().map_err(|_| corrupt())?;
         let mut number = || payload.try_get_u64().map_err(|_| corrupt());
-        let (next, bytes) = (number()?, number()?);
+        let next = number()?;
+        let bytes = number()?;
         let front_bytes = payload.try_get_u32().map_err(|_| corrupt())? as usize;
         if payload.len() < front_bytes {
             return Err(corrupt());
         }
-        let (front, back) = (Pack::decode(payload.split_to(front_bytes))?, Pack::decode(payload)?);
+        let front = Pack::decode(payload.split_to(front_bytes))?;
+        let back = Pack::decode(payload)?;
         let elements = len.checked_sub(front.len() + back.len()).ok_or_else(corrupt)?;
         let tree = Tree::open(&record.place_of_parts(head), id, height, next, Weight { elements, bytes })?;
         Ok(Self { front, large: Some(LargeBody { id, tree, back }) })
@@ -174,7 +177,8 @@ impl List {
 
     /// Returns the block that contains the element at `index`, and the index of that block's first element.
     pub(super) fn locate(&mut self, kv: &mut dyn Kv, index: u64) -> Result<(BlockRef, u64), StoreError> {
-        let (front, len) = (self.front.len(), self.len());
+        let front = self.front.len();
+        let len = self.len();
         let Some(large) = self.large.as_mut().filter(|_| index >= front) else {
             return Ok((BlockRef::Front, 0));
         };
@@ -199,7 +203,8 @@ impl List {
     }
 
     pub(super) fn blocks(&mut self, kv: &mut dyn Kv) -> Result<Vec<Pack>, StoreError> {
-        let (mut blocks, mut next) = (Vec::new(), 0);
+        let mut blocks = Vec::new();
+        let mut next = 0;
         while next < self.len() {
             let (place, start) = self.locate(kv, next)?;
             let block = self.block(kv, &place)?;

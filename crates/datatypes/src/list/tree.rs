@@ -95,7 +95,8 @@ impl Tree {
 
     /// Returns the leaf that contains the element at `index`, counted from the first element in the tree.
     pub fn leaf(&mut self, kv: &mut dyn Kv, index: u64) -> Result<Leaf, StoreError> {
-        let (mut path, mut start) = (Path::new(), 0u64);
+        let mut path = Path::new();
+        let mut start = 0u64;
         let mut child = Child { number: ROOT, weight: self.weight };
         for _ in 0..self.height {
             let node = self.node(kv, child.number)?;
@@ -245,7 +246,8 @@ impl Tree {
             node.splice(slot..slot + removed, new.drain(..));
             removed = 1;
             let right = overflow(node, grows);
-            let (left, is_empty) = (Child { number, weight: sum(node) }, node.is_empty());
+            let left = Child { number, weight: sum(node) };
+            let is_empty = node.is_empty();
             self.changed.insert(number);
             if number == ROOT {
                 return self.rebalance_root(kv, right);

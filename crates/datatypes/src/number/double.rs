@@ -83,7 +83,9 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
         None => (text, 0),
     };
     // The lowest mantissa bit is sticky: it is set if any digit that did not fit was non-zero.
-    let (mut mantissa, mut seen, mut after_point) = (0u64, false, false);
+    let mut mantissa = 0u64;
+    let mut seen = false;
+    let mut after_point = false;
     for &byte in digits {
         if byte == b'.' && !after_point {
             after_point = true;

@@ -41,8 +41,8 @@ impl LongDouble {
 
     /// Converts a finite double exactly.
     pub fn from_f64(number: f64) -> Self {
-        let (biased, fraction) =
-            ((number.to_bits() >> 52 & 0x7FF) as i32, number.to_bits() & ((1 << 52) - 1));
+        let biased = (number.to_bits() >> 52 & 0x7FF) as i32;
+        let fraction = number.to_bits() & ((1 << 52) - 1);
         let size = match (biased, fraction) {
             (0, 0) => Magnitude::Zero,
             (0, _) => round(fraction.into(), -1074, false),
@@ -193,7 +193,8 @@ fn split_exponent(text: &[u8], mark: u8) -> Option<(&[u8], i32)> {
 /// Parses `digits[.digits]` as one big integer. Also returns the number of digits after the point.
 fn read_digits(text: &[u8], radix: u32) -> Option<(BigUint, i32)> {
     let mut number = BigUint::ZERO;
-    let (mut digits, mut places) = (0, None);
+    let mut digits = 0;
+    let mut places = None;
     for &byte in text {
         if byte == b'.' && places.is_none() {
             places = Some(digits);
@@ -258,7 +259,8 @@ fn rounded_quotient(dividend: BigUint, divisor: &BigUint) -> Magnitude {
 fn round(wide: u128, exponent: i32, sticky: bool) -> Magnitude {
     let bits = (128 - wide.leading_zeros()) as i32;
     let drop = bits - 64;
-    let (mut mantissa, mut exponent) = (shift_to_64(wide, drop), exponent + drop);
+    let mut mantissa = shift_to_64(wide, drop);
+    let mut exponent = exponent + drop;
     if drop > 0 {
         let rest = wide & ((1u128 << drop) - 1);
         let half = 1u128 << (drop - 1);
@@ -313,7 +315,8 @@ fn general(mantissa: u64, exponent: i32) -> String {
 }
 
 fn round_shift(value: u128, shift: u32) -> u128 {
-    let (kept, rest) = (value >> shift, value & ((1 << shift) - 1));
+    let kept = value >> shift;
+    let rest = value & ((1 << shift) - 1);
     let half = 1u128 << (shift - 1);
     kept + u128::from(rest > half || (rest == half && kept & 1 == 1))
 }

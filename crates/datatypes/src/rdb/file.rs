@@ -214,7 +214,8 @@ impl Reader {
 
     /// Validates the value of a key, and returns it as a DUMP payload.
     fn payload(&self, kind: u8, input: &mut Input<'_>) -> Result<Bytes, RdbError> {
-        let (start, mut payload) = (*input, BytesMut::new());
+        let start = *input;
+        let mut payload = BytesMut::new();
         if self.dialect == Dialect::Redis && matches!(kind, template::LISTPACK_BY_ID | template::ARRAY_BY_ID)
         {
             self.templates.expand(input, kind, &mut payload)?;

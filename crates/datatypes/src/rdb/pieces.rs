@@ -62,7 +62,8 @@ impl Pieces {
         let name = input.text().ok()?;
         let start = [&[kind], input.take(if kind == hash::EXPIRING { 8 } else { 0 }).ok()?].concat();
         let count = input.length().ok().filter(|count| count.saturating_mul(weight) > WHOLE_MAX)?;
-        let (left, expiry_ms) = (count.saturating_add(shape.is_none().into()), reader.expiry_ms.take());
+        let left = count.saturating_add(shape.is_none().into());
+        let expiry_ms = reader.expiry_ms.take();
         Some((
             Self { db: reader.db, name, expiry_ms, start, shape, left },
             consume(reader, bytes, input.len()),
@@ -91,7 +92,8 @@ impl Pieces {
 
     fn elements(&self, shape: Shape, version: u16, input: &mut Input<'_>) -> Result<(Piece, u64), RdbError> {
         let (Shape(has_length, strings, tail), first) = (shape, *input);
-        let (mut count, mut decoded) = (0, 0);
+        let mut count = 0;
+        let mut decoded = 0;
         while count < self.left && decoded < PIECE_BYTES {
             has_length.then(|| input.length()).transpose()?;
             for _ in 0..strings {

@@ -48,12 +48,16 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<BloomValue, RdbError> {
     let mut value =
         BloomValue { header: Header { options, expansion, layers: Vec::new() }, bits: Vec::new() };
     for _ in 0..count {
-        let (capacity, error_rate) = (read_unsigned(input)?, read_double(input)?);
-        let (hashes, bits_per_item) = (read_small(input)?, read_double(input)?);
-        let (bits, log2) = (read_unsigned(input)?, read_small(input)?);
+        let capacity = read_unsigned(input)?;
+        let error_rate = read_double(input)?;
+        let hashes = read_small(input)?;
+        let bits_per_item = read_double(input)?;
+        let bits = read_unsigned(input)?;
+        let log2 = read_small(input)?;
         let content = Bytes::from(module::read_string(input)?.into_owned());
         input.hold(size_of::<Layer>() + content.len())?;
-        let (bytes, items) = (content.len() as u64, read_unsigned(input)?);
+        let bytes = content.len() as u64;
+        let items = read_unsigned(input)?;
         if bits != bytes * 8 {
             return Err(RdbError::Unsupported("module"));
         }

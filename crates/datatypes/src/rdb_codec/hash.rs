@@ -170,7 +170,8 @@ pub(crate) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<
 pub(crate) fn read_expiring_valkey(input: &mut Input<'_>) -> Result<Vec<Field>, RdbError> {
     let mut fields = Vec::new();
     for _ in 0..input.length()? {
-        let (name, value) = (input.text()?, input.text()?);
+        let name = input.text()?;
+        let value = input.text()?;
         let expiry_ms = match i64::from_le_bytes(input.array()?) {
             -1 => None,
             // Valkey allows times beyond the year 10889, which Redis and Miraft cannot store.

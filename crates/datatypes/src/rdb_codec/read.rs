@@ -97,7 +97,8 @@ impl<'a> Input<'a> {
     }
 
     fn compressed(&mut self) -> Result<Vec<u8>, RdbError> {
-        let (compressed, len) = (self.length()?, self.length()?);
+        let compressed = self.length()?;
+        let len = self.length()?;
         let input = self.take(compressed)?;
         let len = usize::try_from(len).ok().filter(|&len| len <= STRING_BYTES_MAX).ok_or(RdbError::Format)?;
         crate::memory::check(len).map_err(|_| RdbError::TooLarge)?;

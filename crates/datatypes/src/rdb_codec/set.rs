@@ -91,7 +91,8 @@ pub(crate) fn read_intset(whole: &mut Input<'_>) -> Result<Members, RdbError> {
     if !matches!(width, 2 | 4 | 8) || input.len() as u64 != count * u64::from(width) {
         return Err(RdbError::Format);
     }
-    let (mut members, mut last) = (Vec::new(), None);
+    let mut members = Vec::new();
+    let mut last = None;
     while !input.is_empty() {
         let number = match width {
             2 => i16::from_le_bytes(input.array()?).into(),

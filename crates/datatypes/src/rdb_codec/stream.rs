@@ -307,7 +307,9 @@ impl Items {
 
 fn read_leaf(first: StreamId, input: &mut Input<'_>) -> Result<LeafValue, RdbError> {
     let mut items = Items(listpack::read(input)?.into_iter());
-    let (live, deleted, names) = (items.count()?, items.count()?, items.count()?);
+    let live = items.count()?;
+    let deleted = items.count()?;
+    let names = items.count()?;
     let mut shared = Vec::new();
     for _ in 0..names {
         shared.push(items.text()?);

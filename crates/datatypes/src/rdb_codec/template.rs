@@ -31,7 +31,8 @@ pub(crate) struct Templates(BTreeMap<u64, Vec<Bytes>>);
 impl Templates {
     /// Decodes the definition of a template and remembers it.
     pub fn define(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
-        let (id, count) = (input.length()?, input.length()?);
+        let id = input.length()?;
+        let count = input.length()?;
         let names = strings(input, count)?;
         distinct(&names)?;
         self.0.insert(id, names);

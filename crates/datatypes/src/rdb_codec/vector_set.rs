@@ -47,8 +47,10 @@ pub(crate) fn put_member(out: &mut BytesMut, Member { name, vector, attributes }
 
 pub(crate) fn read(input: &mut Input<'_>) -> Result<VectorSetValue, RdbError> {
     let encoding = module::read_id(input, Type::VectorSet, &[ENCODING_REDIS, ENCODING_OWN])?;
-    let (dimensions, count) = (read_unsigned(input)? as usize, read_unsigned(input)?);
-    let (settings, flags) = (read_unsigned(input)?, read_unsigned(input)?);
+    let dimensions = read_unsigned(input)? as usize;
+    let count = read_unsigned(input)?;
+    let settings = read_unsigned(input)?;
+    let flags = read_unsigned(input)?;
     let projected_from = if flags & IS_PROJECTED == 0 { 0 } else { read_unsigned(input)? as usize };
     let quantization = Quantization::of(settings as u8).ok_or(RdbError::Format)?;
     let shape = Shape { dimensions, projected_from, links: (settings >> 8) as u16, quantization };
@@ -75,7 +77,8 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<VectorSetValue, RdbError> {
 fn read_member(input: &mut Input<'_>, shape: Shape, has_attributes: bool) -> Result<Member, RdbError> {
     let name = read_text(input)?;
     let attributes = if has_attributes { read_text(input)? } else { Bytes::new() };
-    let (numbers, count) = (read_text(input)?, read_unsigned(input)?);
+    let numbers = read_text(input)?;
+    let count = read_unsigned(input)?;
     let last = (0..count).try_fold(None, |_, _| read_unsigned(input).map(Some))?;
     let last = last.filter(|_| numbers.len() == shape.vector_bytes()).ok_or(RdbError::Format)?;
     let vector =

@@ -27,7 +27,10 @@ pub(super) fn read(whole: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     if u32::from_le_bytes([b0, b1, b2, b3]) as usize != ziplist.len() || *end != [END] {
         return Err(RdbError::Format);
     }
-    let (mut input, mut items, mut last, mut before) = (Input::new(body), Vec::new(), HEADER_BYTES, 0);
+    let mut input = Input::new(body);
+    let mut items = Vec::new();
+    let mut last = HEADER_BYTES;
+    let mut before = 0;
     while !input.is_empty() {
         let left = input.len();
         last = HEADER_BYTES + body.len() - left;

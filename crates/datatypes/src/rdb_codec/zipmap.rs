@@ -22,12 +22,14 @@ pub(super) fn read(whole: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     if *end != [END] {
         return Err(RdbError::Format);
     }
-    let (mut input, mut items) = (Input::new(body), Vec::new());
+    let mut input = Input::new(body);
+    let mut items = Vec::new();
     while !input.is_empty() {
         let left = input.len();
         let field = size(&mut input)?;
         items.push(Bytes::copy_from_slice(input.take(field)?));
-        let (value, free) = (size(&mut input)?, input.byte()?);
+        let value = size(&mut input)?;
+        let free = input.byte()?;
         items.push(Bytes::copy_from_slice(input.take(value)?));
         input.take(free.into())?;
         whole.hold(size_of::<Bytes>() + left - input.len())?;

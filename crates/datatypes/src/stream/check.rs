@@ -70,8 +70,11 @@ fn check_entries(state: &State, parts: &BTreeMap<PartName, &[u8]>) {
 
 fn check_group(group: &Group, parts: &BTreeMap<PartName, &[u8]>) {
     let number = group.number;
-    let (mut consumers, mut pending, mut indexed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    let (mut all, mut ordered) = (Vec::new(), Vec::new());
+    let mut consumers = BTreeMap::new();
+    let mut pending = BTreeMap::new();
+    let mut indexed = BTreeMap::new();
+    let mut all = Vec::new();
+    let mut ordered = Vec::new();
     for (name, value) in parts {
         match name {
             PartName::Consumer(of, name) if *of == number => {

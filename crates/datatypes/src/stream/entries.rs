@@ -28,7 +28,8 @@ impl StreamEntry {
         if *form != FORM_PLAIN {
             return Err(corrupt());
         }
-        let (mut source, mut fields) = (Source::new(texts), Vec::new());
+        let mut source = Source::new(texts);
+        let mut fields = Vec::new();
         while !source.is_empty() {
             let span = source.span()?;
             fields.push(value.slice(span.start + 1..span.end + 1));

@@ -60,9 +60,12 @@ impl Group {
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, StoreError> {
         let mut source = Source::new(value);
-        let (number, last) = (source.u64()?, source.id()?);
-        let (known, read) = (source.u64()? != 0, source.u64()?);
-        let (consumers, pending) = (source.u64()?, source.u64()?);
+        let number = source.u64()?;
+        let last = source.id()?;
+        let known = source.u64()? != 0;
+        let read = source.u64()?;
+        let consumers = source.u64()?;
+        let pending = source.u64()?;
         let (serials, released) =
             if source.is_empty() { (None, 0) } else { (Some(source.u64()?), source.u64()?) };
         source.end()?;
@@ -114,7 +117,9 @@ impl Consumer {
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, StoreError> {
         let mut source = Source::new(value);
-        let (seen_ms, known, active) = (source.i64()?, source.u64()? != 0, source.i64()?);
+        let seen_ms = source.i64()?;
+        let known = source.u64()? != 0;
+        let active = source.i64()?;
         let pending = source.u64()?;
         source.end()?;
         Ok(Self { seen_ms, active_ms: known.then_some(active), pending })
@@ -132,7 +137,8 @@ impl Stream {
         if self.state.groups == 0 {
             return Ok(found);
         }
-        let (from, to) = (self.parts.group(b""), self.parts.groups_end());
+        let from = self.parts.group(b"");
+        let to = self.parts.groups_end();
         scan(kv, &from, &to, from.len(), &mut |name, value| {
             found.push((Bytes::copy_from_slice(name), Group::decode(value)?));
             Ok(ControlFlow::Continue(()))
@@ -152,7 +158,8 @@ impl Stream {
     /// Returns all consumers of a group, ordered by name.
     pub fn consumers(&self, kv: &mut dyn Kv, group: &Group) -> Result<Vec<(Bytes, Consumer)>, StoreError> {
         let mut found = Vec::new();
-        let (from, to) = (self.parts.consumer(group.number, b""), self.parts.consumers_end(group.number));
+        let from = self.parts.consumer(group.number, b"");
+        let to = self.parts.consumers_end(group.number);
         scan(kv, &from, &to, from.len(), &mut |name, value| {
             found.push((Bytes::copy_from_slice(name), Consumer::decode(value)?));
             Ok(ControlFlow::Continue(()))

@@ -71,7 +71,8 @@ impl Leaf {
     }
 
     pub(super) fn decode(first: StreamId, source: &mut Source<'_>) -> Result<Self, StoreError> {
-        let (last, live) = (source.id()?, source.u64()?);
+        let last = source.id()?;
+        let live = source.u64()?;
         Ok(Self { first, last, live, added: source.u64()?, bytes: source.u64()? })
     }
 }
@@ -94,7 +95,8 @@ impl Stream {
         if self.state.closed == 0 {
             return Ok(None);
         }
-        let (from, to) = (self.parts.leaf(id), self.parts.leaves_end());
+        let from = self.parts.leaf(id);
+        let to = self.parts.leaves_end();
         let mut found = None;
         scan(kv, &from, &to, 0, &mut |stored, value| {
             found = Some(decode_stored(stored, value)?);
@@ -112,7 +114,8 @@ impl Stream {
         if self.state.closed == 0 {
             return Ok(());
         }
-        let (from, to) = (self.parts.leaf(StreamId::MAX), self.parts.leaves_end());
+        let from = self.parts.leaf(StreamId::MAX);
+        let to = self.parts.leaves_end();
         let mut result = Ok(());
         kv.scan_back(&from, &to, &mut |stored, value| match decode_stored(stored, value) {
             Ok(leaf) => visit(leaf),

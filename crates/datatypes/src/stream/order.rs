@@ -114,7 +114,8 @@ impl Stream {
         visit: &mut VisitDelivered<'_>,
     ) -> Result<(), StoreError> {
         let mut from = self.parts.by_delivery(group.number, (0, 0), StreamId::MIN).to_vec();
-        let (to, mut page) = (self.parts.by_delivery_end(group.number), 1);
+        let to = self.parts.by_delivery_end(group.number);
+        let mut page = 1;
         loop {
             let mut ids = Vec::new();
             scan(kv, &from.clone(), &to, 0, &mut |stored, _| {

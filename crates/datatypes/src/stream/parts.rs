@@ -92,7 +92,8 @@ impl Parts {
 
     /// Returns the key range that contains the consumers and pending entries of the consumer group `number`.
     pub fn all_of_group(&self, number: u64) -> (KeyBuf, KeyBuf) {
-        let (from, to) = ([CONSUMER], [BY_DELIVERY + 1]);
+        let from = [CONSUMER];
+        let to = [BY_DELIVERY + 1];
         (self.in_group(number, &[&from]), self.in_group(number, &[&to]))
     }
 

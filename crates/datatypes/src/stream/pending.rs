@@ -66,7 +66,8 @@ impl Pending {
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, StoreError> {
         let mut source = Source::new(value);
-        let (delivered_ms, deliveries) = (source.i64()?, source.u64()?);
+        let delivered_ms = source.i64()?;
+        let deliveries = source.u64()?;
         let consumer = Bytes::copy_from_slice(source.bytes()?);
         let (serial, is_released) =
             if source.is_empty() { (0, false) } else { (source.u64()?, source.u64()? != 0) };
@@ -99,8 +100,8 @@ impl Stream {
         end: StreamId,
         visit: &mut VisitPending<'_>,
     ) -> Result<(), StoreError> {
-        let (from, to) =
-            (self.parts.pending(group.number, start), self.parts.pending_after(group.number, end));
+        let from = self.parts.pending(group.number, start);
+        let to = self.parts.pending_after(group.number, end);
         scan_ids(kv, &from, &to, &mut |id, value| Ok(visit(id, Pending::decode(value)?)))
     }
 
@@ -156,7 +157,9 @@ impl Stream {
     /// Returns the largest pending id of a group. Uses a binary search with forward scans, because a backward
     /// scan costs more (ADR 14).
     pub fn last_pending(&self, kv: &mut dyn Kv, group: &Group) -> Result<Option<StreamId>, StoreError> {
-        let (mut last, mut from, mut limit) = (None, StreamId::MIN, StreamId::MAX);
+        let mut last = None;
+        let mut from = StreamId::MIN;
+        let mut limit = StreamId::MAX;
         let mut likely = Some(self.state.last);
         loop {
             let found = self.pending_ids(kv, group, from, PROBE)?;

@@ -211,7 +211,8 @@ impl Stream {
         is_stored: bool,
     ) -> Result<u64, StoreError> {
         let (Message { producer, name, id }, change) = (message, if is_stored { 1 } else { -1 });
-        let (id, count_key) = (id.to_bytes(), self.key(COUNT, &[], producer, &[]));
+        let id = id.to_bytes();
+        let count_key = self.key(COUNT, &[], producer, &[]);
         let count = kv
             .get(&count_key)?
             .map_or(Ok(0), |count| Source::new(&count).u64())?
@@ -237,7 +238,8 @@ impl Stream {
         end: &[u8],
         limit: usize,
     ) -> Result<Vec<Message>, StoreError> {
-        let (from, mut found) = (self.parts.of_producers(BY_AGE, &[&start.to_bytes()]), Vec::new());
+        let from = self.parts.of_producers(BY_AGE, &[&start.to_bytes()]);
+        let mut found = Vec::new();
         let parse = |rest: &[u8]| {
             let (id, rest) = rest.split_first_chunk()?;
             let (len, rest) = rest.split_first_chunk()?;

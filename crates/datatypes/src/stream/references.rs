@@ -74,7 +74,8 @@ impl Stream {
             return self
                 .trim(kv, Trim { approximate: trim.approximate && references == References::Keep, ..trim });
         }
-        let (mut referrers, before) = (self.referrers(kv, references)?, self.state.len);
+        let mut referrers = self.referrers(kv, references)?;
+        let before = self.state.len;
         let mut next = Some(self.state.first).filter(|_| before > 0);
         'leaves: while let Some(first) = next
             && let Some(leaf) = self.leaf_before(kv, first)?

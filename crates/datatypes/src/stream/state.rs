@@ -59,9 +59,13 @@ impl State {
         let (head, rest) = payload.split_first_chunk::<16>().ok_or_else(corrupt)?;
         let len = u64::from_be_bytes(*head.last_chunk().ok_or_else(corrupt)?);
         let mut source = Source::new(rest);
-        let (last, first, max_deleted) = (source.id()?, source.id()?, source.id()?);
-        let (added, groups) = (source.u64()?, source.u64()?);
-        let (next_group, closed) = (source.u64()?, source.u64()?);
+        let last = source.id()?;
+        let first = source.id()?;
+        let max_deleted = source.id()?;
+        let added = source.u64()?;
+        let groups = source.u64()?;
+        let next_group = source.u64()?;
+        let closed = source.u64()?;
         let tail = (len > 0).then(|| Leaf::decode(source.id()?, &mut source)).transpose()?;
         let producers = Producers::decode(&mut source)?;
         source.end()?;

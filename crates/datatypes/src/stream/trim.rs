@@ -36,7 +36,8 @@ impl Stream {
     /// Deletes the oldest entries according to `trim`, and returns the number of deleted entries.
     pub fn trim(&mut self, kv: &mut dyn KvMut, trim: Trim) -> Result<u64, StoreError> {
         let before = self.state;
-        let (mut trimmed_until, mut leaves) = (None, 0);
+        let mut trimmed_until = None;
+        let mut leaves = 0;
         while !self.is_within(trim.bound)
             && let Some(leaf) = self.first_leaf(kv)?
         {
@@ -76,7 +77,9 @@ impl Stream {
         trim: Trim,
         deleted: u64,
     ) -> Result<Option<StreamId>, StoreError> {
-        let (mut dropped, mut last, mut live) = (Vec::new(), None, 0);
+        let mut dropped = Vec::new();
+        let mut last = None;
+        let mut live = 0;
         self.each_closed_leaf(kv, &mut |leaf| {
             let is_fully_trimmed = match trim.bound {
                 Bound::Len(max_len) => self.state.len - live - leaf.live >= max_len,
@@ -121,8 +124,10 @@ impl Stream {
         leaf: Leaf,
         bound: Bound,
     ) -> Result<Option<StreamId>, StoreError> {
-        let (mut last, mut count) = (None, 0);
-        let (from, to) = (self.parts.entry(self.state.first), self.parts.entries_after(leaf.last));
+        let mut last = None;
+        let mut count = 0;
+        let from = self.parts.entry(self.state.first);
+        let to = self.parts.entries_after(leaf.last);
         scan_ids(kv, &from, &to, &mut |id, _| {
             let stays = match bound {
                 Bound::Len(max_len) => self.state.len - count <= max_len,
@@ -150,7 +155,8 @@ impl Stream {
         last: StreamId,
         count: u64,
     ) -> Result<(), StoreError> {
-        let (from, to) = (self.parts.entry(first), self.parts.entries_after(last));
+        let from = self.parts.entry(first);
+        let to = self.parts.entries_after(last);
         if count > SINGLY_MAX {
             kv.delete_range(owned(&from), owned(&to));
             return Ok(());

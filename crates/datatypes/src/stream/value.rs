@@ -98,8 +98,11 @@ impl Stream {
         for (name, group) in self.groups(kv)? {
             groups.push(self.group_value(kv, name, &group)?);
         }
-        let (last, max_deleted, added) = (state.last, state.max_deleted, state.added);
-        let (producers, messages) = (Producers { stored: 0, ..state.producers }, self.messages(kv, now_ms)?);
+        let last = state.last;
+        let max_deleted = state.max_deleted;
+        let added = state.added;
+        let producers = Producers { stored: 0, ..state.producers };
+        let messages = self.messages(kv, now_ms)?;
         let leaves = self.leaves(kv)?.into_iter().map(|leaf| self.leaf_value(kv, leaf));
         Ok(StreamValue {
             leaves: leaves.collect::<Result<_, _>>()?,
@@ -202,7 +205,8 @@ impl Stream {
             kv.put(owned(&self.parts.pending_of(group.number, &value.name, id)), Bytes::new());
         }
         group.pending += value.pending.len() as u64;
-        let (seen_ms, active_ms) = (value.seen_ms, value.active_ms);
+        let seen_ms = value.seen_ms;
+        let active_ms = value.active_ms;
         let consumer = Consumer { seen_ms, active_ms, pending: value.pending.len() as u64 };
         kv.put(owned(&self.parts.consumer(group.number, &value.name)), consumer.encode());
     }

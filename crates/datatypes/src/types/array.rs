@@ -29,7 +29,8 @@ impl DataType for Arrays {
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
-        let (array, mut out) = (Array::of(&key.record, key.db, key.name)?, BytesMut::new());
+        let array = Array::of(&key.record, key.db, key.name)?;
+        let mut out = BytesMut::new();
         out.put_u8(ARRAY);
         put_length(&mut out, array.count);
         put_next(&mut out, array.next);

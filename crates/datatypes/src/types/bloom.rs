@@ -69,8 +69,8 @@ fn write(kv: &mut dyn Kv, key: &Key<'_>, out: &mut Chunks<'_>) -> Exported {
 }
 
 pub(super) fn store(value: BloomValue, target: Target<'_, '_>) -> Result<(), RestoreError> {
-    let (mut filter, mut offset) =
-        (target.keyspace.create_bloom(target.entry, value.header, target.expiry_ms)?, 0);
+    let mut filter = target.keyspace.create_bloom(target.entry, value.header, target.expiry_ms)?;
+    let mut offset = 0;
     for bits in value.bits {
         filter.write(offset, &bits)?;
         offset += bits.len();

@@ -181,7 +181,8 @@ impl Hash {
         if next_field_expiry(&key.record).is_none() {
             return Ok(Self { len: fields.len()?, fields, has_expiry: false });
         }
-        let (mut len, mut has_expiry) = (0, false);
+        let mut len = 0;
+        let mut has_expiry = false;
         fields.each_field(kv, &mut |_, _, expiry_ms| {
             len += 1;
             has_expiry |= expiry_ms.is_some();

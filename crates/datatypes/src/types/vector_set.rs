@@ -20,7 +20,8 @@ impl DataType for VectorSets {
     }
 
     fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
-        let (set, mut copy) = (VectorSet::under(record, head).expect("a readable head record"), kv.clone());
+        let set = VectorSet::under(record, head).expect("a readable head record");
+        let mut copy = kv.clone();
         let mut attributed = 0;
         for number in 0..set.count {
             let member = set.at(&mut copy, number).expect("an element of each number");
@@ -42,7 +43,8 @@ impl DataType for VectorSets {
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
-        let (set, mut out) = (VectorSet::of(&key.record, key.db, key.name)?, BytesMut::from(&[MODULE][..]));
+        let set = VectorSet::of(&key.record, key.db, key.name)?;
+        let mut out = BytesMut::from(&[MODULE][..]);
         put_start(&mut out, set.shape, set.count);
         set.each(kv, &mut |member| {
             put_member(&mut out, &member);

@@ -21,7 +21,8 @@ impl<'kv> Keyspace<'kv> {
     /// Opens the set at the entry's key for editing, unless the key is missing. The caller must have checked the type.
     pub fn edit_vector_set(&mut self, entry: Entry) -> Result<Option<VectorSetEdit<'_, 'kv>>, StoreError> {
         let Some(record) = entry.live() else { return Ok(None) };
-        let (set, expiry_ms) = (VectorSet::under(record, entry.head())?, record.expiry_ms);
+        let set = VectorSet::under(record, entry.head())?;
+        let expiry_ms = record.expiry_ms;
         Ok(Some(VectorSetEdit {
             keyspace: self,
             entry,
@@ -111,7 +112,8 @@ impl VectorSetEdit<'_, '_> {
         &mut self,
         change: impl FnOnce(&mut Editor<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let (set, partitions) = (self.set, self.set.partitions());
+        let set = self.set;
+        let partitions = self.set.partitions();
         let fetch = |kv: &mut dyn Kv, id: &[u8]| set.direction(kv, id);
         let mut editor = partitions.edit(self.keyspace.kv, &fetch)?;
         self.unplaced.drain(..).try_for_each(|id| editor.insert(&id))?;
@@ -125,7 +127,8 @@ impl VectorSetEdit<'_, '_> {
         if !self.unplaced.is_empty() {
             self.partition(|_| Ok(()))?;
         }
-        let (kind, expiry_ms) = (Type::VectorSet, self.expiry_ms);
+        let kind = Type::VectorSet;
+        let expiry_ms = self.expiry_ms;
         let record = Record { kind, large: true, expiry_ms, ..Record::string(self.set.payload()) };
         match self.set.count {
             _ if !self.is_changed => {}

@@ -161,7 +161,8 @@ impl Filter {
                 (Step::Field(_), _) => return None,
                 (Step::Not, _) => Cow::Owned(Value::Number((!stack.pop()?.is_true()).into())),
                 (Step::Binary(apply), _) => {
-                    let (second, first) = (stack.pop()?, stack.pop()?);
+                    let second = stack.pop()?;
+                    let first = stack.pop()?;
                     Cow::Owned(Value::Number(apply(&first, &second)))
                 }
             };
@@ -243,7 +244,8 @@ impl<'a> Parser<'a> {
             });
             return str::from_utf8(digits).ok()?.parse().ok().map(Value::Number);
         };
-        let (mut bytes, mut text) = (rest.iter(), Vec::new());
+        let mut bytes = rest.iter();
+        let mut text = Vec::new();
         loop {
             match bytes.next()? {
                 byte if byte == quote => break,

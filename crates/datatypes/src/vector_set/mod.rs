@@ -79,7 +79,8 @@ impl Member {
             varint::take(&mut rest).filter(|bytes| *bytes <= rest.len() as u64).ok_or(CORRUPT)?;
         let mut name = stored.slice(stored.len() - rest.len()..);
         let attributes = name.split_off(name_bytes as usize);
-        let (norm, range) = (stored.get_f32_le(), stored.get_f32_le());
+        let norm = stored.get_f32_le();
+        let range = stored.get_f32_le();
         Ok(Self {
             name,
             vector: Vector { norm, range, numbers: stored.split_to(shape.vector_bytes()) },
@@ -113,7 +114,8 @@ impl VectorSet {
         let parts =
             record.parts(head).filter(|_| record.payload.len() == PAYLOAD_BYTES).ok_or_else(corrupt)?;
         let mut rest = &record.payload[8..];
-        let (count, attributed) = (rest.get_u64(), rest.get_u64());
+        let count = rest.get_u64();
+        let attributed = rest.get_u64();
         let shape = Shape {
             dimensions: rest.get_u32() as usize,
             projected_from: rest.get_u32() as usize,
@@ -143,7 +145,8 @@ impl VectorSet {
     }
 
     pub(crate) fn partitions(&self) -> Partitions {
-        let (prefix, dimensions) = (self.key(PARTITIONS, &[]), self.shape.dimensions);
+        let prefix = self.key(PARTITIONS, &[]);
+        let dimensions = self.shape.dimensions;
         Partitions { prefix, dimensions, metric: Metric::Cosine, id_bytes: size_of::<u32>() }
     }
 
@@ -198,8 +201,8 @@ impl VectorSet {
         to: Option<&[u8]>,
         most: usize,
     ) -> Result<Vec<Bytes>, StoreError> {
-        let (from, to) =
-            (self.key(NAMES, from), to.map_or_else(|| self.key(ELEMENTS, &[]), |to| self.key(NAMES, to)));
+        let from = self.key(NAMES, from);
+        let to = to.map_or_else(|| self.key(ELEMENTS, &[]), |to| self.key(NAMES, to));
         let mut names = Vec::new();
         if from < to && most > 0 {
             kv.scan(&from, &to, &mut |stored, _| {

@@ -27,7 +27,8 @@ impl VectorSet {
         wanted: &Wanted<'_>,
         check: &mut dyn FnMut() -> Result<(), E>,
     ) -> Result<Vec<(f64, Member)>, E> {
-        let (direction, mut best) = (self.shape.direction(query), Best::new(wanted.count));
+        let direction = self.shape.direction(query);
+        let mut best = Best::new(wanted.count);
         // Returns the distance, and the filter's verdict unless the element is too far to need one.
         let offer = |best: &mut Best<_, _>, member: Member, check: &mut dyn FnMut() -> Result<(), E>| {
             check()?;
@@ -46,7 +47,8 @@ impl VectorSet {
         {
             None => self.each(kv, &mut |member| offer(&mut best, member, check).map(drop))?,
             Some(effort) => {
-                let (partitions, mut refused) = (self.partitions(), 0);
+                let partitions = self.partitions();
+                let mut refused = 0;
                 let mut search = partitions.search(&direction, wanted.count, effort);
                 while refused < wanted.refused_max
                     && let Some(id) = search.next(kv, best.limit(), &mut |_| check())?

@@ -118,7 +118,8 @@ impl Shape {
     pub fn encode(self, vector: &[f32]) -> Vector {
         let norm = Some(product(vector, vector).sqrt()).filter(|norm| *norm != 0.0).unwrap_or(1.0);
         let unit = vector.iter().map(|number| number / norm);
-        let (mut range, mut numbers) = (0.0, Vec::with_capacity(self.vector_bytes()));
+        let mut range = 0.0;
+        let mut numbers = Vec::with_capacity(self.vector_bytes());
         match self.quantization {
             Quantization::Float32 => numbers.extend(unit.flat_map(f32::to_le_bytes)),
             Quantization::Int8 => {

@@ -43,8 +43,8 @@ fn plane(bytes: &[u8; 64], bit: usize) -> u64 {
 /// Appends the code of a vector.
 pub fn encode(vector: &[f32], centre: &[f32], out: &mut Vec<u8>) {
     let residual = residual(vector, centre);
-    let (square, sum) =
-        (product(&residual, &residual), residual.iter().map(|number| number.abs()).sum::<f32>());
+    let square = product(&residual, &residual);
+    let sum = residual.iter().map(|number| number.abs()).sum::<f32>();
     out.extend(square.sqrt().to_le_bytes());
     out.extend((square / sum.max(f32::MIN_POSITIVE)).to_le_bytes());
     for numbers in residual.as_chunks::<64>().0 {
@@ -55,7 +55,8 @@ pub fn encode(vector: &[f32], centre: &[f32], out: &mut Vec<u8>) {
 /// Returns true if two codes describe nearly the same residual, so that their estimates cannot tell the vectors apart.
 pub fn are_alike(a: &[u8], b: &[u8]) -> bool {
     let start = |code: &[u8]| {
-        let (length, signs) = (code.first_chunk()?, code.get(8..)?.first_chunk()?);
+        let length = code.first_chunk()?;
+        let signs = code.get(8..)?.first_chunk()?;
         Some((f32::from_le_bytes(*length), u64::from_le_bytes(*signs)))
     };
     start(a).zip(start(b)).is_some_and(|((length, signs), (other_length, other_signs))| {
@@ -133,7 +134,8 @@ impl WithSimd for Estimate<'_> {
                     differing += (u64::from_le_bytes(*signs) ^ plane).count_ones() << bit;
                 }
             }
-            let (length, factor) = (f32::from_le_bytes([*a, *b, *c, *d]), f32::from_le_bytes(*factor));
+            let length = f32::from_le_bytes([*a, *b, *c, *d]);
+            let factor = f32::from_le_bytes(*factor);
             *distance = base + length * (own * length - slack) - factor * gain * (middle - differing as f32);
         }
         distances

@@ -25,7 +25,8 @@ pub(super) fn closed(seen: &Collected) -> CheckResult {
 }
 
 pub(super) fn passwords(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     // A standby has the users of its origin, whatever its own configuration says.
     if health.import(state).is_some_and(|import| import.is_standby) {
         return Ok(Vec::new());

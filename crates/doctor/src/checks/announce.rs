@@ -134,7 +134,8 @@ pub(super) fn sensible(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let elsewhere = announced_hosts(state).find(|host| !is_loopback(host) && !is_unspecified_host(host));
     let fault = |proxy: &Proxy| {
-        let (address, host) = (names::address(proxy), proxy.announce_host.as_str());
+        let address = names::address(proxy);
+        let host = proxy.announce_host.as_str();
         if (proxy.announce_port == 0 && !proxy.details.lacks_cluster_listener) || is_unspecified_host(host) {
             let fault =
                 Fault::error(format!("{address} is announced, but clients cannot connect to that address"));

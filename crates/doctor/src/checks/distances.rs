@@ -17,7 +17,8 @@ const SHOWN_MAX: usize = 3;
 
 /// Shows the longest round trips between storage nodes, and warns if their timeouts do not allow for them.
 pub(super) fn round_trips(seen: &Collected) -> CheckResult {
-    let (state, mut pairs) = (seen.state()?, BTreeMap::new());
+    let state = seen.state()?;
+    let mut pairs = BTreeMap::new();
     for (&from, store) in seen.health()?.stores.iter().filter(|(_, store)| store.is_up()) {
         for trip in &store.round_trips {
             let to = StoreId(trip.store_id);

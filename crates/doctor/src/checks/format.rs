@@ -14,7 +14,8 @@ const TOO_OLD: &str =
     "the cluster was stored by an older version, and serves no keys until this process is upgraded";
 
 pub(super) fn newest(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     Ok(health.behind_format.iter().map(|behind| fault(state, behind)).collect())
 }
 

@@ -112,7 +112,8 @@ fn usable_stores(state: &ClusterState) -> usize {
 /// Warns if there are fewer storage nodes than the replication factor. A cluster on one machine is exempt,
 /// because more nodes there would fail with the machine anyway.
 fn too_few_stores(seen: &Collected, state: &ClusterState) -> Option<Fault> {
-    let (usable_stores, wanted) = (usable_stores(state), state.replication as usize);
+    let usable_stores = usable_stores(state);
+    let wanted = state.replication as usize;
     (usable_stores < wanted && survival::only_machine(seen).is_none()).then(|| {
         let what =
             format!("{} for {wanted} replicas of each group", names::count(usable_stores, "storage node"));
@@ -154,7 +155,8 @@ fn too_few_voters(state: &ClusterState, health: &Health, id: GroupId, group: &Gr
 }
 
 fn replica_fault(seen: &Collected, id: GroupId, replica: &Replica) -> Option<Fault> {
-    let (state, health) = (seen.state().ok()?, seen.health().ok()?);
+    let state = seen.state().ok()?;
+    let health = seen.health().ok()?;
     let store = names::store(state, replica.store);
     let Some(report) = health.of_group(id).find(|report| report.replica == replica.id) else {
         let fault = Fault::warning(format!("{store} does not run its replica of group {id}"));

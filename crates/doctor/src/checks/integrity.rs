@@ -14,8 +14,11 @@ use crate::{
 const UNVERIFIED_MAX: u64 = 2;
 
 pub(super) fn damage(seen: &Collected) -> CheckResult {
-    let (snapshot, health, mut faults) = (seen.snapshot()?, seen.health()?, Vec::new());
-    let (state, integrity) = (&snapshot.state, &snapshot.state.integrity);
+    let snapshot = seen.snapshot()?;
+    let health = seen.health()?;
+    let mut faults = Vec::new();
+    let state = &snapshot.state;
+    let integrity = &snapshot.state.integrity;
     for (store, damage) in &health.damage {
         if damage.reason == topology::integrity::HAS_LOST_WRITES {
             let store = names::store(state, *store);
@@ -75,9 +78,11 @@ pub(super) fn damage(seen: &Collected) -> CheckResult {
 }
 
 pub(super) fn verified(seen: &Collected) -> CheckResult {
-    let (state, mut faults) = (seen.state()?, Vec::new());
-    let (check, passed, groups) =
-        (state.integrity.check, state.integrity.passed, integrity::groups(state, seen.health()?));
+    let state = seen.state()?;
+    let mut faults = Vec::new();
+    let check = state.integrity.check;
+    let passed = state.integrity.passed;
+    let groups = integrity::groups(state, seen.health()?);
     for group in groups.iter().filter(|it| it.verdict == Verdict::Different).filter_map(|it| it.group) {
         let fault = Fault::error(format!("the replicas of group {group} differ"))
             .because("replies depend on which one leads");

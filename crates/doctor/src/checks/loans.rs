@@ -16,7 +16,8 @@ const FEW_PERCENT: f64 = 1.0;
 
 /// Finds the keys that wait for the group to which they are lent.
 pub(super) fn returned(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let fault = |&id: &topology::GroupId| {
         let loan = health.leader_of(id)?.stuck_loan?;
         let keys = match loan.slot {
@@ -25,7 +26,8 @@ pub(super) fn returned(seen: &Collected) -> CheckResult {
             }
             None => "all its keys".to_owned(),
         };
-        let (home, age) = (loan.home, names::duration(loan.age_ms));
+        let home = loan.home;
+        let age = names::duration(loan.age_ms);
         let fault =
             Fault::error(format!("group {id} has lent {keys} to group {home}, and has waited for {age}"));
         Some(fault.because("commands on lent keys wait, because only that group knows their newest values").next(format!(
@@ -47,7 +49,8 @@ pub(super) fn suited(seen: &Collected) -> CheckResult {
     let share = |of: fn(&Sample) -> Option<f64>| {
         busy().map(|it| it.commands_per_s * of(it).unwrap_or(0.0)).sum::<f64>() / all
     };
-    let (across, piped) = (share(|it| it.across_groups_percent), share(|it| it.piped_across_groups_percent));
+    let across = share(|it| it.across_groups_percent);
+    let piped = share(|it| it.piped_across_groups_percent);
     let setting = match promise {
         AcrossGroups::Strict if piped >= MANY_PERCENT => Some(
             Fault::notice(format!("{piped:.0} % of the recent commands were in pipelines over several groups"))

@@ -21,7 +21,8 @@ const SKEW_MAX_MS: u64 = 2_000;
 const STARVED_SKEW_MS: u64 = 5_000;
 
 pub(super) fn disks(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let stores = health.stores.iter().filter(|(_, store)| store.is_up() && store.disk_total_bytes > 0);
     Ok(stores.filter_map(|(&id, store)| full(state, health, id, store)).collect())
 }
@@ -29,7 +30,8 @@ pub(super) fn disks(seen: &Collected) -> CheckResult {
 /// Reports a storage node's full or nearly full disk. It is an error only if the node still leads a group,
 /// which means that no other replica had room to take over.
 fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth) -> Option<Fault> {
-    let (free, total) = (store.disk_free_bytes, store.disk_total_bytes);
+    let free = store.disk_free_bytes;
+    let total = store.disk_total_bytes;
     let name = names::store(state, id);
     let reserve = store.disk_reserve_bytes.unwrap_or(topology::DISK_RESERVE_BYTES);
     let what = format!("the disk of {name} has {} free of {}", names::bytes(free), names::bytes(total));
@@ -53,7 +55,8 @@ fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth)
 }
 
 pub(super) fn clocks(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let stores: Vec<_> = health.stores.iter().filter(|(_, store)| store.is_up()).collect();
     // Skews are measured against meta's leader, whose own clock may be wrong, so subtract the skew that most
     // nodes share.

@@ -52,7 +52,8 @@ pub(super) fn quorum(seen: &Collected) -> CheckResult {
     if members.members.is_empty() {
         return Ok(vec![unformed(seen, members)]);
     }
-    let (voters, silent) = (members.voters().count(), silent_voters(seen, members));
+    let voters = members.voters().count();
+    let silent = silent_voters(seen, members);
     let answering = voters - silent.len();
     if voters > 0 && answering * 2 <= voters {
         let names: Vec<String> = silent.iter().map(|member| describe(seen, member)).collect();
@@ -167,7 +168,8 @@ pub(super) fn voters(seen: &Collected) -> CheckResult {
     if members.members.is_empty() {
         return Err(Unknown("meta has not formed its group yet"));
     }
-    let (voters, learners) = (members.voters().count(), members.members.iter().filter(|m| !m.voter));
+    let voters = members.voters().count();
+    let learners = members.members.iter().filter(|m| !m.voter);
     let learners: Vec<String> = learners.map(|member| member.id.to_string()).collect();
     if voters == 0 {
         let fault =

@@ -10,7 +10,8 @@ use crate::{
 
 /// Finds the leaders whose threads are nearly full.
 pub(super) fn load(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let fault = |&id: &topology::GroupId| {
         let percent =
             Some(health.leader_of(id)?.thread_percent).filter(|percent| *percent >= BUSY_PERCENT)?;
@@ -33,7 +34,8 @@ pub(super) fn load(seen: &Collected) -> CheckResult {
 
 /// Finds the slots on which meta and a group's log disagree, as after `miraft recover` has set one back.
 pub(super) fn served(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let settled = state.groups.iter().filter(|(id, _)| !state.moves.involve(**id));
     let fault = |(&id, group): (_, &topology::Group)| {
         let closed = group.slots.difference(health.leader_of(id)?.moved_slots.as_ref()?);

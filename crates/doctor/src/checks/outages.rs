@@ -49,7 +49,8 @@ pub(super) fn join(seen: &Collected, findings: &mut Vec<Finding>) {
 
 /// Returns the address of each process, and true if it is down.
 fn processes(seen: &Collected) -> Option<Vec<(String, bool)>> {
-    let (state, health) = (seen.state().ok()?, seen.health().ok()?);
+    let state = seen.state().ok()?;
+    let health = seen.health().ok()?;
     let stores = seen.stores.iter().filter_map(|(id, reached)| {
         Some((state.stores.get(id)?.rpc_addr.clone(), reached.is_err() && !health.is_up(*id)))
     });

@@ -29,7 +29,8 @@ pub(super) fn live(seen: &Collected) -> CheckResult {
 
 /// Returns the finding for a dead proxy; `slots` are its slots that no live proxy has taken over.
 fn dead_fault(state: &ClusterState, id: &ProxyId, proxy: &Proxy, slots: &SlotSet) -> Fault {
-    let (address, next) = (names::address(proxy), forget(state, id, proxy));
+    let address = names::address(proxy);
+    let next = forget(state, id, proxy);
     if slots.is_empty() {
         let why = "clients cannot connect to its address; other proxies serve its slots";
         return Fault::warning(format!("proxy {address} is dead")).because(why).next(next);
@@ -80,7 +81,8 @@ pub(super) fn serves(probe: &Probe) -> Option<bool> {
 pub(super) fn serving(seen: &Collected) -> CheckResult {
     let having = |answer| seen.probes.iter().filter(move |probe| serves(probe) == answer);
     let addresses = |answer| names::list(having(answer).map(|probe| probe.address.clone()));
-    let (failing, silent) = (addresses(Some(false)), addresses(None));
+    let failing = addresses(Some(false));
+    let silent = addresses(None);
     if having(None).count() == seen.probes.len() {
         return Err(Unknown("no proxy says so"));
     }
@@ -130,14 +132,15 @@ pub(super) fn roles(seen: &Collected) -> CheckResult {
 }
 
 pub(super) fn current(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let mut faults = Vec::new();
     for (id, proxy) in state.live_proxies() {
         let report = health.proxies.get(id);
         let acked = report.map_or(0, |report| report.acked_version);
         let recently = report.and_then(|report| report.heard_ms_ago).is_some_and(|ms| ms < GRACE_MS);
-        let (behind, connected) =
-            (state.version.0.saturating_sub(acked), report.is_some_and(|report| report.connected));
+        let behind = state.version.0.saturating_sub(acked);
+        let connected = report.is_some_and(|report| report.connected);
         let complaint = match (connected, behind) {
             (false, _) => "is not connected to meta".to_owned(),
             (true, 2..) => format!("is {behind} versions of the topology behind"),

@@ -110,7 +110,8 @@ pub(super) fn distant(seen: &Collected) -> CheckResult {
         ),
     };
     let fault = |(store, trip_us): (StoreId, u64)| {
-        let (name, trip) = (names::store(state, store), names::micros(trip_us));
+        let name = names::store(state, store);
+        let trip = names::micros(trip_us);
         Fault::notice(format!("the server {name} is far away: a round trip to {whom} takes {trip}"))
             .because("each command of its clients goes to a leader, and each write to a second replica")
             .next("connect clients to a server near the leaders, or move those with `miraft cluster leaders`")
@@ -122,7 +123,8 @@ pub(super) fn proxy_threads(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let busy = recent(seen)?.proxies.iter().filter(|(_, figures)| figures.thread_percent >= BUSY_PERCENT);
     let fault = |(id, figures): (_, &Figures)| {
-        let (name, percent) = (names::proxy(state, id), figures.thread_percent);
+        let name = names::proxy(state, id);
+        let percent = figures.thread_percent;
         Fault::notice(format!("a thread of the proxy {name} is {percent} % busy"))
             .because("the commands of its clients queue up once it is full")
             .next("spread the clients over more connections and servers, or give this one more cores")
@@ -133,7 +135,8 @@ pub(super) fn proxy_threads(seen: &Collected) -> CheckResult {
 pub(super) fn pauses(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let fault = |(id, figures): (_, &Figures)| {
-        let (name, rest) = (names::proxy(state, id), names::lag(figures.paused_ms));
+        let name = names::proxy(state, id);
+        let rest = names::lag(figures.paused_ms);
         let held = if figures.pauses_only_writes { "writes" } else { "commands" };
         Fault::warning(format!("the proxy {name} holds back all {held} for another {rest}"))
             .because("its clients were paused, and `miraft audit pause` shows by whom")
@@ -144,7 +147,8 @@ pub(super) fn pauses(seen: &Collected) -> CheckResult {
 
 pub(super) fn cold_reads(seen: &Collected) -> CheckResult {
     of_stores(seen, |name, figures| {
-        let (lookups, blocks) = (figures.key_hits + figures.key_misses, figures.block_misses);
+        let lookups = figures.key_hits + figures.key_misses;
+        let blocks = figures.block_misses;
         let is_cold = lookups >= LOOKUPS_MIN && blocks >= lookups / 4
             || blocks > 0 && has_waited(figures, figures.disk_wait_us);
         let per_s = names::amount(blocks as f64 * 1000.0 / figures.elapsed_ms.max(1) as f64);

@@ -32,13 +32,15 @@ fn is_awaited(state: &ClusterState, store: StoreId) -> bool {
 }
 
 fn down_fault(seen: &Collected, state: &ClusterState, id: StoreId, store: &StorageNode) -> Option<Fault> {
-    let (silence, unreached) = (silence(seen, id), unreached(seen, id));
+    let silence = silence(seen, id);
+    let unreached = unreached(seen, id);
     let is_up = seen.health.is_some() && silence.is_none();
     let complaints: Vec<String> = silence.into_iter().chain(unreached).collect();
     if complaints.is_empty() {
         return None;
     }
-    let (name, address) = (&store.name, &store.rpc_addr);
+    let name = &store.name;
+    let address = &store.rpc_addr;
     let what = format!("storage node {name} at {address} {}", complaints.join(" and "));
     if is_up {
         let why = "if the other storage nodes do not reach it either, its replicas receive no writes";
@@ -108,7 +110,8 @@ fn wrong_directory_fault(
     owner: StoreId,
 ) -> Fault {
     let health = seen.health.as_ref();
-    let (address, name) = (&node.rpc_addr, names::store(state, owner));
+    let address = &node.rpc_addr;
+    let name = names::store(state, owner);
     if health.is_some_and(|health| health.is_up(owner)) {
         let what = format!("a second storage node, at {address}, has the name {name}");
         let why = "each name belongs to one data directory, so the second node gets no replicas";
@@ -167,7 +170,8 @@ pub(super) fn clones(seen: &Collected) -> CheckResult {
 
 /// Warns about draining storage nodes whose replicas no other node can take.
 pub(super) fn draining(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health.as_ref());
+    let state = seen.state()?;
+    let health = seen.health.as_ref();
     let mut faults = Vec::new();
     for (&id, store) in members(state).filter(|(_, store)| store.draining) {
         let stuck = groups_on(state, id).filter(|(_, group)| !has_target_store(state, health, group));

@@ -38,7 +38,8 @@ impl Voters {
 pub(super) const MEND_FIRST: &str = "stop no machine until the other findings are mended";
 
 pub(super) fn any_machine(seen: &Collected) -> CheckResult {
-    let (state, health) = (seen.state()?, seen.health()?);
+    let state = seen.state()?;
+    let health = seen.health()?;
     let members = seen.members().ok_or(Unknown("no meta node answers"))?;
     if let Some(machine) = only_machine(seen) {
         let fault = Fault::notice(format!("the whole cluster runs on one machine, {machine}"))

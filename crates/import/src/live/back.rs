@@ -78,7 +78,8 @@ struct Back<'a> {
 }
 
 pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible, Halt> {
-    let (mut cluster, layout) = (work.cluster.clone(), work.origin.discover().await?);
+    let mut cluster = work.cluster.clone();
+    let layout = work.origin.discover().await?;
     let mut origin = Servers::of(&work.origin, &layout).await?;
     let seen = origin.observe().await?;
     let mut status = work.status().await?;
@@ -418,7 +419,8 @@ fn has_more(entry: &Reply) -> bool {
 /// Returns the id, the database and the words of an entry of the change stream.
 fn decode(entry: Reply) -> Option<(StreamId, u64, Vec<Bytes>)> {
     let mut entry = items(entry);
-    let (fields, id) = (items(entry.pop()?), StreamId::parse(&bytes(entry.first()?), 0)?);
+    let fields = items(entry.pop()?);
+    let id = StreamId::parse(&bytes(entry.first()?), 0)?;
     let mut values =
         fields.chunks_exact(2).filter(|pair| bytes(&pair[0]) != "more").map(|pair| bytes(&pair[1]));
     let db = resp::number::parse_i64(&values.next()?)?.cast_unsigned();

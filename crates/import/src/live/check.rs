@@ -51,7 +51,8 @@ impl Checked {
     /// Returns the origin's writes per second, and adds a warning if they may be too many.
     pub async fn count_writes(&mut self, origin: &Origin) -> anyhow::Result<u64> {
         let mut servers = Servers::of(origin, &self.layout).await?;
-        let (since, before) = (Instant::now(), servers.writes().await?);
+        let since = Instant::now();
+        let before = servers.writes().await?;
         sleep(COUNTED_FOR).await;
         let writes = servers.writes().await?.saturating_sub(before);
         let writes_per_s = writes * 1000 / since.elapsed().as_millis() as u64;
@@ -79,8 +80,8 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     let status = cluster.status().await?;
     origin.recall(&status);
     let layout = origin.discover().await?;
-    let (own, mut servers) =
-        (cluster.link().await?.info("server").await?, Servers::of(origin, &layout).await?);
+    let own = cluster.link().await?.info("server").await?;
+    let mut servers = Servers::of(origin, &layout).await?;
     let infos = servers.infos("all").await?;
     let is_own = |info: &Info| info.text("miraft_cluster_id") == own.text("miraft_cluster_id");
     ensure!(
@@ -113,7 +114,8 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
         warnings.extend(check_types(origin, link, info).await?);
         warnings.extend(unknown_commands(origin, link, info).await?);
     }
-    let (first, info) = (&mut servers.0[0].1, &infos[0]);
+    let first = &mut servers.0[0].1;
+    let info = &infos[0];
     // Before Redis 7, the commands for replicas have relative expiry times.
     let follows = origin.plan.method() == Method::Follow
         && info.number("redis_version") >= 7
@@ -175,7 +177,8 @@ async fn takes_replicas(link: &mut Link) -> anyhow::Result<bool> {
 async fn check_types(origin: &Origin, link: &mut Link, info: &Info) -> anyhow::Result<Option<String>> {
     let mut is_refused = false;
     for db in info.databases() {
-        let (mut cursor, mut seen) = (FIRST, 0);
+        let mut cursor = FIRST;
+        let mut seen = 0;
         while cursor.is_some() && seen < KEYS_MAX {
             let names = link.scan(db, &mut cursor).await?;
             names.iter().for_each(|name| link.connection.queue(&[&b"TYPE"[..], name]));

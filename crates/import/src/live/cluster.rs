@@ -93,7 +93,8 @@ impl Cluster {
     }
 
     pub(super) async fn mark(&mut self, request: MarkerRequest) -> anyhow::Result<Status> {
-        let (encoded, command) = (request.encode_to_vec(), self.command.filter(|_| request.step.is_some()));
+        let encoded = request.encode_to_vec();
+        let command = self.command.filter(|_| request.step.is_some());
         let mut words = vec![IMPORT, b"MARK", &encoded];
         words.extend(command.map(str::as_bytes));
         let reply = self.call(&words).await?;

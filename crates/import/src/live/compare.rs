@@ -72,11 +72,12 @@ impl Sides<'_> {
             !name.starts_with(OWN_KEYS.as_bytes())
                 && !patterns.iter().any(|it| commands::glob::matches(it.as_bytes(), name))
         };
-        let (mut found, mut suspects) =
-            (Comparison { is_complete: true, ..Comparison::default() }, BTreeSet::new());
+        let mut found = Comparison { is_complete: true, ..Comparison::default() };
+        let mut suspects = BTreeSet::new();
         for (link, is_origin) in &mut scans {
             for db in link.info("keyspace").await?.databases() {
-                let (mut cursor, mut seen) = (FIRST, 0);
+                let mut cursor = FIRST;
+                let mut seen = 0;
                 while cursor.is_some()
                     && limit.is_none_or(|limit| seen < limit)
                     && found.different.len() < DIFFERENCES_MAX
@@ -174,7 +175,8 @@ impl Sides<'_> {
             for chunk in
                 all.chunk_by(|one, next| one.0 == next.0).flat_map(|of_db| of_db.chunks(KEYS_AT_ONCE))
             {
-                let (db, names) = (chunk[0].0, Vec::from_iter(chunk.iter().map(|(_, name)| name.clone())));
+                let db = chunk[0].0;
+                let names = Vec::from_iter(chunk.iter().map(|(_, name)| name.clone()));
                 let kinds = self
                     .servers
                     .run(&Vec::from_iter(names.iter().map(|name| Routed::new(db, "TYPE", name, &[]))))

@@ -116,7 +116,8 @@ impl Sides<'_> {
             bail!("{problem}");
         }
         let memory = self.cluster.link().await?.info("memory").await?;
-        let (used, bound) = (memory.number("used_memory"), memory.number("maxmemory"));
+        let used = memory.number("used_memory");
+        let bound = memory.number("maxmemory");
         ensure!(
             bound == 0 || used <= bound,
             "the data takes {used} bytes, which is more than `maxmemory`: raise that first"

@@ -165,11 +165,14 @@ impl Pager<'_> {
     }
 
     async fn digest(&mut self, kind: &[u8]) -> anyhow::Result<u64> {
-        let (mut digest, mut at, mut cursor) =
-            (hash_of(kind), 0, if kind == b"stream" { "-" } else { "0" }.to_owned());
+        let mut digest = hash_of(kind);
+        let mut at = 0;
+        let mut cursor = if kind == b"stream" { "-" } else { "0" }.to_owned();
         loop {
             let page = if kind == b"string" { STRING_PAGE } else { PAGE };
-            let (first, last, count) = (at.to_string(), (at + page - 1).to_string(), PAGE.to_string());
+            let first = at.to_string();
+            let last = (at + page - 1).to_string();
+            let count = PAGE.to_string();
             let (elements, is_last) = match kind {
                 b"string" => {
                     let text = bytes(&self.call("GETRANGE", &[&first, &last]).await?);
@@ -248,7 +251,8 @@ impl Pager<'_> {
             let field = |name: &str| {
                 group.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]))
             };
-            let (name, mut cursor) = (field("name").unwrap_or_default(), Some("-".to_owned()));
+            let name = field("name").unwrap_or_default();
+            let mut cursor = Some("-".to_owned());
             (&name, field("last-delivered-id")).hash(&mut hasher);
             while let Some(from) = cursor.take() {
                 for pending in items(self.call("XPENDING", &[&name, &from, "+", &PAGE.to_string()]).await?)

@@ -259,7 +259,8 @@ pub(super) async fn load(
     libraries: &RefCell<BTreeSet<String>>,
     knows_indexes: bool,
 ) -> Result<Source, Halt> {
-    let (name, mut input) = (replica.master.name(), Input { spool, buffer: Vec::new(), read: 0 });
+    let name = replica.master.name();
+    let mut input = Input { spool, buffer: Vec::new(), read: 0 };
     let header: Decode<(), Reader> =
         |(), bytes| bytes.first_chunk().map(|header| Ok((Reader::new(header)?, HEADER_BYTES))).transpose();
     let next_item: Decode<Reader, Next> = |reader, bytes| match Pieces::begin(reader, bytes) {
@@ -339,9 +340,10 @@ pub(super) async fn follow(
     is_cluster: bool,
 ) -> Result<(), Halt> {
     let db = if work.planted.has(Bug::PositionWithoutDatabase) { 0 } else { source.db };
-    let (name, mut input) =
-        (replica.master.name(), Input { spool: &replica.commands, buffer: Vec::new(), read: 0 });
-    let (mut offset, mut decoder) = (replica.start, Decoder::new(usize::MAX, true));
+    let name = replica.master.name();
+    let mut input = Input { spool: &replica.commands, buffer: Vec::new(), read: 0 };
+    let mut offset = replica.start;
+    let mut decoder = Decoder::new(usize::MAX, true);
     let mut steps = Steps::for_commands(work, &name, offset);
     let mut follower = Follower {
         work,
@@ -420,10 +422,11 @@ impl Follower<'_> {
 
     /// Takes the command that ends at `offset`.
     async fn take(&mut self, argv: &[&[u8]], offset: u64) -> Result<(), Halt> {
-        let (plan, progress) = (&self.work.origin.plan, &self.work.progress);
+        let plan = &self.work.origin.plan;
+        let progress = &self.work.progress;
         let Some((name, args)) = argv.split_first() else { return self.end_at(offset) };
-        let (spec, batch) =
-            (commands::resolve(argv).ok(), self.transaction.as_mut().unwrap_or(&mut self.batch));
+        let spec = commands::resolve(argv).ok();
+        let batch = self.transaction.as_mut().unwrap_or(&mut self.batch);
         match spec.map(|spec| (spec.id, spec.container())) {
             Some((Id::Select, _)) => self.db = resp::number::parse_i64(args[0]).unwrap_or(-1).cast_unsigned(),
             Some((Id::Multi, _)) => self.transaction = Some(Batch::default()),
@@ -475,10 +478,8 @@ impl Follower<'_> {
             }
             _ if args.first().is_some_and(|key| skips_key(plan, key)) => progress.count_skipped(true),
             _ => {
-                let (name, key) = (
-                    printable(name).to_lowercase(),
-                    args.first().map_or_else(String::new, |key| printable(key)),
-                );
+                let name = printable(name).to_lowercase();
+                let key = args.first().map_or_else(String::new, |key| printable(key));
                 return stop(format!(
                     "Miraft lacks the origin's command {name}, here on \"{key}\": leave it out with --skip {name}"
                 ));

@@ -84,8 +84,8 @@ async fn list(link: &mut Link) -> anyhow::Result<Result<Listed, Refused>> {
         let pairs = items(info);
         let figure =
             |name: &str| pairs.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]));
-        let (documents, is_built) =
-            (figure("num_docs").unwrap_or_default(), figure("indexing").is_none_or(|it| it == "0"));
+        let documents = figure("num_docs").unwrap_or_default();
+        let is_built = figure("indexing").is_none_or(|it| it == "0");
         listed.insert(name, Shown { definition, aliases, documents, is_built });
     }
     Ok(Ok(listed))
@@ -179,7 +179,8 @@ impl Work {
     /// Gives the cluster exactly these indexes of the origin, if it has shown any list.
     pub async fn mirror_indexes(&self, theirs: Option<&Listed>) -> Result<(), Halt> {
         let Some(theirs) = theirs else { return Ok(()) };
-        let (mut ours, mut batch) = (in_cluster(&self.cluster).await?, Batch::default());
+        let mut ours = in_cluster(&self.cluster).await?;
+        let mut batch = Batch::default();
         let differs = |name: &Bytes, own: &mut Shown| {
             theirs.get(name).is_none_or(|it| !it.definition.is_like(&own.definition))
         };

@@ -54,7 +54,8 @@ pub struct Host {
 async fn has_worker(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let since = Instant::now();
     loop {
-        let (waited, status) = (since.elapsed(), cluster.status().await?);
+        let waited = since.elapsed();
+        let status = cluster.status().await?;
         if !status.is_alive() || Duration::from_millis(status.silent_ms) < waited {
             return Ok(status.is_alive());
         }
@@ -70,9 +71,10 @@ impl Host {
     pub(super) async fn work(self, plan: ImportPlan, status: &Status) -> anyhow::Result<Work> {
         let Host { env, mut cluster, address, spool_dir: dir, spool_bytes: bytes_max, allowed, planted } =
             self;
-        let (attempt, databases) = (next_attempt(&env, status), cluster.setting("databases").await?);
-        let (origin, room) =
-            (Origin::new(env, plan, allowed)?, Rc::new(Room { dir, bytes_max, used: Cell::new(0) }));
+        let attempt = next_attempt(&env, status);
+        let databases = cluster.setting("databases").await?;
+        let origin = Origin::new(env, plan, allowed)?;
+        let room = Rc::new(Room { dir, bytes_max, used: Cell::new(0) });
         let is_known = status.is_unfinished() && status.notes.first_attempt != 0;
         Ok(Work {
             origin,
@@ -127,7 +129,8 @@ impl Job {
 
     /// Works until the import is finished, is taken over or meets a fault that needs the operator.
     pub async fn run(self) {
-        let (work, origin) = (&self.0, self.0.origin.address.to_string());
+        let work = &self.0;
+        let origin = self.0.origin.address.to_string();
         tracing::info!(
             origin,
             method = work.origin.plan.method().as_str_name(),
@@ -221,9 +224,13 @@ impl Work {
 
     /// Sends heartbeats until the job is no longer wanted.
     async fn report(&self) {
-        let (mut cluster, method) = (self.cluster.clone(), self.origin.plan.method());
-        let (mut beat_at, mut synced) = (Instant::now(), 0);
-        let (mut measured_at, mut behind, mut growths) = (Instant::now(), 0, 0);
+        let mut cluster = self.cluster.clone();
+        let method = self.origin.plan.method();
+        let mut beat_at = Instant::now();
+        let mut synced = 0;
+        let mut measured_at = Instant::now();
+        let mut behind = 0;
+        let mut growths = 0;
         let period = if self.standby.is_some() { STANDBY_HEARTBEAT } else { HEARTBEAT };
         loop {
             let status = if beat_at.elapsed() >= period || synced != self.progress.synced.get() {

@@ -85,7 +85,8 @@ pub(super) async fn subscribe(
 
 /// Writes a key of each type, and returns true if each write is reported.
 async fn probe(master: &Master, control: &mut Link, link: &mut Link, tracks: bool) -> anyhow::Result<bool> {
-    let (key, mut unseen) = (format!("{}:probe", own_key(master)), HashSet::new());
+    let key = format!("{}:probe", own_key(master));
+    let mut unseen = HashSet::new();
     for (event, words) in &PROBES[..PROBES.len() - 2] {
         for (event, words) in [(*event, *words)].iter().chain(&PROBES[PROBES.len() - 2..]) {
             if matches!(control.ask(&[&[words[0], &key], &words[1..]].concat()).await?, Reply::Error(_)) {
@@ -119,10 +120,8 @@ fn notified(message: Reply) -> Option<Vec<(Option<u64>, Bytes, String)>> {
     let event = || {
         let (kind, rest) = channel.split_at_checked("__keyspace@".len())?;
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let (db, named) = (
-            str::from_utf8(&rest[..digits]).ok()?.parse().ok(),
-            channel.slice_ref(rest.get(digits + "__:".len()..)?),
-        );
+        let db = str::from_utf8(&rest[..digits]).ok()?.parse().ok();
+        let named = channel.slice_ref(rest.get(digits + "__:".len()..)?);
         let (name, event) =
             if kind == b"__keyspace@" { (named, bytes(&payload)) } else { (bytes(&payload), named) };
         Some((db, name, String::from_utf8_lossy(&event).into()))

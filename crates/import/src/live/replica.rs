@@ -195,8 +195,10 @@ impl Replica {
         offset: &mut u64,
         is_stopping: &Cell<bool>,
     ) -> Halt {
-        let (mut buffer, mut ticks) = (Vec::new(), interval(ACK_EVERY));
-        let (mut acknowledged, mut heard_at) = (None::<(u64, Instant)>, Instant::now());
+        let mut buffer = Vec::new();
+        let mut ticks = interval(ACK_EVERY);
+        let mut acknowledged = None::<(u64, Instant)>;
+        let mut heard_at = Instant::now();
         loop {
             let step = tokio::select! {
                 read = read(stream, &mut buffer, u64::MAX) => read.map_err(Halt::from).and_then(|()| {

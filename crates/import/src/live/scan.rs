@@ -75,13 +75,11 @@ pub(super) async fn run(work: &Work) -> Result<Infallible, Halt> {
     let standings = Vec::from_iter(layout.masters.iter().map(|_| Standing::default()));
     let scans = layout.masters.iter().zip(servers.0).zip(&standings).map(
         async |((master, (_, mut link)), standing)| {
-            let (changed, subscription) = (
-                Changed::default(),
-                match work.progress.is_unnotified.get() {
-                    true => None,
-                    false => notifications::subscribe(work, master, &mut link).await?,
-                },
-            );
+            let changed = Changed::default();
+            let subscription = match work.progress.is_unnotified.get() {
+                true => None,
+                false => notifications::subscribe(work, master, &mut link).await?,
+            };
             work.progress.is_unnotified.update(|known| known || subscription.is_none());
             let scanner =
                 Scanner::new(work, master, link, subscription.is_some().then_some(&changed)).await?;
@@ -145,7 +143,8 @@ impl<'a> Scanner<'a> {
     }
 
     async fn run(mut self, own: &Standing, all: &[Standing], overwrites: bool) -> Result<Infallible, Halt> {
-        let (progress, began) = (&self.work.progress, Instant::now());
+        let progress = &self.work.progress;
+        let began = Instant::now();
         let asked_before = progress.sync.get();
         if overwrites {
             self.loader.take_over().await?;
@@ -155,7 +154,9 @@ impl<'a> Scanner<'a> {
             self.delete_leftovers().await?;
         }
         self.copy_definitions().await?;
-        let (mut checked_at, mut renewed_at, scan_time) = (Instant::now(), Instant::now(), began.elapsed());
+        let mut checked_at = Instant::now();
+        let mut renewed_at = Instant::now();
+        let scan_time = began.elapsed();
         loop {
             let asked = progress.sync.get();
             match self.changed {

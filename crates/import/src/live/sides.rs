@@ -102,7 +102,8 @@ impl<'a> Sides<'a> {
 
     /// Returns a sentence if the copy is of a running master, and the origin's URL now leads to another server.
     pub async fn other_master(&self) -> Option<String> {
-        let (notes, named) = (&self.status.notes, &self.seen[0]);
+        let notes = &self.status.notes;
+        let named = &self.seen[0];
         let source = notes.sources.values().next()?;
         if !self.status.is_copied() || self.layout.is_cluster || source.process == named.process {
             return None;

@@ -83,7 +83,8 @@ impl Spool {
         if contents.files.is_empty() && contents.memory.len() < MEMORY_BYTES {
             contents.memory.extend_from_slice(bytes);
         } else if let Err(error) = contents.append(dir, bytes) {
-            let (dir, used) = (dir.display(), used.get());
+            let dir = dir.display();
+            let used = used.get();
             return stop(format!(
                 "the spool in {dir} takes no more than {used} bytes ({error}): give `spool_dir` room for the origin's data"
             ));

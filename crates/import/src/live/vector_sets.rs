@@ -45,7 +45,8 @@ impl Sides<'_> {
         if !self.may_miss_updates().await? {
             return Ok(());
         }
-        let (before, mut link) = (self.additions().await?, self.inspector().await?);
+        let before = self.additions().await?;
+        let mut link = self.inspector().await?;
         for db in link.info("keyspace").await?.databases() {
             let mut cursor = FIRST;
             while cursor.is_some() {
@@ -65,8 +66,8 @@ impl Sides<'_> {
         {
             return Ok(());
         }
-        let (mut link, mut own) =
-            (self.inspector().await?, Servers(vec![(SlotSet::all(), self.inspector().await?)]));
+        let mut link = self.inspector().await?;
+        let mut own = Servers(vec![(SlotSet::all(), self.inspector().await?)]);
         for db in link.info("keyspace").await?.databases() {
             let mut cursor = FIRST;
             while cursor.is_some() {

@@ -187,7 +187,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             earlier.is_none_or(|it| it.leader_id.term <= vote.leader_id.term),
             "the term of {vote} goes back"
         );
-        let (group, vote) = (self.group.id, *vote);
+        let group = self.group.id;
+        let vote = *vote;
         self.store.run(|done| Op::Vote { group, vote, done }).await
     }
 

@@ -108,7 +108,8 @@ impl Scanner {
     /// Returns true if the file ends inside the record at `offset`. No crash explains that, because a segment has its size
     /// before it is written.
     pub fn is_cut_at(&mut self, offset: u64) -> io::Result<bool> {
-        let (salt, left) = (self.salt, self.size.saturating_sub(offset) as usize);
+        let salt = self.salt;
+        let left = self.size.saturating_sub(offset) as usize;
         let Some(bytes) = self.bytes(offset, left.min(HEADER_BYTES))? else { return Ok(true) };
         Ok(match bytes.first_chunk() {
             Some(head) => record::parse(head, salt).is_some_and(|header| header.record_bytes() > left),

@@ -90,7 +90,8 @@ impl Segments {
 
 /// Verifies the records of a segment up to the offset `end`, or else up to its seal. Returns the bytes read.
 pub(super) fn verify(number: u32, segment: &Segment, end: Option<u64>) -> io::Result<u64> {
-    let (mut scanner, mut offset) = (Scanner::new(segment.file.clone())?, 0);
+    let mut scanner = Scanner::new(segment.file.clone())?;
+    let mut offset = 0;
     while end.is_none_or(|end| offset < end) {
         let damaged = || Corruption { file: file_name(number), offset, reason: "a record is damaged" };
         let header = scanner.record(offset)?.ok_or_else(damaged)?;

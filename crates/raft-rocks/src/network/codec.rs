@@ -72,12 +72,14 @@ impl Reader {
     }
 
     fn log_id(&mut self) -> Decoded<LogId> {
-        let (term, node) = (self.u64()?, self.u64()?);
+        let term = self.u64()?;
+        let node = self.u64()?;
         Ok(LogId::new(committed_leader_id(term, node), self.u64()?))
     }
 
     fn vote(&mut self) -> Decoded<Vote> {
-        let (term, node) = (self.u64()?, self.u64()?);
+        let term = self.u64()?;
+        let node = self.u64()?;
         Ok(if self.bool()? { Vote::new_committed(term, node) } else { Vote::new(term, node) })
     }
 
@@ -269,7 +271,8 @@ pub(crate) fn put_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
 
 pub(crate) fn get_vote_response(bytes: Bytes) -> Decoded<VoteResponse<TypeConfig>> {
     let mut reader = Reader(bytes);
-    let (vote, last_log_id) = (reader.vote()?, reader.option(Reader::log_id)?);
+    let vote = reader.vote()?;
+    let last_log_id = reader.option(Reader::log_id)?;
     let granted = reader.bool()?;
     reader.end(VoteResponse::new(vote, last_log_id, granted))
 }
@@ -284,7 +287,8 @@ pub(crate) fn put_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Bytes
 
 pub(crate) fn get_transfer(bytes: Bytes) -> Decoded<TransferLeaderRequest<TypeConfig>> {
     let mut reader = Reader(bytes);
-    let (from, to) = (reader.vote()?, reader.u64()?);
+    let from = reader.vote()?;
+    let to = reader.u64()?;
     let request = TransferLeaderRequest::new(from, to, reader.option(Reader::log_id)?);
     reader.end(request)
 }

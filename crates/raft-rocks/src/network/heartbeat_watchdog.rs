@@ -115,7 +115,9 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
     // several ticks.
     let mut followers = None;
     let mut busy_at = None;
-    let (mut ticks, mut calm, mut missing) = (registry.ticks(), 0, 0);
+    let mut ticks = registry.ticks();
+    let mut calm = 0;
+    let mut missing = 0;
     loop {
         sleep(heartbeat).await;
         let seen = std::mem::replace(&mut ticks, registry.ticks());

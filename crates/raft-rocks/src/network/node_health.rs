@@ -135,7 +135,8 @@ impl NodeHealth {
     /// Returns [`now_ms`](Self::now_ms), and the latest time that may prove right instead. The two differ only between
     /// clocks that have never agreed.
     pub fn now_and_latest_ms(&self) -> (u64, u64) {
-        let (clock_ms, now) = ((self.0.clock)(), self.monotonic_ms());
+        let clock_ms = (self.0.clock)();
+        let now = self.monotonic_ms();
         let Some(own) = offset(clock_ms, now) else { return (clock_ms, clock_ms) };
         let clocks = &mut self.0.known.lock().clocks;
         let correction = clocks.correction(own, now);
@@ -190,7 +191,8 @@ impl NodeHealth {
 
     /// Builds an outgoing frame from `items` and this node's current health.
     pub(super) fn frame(&self, items: Vec<RaftItem>) -> RaftFrame {
-        let (clock_ms, now) = ((self.0.clock)(), self.monotonic_ms());
+        let clock_ms = (self.0.clock)();
+        let now = self.monotonic_ms();
         let mut known = self.0.known.lock();
         let report = offset(clock_ms, now).map(|own| known.clocks.report(own, now));
         let fresh = known.reported_here.iter().filter(|(_, at)| now - **at <= REPORT_FRESH_MS);

@@ -64,7 +64,8 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        let (lag_limit, followers) = (self.lag_limit.clone(), self.followers.clone());
+        let lag_limit = self.lag_limit.clone();
+        let followers = self.followers.clone();
         PeerNetwork { lag_limit, followers, ..self.client(target, node, ConnectionKind::Bulk) }
     }
 

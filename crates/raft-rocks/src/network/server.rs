@@ -66,7 +66,8 @@ impl RaftPeer for PeerService {
         request: Request<Streaming<RaftFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = self.registry.cluster().admit(&request)?;
-        let (registry, outbox) = (self.registry.clone(), Outbox::default());
+        let registry = self.registry.clone();
+        let outbox = Outbox::default();
         let frames = Frames { outbox: outbox.clone(), health: registry.health().clone() };
         let connection = Connection {
             registry,
@@ -209,8 +210,10 @@ impl Connection {
     /// Returns the bytes by which a request extends the log, or `None` if it adds no data. A full disk accepts such a request,
     /// because a new leader first sends entries that the follower has, and must then commit an empty one.
     fn bytes_to_log(&self, item: &RaftItem, request: &Append) -> Option<u64> {
-        let (log, group) = (self.registry.log_room(), GroupId(item.group));
-        let (mut known_bytes, mut adds_data) = (0, false);
+        let log = self.registry.log_room();
+        let group = GroupId(item.group);
+        let mut known_bytes = 0;
+        let mut adds_data = false;
         for entry in &request.entries {
             match &entry.payload {
                 EntryPayload::Normal(data) if log.has(group, entry.log_id) => known_bytes += data.0.len(),

@@ -204,7 +204,8 @@ pub(super) async fn receive(
     let first = next_chunk(&mut chunks).await?;
     let (vote, meta) = codec::get_snapshot_header(first.header)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let (group, replica) = (first.group, first.to_replica);
+    let group = first.group;
+    let replica = first.to_replica;
     let hosted = registry.get(GroupId(group), replica).filter(|_| !caller.is_foreign());
     let hosted = hosted.ok_or_else(|| Status::not_found("the replica is not hosted here"))?;
     let mut spool = Spool::new();

@@ -51,7 +51,8 @@ impl Spool {
             Some(file) => file.clone(),
             none => none.insert(Arc::new(unnamed_file(directory)?)).clone(),
         };
-        let (at, size) = (self.file_bytes, piece.len());
+        let at = self.file_bytes;
+        let size = piece.len();
         self.places.push((at, size));
         self.file_bytes += size as u64;
         run_blocking(move || file.write_all_at(&piece, at)).await

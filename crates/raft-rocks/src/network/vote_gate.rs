@@ -41,7 +41,8 @@ impl VoteGate {
 
     /// Waits until the replica may vote. Never returns if the replica stops before that.
     pub async fn opened(&self, raft: &dyn RaftHandle) {
-        let (mut trusted, mut committed) = (self.trusted.clone(), self.committed.subscribe());
+        let mut trusted = self.trusted.clone();
+        let mut committed = self.committed.subscribe();
         let caught_up = async {
             let committed = committed.wait_for(Option::is_some).await.ok().and_then(|committed| *committed);
             raft.apply_up_to(committed).await;

@@ -38,7 +38,8 @@ pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     ];
     for (name, range) in reads {
         direct::add(lua, &library, name, move |stack, context| {
-            let (range, data) = (range(stack, name)?, direct::string(stack, name, 1)?);
+            let range = range(stack, name)?;
+            let data = direct::string(stack, name, 1)?;
             unpack(stack, &data, range, context.interrupter)
         })?;
     }
@@ -164,7 +165,9 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
 
 /// Returns the number of pairs in a table, and whether it is an array (its keys are 1 to n without gaps).
 fn shape(stack: &mut Stack<'_>, table: Slot, interrupter: &Interrupter) -> Read<(usize, bool)> {
-    let (mut pairs, mut greatest, mut indices) = (0usize, 0f64, true);
+    let mut pairs = 0usize;
+    let mut greatest = 0f64;
+    let mut indices = true;
     let mut cursor = 0;
     while stack.push_next(table, &mut cursor) {
         interrupter.step()?;

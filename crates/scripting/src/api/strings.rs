@@ -10,7 +10,8 @@ pub fn find_plain(lua: &Lua) -> Result<Function> {
         let (Value::String(text), Value::String(wanted)) = (params.value(0), params.value(1)) else {
             return nothing();
         };
-        let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+        let text = text.as_bytes();
+        let wanted = wanted.as_bytes();
         let start = start(params.integer_or(2, 1)?, text.len());
         match memchr::memmem::find(&text[start..], &wanted) {
             None => one(Value::Nil),

@@ -273,7 +273,8 @@ impl Hybrid {
         let mut bytes = 0;
         let contenders = best.into_iter().map(|(id, (scores, hit))| {
             let distance = scores[1].map(|_| hit.distance);
-            let (key, row) = (cx.key_of(index, &hit)?, self.aggregation.row(cx, index, &loads, hit)?);
+            let key = cx.key_of(index, &hit)?;
+            let row = self.aggregation.row(cx, index, &loads, hit)?;
             cx.allowance.hold(&mut bytes, row.bytes())?;
             Ok(Contender { id, key, scores, distance, row })
         });

@@ -75,7 +75,9 @@ impl VectorKind {
         let algorithms = ["FLAT", "HNSW", "SVS-VAMANA"].map(|name| (name, name));
         let algorithm = words.choice(&algorithms, "FLAT, HNSW or SVS-VAMANA")?;
         let mut options = words.counted()?;
-        let (mut element, mut dimensions, mut metric) = (None, None, None);
+        let mut element = None;
+        let mut dimensions = None;
+        let mut metric = None;
         let mut tuning = Vec::new();
         while let Some(option) = options.option() {
             match &*option {

@@ -118,7 +118,8 @@ fn contains(values: &[Value]) -> Option<Value> {
 fn substring(values: &[Value]) -> Option<Value> {
     let text = values[0].printed()?;
     let length = text.len() as f64;
-    let (offset, count) = (values[1].number()?.trunc(), values[2].number()?.trunc());
+    let offset = values[1].number()?.trunc();
+    let count = values[2].number()?.trunc();
     let start = (if offset < 0.0 { length + offset } else { offset }.min(length)) as usize;
     let end = (if count < 0.0 { length + count + 1.0 } else { start as f64 + count }.min(length)) as usize;
     Some(Value::Text(text.slice(start..end.max(start))))
@@ -135,7 +136,8 @@ fn split(values: &[Value]) -> Option<Value> {
             .for_each(|byte| set[usize::from(*byte)] = true);
         Some(move |byte: &u8| set[usize::from(*byte)])
     };
-    let (is_separator, is_stripped) = (set(1, ",")?, set(2, " ")?);
+    let is_separator = set(1, ",")?;
+    let is_stripped = set(2, " ")?;
     let stripped = text.split(is_separator).filter_map(|piece| {
         let kept = piece.iter().position(|byte| !is_stripped(byte))?
             ..=piece.iter().rposition(|byte| !is_stripped(byte))?;
@@ -148,7 +150,8 @@ fn split(values: &[Value]) -> Option<Value> {
 /// Replaces each `%s` by the next value, and `%%` by one `%`.
 fn format(values: &[Value]) -> Result<Option<Value>, Error> {
     let Some(format) = values[0].printed() else { return Ok(None) };
-    let (mut format, mut values) = (format.iter(), values[1..].iter());
+    let mut format = format.iter();
+    let mut values = values[1..].iter();
     let mut text = Vec::new();
     while let Some(&byte) = format.next() {
         match if byte == b'%' { format.next() } else { None } {

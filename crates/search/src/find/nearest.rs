@@ -89,7 +89,8 @@ impl<'a> Finder<'a, '_> {
         mut search: Search<'_>,
     ) -> Result<Option<Vec<Hit>>, Error> {
         let (field, _, mut ruler) = self.field(origin);
-        let (mut best, mut seen) = (Best::new(count), BTreeSet::from_iter(self.due.keys().copied()));
+        let mut best = Best::new(count);
+        let mut seen = BTreeSet::from_iter(self.due.keys().copied());
         for (id, distance) in self.measure_due(field, &mut ruler, None)? {
             if let Some(hit) = self.examine(id, distance)? {
                 best.offer(distance, id, (hit, false));
@@ -132,7 +133,8 @@ impl<'a> Finder<'a, '_> {
         candidates: Option<&[DocumentId]>,
     ) -> Result<Measured, Error> {
         let (field, _, mut ruler) = self.field(origin);
-        let (slots, mut distances) = (self.cx.slots, Vec::new());
+        let slots = self.cx.slots;
+        let mut distances = Vec::new();
         let documents = self.index.totals(self.cx.kv)?.documents as usize;
         if let Some(few) = candidates.filter(|ids| ids.len() * READ_WORK < documents) {
             for &id in few {

@@ -98,7 +98,8 @@ impl Postings<'_, '_> {
 
     /// Returns the posted forms of the terms that may match a pattern, unless they have more than `most` postings.
     pub fn expand(&mut self, pattern: &Pattern, most: usize) -> Result<Option<BTreeSet<Bytes>>, Error> {
-        let (mut names, mut found) = (BTreeSet::new(), Candidates::default());
+        let mut names = BTreeSet::new();
+        let mut found = Candidates::default();
         self.add_matching(TERMS, pattern, None, (most, &mut found), &mut |name| {
             if !names.contains(name) {
                 names.insert(Bytes::copy_from_slice(name));
@@ -192,7 +193,8 @@ impl Postings<'_, '_> {
         judge: &mut dyn FnMut(&[u8]) -> Verdict,
     ) -> Result<Option<Vec<u8>>, Error> {
         let slots = self.cx.slots;
-        let (mut passed, mut next) = (0, None);
+        let mut passed = 0;
+        let mut next = None;
         if found.ids.len() > most {
             return Ok(None);
         }

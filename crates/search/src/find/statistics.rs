@@ -74,7 +74,8 @@ impl Basis {
 impl Statistics {
     /// Counts in the slots of `cx`, without its excluded keys.
     pub(crate) fn of(cx: &mut Context<'_>, index: &Index, root: &Node) -> Result<Self, Error> {
-        let (stored, documents) = (index.totals(cx.kv)?, cx.totals(index)?.documents);
+        let stored = index.totals(cx.kv)?;
+        let documents = cx.totals(index)?.documents;
         let words = stored.words as f64 * documents as f64 / stored.documents.max(1) as f64;
         let mut statistics = Self { documents, words, ..Self::default() };
         let mut excluded = cx.excluded_ids(index)?;

@@ -174,7 +174,8 @@ impl Deriver<'_> {
             return Ok(old.clone());
         }
         let mut words = BTreeMap::<Vec<u8>, Vec<u32>>::new();
-        let (mut position, mut length) = (0, 0);
+        let mut position = 0;
+        let mut length = 0;
         for text in texts {
             if text.is_empty() && field.indexes_empty {
                 words.entry(Vec::new()).or_default().push(position);

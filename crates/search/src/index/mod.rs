@@ -142,7 +142,10 @@ impl Index {
         from: &[u8],
         most: usize,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), StoreError> {
-        let (to, mut keys, mut passed, mut next) = (self.keys().id_of(end, b""), Vec::new(), 0, None);
+        let to = self.keys().id_of(end, b"");
+        let mut keys = Vec::new();
+        let mut passed = 0;
+        let mut next = None;
         kv.scan(&self.keys().id_of(first, from), &to, &mut |stored, value| {
             let key = Bytes::copy_from_slice(&stored[to.len()..]);
             if passed == most {
@@ -218,7 +221,8 @@ impl Index {
         self.write_postings(kv, id, [old, new], &mut totals);
         self.write_vectors(kv, id, old, derived.as_ref(), &mut totals)?;
 
-        let (id_key, document_key) = (self.keys().id_of(id.slot.number(), key), self.keys().document(id));
+        let id_key = self.keys().id_of(id.slot.number(), key);
+        let document_key = self.keys().document(id);
         let overhead = id_key.len() + DocumentId::BYTES + 1 + document_key.len();
         let encoded = new.map(Document::encode);
         let old_bytes = stored.as_ref().map_or(0, |stored| overhead + stored.bytes);

@@ -64,7 +64,8 @@ impl Totals {
 
     /// Returns the totals without so many documents. The other sums shrink in proportion.
     pub(crate) fn without(mut self, indexed: u64, unindexed: u64) -> Self {
-        let (all, failures) = (self.documents, self.failures.saturating_sub(unindexed));
+        let all = self.documents;
+        let failures = self.failures.saturating_sub(unindexed);
         let documents = all.saturating_sub(indexed);
         if documents < all {
             self.sums()

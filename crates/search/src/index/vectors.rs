@@ -30,7 +30,8 @@ impl Index {
     /// Returns the partitions of a field, if it has any.
     pub(crate) fn partitions(&self, field: &Field) -> Option<Partitions> {
         let Kind::Vector(kind @ VectorKind { dimensions, metric, .. }) = &field.kind else { return None };
-        let (prefix, id_bytes) = (self.keys().partitions(field.number), DocumentId::BYTES + size_of::<u16>());
+        let prefix = self.keys().partitions(field.number);
+        let id_bytes = DocumentId::BYTES + size_of::<u16>();
         kind.is_partitioned().then_some(Partitions {
             prefix,
             dimensions: *dimensions,

@@ -31,7 +31,8 @@ impl CommandLine {
             command.get_arguments().any(|arg| arg.get_long() == Some(name) && !arg.is_hide_set())
         };
         let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"--");
-        let (mut line, mut arguments) = (Self::default(), arguments.into_iter().peekable());
+        let mut line = Self::default();
+        let mut arguments = arguments.into_iter().peekable();
         if let Some(file) = arguments.next_if(|first| !first.as_encoded_bytes().starts_with(b"-")) {
             line.add_file(file.into(), true);
         }

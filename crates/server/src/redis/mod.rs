@@ -61,7 +61,9 @@ pub(crate) struct RedisSettings {
 impl RedisSettings {
     /// Reads the file and the flags of a command line. An error lists all problems.
     pub fn load(line: &CommandLine) -> Result<Self, ConfigError> {
-        let (mut settings, mut directives, mut problems) = (Self::default(), Vec::new(), Vec::new());
+        let mut settings = Self::default();
+        let mut directives = Vec::new();
+        let mut problems = Vec::new();
         if let Some(file) = &line.file {
             source::read(file, &mut directives, &mut problems);
             // A redis.conf without `bind` means all interfaces.
@@ -229,7 +231,8 @@ impl RedisSettings {
 
     /// Returns the warnings for the start: the directives without effect, or with only a part of it.
     pub fn warnings(&self, options: &Options) -> Vec<String> {
-        let (mut warnings, in_force) = (self.notices.clone(), self.port_defaults.in_force(&options.data_dir));
+        let mut warnings = self.notices.clone();
+        let in_force = self.port_defaults.in_force(&options.data_dir);
         if self.port_defaults.standalone && !in_force.standalone && !options.standalone {
             warnings.push("`cluster-enabled no` does not move the ports of an existing server: add --standalone for that".to_owned());
         }

@@ -301,8 +301,10 @@ impl ClusterState {
                     }
                 },
             };
-            let (id, since) = (MoveId(self.allocate_id()), self.next_version());
-            let (phase, started) = (MovePhase::Requested, Version(0));
+            let id = MoveId(self.allocate_id());
+            let since = self.next_version();
+            let phase = MovePhase::Requested;
+            let started = Version(0);
             let listed =
                 Move { source: *source, target, slots: slots.clone(), phase, since, started, cancel: None };
             self.moves.listed.insert(id, listed);
@@ -324,7 +326,8 @@ impl ClusterState {
     }
 
     pub(crate) fn start_move(&mut self, id: MoveId) {
-        let (version, moves) = (self.next_version(), &mut self.moves);
+        let version = self.next_version();
+        let moves = &mut self.moves;
         let is_free =
             |listed: &Move| [listed.source, listed.target].iter().all(|&it| moves.started_of(it).is_none());
         if moves.listed.get(&id).is_some_and(|listed| listed.cancel.is_none() && is_free(listed)) {

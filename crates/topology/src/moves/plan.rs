@@ -69,7 +69,8 @@ impl Facts {
     /// Returns the bytes of some slots of a group. The slots of one run count as equally full.
     pub fn bytes_of(&self, state: &ClusterState, group: GroupId, slots: &SlotSet) -> u64 {
         let (Some(all), Some(facts)) = (state.groups.get(&group), self.groups.get(&group)) else { return 0 };
-        let (whole, mut all) = ([[all.slots.len() as u64, facts.bytes]], all.slots.iter());
+        let whole = [[all.slots.len() as u64, facts.bytes]];
+        let mut all = all.slots.iter();
         let part = |&[count, bytes]: &[u64; 2]| {
             let meant = all.by_ref().take(count as usize).filter(|&slot| slots.contains(slot)).count();
             (u128::from(bytes) * meant as u128 / u128::from(count.max(1))) as u64
@@ -259,7 +260,8 @@ impl<'a> Planner<'a> {
     }
 
     fn shrink(&mut self, wanted: usize) -> Planned {
-        let (state, mut kept) = (self.state, self.state.groups_of(&SlotSet::all()));
+        let state = self.state;
+        let mut kept = self.state.groups_of(&SlotSet::all());
         let surplus = kept.split_off(wanted.max(1).min(kept.len()));
         let is_emptied = |id: &GroupId| {
             state.moves.listed.values().any(|it| {

@@ -9,7 +9,8 @@ use crate::{ClusterState, Command, Group, Replica};
 const MARGIN_US: u64 = 20_000;
 
 pub(super) fn next_step(state: &ClusterState, observed: &Observed) -> Option<Command> {
-    let (known, mut replicas) = (&state.leader_places.distant, BTreeSet::new());
+    let known = &state.leader_places.distant;
+    let mut replicas = BTreeSet::new();
     for group in state.groups.values() {
         let best = group.replicas.iter().filter_map(|replica| to_majority(observed, group, replica)).min();
         let is_distant = |replica: &&Replica| {

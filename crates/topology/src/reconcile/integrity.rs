@@ -14,7 +14,8 @@ pub(super) fn next_steps(state: &ClusterState, observed: &Observed) -> Vec<Comma
         group.retired
             || digests.len() == group.replicas.len() && digests.iter().all(|digest| *digest == digests[0])
     };
-    let (check, passed) = (state.integrity.check, state.integrity.passed);
+    let check = state.integrity.check;
+    let passed = state.integrity.passed;
     if check != passed && observed.damage.is_empty() && state.groups.values().all(is_equal) {
         steps.push(Command::CheckPassed { number: check.number });
     }
@@ -27,7 +28,8 @@ fn digests(observed: &Observed, group: &Group) -> Vec<u64> {
 
 /// Returns the command that renews a damaged replica of the group, if a majority of its voters is healthy without that one.
 fn renewal(observed: &Observed, id: GroupId, group: &Group) -> Option<Command> {
-    let (voters, digests) = (&observed.leaders.get(&id)?.voters, digests(observed, group));
+    let voters = &observed.leaders.get(&id)?.voters;
+    let digests = digests(observed, group);
     let right = majority(&digests, group.replicas.len());
     let damage = |replica: &Replica| {
         // A store that has not heard of a renewal yet still reports the damage of the old replica.

@@ -71,7 +71,8 @@ fn number(text: &[u8]) -> Option<LongDouble> {
 
 /// Executes `AROP key start end <SUM | MIN | MAX | AND | OR | XOR | MATCH value | USED>`.
 pub fn arop(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, end) = (index(args.at(1)?)?, index(args.at(2)?)?);
+    let start = index(args.at(1)?)?;
+    let end = index(args.at(2)?)?;
     let mut aggregate = Aggregate::parse(args.at(3)?, args.from(4))?;
     if let Some(array) = open(kv, args, cx)? {
         array.each(kv, start, end, &mut |_, value| {

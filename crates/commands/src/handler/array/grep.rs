@@ -57,7 +57,8 @@ impl<'a> Search<'a> {
             with_values: false,
             limit: usize::MAX,
         };
-        let (mut rest, mut patterns) = (words.iter(), Vec::new());
+        let mut rest = words.iter();
+        let mut patterns = Vec::new();
         while let Some(word) = rest.next() {
             let mut value = || rest.next().copied().ok_or(CommandError::Syntax);
             if let Some((_, kind)) = kinds.into_iter().find(|(name, _)| is(word, name)) {
@@ -187,7 +188,8 @@ pub fn argrep(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => index(text).map(Some),
     };
     let bounds = [bound(args.at(1)?)?, bound(args.at(2)?)?];
-    let (search, mut found) = (Search::parse(args.from(3))?, Vec::new());
+    let search = Search::parse(args.from(3))?;
+    let mut found = Vec::new();
     if let Some(array) = open(kv, args, cx)? {
         let [start, end] = bounds.map(|bound| bound.unwrap_or(array.len - 1));
         array.each(kv, start, end, &mut |index, value| {

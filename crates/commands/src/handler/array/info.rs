@@ -28,7 +28,8 @@ pub fn arinfo(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     let array = open(kv, args, cx)?.ok_or(CommandError::NoSuchKey)?;
-    let (mut slices, mut from) = (Vec::new(), Some(0));
+    let mut slices = Vec::new();
+    let mut from = Some(0);
     while let Some(start) = from.filter(|_| is_full || slices.len() < COUNTED_MAX)
         && let Some(first) = array.first(kv, start, INDEX_MAX)?
     {
@@ -59,9 +60,14 @@ fn statistics(
     array: &Array,
     slices: &[u64],
 ) -> Result<[(&'static str, Reply); 5], StoreError> {
-    let (mut dense, mut dense_room, mut dense_count, mut sparse_room) = (0, 0, 0, 0);
+    let mut dense = 0;
+    let mut dense_room = 0;
+    let mut dense_count = 0;
+    let mut sparse_room = 0;
     for slice in slices {
-        let (mut count, mut first, mut last) = (0u64, u64::MAX, 0);
+        let mut count = 0u64;
+        let mut first = u64::MAX;
+        let mut last = 0;
         array.each(kv, slice * SLICE, slice * SLICE + (SLICE - 1), &mut |index, _| {
             (count, first, last) = (count + 1, first.min(index), index);
             ControlFlow::Continue(())

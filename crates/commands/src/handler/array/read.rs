@@ -15,12 +15,14 @@ const RANGE_MAX: u64 = 1_000_000;
 const RANGE_TOO_LONG: CommandError = CommandError::Specific("ERR range exceeds maximum of 1000000 items");
 
 pub fn arget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (array, index) = (open(kv, args, cx)?, index(args.at(1)?)?);
+    let array = open(kv, args, cx)?;
+    let index = index(args.at(1)?)?;
     Ok(bulk_or_null(array.map_or(Ok(None), |array| array.get(kv, index))?))
 }
 
 pub fn armget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (array, mut values) = (open(kv, args, cx)?, Vec::new());
+    let array = open(kv, args, cx)?;
+    let mut values = Vec::new();
     for index in indices(args.from(1))? {
         values.push(bulk_or_null(array.map_or(Ok(None), |array| array.get(kv, index))?));
     }
@@ -43,7 +45,8 @@ pub fn arnext(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `ARGETRANGE key start end`, with a null for each index that is not in use.
 pub fn argetrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, end) = (index(args.at(1)?)?, index(args.at(2)?)?);
+    let start = index(args.at(1)?)?;
+    let end = index(args.at(2)?)?;
     let array = open(kv, args, cx)?;
     if start.abs_diff(end) >= RANGE_MAX {
         return Err(RANGE_TOO_LONG);
@@ -61,7 +64,8 @@ pub fn argetrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `ARSCAN key start end [LIMIT n]`, which returns the elements of a range with their indices.
 pub fn arscan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, end) = (index(args.at(1)?)?, index(args.at(2)?)?);
+    let start = index(args.at(1)?)?;
+    let end = index(args.at(2)?)?;
     let limit = match args.from(3) {
         [] => usize::MAX,
         [word, count] if is(word, "LIMIT") => limit(count)?,

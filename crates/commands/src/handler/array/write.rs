@@ -33,7 +33,8 @@ fn set<'a>(
     cx: &Cx,
 ) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let (mut array, mut created) = (edit_or_create(&mut keyspace, key)?, 0);
+    let mut array = edit_or_create(&mut keyspace, key)?;
+    let mut created = 0;
     for (index, value) in elements {
         created += usize::from(array.set(index, Bytes::copy_from_slice(value))?);
     }

@@ -11,7 +11,8 @@ use crate::{Args, CommandError, Cx};
 
 pub fn getbit(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = offset(args.at(1)?)?;
-    let (value, end) = (string_at(kv, args.at(0)?, cx)?.unwrap_or_default(), bits::bytes_for(offset));
+    let value = string_at(kv, args.at(0)?, cx)?.unwrap_or_default();
+    let end = bits::bytes_for(offset);
     Ok(flag(bits::get(&value.read(kv, end - 1..end)?, offset % 8)))
 }
 
@@ -25,7 +26,8 @@ pub fn setbit(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Bit(BitError::Value)),
     };
     let mut keyspace = keyspace(kv, cx);
-    let (mut text, end) = (edit_string(&mut keyspace, args.at(0)?)?, bits::bytes_for(offset));
+    let mut text = edit_string(&mut keyspace, args.at(0)?)?;
+    let end = bits::bytes_for(offset);
     let mut byte = [text.read(end - 1..end)?.first().copied().unwrap_or(0)];
     let was_on = bits::get(&byte, offset % 8);
     if was_on != on || end > text.len() {

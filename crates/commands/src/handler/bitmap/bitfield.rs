@@ -113,7 +113,8 @@ impl Operation {
 
     /// Returns the bytes after the operation, if it changes them.
     fn changed(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let (value, mut new) = (self.result(bytes)?, bytes.to_vec());
+        let value = self.result(bytes)?;
+        let mut new = bytes.to_vec();
         self.kind.set(&mut new, self.offset % 8, value);
         (new != bytes).then_some(new)
     }

@@ -103,8 +103,10 @@ pub fn madd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS item …`.
 pub fn insert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     const ARITY: CommandError = CommandError::WrongArity("bf.insert");
-    let (mut new, mut creates, mut scales, mut rest) =
-        (Parameters::configured(cx), true, true, args.from(1).iter());
+    let mut new = Parameters::configured(cx);
+    let mut creates = true;
+    let mut scales = true;
+    let mut rest = args.from(1).iter();
     loop {
         let mut next = || rest.next().ok_or(ARITY);
         match next()? {

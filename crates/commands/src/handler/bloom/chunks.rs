@@ -37,7 +37,8 @@ pub fn scandump(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `BF.LOADCHUNK key iterator data`.
 pub fn loadchunk(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let iterator = parse_i64(args.at(1)?).ok_or(Specific("ERR Second argument must be numeric"))?;
-    let (piece, mut keyspace) = (args.at(2)?, keyspace(kv, cx));
+    let piece = args.at(2)?;
+    let mut keyspace = keyspace(kv, cx);
     let entry = typed_entry(&mut keyspace, args.at(0)?, Type::Bloom)?;
     match entry.live() {
         Some(_) => {

@@ -41,7 +41,8 @@ pub fn geodist(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     let set = sorted_set(kv, args.at(0)?, cx)?;
-    let (from, to) = (set.score(kv, args.at(1)?)?, set.score(kv, args.at(2)?)?);
+    let from = set.score(kv, args.at(1)?)?;
+    let to = set.score(kv, args.at(2)?)?;
     let (Some(from), Some(to)) = (from, to) else { return Ok(Reply::Null) };
     Ok(distance(distance_m(Point::of_score(from), Point::of_score(to)) / unit_m))
 }

@@ -67,7 +67,8 @@ fn set_expiry(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, name
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let when = field_args::deadline_ms(unit, args.at(1)?, name, cx)?;
-    let (mut condition, mut conflicts) = (Condition::None, false);
+    let mut condition = Condition::None;
+    let mut conflicts = false;
     let count = |rest: &[&[u8]]| match rest {
         [count, _, ..] => field_args::positive(count, FieldError::NoNumFields),
         _ => Err(FieldError::ShortFields.into()),

@@ -32,7 +32,8 @@ pub fn among_options<'a>(
     count: impl Fn(&[&[u8]]) -> Result<usize, CommandError>,
     mut option: impl FnMut(&[u8], Rest<'_, 'a>) -> Result<bool, CommandError>,
 ) -> Result<&'a [&'a [u8]], CommandError> {
-    let (mut rest, mut fields) = (words.iter(), None);
+    let mut rest = words.iter();
+    let mut fields = None;
     while let Some(word) = rest.next() {
         if !is(word, "FIELDS") {
             if !option(word, &mut rest)? {

@@ -14,7 +14,8 @@ use crate::{Args, CommandError, Cx};
 pub fn hgetdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    let (mut values, mut deleted) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut deleted = Vec::new();
     for &field in field_args::fields(args, 1)? {
         values.push(bulk_or_null(hash.get(field)?));
         deleted.extend(hash.remove(field)?.then_some(field));
@@ -38,7 +39,8 @@ pub fn hgetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (names, change) = parse(args, cx)?;
     let mut values = Vec::new();
-    let (mut deleted, mut updated) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut updated = Vec::new();
     for &field in names {
         let found = hash.field(field)?;
         match (&found, change) {

@@ -11,7 +11,8 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `HINCRBY key field increment`; a missing field counts as 0.
 pub fn hincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (field, amount) = (args.at(1)?, args.int(2)?);
+    let field = args.at(1)?;
+    let amount = args.int(2)?;
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (value, expiry_ms) = match hash.field(field)? {
@@ -29,7 +30,8 @@ pub fn hincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `HINCRBYFLOAT key field increment`; a missing field counts as 0.
 pub fn hincrbyfloat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (field, amount) = (args.at(1)?, LongDouble::parse(args.at(2)?).ok_or(CommandError::NotFloat)?);
+    let field = args.at(1)?;
+    let amount = LongDouble::parse(args.at(2)?).ok_or(CommandError::NotFloat)?;
     if !amount.is_finite() {
         return Err(CommandError::InfiniteIncrement);
     }

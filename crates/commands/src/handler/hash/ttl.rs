@@ -48,7 +48,8 @@ fn read_expiry(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, unit: Unit) -> O
 pub fn hpersist(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    let (mut results, mut persisted) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut persisted = Vec::new();
     for &field in field_args::fields(args, 1)? {
         results.push(match hash.field(field)? {
             None => NO_FIELD,

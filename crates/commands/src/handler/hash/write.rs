@@ -41,7 +41,8 @@ fn set_fields(
 
 /// Executes `HSETNX key field value`.
 pub fn hsetnx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (field, value) = (args.at(1)?, args.at(2)?);
+    let field = args.at(1)?;
+    let value = args.at(2)?;
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     if hash.get(field)?.is_some() {
@@ -56,7 +57,8 @@ pub fn hsetnx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `HDEL key field [field …]`; deleting the last field deletes the key.
 pub fn hdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let (mut hash, mut deleted) = (edit(&mut keyspace, args, cx)?, Vec::new());
+    let mut hash = edit(&mut keyspace, args, cx)?;
+    let mut deleted = Vec::new();
     for &field in args.from(1) {
         deleted.extend(hash.remove(field)?.then_some(field));
     }

@@ -14,7 +14,8 @@ const NOT_AN_ARRAY: &str = "not an array";
 
 /// Executes `JSON.ARRAPPEND key path value [value …]` and returns the new length of each array.
 pub fn arrappend(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, path) = (args.at(0)?, path(args, 1)?);
+    let key = args.at(0)?;
+    let path = path(args, 1)?;
     let (values, added_bytes) = values(args.from(2), "json.arrappend")?;
     let change = Change {
         name: "json.arrappend",
@@ -35,7 +36,9 @@ pub fn arrappend(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `JSON.ARRINSERT key path index value [value …]` and returns the new length of each array.
 pub fn arrinsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, path, index) = (args.at(0)?, path(args, 1)?, integer(args.at(2)?)?);
+    let key = args.at(0)?;
+    let path = path(args, 1)?;
+    let index = integer(args.at(2)?)?;
     let (values, added_bytes) = values(args.from(3), "json.arrinsert")?;
     let change = Change {
         name: "json.arrinsert",
@@ -55,8 +58,10 @@ pub fn arrinsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `JSON.ARRTRIM key path start stop` and returns the new length of each array.
 pub fn arrtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, path) = (args.at(0)?, path(args, 1)?);
-    let (start, stop) = (integer(args.at(2)?)?, integer(args.at(3)?)?);
+    let key = args.at(0)?;
+    let path = path(args, 1)?;
+    let start = integer(args.at(2)?)?;
+    let stop = integer(args.at(3)?)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(key)?;
     if let Some(array) = keyspace.split_value(&entry, &path)?.filter(|value| !value.is_object()) {
@@ -84,7 +89,8 @@ pub fn arrpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if path.is_legacy() && format != Format::Texts {
         return Err(JsonError::FormatNeedsPath.into());
     }
-    let (key, order) = (args.at(0)?, Order::DeepestFirst);
+    let key = args.at(0)?;
+    let order = Order::DeepestFirst;
     // With a legacy path, RedisJSON counts popping from an empty array as a change.
     let wanted = if path.is_legacy() { Json::is_array } else { has_items };
     let change = Change { name: "json.arrpop", key, path: &path, wanted, order, added_bytes: 0 };
@@ -125,7 +131,8 @@ pub fn arrlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn arrindex(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let bound = |at: usize| args.all().get(at).map_or(Ok(0), |text| integer(text));
-    let (start, stop) = (bound(3)?, bound(4)?);
+    let start = bound(3)?;
+    let stop = bound(4)?;
     if args.len() > 5 {
         return Err(CommandError::WrongArity("json.arrindex"));
     }

@@ -26,7 +26,9 @@ fn change(
     operation: Arithmetic,
     name: &'static str,
 ) -> Outcome {
-    let (key, path, number) = (args.at(0)?, path(args, 1)?, args.at(2)?);
+    let key = args.at(0)?;
+    let path = path(args, 1)?;
+    let number = args.at(2)?;
     // An invalid number is reported only if the path matches a number to change.
     let number = operand(number);
     let change =

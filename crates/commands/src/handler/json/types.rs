@@ -23,7 +23,8 @@ pub fn type_of(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `JSON.TOGGLE key path` and returns the new values: 0 or 1 for a JSONPath, and `true` or `false`
 /// for a legacy path.
 pub fn toggle(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, path) = (args.at(0)?, path(args, 1)?);
+    let key = args.at(0)?;
+    let path = path(args, 1)?;
     let change = Change {
         name: "json.toggle",
         key,

@@ -23,7 +23,8 @@ pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pattern = args.at(0)?;
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
     let (from, end) = if args.from(1).is_empty() { (0, SLOT_COUNT) } else { (slot_arg(1)?, slot_arg(2)?) };
-    let (scope, mut found) = (kv.scope(), Vec::new());
+    let scope = kv.scope();
+    let mut found = Vec::new();
     slots::walk(kv, &scope, (from..end, b""), cx.db, cx.now_ms, &mut |head, kind| {
         if kind.is_some() && glob::matches(pattern, head.key) {
             found.push(Reply::bulk(head.key));

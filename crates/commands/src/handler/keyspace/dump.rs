@@ -31,7 +31,8 @@ pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         remove(&mut keyspace, args.at(0)?, entry);
         return Ok(Reply::OK);
     }
-    let (old, kind) = (entry.kind(), value.kind());
+    let old = entry.kind();
+    let kind = value.kind();
     keyspace.notify_replaced(&entry);
     value.store(Target {
         keyspace: &mut keyspace,

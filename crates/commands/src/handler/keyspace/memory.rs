@@ -13,7 +13,8 @@ const SAMPLES_DEFAULT: u64 = 5;
 
 /// Executes `MEMORY USAGE key [SAMPLES count]`; a count of 0 samples all elements.
 pub fn usage(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, samples) = (args.at(1)?, samples(args.from(2))?);
+    let key = args.at(1)?;
+    let samples = samples(args.from(2))?;
     match reader(kv, cx).peek(key)? {
         Some(record) => Ok(Reply::Int(stored_bytes(kv, &record, cx.db, key, samples)?.cast_signed())),
         None => Ok(Reply::Null),

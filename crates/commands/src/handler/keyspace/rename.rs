@@ -19,7 +19,8 @@ pub fn renamenx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Renames a key, keeping its expiry, and returns true if the key was renamed.
 fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> Result<bool, CommandError> {
-    let (from, to) = (args.at(0)?, args.at(1)?);
+    let from = args.at(0)?;
+    let to = args.at(1)?;
     let mut keyspace = keyspace(kv, cx);
     let source = keyspace.entry(from)?;
     let kind = source.kind().ok_or(CommandError::NoSuchKey)?;
@@ -40,7 +41,8 @@ fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> 
 
 /// Executes `COPY source destination [DB n] [REPLACE]`.
 pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (from, to) = (args.at(0)?, args.at(1)?);
+    let from = args.at(0)?;
+    let to = args.at(1)?;
     let (db, replace) = copy_options(args, cx.databases)?;
     let db = db.map_or(cx.db, |db| kv.databases().stored(db));
     if db == cx.db && from == to {
@@ -68,7 +70,8 @@ pub fn copies_elsewhere(args: &Args<'_>) -> bool {
 
 /// Parses the COPY options `[DB n] [REPLACE]`.
 fn copy_options(args: &Args<'_>, databases: u8) -> Result<(Option<u8>, bool), CommandError> {
-    let (mut db, mut replace) = (None, false);
+    let mut db = None;
+    let mut replace = false;
     let mut rest = args.from(2).iter();
     while let Some(word) = rest.next() {
         if is(word, "REPLACE") {
@@ -85,12 +88,14 @@ fn copy_options(args: &Args<'_>, databases: u8) -> Result<(Option<u8>, bool), Co
 /// Executes `MOVE key db`. The key keeps its expiry, and an existing key in the destination is never
 /// overwritten.
 pub fn move_to_database(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, db) = (args.at(0)?, kv.databases().stored(database(args.at(1)?, cx.databases)?));
+    let key = args.at(0)?;
+    let db = kv.databases().stored(database(args.at(1)?, cx.databases)?);
     if db == cx.db {
         return Err(CommandError::SameObject);
     }
     let mut keyspace = keyspace(kv, cx);
-    let (source, target) = (keyspace.entry(key)?, keyspace.entry_in(db, key)?);
+    let source = keyspace.entry(key)?;
+    let target = keyspace.entry_in(db, key)?;
     if source.live().is_none() || target.live().is_some() {
         return Ok(flag(false));
     }

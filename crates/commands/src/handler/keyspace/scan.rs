@@ -111,11 +111,16 @@ pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let cursor = Cursor::parse(args.at(0)?)?;
     let end = u16::try_from(args.int(1)?).map_err(|_| CommandError::InvalidSlot)?;
     let options = Options::parse(args.from(2))?;
-    let (scope, first) = (kv.scope(), key_at(kv, cursor, cx)?);
-    let (mut found, mut next, mut bookmark) = (Vec::new(), 0, None);
+    let scope = kv.scope();
+    let first = key_at(kv, cursor, cx)?;
+    let mut found = Vec::new();
+    let mut next = 0;
+    let mut bookmark = None;
     // The slot that is being read, and the number of keys seen at which it is left unfinished.
-    let (mut seen, mut current) = (0usize, None);
-    let (mut bytes, bytes_max) = (0, Page::bytes_max(options.count));
+    let mut seen = 0usize;
+    let mut current = None;
+    let mut bytes = 0;
+    let bytes_max = Page::bytes_max(options.count);
     slots::walk(
         kv,
         &scope,

@@ -20,7 +20,8 @@ pub fn count_keys_in_slot(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Ou
 
 /// Returns keys of a slot; the arguments are the slot and the maximum number of keys.
 pub fn get_keys_in_slot(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (number, most) = (args.int(0)?, args.int(1)?);
+    let number = args.int(0)?;
+    let most = args.int(1)?;
     let slot = slot(number).ok_or(CommandError::InvalidKeyCount)?;
     let most = usize::try_from(most).map_err(|_| CommandError::InvalidKeyCount)?;
     let mut keys = Vec::new();

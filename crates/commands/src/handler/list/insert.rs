@@ -78,7 +78,8 @@ fn indices(
     direction: End,
     limit: u64,
 ) -> Result<Vec<u64>, CommandError> {
-    let (mut found, needle) = (Vec::new(), Needle::new(element));
+    let mut found = Vec::new();
+    let needle = Needle::new(element);
     let from = if direction == End::Front { 0 } else { list.len().saturating_sub(1) };
     list.each(from, direction, &mut |index, item| {
         if needle.is(item) {

@@ -24,7 +24,8 @@ pub fn lindex(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `LRANGE key start stop`; both ends are inclusive.
 pub fn lrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, stop) = (args.int(1)?, args.int(2)?);
+    let start = args.int(1)?;
+    let stop = args.int(2)?;
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Array(Vec::new())) };
     let range = range(start, stop, list.len());
     let mut found = Bulks::default();
@@ -39,7 +40,8 @@ pub fn lrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `LTRIM key start stop`; both ends are inclusive.
 pub fn ltrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, stop) = (args.int(1)?, args.int(2)?);
+    let start = args.int(1)?;
+    let stop = args.int(2)?;
     let mut keyspace = keyspace(kv, cx);
     let mut list = edit(&mut keyspace, args.at(0)?, cx)?;
     let len = list.len();

@@ -80,7 +80,9 @@ impl Search {
         };
         let compared_max = if self.compared_max == 0 { u64::MAX } else { self.compared_max };
         let from = if self.direction == End::Front { 0 } else { list.len().saturating_sub(1) };
-        let (mut found, mut matches, mut compared) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut matches = 0;
+        let mut compared = 0;
         list.each(kv, from, self.direction, &mut |index, item| {
             if needle.is(item) {
                 matches += 1;

@@ -32,7 +32,8 @@ pub(super) struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     /// Parses `source destination LEFT|RIGHT LEFT|RIGHT`.
     pub fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
-        let (from, to) = (end(args.at(2)?)?, end(args.at(3)?)?);
+        let from = end(args.at(2)?)?;
+        let to = end(args.at(3)?)?;
         Ok(Self { from, to, ..Self::right_to_left(args)? })
     }
 

@@ -68,7 +68,8 @@ fn store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, combine: Combine, sto
 
 /// Opens the sets. Those after the first are listed once each, because a repetition changes no result.
 pub(super) fn sets(kv: &mut dyn ReadView, keys: &[&[u8]], cx: &Cx) -> Result<Vec<Elements>, CommandError> {
-    let (mut sets, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut sets = Vec::new();
+    let mut seen = BTreeSet::new();
     for key in keys {
         let set = elements(kv, key, Type::Set, cx)?;
         if sets.is_empty() || seen.insert(key) {
@@ -129,7 +130,8 @@ fn is_in_all(kv: &mut dyn ReadView, sets: &[(u64, &Elements)], member: &[u8]) ->
 }
 
 fn union(kv: &mut dyn ReadView, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
-    let (mut seen, mut all) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut all = Vec::new();
     for set in sets {
         set.each(kv, &mut |member, _| {
             if !seen.contains(member) {

@@ -40,7 +40,9 @@ pub fn srem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `SMOVE source destination member`.
 pub fn smove(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (from, to, member) = (args.at(0)?, args.at(1)?, args.at(2)?);
+    let from = args.at(0)?;
+    let to = args.at(1)?;
+    let member = args.at(2)?;
     let mut keyspace = keyspace(kv, cx);
     if keyspace.entry(from)?.live().is_none() {
         return Ok(flag(false));

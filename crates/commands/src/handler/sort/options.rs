@@ -33,7 +33,8 @@ impl<'a> Options<'a> {
                 Reach::Partial => Err(CommandError::SeveralGroups("sort")),
             }
         };
-        let (by, get) = (None, Vec::new());
+        let by = None;
+        let get = Vec::new();
         let store = may_store.then(|| SORT.target(args.from(1))).flatten().map(|target| target.key);
         let mut options =
             Self { by, get, limit: (0, -1), descending: false, alpha: false, store, parse_weight: parse_f64 };

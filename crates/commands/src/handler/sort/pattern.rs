@@ -22,7 +22,8 @@ impl<'a> Pattern<'a> {
             return Self::Element;
         }
         let Some(star) = text.iter().position(|&byte| byte == b'*') else { return Self::Constant };
-        let (before, rest) = (&text[..star], &text[star + 1..]);
+        let before = &text[..star];
+        let rest = &text[star + 1..];
         let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
         match arrow {
             Some(at) => Self::Key { before, after: &rest[..at], field: Some(&rest[at + 2..]) },

@@ -65,7 +65,9 @@ pub fn add(
     if elements.len() as u64 > cx.limits.sorted_set.entries {
         set.convert_to_large()?;
     }
-    let (mut added, mut changed, mut sum) = (0, 0, None);
+    let mut added = 0;
+    let mut changed = 0;
+    let mut sum = None;
     for &(score, member) in elements {
         let old = set.score(member)?;
         let Some(new) = options.decide(old, score)? else { continue };

@@ -120,7 +120,8 @@ fn union(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, C
 fn intersection(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
     by_size(&mut operands)?;
     let Some((smallest, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
-    let (mut common, mut next) = (Vec::new(), Some(0));
+    let mut common = Vec::new();
+    let mut next = Some(0);
     // A member's score in each source. The sort is stable, so a repeated key comes after its source.
     let mut scores = vec![0.0; operands.sets.len()];
     while let Some(from) = next {

@@ -93,7 +93,8 @@ impl Operands {
         }
         let numkeys = usize::try_from(numkeys).map_err(|_| CommandError::Syntax)?;
         let (keys, options) = rest.split_at_checked(numkeys).ok_or(CommandError::Syntax)?;
-        let (mut sets, mut sources) = (Vec::new(), BTreeMap::new());
+        let mut sets = Vec::new();
+        let mut sources = BTreeMap::new();
         for (at, key) in keys.iter().enumerate() {
             let source = *sources.entry(key).or_insert(at);
             sets.push(Operand { source, is_repeated: source != at, ..Operand::open(kv, key, cx)? });

@@ -53,8 +53,11 @@ pub struct Query {
 impl Query {
     /// Parses `min max [options]`, starting at argument index `at`.
     pub fn parse(args: &Args<'_>, at: usize, form: Form) -> Result<Self, CommandError> {
-        let (mut by, mut reverse) = (form.by, form.reverse);
-        let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
+        let mut by = form.by;
+        let mut reverse = form.reverse;
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut limit = -1;
         let mut rest = args.from(at + 2);
         while let [word, others @ ..] = rest {
             rest = others;
@@ -70,14 +73,16 @@ impl Query {
                 _ => return Err(CommandError::Syntax),
             }
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
+        let by = by.unwrap_or(By::Rank);
+        let reverse = reverse.unwrap_or(false);
         if limit != -1 && by == By::Rank {
             return Err(SortedSetError::LimitOfRanks.into());
         }
         if with_scores && by == By::Lex {
             return Err(SortedSetError::ScoresOfLex.into());
         }
-        let (first, second) = (args.at(at)?, args.at(at + 1)?);
+        let first = args.at(at)?;
+        let second = args.at(at + 1)?;
         let (min, max) = if reverse { (second, first) } else { (first, second) };
         let span = match by {
             By::Rank => Span::Ranks(RankRange::parse(first, second)?),

@@ -49,7 +49,8 @@ fn count_between(
     set: &datatypes::SortedSet,
     places: &std::ops::Range<Boundary>,
 ) -> Outcome {
-    let (start, end) = (set.rank(kv, &places.start)?, set.rank(kv, &places.end)?);
+    let start = set.rank(kv, &places.start)?;
+    let end = set.rank(kv, &places.end)?;
     Ok(Reply::Int(end.saturating_sub(start).cast_signed()))
 }
 
@@ -76,7 +77,8 @@ fn rank(
         [_] => return Err(CommandError::Syntax),
         _ => return Err(CommandError::WrongArity(name)),
     };
-    let (set, member) = (sorted_set(kv, args.at(0)?, cx)?, args.at(1)?);
+    let set = sorted_set(kv, args.at(0)?, cx)?;
+    let member = args.at(1)?;
     let Some(score) = set.score(kv, member)? else {
         return Ok(if with_score { Reply::NullArray } else { Reply::Null });
     };

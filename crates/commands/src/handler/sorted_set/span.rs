@@ -119,7 +119,8 @@ impl LexRange {
         kv: &mut dyn ReadView,
         set: &SortedSet,
     ) -> Result<Range<Boundary>, CommandError> {
-        let (mut start, mut end) = (None, None);
+        let mut start = None;
+        let mut end = None;
         set.scan(kv, &Boundary::start(), &mut |member, score| {
             if start.is_none() && !self.min.is_after(member, true) {
                 start = Some(Boundary::before(score, member));

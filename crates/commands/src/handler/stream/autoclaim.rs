@@ -19,7 +19,8 @@ const ATTEMPTS: usize = 10;
 /// Executes `XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]`. Returns the next start
 /// id, the claimed entries, and the ids of pending entries that were deleted from the stream.
 pub fn xautoclaim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, name) = (args.at(0)?, args.at(1)?);
+    let key = args.at(0)?;
+    let name = args.at(1)?;
     let options = Options::parse(args)?;
     let reply = in_group(kv, key, name, cx, |stream, group, kv| {
         touch_consumer(kv, key, group, &options.consumer, cx)?;
@@ -38,7 +39,8 @@ fn claim(
     let attempts = options.count.saturating_mul(ATTEMPTS);
     let max_count = attempts.saturating_add(1);
     let ids = stream.pending_ids(kv, group.group(), options.start, max_count)?;
-    let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
     let mut seen = 0;
     for &id in ids.iter().take(attempts) {
         if claimed.len() + deleted.len() == options.count {
@@ -77,7 +79,8 @@ impl Options {
         let min_idle_ms =
             parse_i64(args.at(3)?).ok_or(CommandError::Stream(StreamError::MinIdle("XAUTOCLAIM")))?;
         let min_idle_ms = if min_idle_ms <= 0 { i64::MIN } else { min_idle_ms };
-        let (start, consumer) = (parse_start(args.at(4)?)?, Bytes::copy_from_slice(args.at(2)?));
+        let start = parse_start(args.at(4)?)?;
+        let consumer = Bytes::copy_from_slice(args.at(2)?);
         let mut options = Self { consumer, min_idle_ms, start, count: COUNT_DEFAULT, just_id: false };
         let mut words = args.from(5).iter();
         while let Some(word) = words.next() {

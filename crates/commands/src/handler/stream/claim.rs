@@ -14,7 +14,8 @@ use crate::{Args, CommandError, Cx};
 /// Executes `XCLAIM key group consumer min-idle-time id … [IDLE ms] [TIME unix-ms] [RETRYCOUNT n] [FORCE]
 /// [JUSTID] [LASTID id]`.
 pub fn xclaim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, name) = (args.at(0)?, args.at(1)?);
+    let key = args.at(0)?;
+    let name = args.at(1)?;
     let consumer = Bytes::copy_from_slice(args.at(2)?);
     let claimed = in_group(kv, key, name, cx, |stream, group, kv| {
         let options = Options::parse(args, cx.now_ms)?;
@@ -82,8 +83,11 @@ impl Options {
         // A delivery time from another clock can lie in the future, so a minimum of 0 must also accept
         // negative idle times.
         let min_idle_ms = if min_idle_ms <= 0 { i64::MIN } else { min_idle_ms };
-        let (mut delivered, mut deliveries) = (None, None);
-        let (mut force, mut just_id, mut last) = (false, false, StreamId::MIN);
+        let mut delivered = None;
+        let mut deliveries = None;
+        let mut force = false;
+        let mut just_id = false;
+        let mut last = StreamId::MIN;
         let mut words = args.from(4 + ids.len()).iter();
         while let Some(&word) = words.next() {
             let more = !words.as_slice().is_empty();

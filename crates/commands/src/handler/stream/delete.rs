@@ -57,7 +57,8 @@ fn delete_each(
     let none_found = || Ok(Reply::Array(vec![Reply::Int(NOT_FOUND); ids.len()]));
     let Some(mut edit) = edit else { return none_found() };
     let (stream, kv) = edit.split();
-    let (len, mut is_modified) = (stream.state().len, false);
+    let len = stream.state().len;
+    let mut is_modified = false;
     let ids: Vec<Option<StreamId>> = match group.map(|name| GroupEdit::open(stream, kv, name)).transpose()? {
         None => parse_ids(ids)?.into_iter().map(Some).collect(),
         Some(None) => return none_found(),
@@ -69,7 +70,8 @@ fn delete_each(
             acknowledged
         }
     };
-    let (mut referrers, mut results) = (stream.referrers(kv, references)?, Vec::new());
+    let mut referrers = stream.referrers(kv, references)?;
+    let mut results = Vec::new();
     for id in ids {
         results.push(Reply::Int(match id {
             Some(id) if !referrers.give_up(kv, id)? => STILL_REFERENCED,
@@ -90,7 +92,8 @@ fn delete_each(
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS numids id …` in any order.
 fn parse_options<'a>(mut rest: &'a [&'a [u8]]) -> Result<(References, &'a [&'a [u8]]), CommandError> {
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while let [word, others @ ..] = rest {
         rest = match (parse_references(word), others) {
             (Some(given), _) if references.replace(given).is_none() => others,

@@ -110,7 +110,8 @@ fn change(
     cx: &Cx,
     work: impl FnOnce(&mut dyn WriteView, &[u8], &[u8]) -> Result<Option<Reply>, CommandError>,
 ) -> Outcome {
-    let (key, name) = (args.at(1)?, args.at(2)?);
+    let key = args.at(1)?;
+    let name = args.at(2)?;
     if open(kv, key, cx)?.is_none() {
         return Err(CommandError::Stream(StreamError::NoKey));
     }

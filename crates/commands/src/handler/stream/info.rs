@@ -44,7 +44,8 @@ pub(super) fn number(number: u64) -> Reply {
 }
 
 fn state_fields(kv: &mut dyn ReadView, stream: &Stream, cx: &Cx) -> Result<Vec<Field>, CommandError> {
-    let (state, messages) = (stream.state(), stream.messages(kv, cx.now_ms)?);
+    let state = stream.state();
+    let messages = stream.messages(kv, cx.now_ms)?;
     let producers: BTreeSet<_> = messages.iter().map(|message| &message.producer).collect();
     Ok(vec![
         field("length", number(state.len)),
@@ -65,7 +66,8 @@ fn state_fields(kv: &mut dyn ReadView, stream: &Stream, cx: &Cx) -> Result<Vec<F
 }
 
 fn summary(kv: &mut dyn ReadView, stream: &Stream, cx: &Cx) -> Result<Vec<Field>, CommandError> {
-    let (from, to) = (StreamId::MIN, StreamId::MAX);
+    let from = StreamId::MIN;
+    let to = StreamId::MAX;
     let mut ends = [stream.range(kv, from, to, 1)?, stream.range_back(kv, from, to, 1)?]
         .map(|found| found.into_iter().next().map_or(Reply::Null, show_entry));
     let mut fields = state_fields(kv, stream, cx)?;
@@ -102,7 +104,8 @@ pub(super) fn progress(state: &State, group: &Group) -> [Field; 3] {
 
 /// Executes `XINFO CONSUMERS key group`.
 pub fn consumers(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, name) = (args.at(1)?, args.at(2)?);
+    let key = args.at(1)?;
+    let name = args.at(2)?;
     let stream = open(kv, key, cx)?.ok_or(CommandError::NoSuchKey)?;
     let Some(group) = stream.group(kv, name)? else {
         return Err(CommandError::Stream(StreamError::no_group(key, name)));

@@ -12,9 +12,11 @@ use crate::{Args, Cx};
 /// Executes `XNACK key group <SILENT | FAIL | FATAL> IDS numids id … [RETRYCOUNT n] [FORCE]`, which takes pending
 /// entries from their consumers, and returns their number.
 pub fn xnack(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, name) = (args.at(0)?, args.at(1)?);
+    let key = args.at(0)?;
+    let name = args.at(1)?;
     let released = in_group(kv, key, name, cx, |stream, group, kv| {
-        let (options, mut released) = (Options::parse(args)?, 0);
+        let options = Options::parse(args)?;
+        let mut released = 0;
         group.keep_order(kv)?;
         for id in options.ids {
             let deliveries = match stream.pending(kv, group.group(), id)? {
@@ -51,7 +53,10 @@ impl Options {
             mode if is(mode, "FATAL") => |_| i64::MAX as u64,
             _ => return Err(Specific("ERR mode must be SILENT, FAIL, or FATAL")),
         };
-        let (mut ids, mut deliveries, mut force, mut rest) = (None, None, false, args.from(3));
+        let mut ids = None;
+        let mut deliveries = None;
+        let mut force = false;
+        let mut rest = args.from(3);
         while let [word, others @ ..] = rest {
             rest = match others {
                 [count, others @ ..] if is(word, "IDS") => {

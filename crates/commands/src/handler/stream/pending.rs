@@ -13,7 +13,8 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 pub fn xpending(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, name) = (args.at(0)?, args.at(1)?);
+    let key = args.at(0)?;
+    let name = args.at(1)?;
     let filter = Filter::parse(args)?;
     let stream = open(kv, key, cx)?;
     let group = stream.map(|stream| stream.group(kv, name)).transpose()?.flatten();
@@ -61,7 +62,8 @@ impl<'a> Filter<'a> {
         if !(5..=8).contains(&args.len()) {
             return Err(CommandError::Syntax);
         }
-        let (mut at, mut min_idle_ms) = (2, 0);
+        let mut at = 2;
+        let mut min_idle_ms = 0;
         if is(args.at(2)?, "IDLE") {
             min_idle_ms = args.int(3)?;
             at = 4;
@@ -70,7 +72,8 @@ impl<'a> Filter<'a> {
             }
         }
         let count = usize::try_from(args.int(at + 2)?).unwrap_or(0);
-        let (start, end) = (parse_start(args.at(at)?)?, parse_end(args.at(at + 1)?)?);
+        let start = parse_start(args.at(at)?)?;
+        let end = parse_end(args.at(at + 1)?)?;
         let consumer = args.from(at + 3).first().copied();
         Ok(Some(Self { min_idle_ms, start, end, count, consumer }))
     }

@@ -46,7 +46,8 @@ impl<'a> Producer<'a> {
         if let Some(name) = self.message {
             return Bytes::copy_from_slice(name);
         }
-        let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
+        let mut sums = [0u64; 2];
+        let mut xors = [0u64; 2];
         for [name, value] in fields.as_chunks().0 {
             let hash = XxHash3_128::oneshot(&[name, &(name.len() as u64).to_le_bytes()[..], value].concat());
             for (at, half) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {

@@ -25,7 +25,8 @@ pub fn xrevrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 fn range(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome {
     let (start, end) = if back { (args.at(2)?, args.at(1)?) } else { (args.at(1)?, args.at(2)?) };
-    let (start, end) = (parse_start(start)?, parse_end(end)?);
+    let start = parse_start(start)?;
+    let end = parse_end(end)?;
     let count = parse_count(args.from(3))?;
     let Some(stream) = open(kv, args.at(0)?, cx)? else { return Ok(Reply::Array(Vec::new())) };
     let max_count = match count {

@@ -90,7 +90,8 @@ impl<'a> Options<'a> {
         };
         let mut at = 0;
         while at < args.len() {
-            let (word, more) = (args.at(at)?, args.len() - at - 1);
+            let word = args.at(at)?;
+            let more = args.len() - at - 1;
             if is(word, "BLOCK") && more > 0 {
                 at += 1;
                 block_ms(args.at(at)?, now_ms)?;

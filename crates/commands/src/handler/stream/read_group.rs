@@ -25,7 +25,8 @@ pub fn xreadgroup(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
             None => None,
         };
         if group.is_none() {
-            let (key, group) = (key.to_vec(), name.to_vec());
+            let key = key.to_vec();
+            let group = name.to_vec();
             return Err(CommandError::Stream(StreamError::NoKeyOrGroupToRead { key, group }));
         }
         wanted.push((key, parse_after(id)?));
@@ -69,7 +70,8 @@ fn deliver_new(
     options: &Options<'_>,
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
-    let (now, mut shown) = (cx.now_ms.cast_signed(), Vec::new());
+    let now = cx.now_ms.cast_signed();
+    let mut shown = Vec::new();
     if let Some(min_idle_ms) = options.claim_ms {
         group.keep_order(kv)?;
         let mut idle = Vec::new();

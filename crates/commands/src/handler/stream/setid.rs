@@ -42,7 +42,8 @@ fn set_ids(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, is_recorded: bool) 
 }
 
 fn parse_options(words: &[&[u8]], last: StreamId) -> Result<(Option<u64>, Option<StreamId>), CommandError> {
-    let (mut added, mut max_deleted) = (None, StreamId::MIN);
+    let mut added = None;
+    let mut max_deleted = StreamId::MIN;
     let (pairs, rest) = words.as_chunks();
     for [word, value] in pairs {
         if is(word, "ENTRIESADDED") {

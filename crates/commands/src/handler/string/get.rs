@@ -59,14 +59,16 @@ pub fn getex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `GETRANGE key start end`. Both ends are inclusive, and negative indices count from the end of the
 /// string.
 pub fn getrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (start, end) = (args.int(1)?, args.int(2)?);
+    let start = args.int(1)?;
+    let end = args.int(2)?;
     let value = string_at(kv, args.at(0)?, cx)?.unwrap_or_default();
     let len = value.len() as i64;
     if start < 0 && end < 0 && start > end {
         return Ok(Reply::Bulk(bytes::Bytes::new()));
     }
     let absolute = |index: i64| if index < 0 { (len + index).max(0) } else { index };
-    let (start, end) = (absolute(start), absolute(end).min(len - 1));
+    let start = absolute(start);
+    let end = absolute(end).min(len - 1);
     if start > end {
         return Ok(Reply::Bulk(bytes::Bytes::new()));
     }

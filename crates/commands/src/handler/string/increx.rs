@@ -121,7 +121,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(words: &[&'a [u8]]) -> Result<Self, CommandError> {
-        let (mut options, mut rest) = (Self::default(), words.iter());
+        let mut options = Self::default();
+        let mut rest = words.iter();
         while let Some(word) = rest.next() {
             let mut value = || rest.next().copied().ok_or(CommandError::Syntax);
             let bound = ["LBOUND", "UBOUND"].iter().position(|name| is(word, name));
@@ -177,7 +178,8 @@ fn increment<N: Number>(
 ) -> Outcome {
     let bound =
         |at: usize, open| options.bounds[at].map_or(Some(open), N::parse).ok_or(Specific(N::BAD_BOUNDS[at]));
-    let (low, high) = (bound(0, N::min())?, bound(1, N::MAX)?);
+    let low = bound(0, N::min())?;
+    let high = bound(1, N::MAX)?;
     if high.is_less(low) {
         return Err(Specific("ERR LBOUND can't be greater than UBOUND"));
     }

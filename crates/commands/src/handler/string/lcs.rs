@@ -114,7 +114,8 @@ impl<'a> Table<'a> {
     /// Backtracks through the table to recover the subsequence. The matching ranges come out last first, as
     /// in Redis.
     fn backtrack(&self) -> Subsequence {
-        let (mut i, mut j) = (self.a.len(), self.b.len());
+        let mut i = self.a.len();
+        let mut j = self.b.len();
         let mut common = Vec::with_capacity(self.total() as usize);
         let mut ranges: Vec<MatchRange> = Vec::new();
         let mut open = false;

@@ -44,7 +44,8 @@ pub fn incrbyfloat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome 
     let old = expect_string(entry.live())?;
     let stored = old.map_or(&b"0"[..], Record::digits);
     let parse = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotFloat);
-    let (value, amount) = (parse(stored)?, parse(args.at(1)?)?);
+    let value = parse(stored)?;
+    let amount = parse(args.at(1)?)?;
     let sum = value.checked_add(amount).ok_or(CommandError::IncrementNotFinite)?;
     let text = bytes::Bytes::from(sum.to_text());
     let expiry_ms = old.and_then(|record| record.expiry_ms);

@@ -13,7 +13,8 @@ pub(super) const SET: Event = Event::string("set");
 
 /// Executes `SET key value [NX | XX | IFEQ value | …] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, value) = (args.at(0)?, args.at(1)?);
+    let key = args.at(0)?;
+    let value = args.at(1)?;
     let options = Options::parse(args.from(2))?;
     let expiry = options.new_expiry("set", cx)?;
     let mut keyspace = keyspace(kv, cx);

@@ -29,7 +29,8 @@ pub fn vemb(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Specific("ERR invalid option")),
     };
     let Some((VectorSet { shape, .. }, member)) = member(kv, args, cx)? else { return Ok(Reply::Null) };
-    let (vector, double) = (member.vector, |number: f32| Reply::Double(number.into()));
+    let vector = member.vector;
+    let double = |number: f32| Reply::Double(number.into());
     if !is_raw {
         return Ok(Reply::Array(shape.embedding(&vector).into_iter().map(double).collect()));
     }
@@ -84,7 +85,8 @@ pub fn vrandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         None => return Ok(Reply::Bulk(set.at(kv, random.below(set.count))?.name)),
         Some(count @ 0..) => {
             // Robert Floyd's algorithm draws once for each distinct number.
-            let (first, mut chosen) = (set.count.saturating_sub(count.cast_unsigned()), BTreeSet::new());
+            let first = set.count.saturating_sub(count.cast_unsigned());
+            let mut chosen = BTreeSet::new();
             memory::check_for::<Reply>((set.count - first) as usize)?;
             for last in first..set.count {
                 _ = chosen.insert(random.below(last + 1)) || chosen.insert(last);

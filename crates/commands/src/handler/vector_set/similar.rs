@@ -45,7 +45,8 @@ struct Options {
 
 impl Options {
     fn parse(words: &[&[u8]]) -> Result<Self, CommandError> {
-        let (mut options, mut words) = (Self::default(), words.iter().copied());
+        let mut options = Self::default();
+        let mut words = words.iter().copied();
         let unknown = || CommandError::Specific("ERR syntax error in VSIM command");
         let mut filter_bytes = 0;
         while let Some(option) = words.next() {
@@ -127,7 +128,8 @@ impl Options {
 /// Executes `VSIM key (ELE element | vector) [option…]`.
 pub fn vsim(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some(set) = open(kv, args, cx)? else { return Ok(Reply::Array(Vec::new())) };
-    let (shape, mut words) = (set.shape, args.from(1));
+    let shape = set.shape;
+    let mut words = args.from(1);
     let query = if is(args.at(1)?, "ELE") {
         words = args.from(3);
         set.get(kv, args.at(2)?)?.ok_or(CommandError::Specific("ERR element not found in set"))?.vector

@@ -27,7 +27,8 @@ struct Addition<'a> {
 
 impl<'a> Addition<'a> {
     fn parse(mut words: &[&'a [u8]]) -> Result<Self, CommandError> {
-        let (mut reduced, mut stored) = (None, None);
+        let mut reduced = None;
+        let mut stored = None;
         if let [STORED_VECTOR, bytes, rest @ ..] = words {
             (stored, words) = (Some(*bytes), rest);
         }
@@ -69,7 +70,8 @@ impl<'a> Addition<'a> {
 
     /// Fails unless the element fits a set of this shape.
     fn check(&self, own: Shape) -> Result<(), CommandError> {
-        let (asked, given) = (self.shape, self.vector.len());
+        let asked = self.shape;
+        let given = self.vector.len();
         Err(if asked.quantization != own.quantization {
             CommandError::Specific("ERR asked quantization mismatch with existing vector set")
         } else if asked.links != own.links {

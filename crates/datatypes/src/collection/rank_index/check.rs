@@ -27,7 +27,8 @@ impl RankIndex {
         assert_eq!(self.starts.len(), height, "levels");
         let mut count = entries.len() as u64;
         for level in 1..=LEVELS_MAX {
-            let (mut start, mut expected) = (0, Vec::<(Vec<u8>, u64)>::new());
+            let mut start = 0;
+            let mut expected = Vec::<(Vec<u8>, u64)>::new();
             for (levels, key, weight) in &entries {
                 if *levels >= level {
                     expected.push((key.clone(), 0));

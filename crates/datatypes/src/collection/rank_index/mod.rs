@@ -143,7 +143,8 @@ impl RankIndex {
     /// Returns the entry at `rank`, or `None` if `rank` is at or beyond the total weight.
     pub fn select(&self, kv: &mut dyn Kv, rank: u64) -> Result<Option<Selected>, StoreError> {
         let path = self.descend(kv, |_, at| at <= rank)?;
-        let (mut at, mut found) = (path.first().map_or(0, |step| step.rank), None);
+        let mut at = path.first().map_or(0, |step| step.rank);
+        let mut found = None;
         let from = path.first().map(Step::from).unwrap_or_default();
         self.scan_level(kv, ENTRIES, from, None, |key, value| {
             let end = self.weight_of(value)?.saturating_add(at);
@@ -151,7 +152,8 @@ impl RankIndex {
                 at = end;
                 return Ok(ControlFlow::Continue(()));
             }
-            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            let key = Bytes::copy_from_slice(key);
+            let value = Bytes::copy_from_slice(value);
             found = Some(Selected { key, value, offset: rank - at });
             Ok(ControlFlow::Break(()))
         })?;
@@ -217,7 +219,8 @@ impl RankIndex {
     /// Deletes an index entry. Returns true if the entry existed.
     pub fn remove(&mut self, kv: &mut dyn KvMut, key: &[u8]) -> Result<bool, StoreError> {
         let Some(value) = self.get(kv, key)? else { return Ok(false) };
-        let (weight, levels) = (self.weight_of(&value)?, self.levels_of(key));
+        let weight = self.weight_of(&value)?;
+        let levels = self.levels_of(key);
         for (level, last) in (1..).zip(&self.last_before(kv, key)?) {
             let mut left = last.weight;
             if usize::from(level) <= levels {
@@ -268,7 +271,8 @@ impl RankIndex {
         for (at, &start) in self.starts.iter().enumerate().rev() {
             step.separator.weight = start;
             // A separator of the level above is also the first one that this scan finds.
-            let (from, mut is_own) = (KeyBuf::from_slice(step.from()), step.separator.key.is_some());
+            let from = KeyBuf::from_slice(step.from());
+            let mut is_own = step.separator.key.is_some();
             self.scan_level(kv, at as u8 + 1, &from, None, |next, weight| {
                 if !std::mem::take(&mut is_own) {
                     if !advances(next, step.end()) {

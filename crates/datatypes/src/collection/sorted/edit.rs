@@ -217,7 +217,8 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
             }
             (_, Run::Ranks(_)) => Err(corrupt()),
             (Body::Indexed(large, index, conversion), Run::Listed(run)) if run.len() >= RUN_MIN => {
-                let (first, last) = (&run[0], &run[run.len() - 1]);
+                let first = &run[0];
+                let last = &run[run.len() - 1];
                 for Scored { member, score } in run.iter() {
                     large.remove_existing(kv, member);
                     conversion.iter_mut().try_for_each(|it| it.repeat(kv, member, Some(*score), None))?;

@@ -63,7 +63,8 @@ pub(super) fn sweep(pages: &mut Pages, kv: &mut dyn Kv, ranks: Range<u64>) -> Re
         });
         scanned.map(|()| found)
     };
-    let (from, to) = (before(ranks.start)?, before(ranks.end)?);
+    let from = before(ranks.start)?;
+    let to = before(ranks.end)?;
     let keys = from.tree_key()..to.tree_key();
     let is_deleted = |member: Key<'_>, score: &[u8]| {
         score::decode(score).is_ok_and(|score| keys.contains(&order_key(member.name, score)))
@@ -97,7 +98,10 @@ impl Conversion {
             }
             None => return Ok(None),
         };
-        let (mut slice, mut bytes, mut last, mut next) = (Vec::new(), 0, from, u32::MAX);
+        let mut slice = Vec::new();
+        let mut bytes = 0;
+        let mut last = from;
+        let mut next = u32::MAX;
         large.scan(kv, from, &mut |position, member, value| {
             if position != last && (slice.len() >= SLICE_MEMBERS || bytes >= SLICE_BYTES) {
                 next = position;
@@ -126,7 +130,8 @@ impl Conversion {
 
     /// Writes the progress. After the last slice, deletes the old parts and returns the state of the pages.
     pub fn save(self, kv: &mut dyn KvMut, large: &Large) -> Option<[u8; NUMBER_BYTES]> {
-        let (state, key) = (self.pages.save(kv), Pages::prefix(large.parts()));
+        let state = self.pages.save(kv);
+        let key = Pages::prefix(large.parts());
         if self.next < u32::MAX {
             kv.put(Bytes::copy_from_slice(&key), [&state[..], &self.next.to_be_bytes()].concat().into());
             return None;

@@ -152,7 +152,8 @@ impl SortedSet {
         take: u64,
         visit: &mut VisitAll<'_>,
     ) -> Result<(), StoreError> {
-        let (mut skip, mut left) = (skip, take);
+        let mut skip = skip;
+        let mut left = take;
         if take == 0 {
             return Ok(());
         }

@@ -27,7 +27,9 @@ impl Pages {
         tree: Tree,
         from: &Bound,
     ) -> Result<Option<Bound>, StoreError> {
-        let (mut id, mut page, mut following) = (tree as u64, self.read(kv, tree as u64)?, None);
+        let mut id = tree as u64;
+        let mut page = self.read(kv, tree as u64)?;
+        let mut following = None;
         while level(&page) > 1 {
             let entry = child_for(&page, HEADER_BYTES, key(from))?;
             let next = entry_at(&page, entry.end).map(|next| next.child());
@@ -48,13 +50,15 @@ impl Pages {
         old: &[u8],
         is_chosen: &dyn Fn(u64) -> bool,
     ) -> Result<Option<Bound>, StoreError> {
-        let (mut new, mut left, mut renewed) = (old[..HEADER_BYTES].to_vec(), None, None);
+        let mut new = old[..HEADER_BYTES].to_vec();
+        let mut left = None;
+        let mut renewed = None;
         for entry in entries(old) {
             match left.replace(entry.child()) {
                 None => page::push(&mut new, Key::default(), entry.value),
                 Some(left) if is_chosen(entry.child()) => {
-                    let (below, above) =
-                        (self.edge(kv, old, left, true)?, self.edge(kv, old, entry.child(), false)?);
+                    let below = self.edge(kv, old, left, true)?;
+                    let above = self.edge(kv, old, entry.child(), false)?;
                     // No other bound between these two is shorter, so the page does not grow.
                     let bound = key(&above).shortest_above(key(&below));
                     page::push(&mut new, bound, entry.value);

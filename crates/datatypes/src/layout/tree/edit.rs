@@ -48,7 +48,8 @@ impl Edit<'_> {
                 Ok(Some((entry, Self::Changes(own))))
             }
             Self::DeleteRanks(from, to) => Ok(entries_from(page, start).find_map(|entry| {
-                let (first, end) = (*from, entry.count().min(*to));
+                let first = *from;
+                let end = entry.count().min(*to);
                 (*from, *to) = (from.saturating_sub(entry.count()), *to - end);
                 (first < end).then_some((entry, Self::DeleteRanks(first, end)))
             })),
@@ -75,8 +76,8 @@ impl Pages {
         let Some((changed, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
         let Some(mut root) = self.keep_splices(tree as u64, root, changed) else { return Ok(()) };
         while page::middle(&root).is_some() {
-            let (mut above, id) =
-                (page::inner_header(level(&root).saturating_add(1)).to_vec(), self.new_id());
+            let mut above = page::inner_header(level(&root).saturating_add(1)).to_vec();
+            let id = self.new_id();
             self.attach(tree, &mut above, Key::default(), id, root);
             root = above;
         }
@@ -109,7 +110,10 @@ impl Pages {
                 Edit::DeleteIf(is_deleted) => thin_leaf(old, |_, entry| is_deleted(entry.key, entry.value)),
             });
         }
-        let (mut new, mut copied, mut searched, mut growth) = (Vec::new(), 0, HEADER_BYTES, 0);
+        let mut new = Vec::new();
+        let mut copied = 0;
+        let mut searched = HEADER_BYTES;
+        let mut growth = 0;
         // These are the new counts in `old[copied..]`.
         let mut counts = Splices::new();
         while let Some((entry, own)) = edit.take_child(old, searched)? {
@@ -204,7 +208,8 @@ impl Pages {
         let added: Vec<_> = changes.iter().filter_map(|&(key, value)| Some((key, value?))).collect();
         let (below, above) = added.split_at(added.partition_point(|(key, _)| *key < long));
         let mut attach_leaf = |parent: &mut Vec<u8>, bound, pairs: &[(Key<'_>, &[u8])]| {
-            let (mut leaf, id) = (tree.empty_leaf().to_vec(), self.new_id());
+            let mut leaf = tree.empty_leaf().to_vec();
+            let id = self.new_id();
             pairs.iter().for_each(|&(key, value)| page::push(&mut leaf, key, value));
             self.attach(tree, parent, bound, id, leaf);
         };
@@ -278,10 +283,13 @@ fn copy_recounted(new: &mut Vec<u8>, piece: &[u8], start: usize, counts: &mut Sp
 
 fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
     const LENGTHS_BYTES: usize = 12;
-    let (mut splices, mut searched, mut growth) = (Splices::new(), HEADER_BYTES, 0);
+    let mut splices = Splices::new();
+    let mut searched = HEADER_BYTES;
+    let mut growth = 0;
     for &(key, value) in changes {
         let next = page::seek(old, searched, key);
-        let (at, same) = (next.map_or(old.len(), |next| next.start), next.filter(|next| next.key == key));
+        let at = next.map_or(old.len(), |next| next.start);
+        let same = next.filter(|next| next.key == key);
         searched = same.map_or(at, |same| same.end);
         growth += i64::from(value.is_some()) - i64::from(same.is_some());
         let (from, bytes) = match (same, value) {
@@ -306,7 +314,9 @@ fn edit_leaf(old: &[u8], changes: &[Change<'_>]) -> Edited {
 
 /// Deletes the entries of a leaf with whose index `is_deleted` returns true. Returns `None` if there are none.
 fn thin_leaf(old: &[u8], is_deleted: impl Fn(u64, Entry<'_>) -> bool) -> Option<Edited> {
-    let (mut new, mut copied, mut growth) = (Vec::new(), 0, 0);
+    let mut new = Vec::new();
+    let mut copied = 0;
+    let mut growth = 0;
     for (_, entry) in (0..).zip(entries(old)).filter(|&(at, entry)| is_deleted(at, entry)) {
         new.extend_from_slice(&old[copied..entry.start]);
         (copied, growth) = (entry.end, growth - 1);

@@ -79,7 +79,8 @@ impl Pages {
     /// Creates empty trees.
     pub fn new(parts: &Parts) -> Self {
         let roots = Tree::ALL.map(|tree| (tree as u64, Some(Bytes::from_static(tree.empty_leaf()))));
-        let (prefix, next_id) = (Self::prefix(parts), roots.len() as u64);
+        let prefix = Self::prefix(parts);
+        let next_id = roots.len() as u64;
         Self { prefix, first_new: 0, next_id, changed: roots.into(), spliced: Vec::new() }
     }
 
@@ -131,7 +132,8 @@ impl Pages {
 
     /// Returns the number of entries before `key` in [`Tree::Order`].
     pub fn rank(&self, kv: &mut dyn Kv, key: Key<'_>) -> Result<u64, StoreError> {
-        let (mut page, mut rank) = (self.read(kv, Tree::Order as u64)?, 0);
+        let mut page = self.read(kv, Tree::Order as u64)?;
+        let mut rank = 0;
         while level(&page) > 0 {
             let entry = child_for(&page, HEADER_BYTES, key)?;
             rank += page::count(&page[..entry.start]);
@@ -240,8 +242,8 @@ impl Pages {
             return (1, all.len() as u64);
         }
         all.iter().enumerate().fold((1, 0), |(pages, len), (at, entry)| {
-            let (from, to) =
-                (if at == 0 { from } else { entry.key }, all.get(at + 1).map(|next| next.key).or(to));
+            let from = if at == 0 { from } else { entry.key };
+            let to = all.get(at + 1).map(|next| next.key).or(to);
             let below = self.check_page(kv, tree, entry.child(), from, to);
             assert_eq!(entry.count(), if tree == Tree::Order { below.1 } else { 0 });
             (pages + below.0, len + below.1)

@@ -109,7 +109,8 @@ pub fn entries(page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 /// Returns the entry of an inner page, from the offset `start` on, whose child has the place of `key`.
 #[inline]
 pub fn child_for<'a>(page: &'a [u8], start: usize, key: Key<'_>) -> Result<Entry<'a>, StoreError> {
-    let (mut found, mut end) = (start, entry_at(page, start).ok_or_else(corrupt)?.end);
+    let mut found = start;
+    let mut end = entry_at(page, start).ok_or_else(corrupt)?.end;
     while let Some(next) = entry_at(page, end)
         && !key.is_below(next.key)
     {
@@ -162,7 +163,8 @@ pub fn middle(page: &[u8]) -> Option<(usize, Key<'_>)> {
 
 /// Returns a page with the entries of two neighbours, between which their parent has the key `separator`.
 pub fn join(left: &[u8], separator: Key<'_>, right: &[u8]) -> Vec<u8> {
-    let (mut joined, mut rest) = (left.to_vec(), HEADER_BYTES);
+    let mut joined = left.to_vec();
+    let mut rest = HEADER_BYTES;
     if let Some(first) = entries(right).next().filter(|_| level(right) > 0) {
         push(&mut joined, separator, first.value);
         rest = first.end;

@@ -63,7 +63,8 @@ impl Hash {
 impl<K: Kv + Clone> Exporter<'_, K> {
     /// Returns the digest of each database that has keys. Namespaces are left out.
     pub fn digests(&self) -> Result<Vec<Digest>, StoreError> {
-        let (mut kv, mut digests) = (self.kv.clone(), Vec::new());
+        let mut kv = self.kv.clone();
+        let mut digests = Vec::new();
         for db in 0..DATABASES_MAX {
             let mut digest = Digest { db, keys: 0, sum: 0 };
             self.each_key(db, |key| {
@@ -108,7 +109,8 @@ fn value(kv: &mut dyn Kv, key: &Key<'_>) -> Result<u64, StoreError> {
 
 /// Returns the hash of a string. That of a HyperLogLog covers only its registers.
 fn string(kv: &mut dyn Kv, text: &Text) -> Result<u64, StoreError> {
-    let (mut hash, mut whole) = (Hash::NEW, Vec::new());
+    let mut hash = Hash::NEW;
+    let mut whole = Vec::new();
     text.each(kv, 0..text.len(), &mut |_, piece| {
         hash = hash.piece(piece);
         if text.len() <= WHOLE_BYTES_MAX {
@@ -122,7 +124,8 @@ fn string(kv: &mut dyn Kv, text: &Text) -> Result<u64, StoreError> {
 
 /// Returns the hash of a stream's entries, of its groups' positions, and of the owners of their pending entries.
 fn stream(kv: &mut dyn Kv, stream: &Stream) -> Result<u64, StoreError> {
-    let (mut hash, mut sum) = (Hash::NEW.id(stream.state().last), 0);
+    let mut hash = Hash::NEW.id(stream.state().last);
+    let mut sum = 0;
     for leaf in stream.leaves(kv)? {
         for entry in stream.leaf_value(kv, leaf)?.entries {
             let start = hash.id(entry.id).number(entry.fields.len() as u64);

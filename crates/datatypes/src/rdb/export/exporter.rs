@@ -34,7 +34,8 @@ pub struct Exporter<'a, K> {
 impl<K: Kv + Clone> Exporter<'_, K> {
     /// Reads every head record, to find the data that not every RDB version can store.
     pub fn needs(&self) -> Result<Needs, StoreError> {
-        let (mut kv, mut needs) = (self.kv.clone(), Needs::default());
+        let mut kv = self.kv.clone();
+        let mut needs = Needs::default();
         for db in database::all() {
             self.each_key(db, |key| {
                 needs.arrays |= key.record.kind == Type::Array;
@@ -54,7 +55,8 @@ impl<K: Kv + Clone> Exporter<'_, K> {
 
     /// Emits all keys except namespaces, each database after the opcode that selects it.
     pub fn keys(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
-        let (mut kv, mut out) = (self.kv.clone(), Chunks { bytes: BytesMut::new(), emit });
+        let mut kv = self.kv.clone();
+        let mut out = Chunks { bytes: BytesMut::new(), emit };
         for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(self.kv.databases().stored(db)) > 0) {
             out.bytes.put_u8(SELECT);
             put_length(&mut out.bytes, db.into());
@@ -109,9 +111,11 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         form: HashForm,
         out: &mut Chunks<'_>,
     ) -> Result<(), StoreError> {
-        let (mut kv, mut hashes) = (self.kv.clone(), Vec::new());
+        let mut kv = self.kv.clone();
+        let mut hashes = Vec::new();
         for &slot in slots {
-            let (name, db) = (shard_key(slot, name), self.shards_in(slot, db));
+            let name = shard_key(slot, name);
+            let db = self.shards_in(slot, db);
             let record = Record::decode(kv.get(&key::head_buf(db, &name))?.ok_or_else(corrupt)?)?;
             hashes.push(Hash::open(&mut kv, &Key { db, name: &name, record, now_ms: self.now_ms })?);
         }
@@ -130,7 +134,9 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         selected: u8,
         mut visit: impl FnMut(&Key<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<(), StoreError> {
-        let (mut kv, now_ms, db) = (self.kv.clone(), self.now_ms, self.kv.databases().stored(selected));
+        let mut kv = self.kv.clone();
+        let now_ms = self.now_ms;
+        let db = self.kv.databases().stored(selected);
         let mut visit_stored = |stored: &[u8], value: &[u8]| {
             let name = key::parse_head(stored).ok_or_else(corrupt)?.key;
             if !(self.is_wanted)(selected, name) {
@@ -144,7 +150,8 @@ impl<K: Kv + Clone> Exporter<'_, K> {
         };
         let mut from = if kv.key_count(db) > 0 { 0 } else { SLOT_COUNT };
         while let Some(slot) = next_used_slot_of(&mut kv, self.slots, from, SLOT_COUNT, db)? {
-            let (heads, mut outcome) = (key::heads_of_slot(slot, db), Ok(ControlFlow::Continue(())));
+            let heads = key::heads_of_slot(slot, db);
+            let mut outcome = Ok(ControlFlow::Continue(()));
             kv.scan(&heads.from, &heads.to, &mut |stored, value| {
                 outcome = visit_stored(stored, value);
                 outcome.as_ref().map_or(ControlFlow::Break(()), |flow| *flow)

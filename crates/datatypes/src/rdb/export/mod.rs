@@ -96,7 +96,8 @@ impl Survey {
     /// Returns the common parts of the file of all groups.
     pub fn join(groups: Vec<Self>, wanted: Wanted) -> Result<Common, Unfit> {
         let any = |has: fn(&Needs) -> bool| groups.iter().any(|group| has(&group.needs));
-        let (field_expiry, arrays) = (any(|needs| needs.field_expiry), any(|needs| needs.arrays));
+        let field_expiry = any(|needs| needs.field_expiry);
+        let arrays = any(|needs| needs.arrays);
         let version = match wanted.version {
             _ if wanted.is_for_redis && any(|needs| needs.vector_sets) => return Err(Unfit::VectorSets),
             Some(version) if arrays && version != Version::Redis88 => {

@@ -79,8 +79,10 @@ impl Editor<'_> {
     /// Gives the page after `last` the mean of its present members as its centre, which may have been made from removed vectors.
     /// Returns that page's name. The pages come level by level, so an empty `last` begins with the lowest.
     pub fn renew_centre(&mut self, last: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let (partitions, mut found) = (self.records.partitions, None);
-        let (from, to) = (partitions.key(&[PAGE], &[last, &[0]].concat()), partitions.key(&[CENTRE], &[]));
+        let partitions = self.records.partitions;
+        let mut found = None;
+        let from = partitions.key(&[PAGE], &[last, &[0]].concat());
+        let to = partitions.key(&[CENTRE], &[]);
         self.records.kv.scan(&from, &to, &mut |stored, _| {
             found = Some(stored[to.len()..].to_vec());
             ControlFlow::Break(())
@@ -191,7 +193,8 @@ impl Editor<'_> {
     }
 
     fn open(&mut self, level: u8, number: u64, centre: Vec<f32>) -> Result<Page, StoreError> {
-        let (entries, shape) = (self.records.entries(level, number)?, self.records.partitions.shape(level));
+        let entries = self.records.entries(level, number)?;
+        let shape = self.records.partitions.shape(level);
         let stored_bytes = Some(entries.len());
         let mut copy = Vec::with_capacity(entries.len() + shape.entry_bytes);
         copy.extend_from_slice(&entries);
@@ -200,7 +203,8 @@ impl Editor<'_> {
 
     /// Returns a new page, which is not yet listed in the level above.
     pub(super) fn create(&mut self, level: u8, centre: Vec<f32>) -> Page {
-        let (number, shape) = (self.records.header.next_page, self.records.partitions.shape(level));
+        let number = self.records.header.next_page;
+        let shape = self.records.partitions.shape(level);
         self.records.header.next_page += 1;
         self.records.header.pages[usize::from(level)] += 1;
         self.set_centre(number, &centre, true);
@@ -236,8 +240,8 @@ impl Editor<'_> {
 
     /// Deletes a page that the level above does not list.
     pub(super) fn delete(&mut self, page: &Page) {
-        let (name, pages) =
-            (page.number.to_be_bytes(), &mut self.records.header.pages[usize::from(page.level)]);
+        let name = page.number.to_be_bytes();
+        let pages = &mut self.records.header.pages[usize::from(page.level)];
         *pages = pages.saturating_sub(1);
         self.records.set(&[PAGE, page.level], &name, page.stored_bytes, None);
         self.records.set(&[CENTRE], &name, Some(size_of_val(&page.centre[..])), None);

@@ -115,7 +115,8 @@ impl Records<'_> {
         limit: f64,
         spend: &mut Spend<'_, E>,
     ) -> Result<bool, E> {
-        let (before, wanted) = (reading.candidates.pages(), reading.wanted as f64);
+        let before = reading.candidates.pages();
+        let wanted = reading.wanted as f64;
         if !probe.passes_crowds || reading.counted >= CROWDED * wanted {
             return Ok(false);
         }
@@ -139,7 +140,8 @@ impl Records<'_> {
         probe: Probe<'_>,
         spend: &mut Spend<'_, E>,
     ) -> Result<f64, E> {
-        let (entries, shape) = (self.entries(reading.level, *number)?, reading.candidates.shape);
+        let entries = self.entries(reading.level, *number)?;
+        let shape = reading.candidates.shape;
         spend(entries.len())?;
         memory::check(entries.len())?;
         let Probe { vector: query, metric, .. } = probe;

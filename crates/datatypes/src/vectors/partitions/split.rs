@@ -31,7 +31,8 @@ fn bisect(mut members: Vec<Member>, least: usize) -> [Vec<Member>; 2] {
         distances.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, vector)| vector.clone()).unwrap_or_default()
     };
     let first = farthest(&mean(&members));
-    let (mut centres, mut cut) = ([farthest(&first), first], 0);
+    let mut centres = [farthest(&first), first];
+    let mut cut = 0;
     for _ in 0..ROUNDS {
         let axis = Vec::from_iter(centres[1].iter().zip(&centres[0]).map(|(to, from)| to - from));
         let middle = centres.iter().map(|centre| product(centre, &axis)).sum::<f32>() / 2.0;
@@ -65,7 +66,8 @@ impl Editor<'_> {
     }
 
     pub(super) fn split(&mut self, old: &Page) -> Result<(), StoreError> {
-        let (level, was_root) = (old.level, self.records.header.is_top(old.level));
+        let level = old.level;
+        let was_root = self.records.header.is_top(old.level);
         for members in bisect(self.members(old)?, old.shape.capacity() / SMALLEST) {
             let mut page = self.create(level, self.centre_of(&members));
             members.iter().for_each(|(id, vector)| self.add(&mut page, id, vector, true));

@@ -49,7 +49,8 @@ impl Route {
             authorities.len() <= AUTHORITIES_BYTES_MAX,
             "the file of authorities has over {AUTHORITIES_BYTES_MAX} bytes: give one with only the other cluster's authority"
         );
-        let (standby_of, servers) = (page.cluster_id.clone(), page.servers.clone());
+        let standby_of = page.cluster_id.clone();
+        let servers = page.servers.clone();
         let notes = Status::default().notes;
         Ok(Notes { standby_of, origin, servers, user, password, authorities, needs_certificate, ..notes })
     }

@@ -190,7 +190,8 @@ impl Run<'_> {
     async fn receive(&self, mut feed: Feed<'_>, status: &Status) -> Result<(), Halt> {
         let Self { work, replica, .. } = self;
         let mut position = replica.source(replica.start, 0, None).position;
-        let (mut hands_over, mut is_hindered) = (status.notes.hands_over, false);
+        let mut hands_over = status.notes.hands_over;
+        let mut is_hindered = false;
         let mut users_revision = None;
         loop {
             let read = StandbyRead {

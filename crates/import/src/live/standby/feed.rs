@@ -68,7 +68,8 @@ pub(super) struct Feed<'a> {
 
 impl<'a> Feed<'a> {
     pub fn new(origin: &'a Origin, notes: &Notes) -> Self {
-        let (cluster_id, servers) = (notes.standby_of.clone(), notes.servers.clone());
+        let cluster_id = notes.standby_of.clone();
+        let servers = notes.servers.clone();
         Self { origin, cluster_id, servers, failures: 0, link: None }
     }
 

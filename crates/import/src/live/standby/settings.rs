@@ -37,7 +37,8 @@ pub(super) fn check(standby: &StandbyPage, origin: &StandbyPage) -> anyhow::Resu
 /// Fails if the standby would evict keys as soon as it is promoted. It ignores its `maxmemory` while it follows.
 pub(super) async fn check_room(standby: &mut Cluster) -> anyhow::Result<()> {
     let info = standby.link().await?.info("memory").await?;
-    let (used, bound) = (info.number("used_memory"), info.number("maxmemory"));
+    let used = info.number("used_memory");
+    let bound = info.number("maxmemory");
     // An origin with the same bound exceeds it by its last writes.
     ensure!(
         bound == 0

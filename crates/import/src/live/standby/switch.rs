@@ -41,7 +41,8 @@ pub async fn switch(
     origin: &mut Cluster,
     back: Route,
 ) -> anyhow::Result<Duration> {
-    let (status, own) = (standby.status().await?, standby.describe(back.read()).await?);
+    let status = standby.status().await?;
+    let own = standby.describe(back.read()).await?;
     let mut theirs = origin.status().await.context(NO_ORIGIN)?;
     let mut began = Instant::now();
     if theirs.phase() == Phase::None {
@@ -93,7 +94,8 @@ pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> 
     }
     let since = Instant::now();
     loop {
-        let (waited, page) = (since.elapsed(), cluster.describe(StandbyRead::default()).await?);
+        let waited = since.elapsed();
+        let page = cluster.describe(StandbyRead::default()).await?;
         ensure!(!page.has_given_up_writes(), UNFOLLOWED);
         ensure!(
             !page.phase().is_read_only(),

@@ -16,7 +16,9 @@ pub(super) async fn mirror(
     work: &Work,
     mut theirs: watch::Receiver<Option<StandbyUsers>>,
 ) -> Result<Infallible, Halt> {
-    let (mut cluster, mut equal_at, mut has_failed) = (work.cluster.clone(), None, false);
+    let mut cluster = work.cluster.clone();
+    let mut equal_at = None;
+    let mut has_failed = false;
     loop {
         let copy = async {
             // Without its origin, a standby keeps a password that was reset in order to promote it.

@@ -121,7 +121,9 @@ impl Encoder<'_> {
     /// Returns a table's highest index if it should be encoded as a JSON array: all keys are positive
     /// integers, and it is not too sparse.
     fn array_length(&self, stack: &mut Stack<'_>) -> Result<Option<usize>, Failure> {
-        let (mut greatest, mut items, mut cursor) = (0f64, 0f64, 0);
+        let mut greatest = 0f64;
+        let mut items = 0f64;
+        let mut cursor = 0;
         while stack.push_next(stack.top(), &mut cursor) {
             self.interrupter.step()?;
             let index = if let Item::Number(index) = stack.get(stack.top() - 1) { index } else { 0.0 };
