@@ -41,7 +41,8 @@ impl Taken {
         let id = MomentId { time_ms: moment.time_ms, nonce: env.entropy.next_u64() as u32 };
         tracing::debug!(%id, held_us = moment.held.as_micros(), "took a moment");
         let state = backups.state();
-        let (users, namespaces) = (state.users.clone(), state.namespaces.clone());
+        let users = state.users.clone();
+        let namespaces = state.namespaces.clone();
         let settings =
             Settings { users, namespaces, notifications: state.notifications, cluster: state.settings };
         Ok(Self { id, cluster_id: state.cluster_id.clone(), settings, moment, begins_chain: false })
@@ -209,7 +210,8 @@ async fn link(
     last: &MomentRecord,
     record: &mut MomentRecord,
 ) -> Result<bool, Failure> {
-    let (target, is_earlier) = (backups.target()?, record.id != taken.id);
+    let target = backups.target()?;
+    let is_earlier = record.id != taken.id;
     let tails = taken.moment.groups.iter_mut().map(|stream| {
         let place = |moment: &MomentRecord| {
             let part = moment.groups.get(&stream.group().0);
@@ -242,7 +244,8 @@ async fn archive_tail(
     step: Step,
 ) -> Result<Option<(u64, Vec<Object>)>, Failure> {
     stream.send(step);
-    let (group, mut objects) = (stream.group().0, Vec::new());
+    let group = stream.group().0;
+    let mut objects = Vec::new();
     let leader =
         |view: &ClusterView| view.leaders.iter().find(|hint| hint.group == group).map(|hint| hint.store_id);
     let first = leader(&backups.view.borrow());

@@ -301,7 +301,8 @@ impl Coordinator {
     }
 
     async fn load_chain(&mut self, state: &ClusterState, patience: Duration) -> Result<&mut Chain, Failure> {
-        let (target, now_ms) = (self.backups.target()?, self.env.clock.now_ms());
+        let target = self.backups.target()?;
+        let now_ms = self.env.clock.now_ms();
         let chain = Chain::load(self.chain.take(), &target, &state.cluster_id, now_ms, patience).await?;
         Ok(self.chain.insert(chain))
     }
@@ -363,10 +364,12 @@ impl Coordinator {
         let Some(target) = self.backups.target.clone().filter(|_| is_idle(&self.tidying)) else { return };
         // Have the catalog read anew, so that it does not grow for ever.
         (self.last_tidy, self.chain) = (Some(Instant::now()), None);
-        let (backups, now_ms) = (self.backups.clone(), self.env.clock.now_ms());
+        let backups = self.backups.clone();
+        let now_ms = self.env.clock.now_ms();
         self.tidying = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             let state = backups.state();
-            let (policy, patience) = (state.backups.policy, target.patience(Area::Tail));
+            let policy = state.backups.policy;
+            let patience = target.patience(Area::Tail);
             let tidied =
                 target.run(&state.cluster_id, patience, move |archive, _| prune(archive, policy, now_ms));
             let error = tidied.await.err().map(|failure| failure.to_string()).unwrap_or_default();

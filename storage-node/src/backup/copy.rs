@@ -20,15 +20,20 @@ pub async fn make_copy(
     mut taken: Taken,
     request: BackupRequest,
 ) -> Result<CopySummary, Failure> {
-    let (target, mut groups, id) = (backups.target()?, taken.parts(), taken.id);
+    let target = backups.target()?;
+    let mut groups = taken.parts();
+    let id = taken.id;
     let keys = groups.values().map(|part| part.keys).sum();
     backups.status.lock().copy =
         Some(CopyProgress { request: request.id, bytes: 0, keys: 0, keys_total: keys });
-    let (step, held_us) = (taken.request(&target), taken.moment.held.as_micros() as u64);
+    let step = taken.request(&target);
+    let held_us = taken.moment.held.as_micros() as u64;
     // Each stream is closed as soon as its group is done, which frees the frozen files.
     let copies = taken.moment.groups.drain(..).map(|stream| copy_group(&backups, stream, step.clone()));
     let copies = try_join_all(copies).await;
-    let (of, patience, settings) = ((Area::Copy, id), target.patience(Area::Copy), taken.settings.clone());
+    let of = (Area::Copy, id);
+    let patience = target.patience(Area::Copy);
+    let settings = taken.settings.clone();
     let stored = async {
         let copies = copies?;
         let put = move |archive: &Archive, target: &Target| {

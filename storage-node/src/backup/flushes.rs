@@ -39,8 +39,8 @@ impl Flushes {
             let LogPlace { term, index } = held.place.unwrap_or_default();
             (id, GroupPart { place: Place { term, index }, keys: held.keys, objects: Vec::new() })
         };
-        let (id, groups) =
-            (MomentId { time_ms: moment.time_ms, nonce }, moment.groups.into_iter().map(part).collect());
+        let id = MomentId { time_ms: moment.time_ms, nonce };
+        let groups = moment.groups.into_iter().map(part).collect();
         let (flush, mut waiting) = (Flush { id, groups }, self.0.lock());
         let at = waiting.partition_point(|earlier| earlier.is_within(&flush.groups));
         waiting.insert(at, flush);

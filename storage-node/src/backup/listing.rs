@@ -22,7 +22,9 @@ impl Backups {
         if let Some((_, list)) = last.as_ref().filter(|(until, _)| Instant::now() < *until) {
             return Ok(list.clone());
         }
-        let (began, target, state) = (Instant::now(), self.target()?, self.state());
+        let began = Instant::now();
+        let target = self.target()?;
+        let state = self.state();
         let listing = target.run(&state.cluster_id, Duration::ZERO, |archive, _| {
             Ok(Listing::of(archive, &archive.catalog()?)?)
         });

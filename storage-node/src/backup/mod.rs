@@ -59,7 +59,8 @@ pub struct Backups {
 
 impl Backups {
     pub fn new(options: &Options) -> Self {
-        let (target, archived) = (Target::of(options).map(Arc::new), Arc::<ArchivedIndexes>::default());
+        let target = Target::of(options).map(Arc::new);
+        let archived = Arc::<ArchivedIndexes>::default();
         // Until meta has told the policy, the log may be needed.
         archived.set_needed(target.is_some());
         let (view, status, store, failures, flushes, last_list) = Default::default();

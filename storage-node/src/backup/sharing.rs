@@ -67,7 +67,8 @@ pub async fn keep_checking(env: &Env, backups: &Backups) {
 /// Fails unless a copy may be made.
 pub async fn check(env: &Env, backups: &Backups, patience: Duration) -> Result<(), Failure> {
     let id = MomentId { time_ms: env.clock.now_ms(), nonce: env.entropy.next_u64() as u32 };
-    let (state, own) = (backups.state(), StoreId(backups.store.load(Ordering::Relaxed)));
+    let state = backups.state();
+    let own = StoreId(backups.store.load(Ordering::Relaxed));
     let probed = async {
         let target = backups.target()?;
         let probed = probe_all(env, &target, &state, (id, own), patience).await;
@@ -177,7 +178,8 @@ fn judge(proofs: &[(String, Proof)], shared: bool) -> (ArchiveCheck, Result<(), 
 pub async fn answer(backups: &Backups, request: ProbeRequest) -> Result<(), Failure> {
     let unset =
         |_| Failure::Permanent("the option `archive` is not set; set it on all storage nodes".to_owned());
-    let (target, state) = (backups.target().map_err(unset)?, backups.state());
+    let target = backups.target().map_err(unset)?;
+    let state = backups.state();
     target.check_encryption(request.encrypted)?;
     let id: MomentId = request.probe.parse().map_err(|cause: &str| Failure::Transient(cause.to_owned()))?;
     if state.cluster_id.is_empty() {

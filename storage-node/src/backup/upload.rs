@@ -93,7 +93,8 @@ impl Upload {
         fill: impl FnOnce(&mut Writer<'_>) -> Result<Answer, Failure> + Send + 'static,
     ) -> Result<Answer, Status> {
         let id: MomentId = request.moment.parse().map_err(Status::invalid_argument)?;
-        let (target, state) = (self.backups.target().map_err(status)?, self.backups.state());
+        let target = self.backups.target().map_err(status)?;
+        let state = self.backups.state();
         target.check_encryption(request.encrypted).map_err(status)?;
         if state.cluster_id.is_empty() {
             return Err(Status::aborted("its leader has not heard from meta yet"));

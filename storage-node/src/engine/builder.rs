@@ -61,8 +61,10 @@ impl DbBuilder {
         let options = self.engine.bulk_options().map_err(io::Error::other)?;
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(io::Error::other)?;
-        let (may_digest, mut long) = (self.engine.may_digest.load(Relaxed), Vec::new());
-        let (pages, longest) = (std::mem::take(&mut self.gathered), LongestPair::load(&self.dir));
+        let may_digest = self.engine.may_digest.load(Relaxed);
+        let mut long = Vec::new();
+        let pages = std::mem::take(&mut self.gathered);
+        let longest = LongestPair::load(&self.dir);
         for page in &pages {
             let mut rest = &page[..];
             while !rest.is_empty() {

@@ -149,7 +149,8 @@ impl Fetcher {
         keep: Option<Keep>,
         done: Arc<Notify>,
     ) -> Option<Arc<Fetch>> {
-        let (count, waiting) = (misses.len(), Mutex::new(misses));
+        let count = misses.len();
+        let waiting = Mutex::new(misses);
         let fetch = Arc::new(Fetch {
             db: db.clone(),
             keep,

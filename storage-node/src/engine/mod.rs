@@ -319,8 +319,10 @@ impl Engine {
     }
 
     fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
-        let (fitted, write_delay_ns) = (Arc::new(fit.into()), self.write_delay_ns.clone());
-        let (read_options, may_digest) = (Arc::default(), self.may_digest.clone());
+        let fitted = Arc::new(fit.into());
+        let write_delay_ns = self.write_delay_ns.clone();
+        let read_options = Arc::default();
+        let may_digest = self.may_digest.clone();
         let longest = Arc::new(LongestPair::load(&dir));
         GroupDb {
             db,

@@ -41,7 +41,8 @@ impl GroupDb {
     /// Makes a new generation of the same tables the current one. Its manifest and info log lack the keys that those of this
     /// one have: the bounds of all earlier tables and compactions. Nothing may be written to this generation any more.
     pub fn renewed(&self, engine: &Engine) -> io::Result<Self> {
-        let (generation, path) = (self.generation + 1, self.dir.join((self.generation + 1).to_string()));
+        let generation = self.generation + 1;
+        let path = self.dir.join((self.generation + 1).to_string());
         let renew = || {
             Checkpoint::new(&*self.db)
                 .and_then(|it| it.create_checkpoint(&path))
@@ -83,7 +84,9 @@ impl Rewriting {
     /// Notes the present tables, and divides all keys into pieces that end where tables begin.
     pub fn pieces(&mut self) -> io::Result<Vec<Piece>> {
         self.tables = self.db.tables()?;
-        let (mut pieces, mut from, mut bytes) = (Vec::new(), None, 0);
+        let mut pieces = Vec::new();
+        let mut from = None;
+        let mut bytes = 0;
         for (start, size) in self.db.file_starts() {
             if bytes >= PIECE_BYTES {
                 pieces.push((from.replace(start.clone()), Some(start)));

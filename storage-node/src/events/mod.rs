@@ -80,7 +80,8 @@ impl Hub {
     pub fn join(&self) -> (u64, Arc<Outbox>) {
         let mut state = self.state.lock();
         state.last_stream += 1;
-        let (number, outbox) = (state.last_stream, Arc::new(Outbox::default()));
+        let number = state.last_stream;
+        let outbox = Arc::new(Outbox::default());
         state.streams.insert(number, outbox.clone());
         (number, outbox)
     }

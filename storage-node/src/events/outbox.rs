@@ -65,7 +65,8 @@ impl Outbox {
         if queue.overrun {
             return Poll::Ready(None);
         }
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while bytes < MESSAGE_BYTES
             && let Some(event) = queue.events.pop_front()
         {

@@ -220,7 +220,8 @@ impl Subscriptions {
         pattern: &[u8],
         from: &[u8],
     ) -> (Vec<Bytes>, Option<Bytes>) {
-        let (mut names, mut compared) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut compared = 0;
         let Some(group) = self.groups.get(&group) else { return (names, None) };
         for (name, _) in group.of_kind(kind).range::<[u8], _>((Included(from), Unbounded)) {
             if compared >= COMPARED_BYTES_MAX {

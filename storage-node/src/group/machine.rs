@@ -473,7 +473,8 @@ impl StateMachine {
 
     /// Returns the stream of a snapshot's pages. The state is frozen when the first page is requested.
     fn pages(&self, frozen_meta: Arc<FrozenMeta>) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
-        let (machine, blocking) = (self.clone(), self.blocking);
+        let machine = self.clone();
+        let blocking = self.blocking;
         // Spawn a task, so that dropping the stream cannot cancel a flush halfway.
         let frozen =
             async move { tokio::spawn(machine.freeze(frozen_meta)).await.map_err(io::Error::other)? };
@@ -481,10 +482,8 @@ impl StateMachine {
             let next = move || pages.next_page().map(|page| page.map(|page| (page, pages)));
             blocking.run(next).await?
         };
-        let (pages, damage) = (
-            stream::once(frozen).map_ok(move |pages| stream::try_unfold(pages, next)),
-            self.shared.damage().clone(),
-        );
+        let pages = stream::once(frozen).map_ok(move |pages| stream::try_unfold(pages, next));
+        let damage = self.shared.damage().clone();
         pages.try_flatten().inspect_err(move |error| damage.note(error))
     }
 
@@ -516,7 +515,8 @@ impl FlushPermit {
         let applied = self.machine.shared.state.lock().start_flush().applied.clone();
         let (keep, kept) = oneshot::channel::<FreezeResult>();
         tokio::spawn(async move {
-            let (permit, result) = (self, kept.await);
+            let permit = self;
+            let result = kept.await;
             let machine = &permit.machine;
             match (machine.flush_layer().await, result) {
                 (Ok(_), Ok(result)) => drop(result.send(machine.copy_database().await)),

@@ -17,13 +17,14 @@ const INDEXES_MAX: usize = 100;
 
 /// Surveys the keys and sends reports until it is dropped.
 pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
-    let (surveys, mut reporter) = (Surveys::default(), meta_client::Reporter::new(meta));
+    let surveys = Surveys::default();
+    let mut reporter = meta_client::Reporter::new(meta);
     let reporting = async {
         for number in 0u64.. {
             reporter.due().await;
             let health = health(&node);
-            let (disk_free_bytes, write_delay_us) =
-                (health.disk_free_bytes, node.config.engine.write_delay_us());
+            let disk_free_bytes = health.disk_free_bytes;
+            let write_delay_us = node.config.engine.write_delay_us();
             let report = ActivityReport {
                 node: Some(Node::Store(health)),
                 hot_keys: most_lent(&state),
@@ -40,7 +41,8 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
 }
 
 fn most_lent(state: &NodeState) -> Vec<HotKey> {
-    let (now, replicas) = (tokio::time::Instant::now(), state.replicas.all());
+    let now = tokio::time::Instant::now();
+    let replicas = state.replicas.all();
     let mut keys =
         Vec::from_iter(replicas.iter().flat_map(|it| it.shared().lending.lock().hot_keys(now).to_vec()));
     keys.sort_by(|one, other| other.rate.total_cmp(&one.rate));

@@ -52,8 +52,10 @@ pub fn next_transfer(
     }
     let burden = |store: StoreId| burdens.get(&store).copied().unwrap_or(0);
     let transfer = |(id, group, taker): (GroupId, &Group, StoreId)| {
-        let (giver, weight) = (leaders[&id], weight(group));
-        let (before, after) = (burden(giver), (burden(giver) - weight).max(burden(taker) + weight));
+        let giver = leaders[&id];
+        let weight = weight(group);
+        let before = burden(giver);
+        let after = (burden(giver) - weight).max(burden(taker) + weight);
         let helps = after + IDLE_WEIGHT <= before && host(state, taker) != host(state, giver);
         let is_due = helps && !together.contains_key(&id) && may_take(id, taker);
         is_due.then_some((Reverse(before), giver, after, burden(taker), id, taker))

@@ -50,7 +50,8 @@ pub async fn follow_files(config: ReplicaConfig, replicas: Replicas) {
             Sizes::of(&config.options, replicas.all().iter().map(|replica| replica.filter_bytes()).sum());
         if std::mem::replace(&mut current, sizes) != sizes {
             // Evicting from a large cache takes too long for the thread that serves clients.
-            let (engine, records) = (config.engine.clone(), config.records.clone());
+            let engine = config.engine.clone();
+            let records = config.records.clone();
             let resize = move || {
                 records.resize(sizes.records);
                 engine.resize_cache(sizes.blocks);

@@ -189,7 +189,8 @@ fn finish_moving(dir: &Path) -> anyhow::Result<()> {
 fn move_aside(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
     let aside = dir.join(REPLACED);
     for name in names.iter().filter(|name| dir.join(name).exists()) {
-        let (from, to) = (dir.join(name), aside.join(name));
+        let from = dir.join(name);
+        let to = aside.join(name);
         fs::rename(&from, &to).map_err(|error| {
             anyhow!("cannot move {} aside ({error}): move it away, and start the node again", from.display())
         })?;

@@ -36,7 +36,8 @@ pub struct Space {
 /// Checks free space, log lag, disk errors and [`Fitness`] in an endless loop, and reacts to them. Runs
 /// independently of meta, and often enough that the disk reserve cannot be used up between two checks.
 pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
-    let (mut kept_up_at, mut is_full) = (Instant::now(), false);
+    let mut kept_up_at = Instant::now();
+    let mut is_full = false;
     let mut fitness = Fitness::new(config.registry.health().clone());
     loop {
         let room = watch(&config, &replicas);

@@ -24,7 +24,8 @@ pub struct Placer {
 
 impl Placer {
     pub fn check(&mut self, state: &ClusterState, replicas: &Replicas, health: &NodeHealth) {
-        let (now, is_news) = (Instant::now(), self.places != state.leader_places);
+        let now = Instant::now();
+        let is_news = self.places != state.leader_places;
         self.places.clone_from(&state.leader_places);
         self.due.retain(|group, _| state.groups.contains_key(group));
         for replica in replicas.all() {
@@ -49,7 +50,8 @@ impl Placer {
 
 /// Returns the best store that could take over now, if `replica` leads and is not as good.
 fn better_leader(state: &ClusterState, replica: &Replica, health: &NodeHealth) -> Option<StoreId> {
-    let (members, now_ms) = (&state.groups.get(&replica.shared().group)?.replicas, health.now_ms());
+    let members = &state.groups.get(&replica.shared().group)?.replicas;
+    let now_ms = health.now_ms();
     let own = state.leader_rank(members.iter().find(|member| member.id == replica.id())?, now_ms);
     let can_lead = |store: StoreId| {
         let is_there = |member: &Member| member.store == store.0;

@@ -36,10 +36,8 @@ impl std::fmt::Debug for Archiving {
 
 impl Collector for Archiving {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let (name, help) = (
-            "miraft_backup_failures",
-            "Moments, copies, deletions and checks of the archive that have failed",
-        );
+        let name = "miraft_backup_failures";
+        let help = "Moments, copies, deletions and checks of the archive that have failed";
         let failures = ConstCounter::new(self.0.failures.load(Ordering::Relaxed));
         failures.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         let name = "miraft_backup_restorable_timestamp_seconds";
@@ -111,7 +109,8 @@ impl Machine {
             let at = buckets.partition_point(|&(limit, _)| limit < longest_us as f64 / 1e6);
             buckets[at].1 += count;
         }
-        let (name, help) = ("miraft_storage_sync_duration_seconds", "Time of one sync of the log");
+        let name = "miraft_storage_sync_duration_seconds";
+        let help = "Time of one sync of the log";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         metric.encode_histogram::<NoLabelSet>(
             sum.as_secs_f64(),

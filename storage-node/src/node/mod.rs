@@ -105,7 +105,8 @@ async fn run_node(
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), daemon::tls::Role::Storage)?;
     daemon::diagnostics::note_options(&env, &options);
-    let (state, readiness) = (NodeState::new(&options, &env), Readiness::default());
+    let state = NodeState::new(&options, &env);
+    let readiness = Readiness::default();
     // The listeners have their own token: proxies and peers must be served until leadership has been
     // transferred.
     let serving = CancellationToken::new();
@@ -146,7 +147,8 @@ async fn run_node(
         // This token stops the background tasks when the node's main loop returns.
         let background = serving.child_token();
         let watchdog = spawn_background_tasks(&config, &state.replicas, &background)?;
-        let (meta, backups) = (admission.meta.clone(), state.backups.clone());
+        let meta = admission.meta.clone();
+        let backups = state.backups.clone();
         let coordinator = backup::coordinate(env.clone(), meta, backups.clone(), state.replicas.clone());
         tokio::spawn(background.clone().run_until_cancelled_owned(coordinator));
         let recording =

@@ -94,7 +94,8 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
 }
 
 fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsReport> {
-    let (record, served) = (MoveRecord::applied(state)?, &state.applied.slots);
+    let record = MoveRecord::applied(state)?;
+    let served = &state.applied.slots;
     let (mut lending, now) = (shared.lending.lock(), tokio::time::Instant::now());
     Ok(SlotsReport {
         served: served.to_bytes().into(),

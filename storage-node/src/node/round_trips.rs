@@ -84,7 +84,8 @@ impl RoundTrips {
 }
 
 async fn measure(channel: Channel, shortest: watch::Sender<Option<Duration>>) {
-    let (mut client, mut recent) = (HealthClient::new(channel), VecDeque::new());
+    let mut client = HealthClient::new(channel);
+    let mut recent = VecDeque::new();
     loop {
         let sent = Instant::now();
         match timeout(TIMEOUT, client.check(HealthCheckRequest::default())).await {

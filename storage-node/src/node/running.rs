@@ -120,7 +120,8 @@ impl Node {
         let Reporter { config, replicas, store } = &self.reporter;
         let (heartbeat, mut updates) = admission.meta.watch(self.reporter.heartbeat());
         let mut renewal = pin!(admission.renew(data_dir));
-        let (mut placer, mut round_trips) = (Placer::default(), RoundTrips::default());
+        let mut placer = Placer::default();
+        let mut round_trips = RoundTrips::default();
         let mut mark = PasswordMark::new(&config.options.data_dir);
         let mut last_update = Instant::now();
         let mut tick = interval(HOUSEKEEPING_INTERVAL);

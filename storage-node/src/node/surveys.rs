@@ -92,7 +92,8 @@ impl Surveys {
     /// Takes the next step in a group. Returns `None` if none is due, and otherwise true if nothing was written to the
     /// group since its survey began.
     async fn advance(&self, replica: &Replica, groups: &mut BTreeMap<GroupId, Progress>) -> Option<bool> {
-        let (shared, index) = (replica.shared(), replica.summary().applied_index);
+        let shared = replica.shared();
+        let index = replica.summary().applied_index;
         let is_alone =
             || raft_rocks::metrics(replica.raft()).membership_config.membership().nodes().count() == 1;
         let is_outdated = |last: &Progress| {
@@ -114,7 +115,8 @@ impl Surveys {
             groups.insert(shared.group, Progress { began: Instant::now(), index, running });
         }
         let progress = groups.get_mut(&shared.group)?;
-        let (mut survey, db) = (progress.running.take()?, shared.with_state(|state| state.db().clone()));
+        let mut survey = progress.running.take()?;
+        let db = shared.with_state(|state| state.db().clone());
         let stepped =
             spawn_blocking(move || survey.step(db.reader().once()).map(|()| (survey.result(), survey)));
         match stepped.await {

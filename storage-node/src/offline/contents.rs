@@ -50,7 +50,8 @@ pub fn contents(data_dir: &Path) -> anyhow::Result<Vec<GroupContents>> {
 fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
     let db = engine.open(GroupId(group))?;
     let (applied_index, applied) = applied_record(&db)?;
-    let (mut pairs, mut digest) = (0, DefaultHasher::new());
+    let mut pairs = 0;
+    let mut digest = DefaultHasher::new();
     applied.hash(&mut digest);
     let mut stored = db.reader().range(&[], &[0xFF; 16]);
     while let Some(pair) = stored.item() {

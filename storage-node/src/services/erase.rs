@@ -39,7 +39,8 @@ impl EraseService {
         RewriteRequest { indexes, patience_s }: &RewriteRequest,
     ) -> Result<Rewritten, Status> {
         let _one = self.rewriting.lock().await;
-        let (patience, mut rewritten) = (Patience(Duration::from_secs(*patience_s)), Vec::new());
+        let patience = Patience(Duration::from_secs(*patience_s));
+        let mut rewritten = Vec::new();
         let has_room = || match self.disk_space.bytes() >= ROOM_MIN {
             true => Ok(()),
             false => {

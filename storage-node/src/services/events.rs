@@ -50,7 +50,8 @@ impl Events for EventsService {
     ) -> Result<Response<Self::StreamStream>, Status> {
         let caller = self.cluster.admit(&request)?;
         let (number, outbox) = self.hub.join();
-        let (replicas, hub) = (self.replicas.clone(), self.hub.clone());
+        let replicas = self.replicas.clone();
+        let hub = self.hub.clone();
         let handler = EventsHandler { replicas, hub, number, outbox, refused: BTreeMap::new() };
         Ok(Response::new(Duplex::new(caller, request.into_inner(), handler)))
     }
@@ -124,7 +125,8 @@ impl StreamHandler for EventsHandler {
 
 impl EventsHandler {
     fn accept(&mut self, publisher: u64, item: EventItem) -> Result<Accepted, Refused> {
-        let (group, attempt) = (item.group, item.attempt);
+        let group = item.group;
+        let attempt = item.attempt;
         let follows_refused = self.refused.get(&group).is_some_and(|&last| attempt <= last);
         if follows_refused {
             return Err(Refusal::NotLeader.into());
@@ -153,7 +155,8 @@ impl EventsHandler {
                     ),
                     Some(ordinal) => {
                         let receivers = self.hub.receivers(GroupId(group), kind, &item.name);
-                        let (shard, channel) = (kind == Kind::Shard, item.name);
+                        let shard = kind == Kind::Shard;
+                        let channel = item.name;
                         self.hub.publish_in_order(
                             GroupId(group),
                             ordinal,

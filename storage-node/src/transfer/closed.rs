@@ -48,7 +48,8 @@ impl<'a> Closed<'a> {
             libraries.push(library.map_err(|_| StoreError::Corrupt("function library"))?.code);
         }
         let record = self.get(Catalog::KEY)?.unwrap_or_default();
-        let (libraries_version, catalog) = (stored_libraries::version(&mut self)?, Catalog::decode(&record)?);
+        let libraries_version = stored_libraries::version(&mut self)?;
+        let catalog = Catalog::decode(&record)?;
         let indexes = if catalog.indexes().is_empty() { Bytes::new() } else { record };
         Ok(Survey { libraries_version, libraries, indexes_version: catalog.version, indexes, needs })
     }

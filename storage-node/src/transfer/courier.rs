@@ -98,7 +98,8 @@ async fn deliver(
     let nodes = destination.nodes.lock().clone().unwrap_or_default();
     let group = mail.group;
     for _ in 0..nodes.len() + usize::from(open.is_some()) {
-        let (open, mail) = (open.take(), Mail { wants_receipt: true, ..mail.clone() });
+        let open = open.take();
+        let mail = Mail { wants_receipt: true, ..mail.clone() };
         let (new, queued) = mpsc::channel(QUEUED_MAX);
         let call = |channel, request| async move {
             let has_led = open.is_some();

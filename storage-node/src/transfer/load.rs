@@ -75,7 +75,9 @@ pub fn submit(
 }
 
 fn run(target: &mut LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {
-    let (kv, slots, room_bytes) = (&mut *target.kv, &target.slots, target.room_bytes);
+    let kv = &mut *target.kv;
+    let slots = &target.slots;
+    let room_bytes = target.room_bytes;
     let attempt = request.attempt;
     match request.step.as_ref().ok_or(Refused::Malformed("an unknown step"))? {
         // A restore that an earlier version has begun there can still be aborted.
@@ -148,7 +150,8 @@ fn end(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase) -> Result<(), Refu
 
 /// Adds the backup's search indexes whose names are free.
 fn add_indexes(kv: &mut dyn KvMut, record: &Bytes) -> Result<(), Refused> {
-    let (own, restored) = (Catalog::read(kv)?, Catalog::decode(record)?);
+    let own = Catalog::read(kv)?;
+    let restored = Catalog::decode(record)?;
     if restored.indexes().iter().any(|index| own.index(&index.definition.name).is_err()) {
         let merged = own.changed(0, |catalog| catalog.add_missing(&restored));
         Catalog::adopt(
@@ -170,7 +173,8 @@ fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Resul
     let mut rest = &pairs[..];
     while !rest.is_empty() {
         let mut next = || take_bytes(&mut rest).map_err(|_| Refused::Malformed("a truncated pair"));
-        let (stored, value) = (next()?, pairs.slice_ref(next()?));
+        let stored = next()?;
+        let value = pairs.slice_ref(next()?);
         let pair = Pair::parse(stored, &value).map_err(Refused::Malformed)?;
         if !own.contains(pair.slot) {
             return Err(Refused::OtherSlot(pair.slot));

@@ -38,7 +38,8 @@ impl Page {
         slots: &SlotSet,
         from: &[u8],
     ) -> Result<Self, EngineError> {
-        let (mut page, mut taken) = (Self::default(), 0);
+        let mut page = Self::default();
+        let mut taken = 0;
         for range in key::slot_set(slots) {
             if from >= &range.to[..] {
                 continue;

@@ -153,7 +153,8 @@ impl Survey {
 
         let at = self.large.partition_point(|larger| larger.bytes >= bytes);
         if at < LARGE_KEYS && namespace.is_none() {
-            let (key, kind) = (Some(KeyName::of(selected, head.key)), record.kind.name().to_owned());
+            let key = Some(KeyName::of(selected, head.key));
+            let kind = record.kind.name().to_owned();
             self.large.insert(at, LargeKey { key, kind, bytes });
             self.large.truncate(LARGE_KEYS);
         }

@@ -29,7 +29,8 @@ pub fn put_entry(tail: &mut Vec<u8>, entry: &Entry) {
 /// Removes the first entry from a tail. Returns `None` if the bytes do not begin with a whole entry.
 pub fn take_entry(tail: &mut Bytes) -> Option<TailEntry> {
     let mut rest = &tail[..];
-    let (term, index) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+    let term = rest.try_get_u64_le().ok()?;
+    let index = rest.try_get_u64_le().ok()?;
     let effects = tail.slice_ref(take_bytes(&mut rest).ok()?);
     tail.advance(tail.len() - rest.len());
     Some(TailEntry { term, index, effects })

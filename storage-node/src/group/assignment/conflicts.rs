@@ -60,7 +60,8 @@ impl Search {
                 self.databases.remove(0);
                 continue;
             }
-            let (range, mut seen) = (slot..slot + SLOTS_PER_STEP, 0);
+            let range = slot..slot + SLOTS_PER_STEP;
+            let mut seen = 0;
             self.next.0 = range.end;
             slots::walk(kv, &SlotSet::all(), (range, &first), db, now_ms, &mut |head, live| {
                 if seen == KEYS_PER_STEP {

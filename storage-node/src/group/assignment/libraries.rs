@@ -101,11 +101,13 @@ pub fn applied_version(state: &GroupState) -> u64 {
 /// Returns the libraries in the applied state as meta keeps them, with their version.
 pub fn records(state: &GroupState) -> anyhow::Result<(u64, Vec<LibraryRecord>)> {
     let encoded = state.get(&LIBRARIES_KEY)?.unwrap_or_default();
-    let (mut rest, mut records) = (&encoded[..], Vec::new());
+    let mut rest = &encoded[..];
+    let mut records = Vec::new();
     while !rest.is_empty() {
         let read = wire::take_bytes(&mut rest).and_then(|stored| Ok((stored, Library::decode(stored)?)));
         let (stored, library) = read.map_err(|_| anyhow::anyhow!("a function library is unreadable"))?;
-        let (name, functions) = (library.name_text(), library.function_names());
+        let name = library.name_text();
+        let functions = library.function_names();
         records.push(LibraryRecord { name, functions, stored: stored.to_vec() });
     }
     Ok((state.get(&VERSION_KEY)?.map_or(0, number), records))

@@ -47,7 +47,8 @@ impl Evaluator {
         if self.shared.must_stop() {
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
-        let (session, seq) = (incoming.batch.session, incoming.batch.seq);
+        let session = incoming.batch.session;
+        let seq = incoming.batch.seq;
         if seq == 0 {
             if self.postpones_kill(&incoming) {
                 return;

@@ -126,7 +126,8 @@ impl Evaluator {
     }
 
     fn search_conflicts(&mut self, desired: &Desired, state: &GroupState) {
-        let (meta, now_ms) = (&self.shared.meta, self.time.now_ms());
+        let meta = &self.shared.meta;
+        let now_ms = self.time.now_ms();
         if let Err(error) = self.assignment.search_conflicts(meta, desired, state, &mut self.pending, now_ms)
         {
             let group = self.shared.group;

@@ -100,8 +100,10 @@ impl Evaluator {
         {
             return self.hand_to_reader(state, incoming);
         }
-        let (batch, loans) = (&incoming.batch, self.pending.loans());
-        let (is_in_wait_queue, has_borrowed_writes) = (loans.turn.is_some(), loans.home.has_changes());
+        let batch = &incoming.batch;
+        let loans = self.pending.loans();
+        let is_in_wait_queue = loans.turn.is_some();
+        let has_borrowed_writes = loans.home.has_changes();
         if !is_in_wait_queue && batch.queue_wait_ms > 0 && !batch.commands.is_empty() {
             return match self.assignment.in_force(&state.applied).slots.is_empty() {
                 true => self.refuse_admitted(state, &incoming, Refusal::WrongGroup),
@@ -239,7 +241,9 @@ impl Evaluator {
             due = self.keep_unlogged(&batch, &replies, due);
         }
         self.hold_served();
-        let (id, session, seq) = (batch.id, batch.session, if is_unlogged { 0 } else { batch.seq });
+        let id = batch.id;
+        let session = batch.session;
+        let seq = if is_unlogged { 0 } else { batch.seq };
         let uses_disk = self.parked.is_disk_used();
         let mut reply = HeldReply {
             sink: Some(sink.clone()),
@@ -283,7 +287,8 @@ impl Evaluator {
             self.long_command.take_if(|earlier| earlier.held < held || !earlier.is_named_at(ended));
             self.long_command.get_or_insert(own);
         }
-        let (lookups, stats) = (self.pending.lookups(), &self.shared.stats);
+        let lookups = self.pending.lookups();
+        let stats = &self.shared.stats;
         stats.key_hits.store(lookups.hits, Relaxed);
         stats.key_misses.store(lookups.misses, Relaxed);
         self.shared.node.fetcher.iter().for_each(|fetcher| fetcher.count_blocks());

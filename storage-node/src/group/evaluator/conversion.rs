@@ -28,7 +28,8 @@ impl Conversion {
             Some(cursor) => cursor,
             None => view.get(CURSOR_KEY)?.unwrap_or_default(),
         };
-        let (cursor, slices) = (conversion::advance(view, from, now_ms)?, self.slices + 1);
+        let cursor = conversion::advance(view, from, now_ms)?;
+        let slices = self.slices + 1;
         // A pass that ends at once has found an empty group, or the end of an earlier pass.
         if slices % STORED_EVERY == 0 || slices > 1 && cursor == END {
             view.put(Bytes::from_static(CURSOR_KEY), cursor.clone());

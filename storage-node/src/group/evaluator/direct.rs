@@ -126,7 +126,8 @@ impl Evaluator {
             return None;
         }
         let state = shared.state.try_lock()?;
-        let (lookups, earlier) = (self.pending.lookups(), take(self.pending.notifications()));
+        let lookups = self.pending.lookups();
+        let earlier = take(self.pending.notifications());
         // Without a fetcher, as in the simulation, no result may depend on what RocksDB happens to have in memory.
         let may_wait = shared.node.fetcher.is_none() || thread == Thread::Node && !self.uses_disk();
         self.pending.replace_disk_reads(if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden });

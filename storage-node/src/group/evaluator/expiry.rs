@@ -121,7 +121,8 @@ impl Evaluator {
     /// Adds the deletion of expired keys to the pending entry.
     pub(super) fn expire(&mut self, state: &GroupState) {
         self.expiry.overdue = None;
-        let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
+        let entry_seq = self.pending.entry_seq();
+        let now_ms = self.time.now_ms();
         if !self.executor.slot_states.all_serve()
             || self.pending.is_read_only() && !self.shared.settings.planted.has(Bug::ImportedKeyExpires)
             || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some()
@@ -130,7 +131,8 @@ impl Evaluator {
         }
         self.begin_own_writes();
         self.pending.set_observed(self.shared.node.events.broadcasts() || !self.observers.is_empty());
-        let (keys_max, bytes_before) = (self.pending.writes().max(EXPIRE_PER_ENTRY), self.pending.len());
+        let keys_max = self.pending.writes().max(EXPIRE_PER_ENTRY);
+        let bytes_before = self.pending.len();
         match self
             .pending
             .write(state, Cause::Expiry, |view| datatypes::active_expire(view, now_ms, keys_max))

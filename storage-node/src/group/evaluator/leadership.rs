@@ -145,7 +145,8 @@ impl Evaluator {
     async fn confirm(&mut self) -> bool {
         let raft = &self.raft;
         let confirm = async { raft.get_read_linearizer(raft_rocks::quorum_read(raft).await).await };
-        let (role, shared) = (&self.role, &self.shared);
+        let role = &self.role;
+        let shared = &self.shared;
         let renewal = async {
             while !role.holds_lease(shared, raft) {
                 tokio::time::sleep(LEASE_POLL).await;

@@ -42,7 +42,8 @@ impl Evaluator {
         }
         self.advance_time();
         self.adopt();
-        let (all_served, moved) = (self.executor.slot_states.all_serve(), self.move_stage);
+        let all_served = self.executor.slot_states.all_serve();
+        let moved = self.move_stage;
         let answer = self.run_step(step);
         if self.shared.must_stop() {
             return;
@@ -93,10 +94,8 @@ impl Evaluator {
         let state = shared.state.lock();
         let before = self.assignment.in_force(&state.applied).slots.clone();
         let loans = self.pending.loans();
-        let (has_lent, has_returns) = (
-            loans.lender.has_loans(),
-            loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts(),
-        );
+        let has_lent = loans.lender.has_loans();
+        let has_returns = loans.home.has_returns() || loans.home.has_changes() || loans.has_open_verdicts();
         let is_importing = self.pending.import_phase() != ImportPhase::NoImport || self.pending.is_fenced();
         let is_read_only = self.pending.is_read_only();
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);

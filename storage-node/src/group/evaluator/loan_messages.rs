@@ -62,7 +62,8 @@ impl Evaluator {
     /// Reads the loans, stored returns, bookings and verdicts from a state that has applied the whole log. They date from the
     /// start of the leadership, also when they are read again, so that a search which has arrived since waits for them.
     pub(super) fn load_loans(&mut self, state: &GroupState) -> Result<(), EngineError> {
-        let (loans, since) = (self.pending.loans(), self.serving_since);
+        let loans = self.pending.loans();
+        let since = self.serving_since;
         loans.lender.load(state, since)?;
         loans.lender.bookings = Bookings::load(state, since)?;
         loans.verdicts = Verdicts::load(state, since)?;
@@ -113,7 +114,8 @@ impl Evaluator {
         state: &GroupState,
         LoanMessage { from, time_ms, stamp, body }: LoanMessage,
     ) {
-        let (from, now) = (GroupId(from), Instant::now());
+        let from = GroupId(from);
+        let now = Instant::now();
         let facts = self.role.facts().clone();
         let is_timely = time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS;
         let hands_over =
@@ -125,7 +127,8 @@ impl Evaluator {
         if hands_over {
             self.pending.journal().raise(stamp);
         }
-        let (groups, loans) = ((self.shared.group, &facts.directory), self.pending.loans());
+        let groups = (self.shared.group, &facts.directory);
+        let loans = self.pending.loans();
         loans.statuses.note(from, body.as_ref(), now);
         match body {
             Some(Body::Request(request))
@@ -257,7 +260,8 @@ impl Evaluator {
         if self.pending.loans().lender.is_idle() {
             return;
         }
-        let (group, has_room) = (self.shared.group, self.has_room_to_lend());
+        let group = self.shared.group;
+        let has_room = self.has_room_to_lend();
         // The group of slot 0 loads for as long as any other does. So its request is the import's, which changes indexes.
         let is_loading = self.pending.import_phase() == ImportPhase::ImportLoading;
         let importer = || self.role.facts().directory.owner(topology::slot_of(b""));
@@ -287,13 +291,15 @@ impl Evaluator {
 
     /// Repeats what has had no effect, and forgets what has run out.
     pub(super) fn repeat_loan_messages(&mut self, state: &GroupState) {
-        let (now, time_ms) = (Instant::now(), self.time.now_ms());
+        let now = Instant::now();
+        let time_ms = self.time.now_ms();
         let facts = self.role.facts().clone();
         let (loans, effects) = self.pending.loans_and_effects();
         loans.wait_queue.end_rests();
         loans.home.repeat((self.shared.group, &facts.directory), (&mut loans.ids, &mut loans.outbox), now);
         loans.home.delete_confirmed(effects);
-        let (served, waiting) = (loans.served().clone(), &self.observers.waiting);
+        let served = loans.served().clone();
+        let waiting = &self.observers.waiting;
         for head in loans
             .home
             .end_awaiting(|head| !waiting.is_blocked_on(head) || served.contains(key::slot_of_head(head)))
@@ -336,9 +342,11 @@ impl Evaluator {
 
     /// Sends the messages that may leave, and holds the others back.
     pub(super) fn send_loan_messages(&mut self) {
-        let (stamp, due, loans) =
-            (self.pending.journal().head.clock, self.pending.latest_entry(), self.pending.loans());
-        let (held, woken) = (&mut self.loan_messages.held, &mut self.observers.awaited.woken);
+        let stamp = self.pending.journal().head.clock;
+        let due = self.pending.latest_entry();
+        let loans = self.pending.loans();
+        let held = &mut self.loan_messages.held;
+        let woken = &mut self.observers.awaited.woken;
         if held.is_empty()
             && woken.is_empty()
             && loans.outbox.at_once.is_empty()

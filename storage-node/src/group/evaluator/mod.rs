@@ -229,7 +229,8 @@ impl Evaluator {
 
     /// Resolves when the work in progress can go on.
     async fn progress(&mut self, mut delay_timer: Pin<&mut Sleep>) -> Event {
-        let (lingers_until, commit_delay) = (self.lingers_until(), &self.shared.node.commit_delay);
+        let lingers_until = self.lingers_until();
+        let commit_delay = &self.shared.node.commit_delay;
         let may_propose = async {
             if let Some(until) = lingers_until {
                 delay_timer.as_mut().reset(until);

@@ -19,7 +19,8 @@ use crate::{
 impl Evaluator {
     /// Sends the notifications and the held replies of an entry that is settled.
     pub(super) fn send_settled(&self, entry: InFlight) {
-        let (group, hub) = (self.shared.group, &self.shared.node.events);
+        let group = self.shared.group;
+        let hub = &self.shared.node.events;
         let Notifications { events, invalidations, changed } = entry.written.notifications;
         if !events.is_empty() {
             self.announce(events);

@@ -169,7 +169,9 @@ impl Evaluator {
         let (Executed::Done { replies, waits, .. }, false) = (executed, self.shared.must_stop()) else {
             return;
         };
-        let (all, mut replies, mut commands) = (Bytes::from(replies), Vec::new(), Vec::new());
+        let all = Bytes::from(replies);
+        let mut replies = Vec::new();
+        let mut commands = Vec::new();
         let mut rest = &all[..];
         for (at, reply) in std::iter::from_fn(|| wire::take_bytes(&mut rest).ok()).enumerate() {
             let wait = waits.binary_search_by_key(&(at as u64), |&(at, _)| at);
@@ -179,8 +181,11 @@ impl Evaluator {
                 commands.push(at as u32);
             }
         }
-        let (sink, early) = (Some(incoming.sink.clone()), Some(EarlyReplies { commands }));
-        let (id, replies, stopwatch) = (incoming.batch.id, replies.into(), Some(incoming.stopwatch));
+        let sink = Some(incoming.sink.clone());
+        let early = Some(EarlyReplies { commands });
+        let id = incoming.batch.id;
+        let replies = replies.into();
+        let stopwatch = Some(incoming.stopwatch);
         HeldReply { sink, id, replies, early, stopwatch, more: true, ..HeldReply::default() }.send();
     }
 

@@ -186,7 +186,9 @@ impl Proposals {
         }
         let later = waits.iter().map(|&(_, entry)| entry).filter(|&entry| !self.is_settled(entry));
         for entry in BTreeSet::from_iter(later.chain([self.settled]).filter(|&entry| entry < due)) {
-            let (mut replies, mut commands, mut rest) = (Vec::new(), Vec::new(), &whole.replies[..]);
+            let mut replies = Vec::new();
+            let mut commands = Vec::new();
+            let mut rest = &whole.replies[..];
             for (at, reply) in (first..).zip(std::iter::from_fn(|| wire::take_bytes(&mut rest).ok())) {
                 let awaited =
                     waits.binary_search_by_key(&at, |&(at, _)| at).map_or(0, |found| waits[found].1);
@@ -197,7 +199,8 @@ impl Proposals {
             }
             // The proxy attributes denied calls to clients that still wait, so those come first.
             let side_effects = whole.side_effects.take_if(|aside| aside.published.is_empty());
-            let (replies, early) = (replies.into(), Some(EarlyReplies { commands }));
+            let replies = replies.into();
+            let early = Some(EarlyReplies { commands });
             self.send_after(entry, HeldReply { replies, early, side_effects, ..whole.clone() });
         }
     }
@@ -277,7 +280,9 @@ impl Proposals {
     /// Attaches a retried batch to its first copy, which is not committed yet, so that it gets the same
     /// reply. Returns false if no reply to that batch is held.
     pub fn attach_retry(&mut self, retry: &Incoming) -> bool {
-        let (id, session, seq) = (retry.batch.id, retry.batch.session, retry.batch.seq);
+        let id = retry.batch.id;
+        let session = retry.batch.session;
+        let seq = retry.batch.seq;
         for held in self.all_held() {
             let Some(first) = held.iter_mut().find(|reply| reply.session == session && reply.seq == seq)
             else {

@@ -84,9 +84,11 @@ impl Query {
             if !self.slots.is_subset(&kv.applied.slots) {
                 return Ok(Answer::Stale(0).encode());
             }
-            let (begun, bytes_max) = (Instant::now(), shared.settings.command_bytes / 2);
+            let begun = Instant::now();
+            let bytes_max = shared.settings.command_bytes / 2;
             let guard = QuotaGuard::apart(bytes_max);
-            let (catalog, db) = (Catalog::read(&mut kv)?, kv.databases().stored(0));
+            let catalog = Catalog::read(&mut kv)?;
+            let db = kv.databases().stored(0);
             let is_late =
                 |_| Instant::now() >= self.deadline || is_unwanted() || datatypes::memory::check(0).is_err();
             let mut cx = Context {
@@ -146,8 +148,10 @@ impl Evaluator {
         } else {
             _ = sender.send(self.needed_index(state));
         }
-        let (machine, shared) = (self.machine.clone(), self.shared.clone());
-        let (query, stream) = (Query::parse(&batch.commands), sink.clone());
+        let machine = self.machine.clone();
+        let shared = self.shared.clone();
+        let query = Query::parse(&batch.commands);
+        let stream = sink.clone();
         let answer = async move {
             let query = query?;
             let failed = |error: std::io::Error| StoreError::Engine(error.into());
@@ -163,7 +167,8 @@ impl Evaluator {
                 .map_err(failed)?
         };
         tokio::spawn(async move {
-            let (mut reply, mut replies) = (Vec::new(), Vec::new());
+            let mut reply = Vec::new();
+            let mut replies = Vec::new();
             resp::encode(&answer.await.map_or_else(Reply::from, Reply::Bulk), Protocol::Resp2, &mut reply);
             wire::put_bytes(&mut replies, &reply);
             sink.push(BatchReply { id: batch.id, replies: replies.into(), ..BatchReply::default() });

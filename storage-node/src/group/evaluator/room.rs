@@ -49,10 +49,8 @@ impl Evaluator {
     pub(super) fn measure_room(&mut self) -> QuorumRoom {
         // A follower with room may just not have answered a new leader yet.
         let skips_silent = self.serving_since.elapsed() > 2 * self.shared.settings.lease;
-        let (quorum, own) = (
-            quorum_room(&self.raft, &self.shared.node.health, skips_silent),
-            self.shared.node.disk_space.last_room(),
-        );
+        let quorum = quorum_room(&self.raft, &self.shared.node.health, skips_silent);
+        let own = self.shared.node.disk_space.last_room();
         let bytes = quorum.bytes.min(own.unwrap_or(u64::MAX)).saturating_sub(self.proposals.bytes());
         self.executor.room = QuorumRoom { bytes, is_last: quorum.is_last || own.is_some() };
         self.executor.room
@@ -60,7 +58,8 @@ impl Evaluator {
 
     /// Lets the log allocate room for a write batch.
     pub(super) fn make_room_for(&mut self, batch: &Batch) {
-        let (node, bytes) = (&self.shared.node, self.pending.len() + batch.commands.len());
+        let node = &self.shared.node;
+        let bytes = self.pending.len() + batch.commands.len();
         if disk_bytes(bytes) < node.disk_space.bytes() {
             allocate(node, bytes as u64);
         }

@@ -89,7 +89,8 @@ impl Suspended {
 }
 
 fn respond(incoming: &Incoming, reply: &Reply, protocol: Protocol) {
-    let (mut encoded, mut replies) = (Vec::new(), Vec::new());
+    let mut encoded = Vec::new();
+    let mut replies = Vec::new();
     resp::encode(reply, protocol, &mut encoded);
     wire::put_bytes(&mut replies, &encoded);
     let id = incoming.batch.id;
@@ -113,7 +114,8 @@ impl Evaluator {
             self.proposals.push(self.pending.seal_before(start, &header), &self.shared, &self.raft, leader);
             batch.shift(&start.extent);
         }
-        let (sinks, notify_at) = (Vec::new(), Instant::now() + NOTIFY_AFTER);
+        let sinks = Vec::new();
+        let notify_at = Instant::now() + NOTIFY_AFTER;
         self.suspended = Some(Suspended { incoming, batch, sinks, notify_at, lost_tracking: false });
     }
 

@@ -57,7 +57,8 @@ impl GroupTime {
 impl Evaluator {
     /// Advances group time from the clock. Called only between two evaluations.
     pub(super) fn advance_time(&mut self) {
-        let (shared, now) = (&self.shared, Instant::now());
+        let shared = &self.shared;
+        let now = Instant::now();
         let (clock_ms, latest_ms) = shared.node.health.now_and_latest_ms();
         self.executor.latest_ms = latest_ms;
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;

@@ -61,7 +61,8 @@ impl Evaluator {
             self.session_seqs.remove(batch.session);
             return seen;
         }
-        let (latest, active_at) = (self.pending.latest_entry(), Instant::now());
+        let latest = self.pending.latest_entry();
+        let active_at = Instant::now();
         let due = if batch.acked_seq + 1 < batch.seq { latest } else { 0 };
         let kept = self.unlogged.entry(batch.session).or_insert(Unlogged {
             replies: VecDeque::new(),

@@ -69,8 +69,10 @@ impl Evaluator {
     fn execute_wait_queue(&mut self, state: &GroupState) -> bool {
         let now = Instant::now();
         let facts = self.role.facts().clone();
-        let (silent, bytes_max) = (self.shared.node.post.silent(now), self.shared.settings.command_bytes);
-        let (mut last, mut has_void_script) = (None, false);
+        let silent = self.shared.node.post.silent(now);
+        let bytes_max = self.shared.settings.command_bytes;
+        let mut last = None;
+        let mut has_void_script = false;
         // Only the oldest run may read on while the borrowed records of all take the memory of a whole command.
         let mut may_read = self.pending.loans().home.bytes() as u64 <= bytes_max;
         let mut is_first = true;

@@ -216,7 +216,8 @@ impl Execution<'_> {
 
     fn suspend(self, mut progress: Progress, interrupted: Option<Interrupted>) -> Executed {
         progress.slowest = Some(progress.commands - u64::from(interrupted.is_none()));
-        let (side_effects, reads) = (self.side_effects, self.tracking.reads);
+        let side_effects = self.side_effects;
+        let reads = self.tracking.reads;
         Executed::Suspended(Box::new(SuspendedBatch {
             progress,
             interrupted,
@@ -250,8 +251,10 @@ impl Execution<'_> {
         let batch = &self.incoming.batch;
         let mut scratch = Vec::new();
         let mut more = false;
-        let (begun, begun_at) = (done.commands, Instant::now());
-        let (has_runs, is_in_wait_queue) = (!batch.follows.is_empty(), self.pending.loans().turn.is_some());
+        let begun = done.commands;
+        let begun_at = Instant::now();
+        let has_runs = !batch.follows.is_empty();
+        let is_in_wait_queue = self.pending.loans().turn.is_some();
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
         let is_backlogged = batch.seq == 0 && self.incoming.sink.is_backlogged();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
@@ -300,7 +303,8 @@ impl Execution<'_> {
                 }
             }
             self.tracking.begin_command(&command, done.commands as usize);
-            let (denied, called) = (self.side_effects.denied.len(), script_calls(&self.side_effects));
+            let denied = self.side_effects.denied.len();
+            let called = script_calls(&self.side_effects);
             let audited = self.side_effects.audited.len();
             self.pending.loans().access = self.access(&command);
             let step = match interrupted.take() {
@@ -318,7 +322,8 @@ impl Execution<'_> {
             if has_missed {
                 self.tracking.end_command();
                 done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
-                let (first, last) = (done.before_parts.0, done.commands);
+                let first = done.before_parts.0;
+                let last = done.commands;
                 if command.blocks() || is_in_wait_queue && first == 0 {
                     return Executed::Missed;
                 }

@@ -67,7 +67,8 @@ impl Execution<'_> {
     /// Retries the commands that are blocked on the changed keys.
     pub fn serve(&mut self, mut changed: VecDeque<Bytes>) {
         'keys: while let Some(head) = changed.pop_front() {
-            let (mut from, mut is_gone) = (0, false);
+            let mut from = 0;
+            let mut is_gone = false;
             while let Some(position) = self.observers.waiting.next(&head, from, is_gone) {
                 from = position + 1;
                 match self.attempt_with_loans(position, &head) {
@@ -203,7 +204,8 @@ impl Execution<'_> {
     /// changed.
     fn attempt(&mut self, position: Position, head: &[u8]) -> Attempt {
         let Some(blocked) = self.observers.waiting.get(position) else { return Attempt::StillBlocked };
-        let (encoded, claims) = (blocked.batch.commands.clone(), blocked.claim_ms.is_some());
+        let encoded = blocked.batch.commands.clone();
+        let claims = blocked.claim_ms.is_some();
         let Some(Ok(command)) = wire::commands(&encoded).next() else { return Attempt::StillBlocked };
         let Some(spec) = commands::by_id(command.id) else { return Attempt::StillBlocked };
         self.tracking.writer = command.writer;

@@ -78,7 +78,8 @@ impl Execution<'_> {
 
     /// Returns the group's use of `maxmemory`, or `None` without a bound.
     pub fn own_use(&mut self) -> Option<MemoryUse> {
-        let (slots, has_loans) = (self.allowance?.slots, self.pending.loans().lender.loans().len() > 0);
+        let slots = self.allowance?.slots;
+        let has_loans = self.pending.loans().lender.loans().len() > 0;
         Some(MemoryUse { slots, bytes: self.used_bytes(), can_evict: self.evictable_keys().0 > 0, has_loans })
     }
 
@@ -142,7 +143,9 @@ impl Execution<'_> {
         if self.evictor.policy != policy {
             *self.evictor = Evictor { policy, ..Evictor::default() };
         }
-        let (len_max, mut evicted, mut failed_samples) = (self.pending.len() + ROUND_BYTES, 0, 0);
+        let len_max = self.pending.len() + ROUND_BYTES;
+        let mut evicted = 0;
+        let mut failed_samples = 0;
         while self.used_bytes() > goal && evicted < keys_max && self.pending.len() < len_max {
             let Some((score, victim)) = self.evictor.victims.pop() else {
                 failed_samples += 1;
@@ -209,7 +212,8 @@ impl Execution<'_> {
         evictable: u64,
         share: usize,
     ) -> Result<usize, StoreError> {
-        let (reservoir, usage) = (&mut self.evictor.reservoir, self.pending.usage());
+        let reservoir = &mut self.evictor.reservoir;
+        let usage = self.pending.usage();
         if !reservoir.offer(sample, evictable, self.random) {
             return Ok(0);
         }

@@ -31,7 +31,8 @@ const EARLY: &str = "TRYAGAIN an earlier step of the import is missing";
 
 /// Changes the marker as a request asks. Returns true if the group's keys must be deleted.
 fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Result<bool, &'static str> {
-    let (attempt, phase) = (request.attempt, marker.phase());
+    let attempt = request.attempt;
+    let phase = marker.phase();
     match &request.step {
         Some(Step::Begin(_))
             if attempt < marker.attempt || attempt == marker.attempt && !phase.is_unfinished() =>
@@ -111,9 +112,11 @@ impl Execution<'_> {
         {
             return (Err(CommandError::NeedsUpgrade(Feature::SkippedKeys)), 0);
         }
-        let (cx, time_ms, planted) = (self.context(command), self.time_ms, self.shared.settings.planted);
-        let (has_lent, replication) =
-            (self.pending.has_lent(), Head::applied(self.state).map(|head| head.end()));
+        let cx = self.context(command);
+        let time_ms = self.time_ms;
+        let planted = self.shared.settings.planted;
+        let has_lent = self.pending.has_lent();
+        let replication = Head::applied(self.state).map(|head| head.end());
         let awaits_standby = self.pending.awaits_standby(time_ms);
         let remembers = !is_step && self.facts.format.allows(Feature::RememberedStandbys);
         let mut view = self.pending.view(self.state, self.cause(command));
@@ -167,7 +170,8 @@ impl Execution<'_> {
                 view.put(Bytes::from_static(regions::KEY), regions.encode());
             }
         }
-        let (phase, is_standby) = (marker.phase(), marker.is_standby());
+        let phase = marker.phase();
+        let is_standby = marker.is_standby();
         let state = || proto::v1::MarkerState {
             keys,
             regions: regions.state(time_ms),
@@ -233,7 +237,9 @@ impl Execution<'_> {
         else {
             return (Err(CommandError::Syntax), 0);
         };
-        let (state, own, seed) = (self.state, self.shared.group.0, self.random.next_u64());
+        let state = self.state;
+        let own = self.shared.group.0;
+        let seed = self.random.next_u64();
         let is_fenced = self.pending.is_fenced();
         let (journal, effects) = self.pending.journal_and_effects();
         match &step {
@@ -250,7 +256,8 @@ impl Execution<'_> {
         }
         let unread_ms = journal.standby_read_ms.map(|at| self.time_ms.saturating_sub(at));
         let mut read = || {
-            let (head, marker) = (Head::applied(state)?, Marker::applied(state)?);
+            let head = Head::applied(state)?;
+            let marker = Marker::applied(state)?;
             let (records, horizon) = match &step {
                 Some(FromStamp(from)) => head.records_from(state, own, *from, window)?,
                 _ => (Vec::new(), head.clock),

@@ -44,7 +44,8 @@ fn read_range(
     let own = view.databases().0.to_vec();
     let inward = Renumbering { from: DatabaseMap::default(), to: DatabaseMap(&own) };
     let outward = Renumbering { from: inward.to, to: inward.from };
-    let (mut pairs, mut stop) = (Vec::new(), None);
+    let mut pairs = Vec::new();
+    let mut stop = None;
     let mut visit = |stored: &[u8], value: &[u8]| {
         let name = outward.key(Bytes::copy_from_slice(stored));
         if !pairs.is_empty() && pairs.len() >= bytes {
@@ -58,7 +59,8 @@ fn read_range(
         );
         ControlFlow::Continue(())
     };
-    let (from, to) = (inward.key(range.from.clone()), inward.key(range.to.clone()));
+    let from = inward.key(range.from.clone());
+    let to = inward.key(range.to.clone());
     let mut scan = |view: &mut dyn ReadView, from: &[u8], to: &[u8]| {
         let mut flow = ControlFlow::Continue(());
         let mut visit = |stored: &[u8], value: &[u8]| {
@@ -73,7 +75,8 @@ fn read_range(
         Ok::<_, StoreError>(flow)
     };
     if let Some(db) = range.listed_db {
-        let (db, scope) = (inward.to.stored(db as u8), view.scope());
+        let db = inward.to.stored(db as u8);
+        let scope = view.scope();
         let mut used = slots::used_slots(view, &scope, db)?;
         if range.is_backward {
             used.reverse();
@@ -143,7 +146,9 @@ fn read_ranges(
     let kind = |range: &LoanRange| (range.listed_db, range.is_backward);
     ranges.sort_by(|a, b| (kind(a), &a.from, &a.to).cmp(&(kind(b), &b.from, &b.to)));
     ranges.dedup();
-    let (share, mut saved, mut total) = (bytes / ranges.len().max(1), 0, 0);
+    let share = bytes / ranges.len().max(1);
+    let mut saved = 0;
+    let mut total = 0;
     let mut found = Vec::<FetchedRange>::new();
     for range in ranges {
         saved += share;
@@ -255,14 +260,17 @@ impl Execution<'_> {
         let is_out_of_memory = memory_use.is_some_and(|it| it.bytes > maxmemory && !it.can_evict);
         let is_disk_full = self.disk.is_full();
         let mut lend = LoanLend { is_out_of_memory, is_disk_full, memory_use, ..LoanLend::default() };
-        let (name, served, time_ms) = (&loan.key, self.routing.slots(), self.time_ms);
+        let name = &loan.key;
+        let served = self.routing.slots();
+        let time_ms = self.time_ms;
         if group_named_by(name).is_some() {
             self.pending.read_stamps().note_all();
             lend.slots = served.to_bytes().into();
             lend.stored_bytes_max = memory_use.map_or(0, |it| it.bytes);
             let databases = 0..self.facts.settings.databases;
             lend.key_counts = self.reading(|view| {
-                let (scope, own) = (view.scope(), view.databases().0.to_vec());
+                let scope = view.scope();
+                let own = view.databases().0.to_vec();
                 databases.map(|db| slots::key_count(view, &scope, DatabaseMap(&own).stored(db))).collect()
             })?;
             return Ok(LoanLend { loan: Some(loan), ..lend });

@@ -365,7 +365,8 @@ impl Execution<'_> {
         if self.tracking.tracks_reads() {
             self.track_keys(spec, command);
         }
-        let (cx, scope) = (self.context(command), self.routing.named_scope(command));
+        let cx = self.context(command);
+        let scope = self.routing.named_scope(command);
         let is_imported = command.flags & wire::FLAG_IMPORT != 0 && self.pending.is_in_transaction();
         let mut view = self.pending.view(self.state, self.cause(command));
         view.set_scope(scope);

@@ -19,10 +19,13 @@ impl Execution<'_> {
     /// For a script, these are only the head records of its declared keys.
     /// Also returns, for each of these commands, whether it is a plain read that misses nothing.
     pub fn misses(mut self) -> (Vec<Miss>, Vec<bool>) {
-        let (mut misses, mut are_warm, incoming) = (Vec::new(), Vec::new(), self.incoming);
+        let mut misses = Vec::new();
+        let mut are_warm = Vec::new();
+        let incoming = self.incoming;
         let commands = wire::commands(&incoming.batch.commands).map_while(Result::ok);
         for (at, command) in commands.enumerate().skip(incoming.done as usize) {
-            let (spec, before) = (commands::by_id(command.id), misses.len());
+            let spec = commands::by_id(command.id);
+            let before = misses.len();
             let group_command = spec.and_then(|spec| spec.group_command());
             match &*command.args {
                 _ if incoming.reply_ahead(at).is_some() => {}
@@ -59,7 +62,8 @@ impl Execution<'_> {
         let mut view = self.pending.dry_run(self.state, self.view_limits.command_bytes);
         let cx = cx.for_store(&view);
         view.begin(command.args.len());
-        let (mut has_keys, mut has_parts) = (false, false);
+        let mut has_keys = false;
+        let mut has_parts = false;
         for at in spec.key_positions(&command.args) {
             let head = view.get(&key::head_buf(cx.db, command.args[at]));
             has_parts |=

@@ -28,7 +28,8 @@ impl Execution<'_> {
         if !self.facts.format.allows(Feature::RememberedStandbys) {
             return (Ok(Reply::error(NEEDS_UPGRADE)), 0);
         }
-        let (time_ms, is_moving) = (self.time_ms, self.pending.is_moving());
+        let time_ms = self.time_ms;
+        let is_moving = self.pending.is_moving();
         let mut view = self.pending.view(self.state, self.cause(command));
         let read = (view.get(marker::KEY).and_then(Marker::of), view.get(regions::KEY).and_then(Regions::of));
         let (marker, known) = match read {

@@ -21,7 +21,8 @@ impl<'e> Execution<'e> {
     /// applied entry.
     pub(super) fn progress(&self, index: u64) -> impl Fn() -> Progress + use<'e> {
         let index = if index == 0 { self.state.applied.index() } else { index };
-        let (raft, durable) = (self.raft, self.shared.settings.durable);
+        let raft = self.raft;
+        let durable = self.shared.settings.durable;
         move || {
             let metrics = raft_rocks::metrics(raft);
             let matched = metrics.replication.unwrap_or_default();

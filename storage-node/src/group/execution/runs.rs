@@ -85,7 +85,8 @@ impl Execution<'_> {
         if command.flags & wire::FLAG_CONFIRM == 0 {
             return None;
         }
-        let (read_stamps, mut is_current) = (self.pending.read_stamps(), true);
+        let read_stamps = self.pending.read_stamps();
+        let mut is_current = true;
         command.each_key(&mut |_, name| is_current &= read_stamps.is_current(slot_of(name), command.writer));
         Some(if is_current { Step::Done((Ok(Reply::OK), 0)) } else { Step::Declined(Outcome::Deferred, 0) })
     }

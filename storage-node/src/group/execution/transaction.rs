@@ -144,7 +144,8 @@ impl Execution<'_> {
         mut progress: TransactionProgress,
         mut paused: Option<scripts::Paused>,
     ) -> Step {
-        let (begun, begun_at) = (progress.replies.len(), Instant::now());
+        let begun = progress.replies.len();
+        let begun_at = Instant::now();
         while progress.offset < commands.len() {
             let mut rest = &commands[progress.offset..];
             let Ok(command) = wire::take_command(&mut rest) else { break };

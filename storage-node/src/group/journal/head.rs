@@ -166,7 +166,8 @@ impl Head {
 
     fn numbers(&mut self) -> [&mut u64; 11] {
         let Self { clock, lost_through, history, history_byte, shift, first_byte, end_byte, own, .. } = self;
-        let (bytes, until_ms) = (&mut self.change_stream_bytes, &mut self.replicas_until_ms);
+        let bytes = &mut self.change_stream_bytes;
+        let until_ms = &mut self.replicas_until_ms;
         [
             clock,
             lost_through,

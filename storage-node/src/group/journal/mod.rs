@@ -314,7 +314,8 @@ impl Journal {
         if self.head.end_byte - self.head.first_byte <= bytes_max + bytes_max / 8 {
             return Ok(());
         }
-        let (group, stored) = (self.group.0, Head::applied(state)?);
+        let group = self.group.0;
+        let stored = Head::applied(state)?;
         let committed = Track { first: self.head.own.first, end: stored.own.end };
         let kept_from = self.head.end_byte - bytes_max;
         let first = read::search(state, group, committed, |record| record.end() > kept_from)?;

@@ -33,7 +33,9 @@ pub(super) fn search(
     track: Track,
     is_wanted: impl Fn(&Record) -> bool,
 ) -> Result<u64, Error> {
-    let (mut low, mut high, mut stride) = (track.first, track.end, 1u64);
+    let mut low = track.first;
+    let mut high = track.end;
+    let mut stride = 1u64;
     while low < high {
         let middle = high.saturating_sub(stride).max(low.midpoint(high));
         if is_wanted(&record(state, group, middle)?) {
@@ -124,10 +126,9 @@ impl Head {
         let Some((group, mut numbers)) = unsent.filter(|_| self.change_stream_bytes > 0) else {
             return Ok(None);
         };
-        let (mut part, mut bytes) = (
-            JournalPart { group, first: numbers.start, records: Vec::new(), lost_through: self.lost_through },
-            0,
-        );
+        let mut part =
+            JournalPart { group, first: numbers.start, records: Vec::new(), lost_through: self.lost_through };
+        let mut bytes = 0;
         while let Some(number) = numbers.next().filter(|_| bytes < PAGE_BYTES) {
             let record = stored(state, group, number)?;
             bytes += record.len();

@@ -58,7 +58,8 @@ impl ReturnedChanges {
             changes.ranges.push((take(rest)?, take(rest)?));
         }
         while !rest.is_empty() {
-            let (name, kind) = (take(rest)?, take_varint(rest)?);
+            let name = take(rest)?;
+            let kind = take_varint(rest)?;
             let number = if kind == 2 { Some(varint::take(rest).ok_or(Malformed)?) } else { None };
             let value = if kind == 0 { None } else { Some(take(rest)?) };
             changes.records.push(ReturnedRecord { name, value, number });

@@ -124,7 +124,8 @@ impl Loans {
     pub(super) fn read_named(&mut self, ticket: Ticket, now: Instant) -> bool {
         let charge = &mut self.wait_queue.run_mut(ticket).charge;
         let mut by_loan = BTreeMap::<Bytes, Vec<LoanRange>>::new();
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < NAMED_MAX && bytes < NAMED_BYTES_MAX {
             let Some(name) = charge.named.pop() else { break };
             if let Some(loan) = self.home.group_lacking(&name, Detail::Outline) {

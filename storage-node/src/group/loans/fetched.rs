@@ -123,7 +123,8 @@ fn merge<'a>(
     precedes: fn(&[u8], &[u8]) -> bool,
     visit: &mut Visit<'_>,
 ) -> bool {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
+    let mut one = one.peekable();
+    let mut other = other.peekable();
     loop {
         let is_first = |pair: &(&[u8], &[u8])| other.peek().is_none_or(|next| precedes(pair.0, next.0));
         let Some((key, value)) = one.next_if(is_first).or_else(|| other.next()) else { return false };

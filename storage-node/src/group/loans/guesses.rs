@@ -158,7 +158,8 @@ impl Lists {
     fn pattern<'a>(&'a self, missed: HeadKey<'a>, is_used: impl Fn(&[u8]) -> bool) -> Option<Pattern<'a>> {
         let HeadKey { db, key, .. } = missed;
         let bounds = bounds(key);
-        let (mut best, mut most_used) = (None, 0);
+        let mut best = None;
+        let mut most_used = 0;
         for &start in bounds.iter().take(PREFIX_BOUNDS_MAX) {
             for &end in bounds.iter().rev().take(SUFFIX_BOUNDS_MAX).take_while(|&&end| start < end) {
                 let word = &key[start..end];

@@ -84,7 +84,8 @@ fn record_key(name: &[u8]) -> Vec<u8> {
 impl Lender {
     /// Reads the loans from the state, which must have applied the whole log.
     pub fn load(&mut self, state: &GroupState, now: Instant) -> Result<(), EngineError> {
-        let (range, mut loans) = (System::Loan.range(), BTreeMap::new());
+        let range = System::Loan.range();
+        let mut loans = BTreeMap::new();
         state.scan(
             &Layer::<()>::default(),
             Span::forward(&range.from, &range.to),
@@ -181,8 +182,8 @@ impl Lender {
             return Some(loan.name(&request.key));
         }
         self.changed.note(&request.key);
-        let (ticket, waiting) =
-            (Ticket::decode(request.ticket), self.requests.entry(request.key).or_default());
+        let ticket = Ticket::decode(request.ticket);
+        let waiting = self.requests.entry(request.key).or_default();
         match waiting.iter_mut().find(|it| (it.home, it.id) == (home, request.id)) {
             Some(known) => (known.ticket, known.heard_at) = (known.ticket.min(ticket), now),
             None => waiting.push(WaitingRequest {

@@ -61,7 +61,8 @@ impl Loans {
             Access::Ordinary => (Instant::now(), u64::MAX),
             Access::WaitQueue(ticket) => self.wait_queue.run(ticket).arrival,
         };
-        let (mut missed, mut is_all_lent) = (Vec::new(), false);
+        let mut missed = Vec::new();
+        let mut is_all_lent = false;
         for (name, ..) in self.lender.loans().filter(|(.., since)| *since <= arrived_at) {
             is_all_lent |= group_named_by(name).is_some();
             missed.extend(

@@ -63,7 +63,8 @@ impl Tally {
     /// Ends the periods that are over.
     fn advance(&mut self, now: Instant) {
         while let Some(begun) = self.begun.filter(|begun| now >= *begun + PERIOD) {
-            let (least, before) = (BUSY_LOANS.max(self.loans / BUSY_ONE_IN), std::mem::take(&mut self.busy));
+            let least = BUSY_LOANS.max(self.loans / BUSY_ONE_IN);
+            let before = std::mem::take(&mut self.busy);
             let busy = std::mem::take(&mut self.by_slot).into_iter().filter(|(_, loans)| *loans >= least);
             self.busy = busy.map(|(pair, loans)| (pair, (loans, before.contains_key(&pair)))).collect();
             let rate =

@@ -78,7 +78,8 @@ impl Loans {
     /// Puts a batch into the wait queue, or back after its attempt. It claims the keys that it names or has missed. A blocking
     /// command claims only the latter, because it may wait without touching the others.
     pub fn enter(&mut self, incoming: Incoming, directory: &Directory, time_ms: u64, now: Instant) {
-        let (commands, wait_ms) = (incoming.batch.commands.clone(), incoming.batch.queue_wait_ms);
+        let commands = incoming.batch.commands.clone();
+        let wait_ms = incoming.batch.queue_wait_ms;
         let ticket = self.add(Work::Batch(Box::new(incoming)), time_ms, now);
         if self.turn.is_none() {
             let run = self.wait_queue.run_mut(ticket);
@@ -266,7 +267,8 @@ impl Loans {
         let writes = !matches!(&run.work, Some(Work::Batch(incoming)) if incoming.batch.seq == 0);
         let is_paused =
             run.is_resting || writes && self.wait_queue_paused_until.is_some_and(|until| now < until);
-        let (is_late, is_aside) = (run.deadline.is_some_and(|deadline| now >= deadline), run.is_aside());
+        let is_late = run.deadline.is_some_and(|deadline| now >= deadline);
+        let is_aside = run.is_aside();
         if run.charge.is_refused || self.would_exceed(ticket, 0) {
             return Step::Fail(over_limit(bytes_max));
         }
@@ -316,7 +318,8 @@ impl Loans {
         if run.discoveries >= 2 {
             run.kept_time.get_or_insert(time + Duration::from_micros(ticket.id % 1000));
         }
-        let (seed, kept_time) = (ticket.seed(), run.kept_time);
+        let seed = ticket.seed();
+        let kept_time = run.kept_time;
         let waiting =
             if run.is_wide && !self.lender.has_loans() { RecordWait::Allowed } else { RecordWait::Forbidden };
         let lists = match &run.work {
@@ -360,7 +363,8 @@ impl Loans {
                 false => self.home.changed.note(&name),
             }
         }
-        let (group, served) = (self.group, &self.served);
+        let group = self.group;
+        let served = &self.served;
         let lacks = |name: &[u8]| !is_of(name, group, served);
         let mut names = self.home.take_changed(&self.wait_queue);
         self.home.release((&names[..], &self.wait_queue, lacks), &mut self.outbox);

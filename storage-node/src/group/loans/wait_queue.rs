@@ -166,7 +166,8 @@ impl WaitQueue {
 
     /// Adds work under the `new` ticket, unless the same work has a run, which then keeps its place. Returns the run's ticket.
     pub fn add(&mut self, work: Work, new: Ticket, now: Instant) -> Ticket {
-        let (identity, bytes) = (work.identity(), work.bytes());
+        let identity = work.identity();
+        let bytes = work.bytes();
         let ticket = *self.by_identity.entry(identity.clone()).or_insert(new);
         let run = self.runs.entry(ticket).or_insert_with(|| Run {
             work: None,

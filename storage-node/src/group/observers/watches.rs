@@ -48,7 +48,8 @@ impl Watches {
         if self.bytes >= BYTES_MAX {
             *self = Self { changes: self.changes, ..Self::new(self.generation.wrapping_add(1)) };
         }
-        let (changes, bytes) = (self.changes, KEY_BYTES + head.len());
+        let changes = self.changes;
+        let bytes = KEY_BYTES + head.len();
         let watched = self.keys.entry(head).or_insert_with(|| {
             self.bytes += bytes;
             Watched { version: changes, existed: exists }

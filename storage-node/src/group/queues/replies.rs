@@ -208,7 +208,8 @@ impl Queues {
 
     /// Takes the replies for the next message: short replies first, and then one chunk of a long reply.
     fn take_replies(&mut self) -> Vec<BatchReply> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES
             && let Some(reply) = self.short.pop_front()
         {
@@ -282,7 +283,8 @@ fn chunks(reply: BatchReply) -> Vec<BatchReply> {
         let end = whole.len() - rest.len();
         if end - begin >= CHUNK_BYTES || rest.is_empty() {
             let reads = reads.as_ref().map(|reads| if begin == 0 { reads.clone() } else { Bytes::new() });
-            let (replies, aside) = (whole.slice(begin..end), aside.take());
+            let replies = whole.slice(begin..end);
+            let aside = aside.take();
             let more = more_follows || !rest.is_empty();
             chunks.push(BatchReply { replies, reads, aside, more, ..common.clone() });
             begin = end;

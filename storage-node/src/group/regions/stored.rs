@@ -31,7 +31,8 @@ impl Regions {
 
     /// Decodes the stored records. A group that has never known another cluster has none.
     pub fn of(stored: Option<Bytes>) -> Result<Self, StoreError> {
-        let (mut rest, mut records) = (stored.as_deref().unwrap_or_default(), Vec::new());
+        let mut rest = stored.as_deref().unwrap_or_default();
+        let mut records = Vec::new();
         while !rest.is_empty() {
             records.push(Record::decode(&mut rest).ok_or(StoreError::Corrupt("record of another cluster"))?);
         }

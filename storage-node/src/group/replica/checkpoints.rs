@@ -49,8 +49,11 @@ impl Checkpoints {
         machine: StateMachine,
         raft: Raft<StateMachine>,
     ) -> Self {
-        let (log, peers, disk_space) = (config.log.clone(), config.peers.clone(), config.disk_space.clone());
-        let (log_bytes, archived) = (config.options.checkpoint_log_bytes, config.archived.clone());
+        let log = config.log.clone();
+        let peers = config.peers.clone();
+        let disk_space = config.disk_space.clone();
+        let log_bytes = config.options.checkpoint_log_bytes;
+        let archived = config.archived.clone();
         let group = shared.group;
         Self { shared, machine, raft, log, peers, group, log_bytes, disk_space, archived, sent_at: None }
     }

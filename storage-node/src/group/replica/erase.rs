@@ -50,7 +50,8 @@ impl Patience {
 
 /// Returns the keys of the stored returns and bookings, which have values and commands for other groups.
 fn keys_for_other_groups(kv: &mut dyn Kv) -> Result<Vec<Vec<u8>>, StoreError> {
-    let (returns, mut keys) = (System::Return.range(), Vec::new());
+    let returns = System::Return.range();
+    let mut keys = Vec::new();
     for (from, to) in [(&returns.from[..], &returns.to[..]), (&System::Bundle.key(1), &System::Bundle.key(2))]
     {
         kv.scan(from, to, &mut |key, _| {
@@ -63,7 +64,8 @@ fn keys_for_other_groups(kv: &mut dyn Kv) -> Result<Vec<Vec<u8>>, StoreError> {
 
 /// Names what may still have data that was deleted by the time `time_ms`, at which these records were kept for other groups.
 fn unsettled(kv: &mut dyn Kv, time_ms: u64, kept: &[Vec<u8>]) -> Result<Option<&'static str>, StoreError> {
-    let (backlog, mut has_backlog) = (System::Backlog.range(), false);
+    let backlog = System::Backlog.range();
+    let mut has_backlog = false;
     kv.scan(&backlog.from, &backlog.to, &mut |_, _| {
         has_backlog = true;
         ControlFlow::Break(())
@@ -100,7 +102,8 @@ impl Replica {
     /// Renews what large sorted sets and vector sets have derived from their removed elements, and sweeps what streams had
     /// forgotten at `time_ms`.
     async fn renew_values(&self, time_ms: u64, patience: Patience) -> Result<(), Status> {
-        let (mut cursor, mut advanced_at) = (Cursor::default(), Instant::now());
+        let mut cursor = Cursor::default();
+        let mut advanced_at = Instant::now();
         while !cursor.is_at_end() {
             let from = cursor.clone();
             // The changes of a borrower, and the copy of a move, are relative to the records as they are.
@@ -214,7 +217,8 @@ impl Replica {
     /// Begins a new generation of the database. Returns the directories of earlier generations and copies, which go when their
     /// readers have ended.
     async fn renew_database(&self) -> Result<Vec<std::path::PathBuf>, Status> {
-        let (machine, stop) = (self.machine.clone(), self.stop.clone());
+        let machine = self.machine.clone();
+        let stop = self.stop.clone();
         let renewal = tokio::spawn(async move {
             let old = machine.renew_database().await?;
             let earlier = old.directories_before_next();

@@ -150,7 +150,8 @@ impl Replica {
 
     /// Lets the followers elect a leader without the entries that they refuse, for which reads would otherwise wait.
     pub async fn resign_if_refused(&self) {
-        let (term, status) = (raft_rocks::metrics(&self.raft).current_term, &self.shared.status);
+        let term = raft_rocks::metrics(&self.raft).current_term;
+        let status = &self.shared.status;
         if self.commits_its_log().await
             || !self.is_refused_by_majority()
             || raft_rocks::metrics(&self.raft).current_term != term

@@ -136,8 +136,10 @@ impl Replica {
     /// Opens the replica's state and starts its Raft and its evaluator on the current runtime.
     pub async fn start(config: &ReplicaConfig, group: GroupId, replica: ReplicaId) -> anyhow::Result<Self> {
         let options = &config.options;
-        let (engine, log) = (config.engine.clone(), config.log.group(group).deferring_payloads());
-        let (dir, purged) = (group_dir(&options.data_dir, group), log.purged_index());
+        let engine = config.engine.clone();
+        let log = config.log.group(group).deferring_payloads();
+        let dir = group_dir(&options.data_dir, group);
+        let purged = log.purged_index();
         let state =
             config.blocking.run(move || open_state(&engine, group, purged)).await?.map_err(|error| {
                 let error = format!("cannot open the database in {}: {error:#}", dir.display());
@@ -182,7 +184,8 @@ impl Replica {
         tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
         if config.blocking == Blocking::Threads {
-            let (log, scrubs) = (config.log.clone(), config.scrubs.clone());
+            let log = config.log.clone();
+            let scrubs = config.scrubs.clone();
             let dirs = [config.options.data_dir.clone(), config.engine.group_dir(group)];
             let scrub = Scrub {
                 shared: shared.clone(),
@@ -194,7 +197,8 @@ impl Replica {
             };
             tokio::spawn(stop.clone().run_until_cancelled_owned(scrub.run()));
         }
-        let (log, registry) = (config.log.clone(), config.registry.clone());
+        let log = config.log.clone();
+        let registry = config.registry.clone();
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }
 

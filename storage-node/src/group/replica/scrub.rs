@@ -110,7 +110,8 @@ impl Scrub {
             next_tick(POLL).await;
             self.log_check().await;
             let (begun, db) = (Instant::now(), self.shared.state.lock().db().clone());
-            let (logged, frozen) = (self.logged_check(), self.machine.take_begun_check());
+            let logged = self.logged_check();
+            let frozen = self.machine.take_begun_check();
             let known = self.shared.check.lock().map_or(0, |progress| progress.number);
             self.generation.store(db.generation(), Relaxed);
             let pass = match frozen {
@@ -207,7 +208,8 @@ impl Scrub {
         self.machine.store_changes().await?;
         let files = Arc::new(self.machine.copy_files().await?);
         let audits = read(&files, |kv| {
-            let (catalog, served) = (Catalog::read(kv)?, kv.applied.slots.clone());
+            let catalog = Catalog::read(kv)?;
+            let served = kv.applied.slots.clone();
             catalog
                 .indexes()
                 .iter()

@@ -111,8 +111,8 @@ async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -
 async fn reclaim(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
     let (garbage, due) = {
         let mut state = shared.state.lock();
-        let (garbage, held) =
-            (state.sizes.garbage.clone(), state.db().file_bytes() + state.db().memtable_bytes());
+        let garbage = state.sizes.garbage.clone();
+        let held = state.db().file_bytes() + state.db().memtable_bytes();
         if held < FILE_BYTES_MIN {
             state.sizes.garbage = Default::default();
             return Ok(());
@@ -154,7 +154,8 @@ async fn compact_slots(machine: &StateMachine, slots: Range<usize>) -> io::Resul
 /// Compacts the search indexes and the keys after them, in pieces that end where files begin.
 async fn compact_indexes(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
     let db = shared.state.lock().db().clone();
-    let (mut from, mut bytes) = (System::Index.prefix().to_vec(), 0);
+    let mut from = System::Index.prefix().to_vec();
+    let mut bytes = 0;
     for (start, size) in db.file_starts() {
         if start > from {
             bytes += size;

@@ -179,8 +179,8 @@ impl Shared {
     /// Publishes the evaluator's phase. When serving starts or ends, meta gets a report; when it ends, the
     /// group's subscriptions are closed.
     pub(super) fn set_phase(&self, phase: Phase) {
-        let (was_serving, is_serving) =
-            (self.status.replace_phase(phase) == Phase::Serving, phase == Phase::Serving);
+        let was_serving = self.status.replace_phase(phase) == Phase::Serving;
+        let is_serving = phase == Phase::Serving;
         if was_serving && !is_serving {
             self.node.events.close(self.group);
         }

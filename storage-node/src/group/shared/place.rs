@@ -102,7 +102,8 @@ impl Place {
 
     /// Counts `work` as the replica's.
     pub(in crate::group) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
-        let (begun, result) = (Instant::now(), work());
+        let begun = Instant::now();
+        let result = work();
         self.busy_ns.fetch_add(begun.elapsed().as_nanos() as u64, Relaxed);
         self.runs.fetch_add(1, Relaxed);
         result

@@ -34,7 +34,8 @@ impl<'a> Patch<'a> {
     /// Applies the patch to a value of length `before`, in place if the buffer is not shared.
     pub fn apply(&self, value: Bytes) -> Bytes {
         let mut value = Vec::from(value);
-        let (old_tail, new_tail) = (self.before - self.tail, self.head + self.middle.len());
+        let old_tail = self.before - self.tail;
+        let new_tail = self.head + self.middle.len();
         let after = new_tail + self.tail;
         // Spare capacity stays small, because no budget counts it.
         if after > value.capacity() {
@@ -60,7 +61,8 @@ fn common_head(a: &[u8], b: &[u8]) -> usize {
 fn common_tail(a: &[u8], b: &[u8]) -> usize {
     let chunks = a.rchunks_exact(CHUNK).zip(b.rchunks_exact(CHUNK));
     let same = CHUNK * chunks.take_while(|(a, b)| a == b).count();
-    let (a, b) = (&a[..a.len() - same], &b[..b.len() - same]);
+    let a = &a[..a.len() - same];
+    let b = &b[..b.len() - same];
     same + a.iter().rev().zip(b.iter().rev()).take_while(|(a, b)| a == b).count()
 }
 

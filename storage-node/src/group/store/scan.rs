@@ -65,7 +65,9 @@ impl<T: Copy> Layers<'_, T> {
             _ => frozen.cleared_around(key),
         };
         let mut layers = [0, 1, 2].map(|layer| open(layer, span));
-        let (passed_before, mut passed, mut hidden) = (engine::passed_deletions(), 0, 0);
+        let passed_before = engine::passed_deletions();
+        let mut passed = 0;
+        let mut hidden = 0;
         let mut stored = open_stored(db, span);
         loop {
             let in_memory = layers.iter().filter_map(|layer| layer.next.map(|(key, _)| &key[..]));

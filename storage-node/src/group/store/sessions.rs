@@ -40,7 +40,8 @@ impl Session {
     }
 
     fn decode(mut rest: Bytes) -> Result<Self, Malformed> {
-        let (last_seq, active_ms) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
+        let last_seq = take_u64(&mut rest)?;
+        let active_ms = take_u64(&mut rest)?;
         let mut replies = VecDeque::new();
         while !rest.is_empty() {
             replies.push_back((take_u64(&mut rest)?, take_string(&mut rest)?));

@@ -148,7 +148,8 @@ impl SlotSizes {
     /// Divides `slots` into consecutive runs, and returns the number of slots and the bytes of each. A run of several slots
     /// has only a small part of all bytes.
     pub fn runs(&self, slots: &SlotSet) -> Vec<[u64; 2]> {
-        let (run_bytes_max, mut runs) = (self.of_slots(slots) / RUNS, Vec::<[u64; 2]>::new());
+        let run_bytes_max = self.of_slots(slots) / RUNS;
+        let mut runs = Vec::<[u64; 2]>::new();
         let ranges = slots.ranges().iter().map(|&(first, last)| &self.bytes[first.into()..=last.into()]);
         for bytes in ranges.flatten().map(|bytes| (*bytes).max(0).cast_unsigned()) {
             match runs.last_mut() {

@@ -133,7 +133,8 @@ impl GroupState {
     pub fn open(db: GroupDb) -> Result<Self, StateError> {
         let applied = stored_applied(&db)?;
         let sessions = load_sessions(&db)?;
-        let (slot_counts, uncounted_at) = (SlotCounts::load(&db)?, applied.index());
+        let slot_counts = SlotCounts::load(&db)?;
+        let uncounted_at = applied.index();
         let sizes = SlotSizes::load(&db, applied.index())?;
         let (delta, frozen, has_disk_failed) = Default::default();
         let mut state = Self {
@@ -343,7 +344,8 @@ impl GroupState {
         let slots = effects.slots().map_err(malformed)?;
         let namespaces = effects.namespaces().map_err(malformed)?;
         self.prefetch_written(effects.ops().flatten());
-        let (mut patched, mut has_ops) = (HashMap::new(), false);
+        let mut patched = HashMap::new();
+        let mut has_ops = false;
         for op in effects.ops() {
             has_ops = true;
             match op.map_err(malformed)? {
@@ -529,7 +531,9 @@ impl GroupState {
         // The next delta is likely to get as many keys.
         let next = self.delta.successor();
         let layer = std::mem::replace(&mut self.delta, next);
-        let (db, records, applied) = (self.db.clone(), self.records.clone(), self.applied.clone());
+        let db = self.db.clone();
+        let records = self.records.clone();
+        let applied = self.applied.clone();
         self.frozen
             .insert(Arc::new(FlushJob { db, records, layer, applied, is_done: Mutex::default() }))
             .clone()

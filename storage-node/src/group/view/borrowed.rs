@@ -242,10 +242,8 @@ impl View<'_> {
             pieces.reverse();
         }
         for (range, loan) in pieces {
-            let (piece, mut flow) = (
-                Span { from: span.from.max(&range.from), to: span.to.min(&range.to), ..span },
-                ControlFlow::Continue(()),
-            );
+            let piece = Span { from: span.from.max(&range.from), to: span.to.min(&range.to), ..span };
+            let mut flow = ControlFlow::Continue(());
             let mut visit = |stored: &[u8], value: &[u8]| {
                 flow = visit(stored, value);
                 flow

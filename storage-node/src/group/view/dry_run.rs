@@ -52,7 +52,8 @@ impl<'a> DryRun<'a> {
             return Ok(());
         }
         let Self { state, overlay, pairs_left, misses, .. } = self;
-        let (layer, mut visited) = (&overlay.layer, 0);
+        let layer = &overlay.layer;
+        let mut visited = 0;
         let mut visit = |key: &[u8], value: &[u8]| {
             *pairs_left = pairs_left.saturating_sub(1 + value.len() / BYTES_PER_PAIR);
             visited += 1;
@@ -65,8 +66,8 @@ impl<'a> DryRun<'a> {
         if let Some(gap) = gap {
             let rest = span.after((&gap.resume, &gap.resume));
             if state.scan_with(state.db().reader().cached_only(), layer, rest, &mut visit).is_err() {
-                let (is_backward, pairs) =
-                    (span.direction == Direction::Backward, RANGE_PAIRS_MIN + 4 * visited);
+                let is_backward = span.direction == Direction::Backward;
+                let pairs = RANGE_PAIRS_MIN + 4 * visited;
                 misses.push(Miss::Range { from: rest.from.into(), to: rest.to.into(), is_backward, pairs });
                 return Err(StoreError::NotCached);
             }

@@ -182,10 +182,8 @@ impl View<'_> {
         let Some(first) = key::slot_of_stored(from).filter(|_| self.overlay.indexing.may_have_indexes) else {
             return;
         };
-        let (first, end) = (
-            first.number(),
-            key::slot_of_stored(to).map_or(SLOT_COUNT, |it| it.number() + u16::from(to.len() > 2)),
-        );
+        let first = first.number();
+        let end = key::slot_of_stored(to).map_or(SLOT_COUNT, |it| it.number() + u16::from(to.len() > 2));
         let is_of_other_database =
             from.len() > 2 && to.starts_with(&from[..3]) && from[2] != self.indexed_database();
         if (from, to) == (&[0, 0], &SLOT_COUNT.to_be_bytes())
@@ -243,7 +241,8 @@ impl View<'_> {
     }
 
     fn handle(&mut self, notes: &Notes, effort: Effort) -> Result<(), Error> {
-        let (catalog, db) = (self.catalog()?, self.indexed_database());
+        let catalog = self.catalog()?;
+        let db = self.indexed_database();
         let mut seen = hashbrown::HashSet::new();
         let new_keys = notes.unhandled_keys().iter().map(|(key, number)| (&key[..], *number));
         let mut keys = Vec::from_iter(
@@ -294,7 +293,8 @@ impl View<'_> {
 
     /// Works on the backlog while `goes_on` allows it. Returns true if nothing is left.
     pub fn work_off(&mut self, goes_on: &mut dyn FnMut() -> bool) -> Result<bool, Error> {
-        let (catalog, now_ms) = (self.catalog()?, self.overlay.facts.time_ms);
+        let catalog = self.catalog()?;
+        let now_ms = self.overlay.facts.time_ms;
         Slice { kv: self, indexes: catalog.indexes(), now_ms, goes_on }.run()
     }
 }

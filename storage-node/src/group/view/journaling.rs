@@ -17,8 +17,8 @@ impl View<'_> {
     /// Appends a command in the stored database `db`. One on a shard gets the name of its namespace, and one on whole
     /// databases the slots that it has covered, unless those are all.
     pub(super) fn append(&mut self, db: u8, id: u16, words: &[&[u8]]) {
-        let (db, is) =
-            (self.databases().selected(db), |ids: &[Id]| ids.iter().any(|known| *known as u16 == id));
+        let db = self.databases().selected(db);
+        let is = |ids: &[Id]| ids.iter().any(|known| *known as u16 == id);
         if !self.progress.rules.is_journalled
             || self.changes.journal.planted.has(Bug::UnjournalledDelivery) && is(&[Id::Xclaim])
         {
@@ -64,7 +64,8 @@ impl View<'_> {
 impl Journal for View<'_> {
     #[inline]
     fn write_rules(&self) -> WriteRules {
-        let (head, facts) = (&self.changes.journal.head, &self.overlay.facts);
+        let head = &self.changes.journal.head;
+        let facts = &self.overlay.facts;
         let mut rules = WriteRules { is_fenced: facts.is_fenced, ..head.rules(facts.is_read_only()) };
         // A standby gets the keys of a load by a new copy.
         if facts.import == ImportPhase::ImportLoading && head.is_only_for_standbys() {

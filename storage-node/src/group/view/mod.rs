@@ -310,7 +310,8 @@ impl<'a> View<'a> {
             Some((patch, _)) => self.effects.patch(&key, patch),
             None => self.effects.put_shared(&key, &value),
         }
-        let (supersedes, mirror) = (patch.is_none(), self.mirror(&key).map(|mirror| (mirror, value.clone())));
+        let supersedes = patch.is_none();
+        let mirror = self.mirror(&key).map(|mirror| (mirror, value.clone()));
         self.set(&key, value.into(), tag, supersedes);
         mirror.into_iter().for_each(|(mirror, value)| self.put(mirror, value));
     }

@@ -178,7 +178,8 @@ impl PendingCounts {
     /// Records that an entry with these effects is now in flight.
     pub fn send(&mut self, entry_seq: EntrySeq, effects: &EffectsBuilder) {
         self.entries += 1;
-        let (encoded, growth) = (effects.counts().to_vec(), effects.growth());
+        let encoded = effects.counts().to_vec();
+        let growth = effects.growth();
         self.in_flight.push_back(EntryCounts { entry_seq, number: self.entries, encoded, growth });
     }
 

@@ -107,7 +107,8 @@ impl View<'_> {
         }
         if self.admit_write(key.len() + patch.middle.len()) {
             self.resize(key, Some(len));
-            let (patch_cost, kept) = (APPLYING_BYTES + patch.middle.len(), Some(Kept { head, tail }));
+            let patch_cost = APPLYING_BYTES + patch.middle.len();
+            let kept = Some(Kept { head, tail });
             let tag = Tag { patch_cost, kept, ..self.tag() };
             self.effects.patch(key, patch);
             self.overlay.latest_patch = self.progress.entry_seq;

@@ -57,7 +57,9 @@ impl View<'_> {
             self.depend_on(self.overlay.latest_in(span.from, span.to));
         }
         // Only what the visits allocate is the command's. RocksDB's blocks are as long as any pair near the range.
-        let (mut quota, mut usage, mut over_quota) = (self.quota, self.quota.usage(), false);
+        let mut quota = self.quota;
+        let mut usage = self.quota.usage();
+        let mut over_quota = false;
         let scanned = self.scan_cache_and_gaps(span, &mut |key: &[u8], value: &[u8]| {
             quota.exempt_since(usage);
             over_quota = quota.is_used_up();
@@ -92,7 +94,9 @@ impl View<'_> {
             return false;
         }
         let bytes_max = FEW_KEYS_ENTRY_BYTES.saturating_sub(self.effects.len()).min(FEW_KEYS_BYTES);
-        let (mut found, mut bytes, mut are_few) = (Vec::new(), 0, true);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut are_few = true;
         let scanned = self.overlay.scan(self.state, Span::forward(from, to), &mut |stored, value| {
             bytes += stored.len();
             self.deleted_bytes += value.len();
@@ -124,8 +128,10 @@ impl View<'_> {
         if span.is_empty() {
             return Ok(None);
         }
-        let (layer, counts, state, mut failed) =
-            (&self.overlay.layer, &self.overlay.counts, self.state, None);
+        let layer = &self.overlay.layer;
+        let counts = &self.overlay.counts;
+        let state = self.state;
+        let mut failed = None;
         let gap = self.overlay.scan_cache.scan(span, &mut |(key, value): Pair<'_>| {
             if let Some(value) = value {
                 return visit(key, value);
@@ -166,8 +172,11 @@ impl View<'_> {
                 (Span::backward(far, &gap.resume), far)
             }
         };
-        let (mut pairs, mut has_all, mut is_over) = (Pairs::default(), true, false);
-        let (mut ahead, mut ahead_bytes) = (if parts.is_some() { READ_AHEAD } else { 0 }, 0);
+        let mut pairs = Pairs::default();
+        let mut has_all = true;
+        let mut is_over = false;
+        let mut ahead = if parts.is_some() { READ_AHEAD } else { 0 };
+        let mut ahead_bytes = 0;
         let scanned = self.overlay.scan(self.state, read, &mut |key, value| {
             is_over = is_over || !span.contains(key) || visit(key, value).is_break();
             if has_all {

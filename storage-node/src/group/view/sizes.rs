@@ -75,7 +75,8 @@ impl View<'_> {
     pub(super) fn resize_range(&mut self, from: &[u8], to: &[u8]) {
         self.overlay.lengths.clear();
         let Some(slot) = key::slot_of_stored(from) else { return };
-        let (first, end) = (slot.number(), key::slot_of_stored(to).map_or(SLOT_COUNT, |slot| slot.number()));
+        let first = slot.number();
+        let end = key::slot_of_stored(to).map_or(SLOT_COUNT, |slot| slot.number());
         if from.len() == 2 && to.len() == 2 {
             return self.reset(first, end - 1, SizeChange::Emptied);
         }
@@ -90,7 +91,8 @@ impl View<'_> {
     fn measure(&mut self, from: &[u8], to: &[u8]) -> Option<i64> {
         let most =
             if self.overlay.facts.cluster.is_bounded { MEASURED_PAIRS_BOUNDED } else { MEASURED_PAIRS };
-        let (measured, mut bytes) = (&mut self.measured_pairs, 0);
+        let measured = &mut self.measured_pairs;
+        let mut bytes = 0;
         if *measured < most {
             let mut visit = |stored: &[u8], value: &[u8]| {
                 bytes += pair_bytes(stored, value.len());

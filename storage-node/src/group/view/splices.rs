@@ -78,7 +78,9 @@ impl View<'_> {
     /// Writes the splices of a committed value as one patch. Returns false if that is not worth it.
     fn patch_committed(&mut self, key: &[u8], old: &[u8], splices: &[Splice]) -> bool {
         let (Some(first), Some(last)) = (splices.first(), splices.last()) else { return false };
-        let (head, end, mut middle) = (first.range.start, last.range.end, SmallVec::<[u8; 64]>::new());
+        let head = first.range.start;
+        let end = last.range.end;
+        let mut middle = SmallVec::<[u8; 64]>::new();
         append_spliced(old, head..end, splices, |piece| middle.extend_from_slice(piece));
         self.store_patch(key, &Patch { before: old.len(), head, tail: old.len() - end, middle: &middle })
     }

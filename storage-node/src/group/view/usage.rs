@@ -144,7 +144,8 @@ impl UsageTable {
         if self.buckets.is_empty() {
             (self.buckets, self.since_ms) = (vec![Bucket::default(); BUCKETS_MIN], now_ms);
         }
-        let (hash, now) = (self.hash(key), self.tick(now_ms));
+        let hash = self.hash(key);
+        let now = self.tick(now_ms);
         let at = hash as usize & (self.buckets.len() - 1);
         let cells = &self.buckets[at].0;
         let found = cells.iter().position(|cell| cell.hash == hash && cell.stamp != 0);

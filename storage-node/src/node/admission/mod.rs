@@ -108,7 +108,8 @@ impl Admission {
     /// Waits until the node has a data directory that it may open, and returns that directory. With the `damage` of its
     /// log, the node joins as a new one.
     pub async fn admit(&self, damage: Option<String>) -> anyhow::Result<Admitted> {
-        let (mut new_identity, mut reminder) = (Identity::new(&*self.entropy), Reminder::default());
+        let mut new_identity = Identity::new(&*self.entropy);
+        let mut reminder = Reminder::default();
         let mut meta_timeout = META_TIMEOUT;
         // A store that was given up is never accepted again, so meta is not asked about it twice.
         let mut given_up = None;
@@ -189,7 +190,8 @@ impl Admission {
 
     /// Initializes the data directory for a new node, moving any old data aside.
     fn initialize_dir(&self, found: Inspection, identity: Identity) -> anyhow::Result<DataDir> {
-        let (store, dir) = (identity.store_id, self.dir.display());
+        let store = identity.store_id;
+        let dir = self.dir.display();
         match found {
             Inspection::Uninitialized(uninitialized) => {
                 tracing::info!(store, "joins as a new storage node, with its data in {dir}");

@@ -441,9 +441,11 @@ impl Reconciler {
     /// Sets aside the replicas that meta has renewed. Deletes such files after a later check has found all replicas equal,
     /// or on a full disk once the new replica votes.
     async fn clear_damaged(&mut self) {
-        let (integrity, earlier) = (&self.state.integrity, std::mem::take(&mut self.uncleared));
+        let integrity = &self.state.integrity;
+        let earlier = std::mem::take(&mut self.uncleared);
         for repair in integrity.repairs.iter().filter(|repair| repair.old.store == self.store) {
-            let (group, engine) = (repair.group, self.config.engine.clone());
+            let group = repair.group;
+            let engine = self.config.engine.clone();
             if let Err(error) = damage::set_aside(&self.config, &self.replicas, repair).await {
                 if !earlier.contains(&group) {
                     tracing::warn!(group = group.0, %error, "cannot set the damaged replica aside yet");

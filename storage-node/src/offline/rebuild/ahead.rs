@@ -16,7 +16,9 @@ pub fn fetch_ahead<I: Sync, T: Send, E>(
     mut consume: impl FnMut(&I, T) -> Result<(), E>,
 ) -> Result<(), E> {
     thread::scope(|scope| {
-        let (mut waiting, mut running, mut bytes) = (items.iter().peekable(), VecDeque::new(), 0);
+        let mut waiting = items.iter().peekable();
+        let mut running = VecDeque::new();
+        let mut bytes = 0;
         loop {
             while let Some(item) = waiting.next_if(|item| {
                 running.is_empty()

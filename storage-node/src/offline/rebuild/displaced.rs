@@ -21,7 +21,8 @@ pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
         let Some(record) = record.filter(|record| record.parts(head) == Some(value.parts)) else {
             return Ok(false);
         };
-        let (home, mut batch) = (key::place(head), db.batch(0));
+        let home = key::place(head);
+        let mut batch = db.batch(0);
         let mut parts = db.reader().range(&value.parts.from, &value.parts.to);
         while let Some((part, bytes)) = parts.item() {
             batch.delete(part);

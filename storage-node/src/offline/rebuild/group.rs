@@ -118,8 +118,8 @@ impl Rebuilt {
         self.piece = stage.piece;
         let (applied, GroupPart { place, keys, .. }) = (&self.state.applied, &stage.groups[&self.group]);
         let term = applied.log_id.map_or(0, |id| id.committed_leader_id().term);
-        let (index, counted) =
-            (applied.index(), self.move_record()?.served_keys(&self.state).unwrap_or(*keys));
+        let index = applied.index();
+        let counted = self.move_record()?.served_keys(&self.state).unwrap_or(*keys);
         self.keys = counted;
         if (Place { term, index }, counted) == (*place, *keys) {
             return Ok(());
@@ -137,7 +137,9 @@ impl Rebuilt {
     /// Checks that every pair is well formed, that every part has its head record, and that the number of head
     /// records is the group's number of keys.
     pub fn check_structure(&self) -> Result<(), Error> {
-        let (mut heads, mut place, mut collections) = (0, None, HashSet::new());
+        let mut heads = 0;
+        let mut place = None;
+        let mut collections = HashSet::new();
         let all = key::all_slots();
         let mut pairs = self.state.db().reader().range(&all.from, &all.to);
         while let Some((stored, value)) = pairs.item() {

@@ -76,7 +76,8 @@ impl Plan {
             read.map(|stage| stages.push(stage)).map_err(|error| Error::Archive(piece, error))
         };
         fetch_ahead(&pieces, |_| 0, |piece| piece.read(archive, catalog), add)?;
-        let (archive, identities) = (archive.clone(), identities.clone());
+        let archive = archive.clone();
+        let identities = identities.clone();
         let mut plan = Self { archive, identities, stages, settings: Settings::default() };
         plan.check_lengths()?;
         plan.check_keys()?;

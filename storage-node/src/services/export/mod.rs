@@ -117,7 +117,8 @@ impl ExportService {
             let answer = match (step, &frozen.checkpoint) {
                 (Step::ArchiveTail(request), _) => upload.tail(request, log()?, last).await?,
                 (Step::ArchiveEarlierTail(request), _) => {
-                    let (log, until) = (log()?, request.until.ok_or_else(out_of_order)?);
+                    let log = log()?;
+                    let until = request.until.ok_or_else(out_of_order)?;
                     let is_unchanged = request.after == Some(until);
                     match until.index <= last.index
                         && (is_unchanged || log.id_at(until.index).map(place_of) == Some(until))
@@ -225,7 +226,8 @@ impl Export for ExportService {
         self.cluster.admit(&request)?;
         let caller = Caller::of(&request);
         let (replies, mut queue) = mpsc::channel(REPLIES_MAX);
-        let (service, mut call) = (self.clone(), Call { caller, requests: request.into_inner(), replies });
+        let service = self.clone();
+        let mut call = Call { caller, requests: request.into_inner(), replies };
         tokio::spawn(async move {
             if let Err(status) = service.serve(&mut call).await {
                 let _ = call.replies.send(Err(status)).await;

@@ -33,7 +33,8 @@ pub(super) fn follow_take(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), Sto
 }
 
 fn mark<'a>(kv: &mut dyn KvMut, stored: impl Iterator<Item = &'a Bytes>) -> Result<(), StoreError> {
-    let (catalog, db) = (Catalog::read(kv)?, kv.databases().stored(0));
+    let catalog = Catalog::read(kv)?;
+    let db = kv.databases().stored(0);
     let heads = stored.filter_map(|stored| key::parse_head(stored));
     backlog::mark(kv, heads.filter(|head| head.db == db && catalog.covers(head.key)).map(|head| head.key))
 }

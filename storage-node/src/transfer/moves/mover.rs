@@ -176,7 +176,8 @@ impl Mover {
                 continue;
             };
             let to = piece.to.clone().unwrap_or_default();
-            let (is_copied, is_level) = (to.cursor == END, to.index > to.read_index);
+            let is_copied = to.cursor == END;
+            let is_level = to.index > to.read_index;
             let last = give.as_ref().filter(|give| is_copied && to.index > give.index);
             piece.take = last.map(|give| give.take.clone());
             if piece.take.is_some() || is_copied && from.cursor != END {
@@ -227,7 +228,9 @@ impl Mover {
 
     /// Sends a piece, and accounts for it in the rate and the progress.
     async fn send(&mut self, started: &StartedMove, piece: MovePiece) -> Result<MoveState, Status> {
-        let (sent_at, scripts, to) = (Instant::now(), piece.scripts.clone(), piece.to.clone());
+        let sent_at = Instant::now();
+        let scripts = piece.scripts.clone();
+        let to = piece.to.clone();
         let before = piece.from.as_ref().map_or(0, |from| from.copied_bytes);
         let state = link::send(&mut self.link, started, Step::Piece(piece)).await?;
         let Some(to) = to.filter(|to| state.position.as_ref() == Some(to)) else { return Ok(state) };
@@ -278,7 +281,8 @@ impl Mover {
     /// Leaves the slots at the source, unless the target has taken them.
     async fn cancel(&mut self, started: &StartedMove, reason: String) -> Result<(), Status> {
         // Before the give, the source needs no word from the target, which may be down for good.
-        let (own, has_aborted) = (reason.clone(), self.planted.has(Bug::EarlyReopen));
+        let own = reason.clone();
+        let has_aborted = self.planted.has(Bug::EarlyReopen);
         self.step(started, move |group, listed| source::cancel(group, listed, own, has_aborted)).await?;
         let state = link::send(&mut self.link, started, Step::Abort(reason)).await?;
         self.conclude(started, state).await
@@ -315,7 +319,8 @@ impl Mover {
 
     /// Sends the records of the change stream to the target, because a group without slots is removed.
     async fn hand_over_journal(&mut self, started: &StartedMove) -> Result<(), Status> {
-        let (own, mut sent) = (self.shared.group.0, None);
+        let own = self.shared.group.0;
+        let mut sent = None;
         loop {
             let next =
                 self.shared.with_state(|state| Head::applied(state)?.part_after(state, own, sent.as_ref()));

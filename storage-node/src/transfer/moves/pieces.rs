@@ -53,7 +53,8 @@ pub struct Pieces {
 
 /// Returns the position at which a copy of `state` begins.
 pub fn start(state: &GroupState) -> MovePosition {
-    let (read_index, read_term) = (state.applied.index(), term(state));
+    let read_index = state.applied.index();
+    let read_term = term(state);
     MovePosition {
         index: read_index + 1,
         read_index,
@@ -151,8 +152,13 @@ impl Pieces {
         state: &GroupState,
         at: &mut MovePosition,
     ) -> anyhow::Result<Option<(MovePiece, usize)>> {
-        let (mut ranges, mut deleted, mut changed, mut written) = (Vec::new(), Vec::new(), Vec::new(), 0);
-        let (mut seen, mut bytes, end) = (HashSet::<Vec<u8>>::new(), 0, state.applied.index() + 1);
+        let mut ranges = Vec::new();
+        let mut deleted = Vec::new();
+        let mut changed = Vec::new();
+        let mut written = 0;
+        let mut seen = HashSet::<Vec<u8>>::new();
+        let mut bytes = 0;
+        let end = state.applied.index() + 1;
         let mut has_catalog = false;
         for _ in 0..OPS_MAX {
             if at.index >= end || bytes >= PIECE_BYTES {
@@ -171,7 +177,8 @@ impl Pieces {
                 Op::DeleteRange(..) if self.planted.has(Bug::SkippedRange) => {}
                 Op::DeleteRange(from, to) => {
                     for range in key::slot_set(&self.slots) {
-                        let (from, to) = (from.max(&range.from[..]), to.min(&range.to[..]));
+                        let from = from.max(&range.from[..]);
+                        let to = to.min(&range.to[..]);
                         if from < to && from < &at.cursor[..] {
                             put_bytes(&mut ranges, from);
                             put_bytes(&mut ranges, to);
@@ -207,7 +214,10 @@ impl Pieces {
         bytes_max: usize,
         pairs_max: usize,
     ) -> anyhow::Result<Vec<u8>> {
-        let (mut copied, mut bytes, mut pairs, mut next) = (Vec::new(), 0, 0, None);
+        let mut copied = Vec::new();
+        let mut bytes = 0;
+        let mut pairs = 0;
+        let mut next = None;
         if bytes_max == 0 {
             return Ok(copied);
         }

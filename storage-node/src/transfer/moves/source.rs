@@ -24,7 +24,8 @@ pub(super) fn record(group: &mut LoadTarget<'_>, listed: &Move) -> Result<MoveRe
 /// Gives up the slots, and returns what the target needs to take them. Returns `None` if the move is over, or while
 /// renamed values lie across the boundary, of which it then separates some.
 pub fn give(group: &mut LoadTarget<'_>, listed: &Move) -> Result<Option<MoveTake>, Status> {
-    let (mut record, slots) = (record(group, listed)?, &listed.slots);
+    let mut record = record(group, listed)?;
+    let slots = &listed.slots;
     match record.stage_in(listed.started.0) {
         MoveStage::Given => {}
         MoveStage::None => {

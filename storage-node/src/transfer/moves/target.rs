@@ -18,7 +18,8 @@ use crate::group::{
 
 /// Executes a step, unless it does not fit the group's record of the move. Returns the state afterwards.
 pub fn run(group: &mut LoadTarget<'_>, request: &MoveRequest) -> Result<MoveState, Status> {
-    let (before, started) = (MoveRecord::read(group.kv).map_err(unusable)?, request.started);
+    let before = MoveRecord::read(group.kv).map_err(unusable)?;
+    let started = request.started;
     if started < before.started || started == 0 {
         return Err(Status::unavailable("the target is in a later move"));
     }
@@ -77,14 +78,16 @@ fn begin(
     check_counted(group.kv)?;
     moving::drop_slots(group.kv, slots).map_err(unusable)?;
     search::Catalog::adopt(group.kv, &step.catalog).map_err(unusable)?;
-    let (hidden, position) = (record.hidden.union(slots), step.start.clone().unwrap_or_default());
+    let hidden = record.hidden.union(slots);
+    let position = step.start.clone().unwrap_or_default();
     Ok(MoveRecord { slots: slots.clone(), hidden, position, ..record.at(started, MoveStage::Receiving) })
 }
 
 /// Drops the copy.
 fn abort(group: &mut LoadTarget<'_>, record: MoveRecord, reason: &str) -> Result<MoveRecord, Status> {
     moving::drop_slots(group.kv, &record.slots).map_err(unusable)?;
-    let (hidden, reason) = (record.hidden.difference(&record.slots), reason.to_owned());
+    let hidden = record.hidden.difference(&record.slots);
+    let reason = reason.to_owned();
     Ok(MoveRecord { stage: MoveStage::Aborted, hidden, position: Default::default(), reason, ..record })
 }
 
@@ -105,7 +108,8 @@ fn receive(group: &mut LoadTarget<'_>, record: MoveRecord, piece: &MovePiece) ->
 }
 
 fn apply(group: &mut LoadTarget<'_>, record: &MoveRecord, piece: &MovePiece) -> Result<(), Status> {
-    let (slots, own) = (&record.slots, group.kv.databases().0.to_vec());
+    let slots = &record.slots;
+    let own = group.kv.databases().0.to_vec();
     let renumbering = Renumbering { from: DatabaseMap(&record.position.databases), to: DatabaseMap(&own) };
     let ranges = pairs(&piece.deleted_ranges)?;
     let is_inside = |(from, to): &(Bytes, Bytes)| {
@@ -152,7 +156,8 @@ fn take(group: &mut LoadTarget<'_>, record: MoveRecord, source: &MoveTake) -> Re
 }
 
 fn strings(encoded: &Bytes) -> Result<Vec<Bytes>, Status> {
-    let (mut rest, mut strings) = (&encoded[..], Vec::new());
+    let mut rest = &encoded[..];
+    let mut strings = Vec::new();
     while !rest.is_empty() {
         strings.push(encoded.slice_ref(take_bytes(&mut rest).map_err(|_| malformed("a truncated piece"))?));
     }
@@ -160,7 +165,8 @@ fn strings(encoded: &Bytes) -> Result<Vec<Bytes>, Status> {
 }
 
 fn pairs(encoded: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Status> {
-    let (mut strings, mut pairs) = (strings(encoded)?.into_iter(), Vec::new());
+    let mut strings = strings(encoded)?.into_iter();
+    let mut pairs = Vec::new();
     while let Some(first) = strings.next() {
         pairs.push((first, strings.next().ok_or_else(|| malformed("a truncated piece"))?));
     }

@@ -40,7 +40,8 @@ impl Deadline {
     pub fn new(limit: Duration) -> Rc<Self> {
         let now = Instant::now();
         let (used, reading, overdue, killed) = Default::default();
-        let (slice_begun, checked_at) = (Cell::new(now), Cell::new(now));
+        let slice_begun = Cell::new(now);
+        let checked_at = Cell::new(now);
         Rc::new(Self { limit, begun: now, slice_begun, checked_at, used, reading, overdue, killed })
     }
 

@@ -245,9 +245,11 @@ impl<'e> Execution<'e> {
     where
         'e: 's,
     {
-        let (namespaces, hub) = (self.routing.namespaces(), &*self.shared.node.events);
-        let (group, shows_calls, is_full) =
-            (self.shared.group, self.incoming.batch.shows_calls, self.disk.is_full());
+        let namespaces = self.routing.namespaces();
+        let hub = &*self.shared.node.events;
+        let group = self.shared.group;
+        let shows_calls = self.incoming.batch.shows_calls;
+        let is_full = self.disk.is_full();
         Environment {
             serves,
             progress,
@@ -375,7 +377,8 @@ impl ActiveScript {
             }
             let Self { lua, context, stored, side_effects, words, is_function, time_offset } = self;
             lua.deadline.end_slice();
-            let (view, ticket) = (view.pause(), lua.park());
+            let view = view.pause();
+            let ticket = lua.park();
             let words = words.unwrap_or_else(|| env.words());
             let script =
                 Paused { view, ticket, context, stored, side_effects, words, is_function, time_offset };
@@ -435,7 +438,8 @@ impl ActiveScript {
         let mut audit = |db: u8, spec: &commands::Spec, args: &[&[u8]], reply: &Reply| {
             side_effects.borrow_mut().audit((db, spec, args), reply, env.audited_keys)
         };
-        let (ran, info) = (self.lua.deadline.ran(), || env.info());
+        let ran = self.lua.deadline.ran();
+        let info = || env.info();
         let mut host = TableHost::resuming(view, self.context, env.serves, &mut log)
             .refusing_namespaces(&is_namespace)
             .disk_full(env.is_full)

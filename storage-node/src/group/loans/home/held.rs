@@ -169,8 +169,9 @@ fn pairs(encoded: &Bytes) -> impl Iterator<Item = (Bytes, Bytes)> {
 }
 
 fn gap(loan: &Bytes, (from, to): (&[u8], &[u8]), direction: Direction, listed_db: Option<u8>) -> Gap {
-    let (from, to, is_backward) =
-        (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to), direction == Direction::Backward);
+    let from = Bytes::copy_from_slice(from);
+    let to = Bytes::copy_from_slice(to);
+    let is_backward = direction == Direction::Backward;
     Gap {
         loan: loan.clone(),
         range: LoanRange { from, to, is_backward, listed_db: listed_db.map(u32::from), head_bytes_max: 0 },

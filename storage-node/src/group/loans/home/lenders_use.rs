@@ -31,7 +31,8 @@ impl Home {
     /// Returns about the most bytes that the pending entry frees of a loan. Returns `None` if it leaves a single key alone, whose
     /// loan may then be so old that the lender's figure is outdated.
     fn freed_bytes(&self, name: &Bytes) -> Option<u64> {
-        let (layer, held) = (&self.written.layer, self.requests.get(name)?.held.as_ref()?);
+        let layer = &self.written.layer;
+        let held = self.requests.get(name)?.held.as_ref()?;
         if group_named_by(name).is_none() {
             return match layer.get(name) {
                 Found::Here(record, _) => Some(if record.is_none() { held.stored_bytes_max } else { 0 }),

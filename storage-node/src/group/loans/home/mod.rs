@@ -200,7 +200,8 @@ impl Home {
         };
         self.close(&declined.key);
         self.changed.note(&declined.key);
-        let (declines, recalled) = (declines + 1, Ticket::YOUNGEST);
+        let declines = declines + 1;
+        let recalled = Ticket::YOUNGEST;
         let lender = lender_of(&declined.key, declines, groups);
         let mut request = Request {
             id: ids.next(),
@@ -241,7 +242,8 @@ impl Home {
         let mut by_lender = BTreeMap::<GroupId, Vec<LoanName>>::new();
         for name in names {
             let Some(request) = self.requests.get(name) else { continue };
-            let (claimed, is_held) = (wait_queue.oldest(name), request.held.is_some());
+            let claimed = wait_queue.oldest(name);
+            let is_held = request.held.is_some();
             if claimed != Ticket::YOUNGEST && lacks(name) && !(is_held && request.recalled < claimed) {
                 continue;
             }

@@ -55,7 +55,8 @@ impl StoredReturn {
     }
 
     fn decode(stored: &[u8], mut rest: &[u8], since: Instant) -> Option<Self> {
-        let (number, lender) = (u64::from_be_bytes(*stored.last_chunk()?), GroupId(varint::take(&mut rest)?));
+        let number = u64::from_be_bytes(*stored.last_chunk()?);
+        let lender = GroupId(varint::take(&mut rest)?);
         let mut loans = Vec::new();
         for _ in 0..varint::take(&mut rest)? {
             let key = Bytes::copy_from_slice(take_bytes(&mut rest).ok()?);
@@ -69,7 +70,8 @@ impl StoredReturn {
 impl Home {
     /// Reads the stored returns from the state, which must have applied the whole log.
     pub fn load(&mut self, state: &GroupState, now: Instant) -> Result<(), EngineError> {
-        let (range, mut found) = (System::Return.range(), Vec::new());
+        let range = System::Return.range();
+        let mut found = Vec::new();
         state.scan(
             &Layer::<()>::default(),
             Span::forward(&range.from, &range.to),
@@ -138,8 +140,8 @@ impl Home {
             changes_of(from, &|changes| changes.ranges.push((from.clone(), to.clone())));
         }
         for (name, value) in self.written.layer.sorted() {
-            let (owned, number) =
-                (Bytes::copy_from_slice, value.and(self.written.numbers.get(&name[..]).copied()));
+            let owned = Bytes::copy_from_slice;
+            let number = value.and(self.written.numbers.get(&name[..]).copied());
             let record = || ReturnedRecord { name: owned(name), value: value.map(owned), number };
             changes_of(name, &|changes| changes.records.push(record()));
         }

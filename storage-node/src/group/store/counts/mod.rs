@@ -269,7 +269,8 @@ impl SlotCounts {
 
     #[inline]
     fn add(&mut self, db: u8, slot: Slot, delta: u32) {
-        let (page, at) = (usize::from(slot.number()) / PAGE_SLOTS, usize::from(slot.number()) % PAGE_SLOTS);
+        let page = usize::from(slot.number()) / PAGE_SLOTS;
+        let at = usize::from(slot.number()) % PAGE_SLOTS;
         let Database { pages, dirty } = &mut self.0[index_of(db)];
         let count = &mut pages[page].get_or_insert_with(|| Box::new([0; PAGE_SLOTS]))[at];
         *count = count.wrapping_add(delta);
@@ -289,7 +290,8 @@ impl SlotCounts {
         for (number, page) in pages.iter_mut().enumerate() {
             let Some(page) = page else { continue };
             let begin = number * PAGE_SLOTS;
-            let (from, to) = (first.max(begin), last.min(begin + PAGE_SLOTS - 1));
+            let from = first.max(begin);
+            let to = last.min(begin + PAGE_SLOTS - 1);
             if from <= to {
                 page[from - begin..=to - begin].fill(0);
                 *dirty |= 1 << number;

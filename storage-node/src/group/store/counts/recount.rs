@@ -38,7 +38,8 @@ impl<'a> Recount<'a> {
     /// Returns, for each slot, the actual number of keys minus the stored count. Blocks the thread until all
     /// keys are read.
     pub fn run(mut self, is_stopped: impl Fn() -> bool) -> Result<SlotCounts, RecountError> {
-        let (mut missing, mut scanned) = (SlotCounts::default(), 0usize);
+        let mut missing = SlotCounts::default();
+        let mut scanned = 0usize;
         while let Some((stored, value)) = self.pairs.item() {
             scanned += 1;
             if scanned.is_multiple_of(PAIRS_PER_CHECK) && is_stopped() {

@@ -122,7 +122,8 @@ impl Effects {
         let versions = [CountTotals, CountsBySlot, SetsTime, Sized, SizedSetsTime];
         let version = versions.into_iter().find(|version| *version as u8 == first);
         let version = version.ok_or(Malformed("unknown version"))?;
-        let (term, time_ms) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
+        let term = take_u64(&mut rest)?;
+        let time_ms = take_u64(&mut rest)?;
         let effects = Self {
             term,
             time_ms,
@@ -263,7 +264,9 @@ fn take_op<'a>(rest: &mut &'a [u8]) -> Result<Op<'a>, Malformed> {
         OP_PATCH => {
             let key = string()?;
             let mut number = || take_varint(rest).map_err(|_| Malformed("truncated"));
-            let (before, head, tail) = (number()?, number()?, number()?);
+            let before = number()?;
+            let head = number()?;
+            let tail = number()?;
             let middle = take_bytes(rest).map_err(|_| Malformed("truncated"))?;
             Op::Patch(key, Patch { before, head, tail, middle })
         }

@@ -182,7 +182,8 @@ impl<T: Copy> Layer<T> {
         if from >= to {
             return Hidden { points: Vec::new(), ranges: Vec::new() };
         }
-        let (mut points, are_many) = (Vec::new(), from[..] <= [0, 0][..] || spans_many_slots(&from, &to));
+        let mut points = Vec::new();
+        let are_many = from[..] <= [0, 0][..] || spans_many_slots(&from, &to);
         for at in self.tables_of(&from, &to) {
             self.tables[at].remove_range(&from, &to, are_many, &mut points);
         }

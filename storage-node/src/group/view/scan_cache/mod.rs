@@ -135,7 +135,8 @@ impl ScanCache {
 
     /// Adds the pairs that a scan has found in `from <= key < to`, of which no page has a part.
     pub fn insert(&mut self, from: Key, to: Key, pairs: &Pairs) {
-        let (mut start, mut first) = (from.clone(), 0);
+        let mut start = from.clone();
+        let mut first = 0;
         while pairs.len() - first > PAIRS_MAX {
             let next = first + PAIRS_MAX * 3 / 4;
             let end = pairs.bound_at(next);
@@ -171,7 +172,8 @@ impl ScanCache {
         } else if let Ok(at) = page.pairs.search(key) {
             page.pairs.remove(at..at + 1);
         }
-        let (len, after) = (page.pairs.len(), page.pairs.bytes());
+        let len = page.pairs.len();
+        let after = page.pairs.bytes();
         let bounds = (len == 0 || len > PAIRS_MAX).then(|| [start.clone(), page.end.clone()]);
         self.bytes = self.bytes + after - before;
         match bounds {
@@ -218,7 +220,8 @@ impl ScanCache {
     /// drops out.
     fn split(&mut self, start: &Key) {
         let Some(Page { end, pairs, is_used }) = self.take(start) else { return };
-        let (half, middle) = (pairs.len() / 2, pairs.bound_at(pairs.len() / 2));
+        let half = pairs.len() / 2;
+        let middle = pairs.bound_at(pairs.len() / 2);
         self.add(start.clone(), Page::new(middle.clone(), pairs.copy(0..half)));
         if is_used {
             self.add(middle, Page::new(end, pairs.copy(half..pairs.len())));

@@ -141,7 +141,8 @@ impl Pairs {
     /// Returns a copy of some pairs that takes no spare memory.
     pub fn copy(&self, positions: Range<usize>) -> Self {
         let bytes = self.cells[positions.clone()].iter().map(|cell| cell.len()).sum();
-        let (cells, buffer) = (Vec::with_capacity(positions.len()), Vec::with_capacity(bytes));
+        let cells = Vec::with_capacity(positions.len());
+        let buffer = Vec::with_capacity(bytes);
         let mut copy = Self { cells, buffer, hints: Vec::with_capacity(positions.len()), ..Self::default() };
         positions.for_each(|at| copy.push(self.get(at)));
         copy
@@ -159,10 +160,12 @@ impl Pairs {
         // The values of head records change too often, and scans of keys are too long, to be worth holding.
         let is_held =
             |value: &&[u8]| value.len() <= VALUE_BYTES_MAX && datatypes::key::parse_head(key).is_none();
-        let (at, value) = (self.buffer.len(), value.filter(is_held));
+        let at = self.buffer.len();
+        let value = value.filter(is_held);
         self.buffer.extend_from_slice(key);
         self.buffer.extend_from_slice(value.unwrap_or_default());
-        let (key_bytes, value_bytes) = (key.len() as u32, value.map(|value| value.len() as u16));
+        let key_bytes = key.len() as u32;
+        let value_bytes = value.map(|value| value.len() as u16);
         self.cells.insert(position, Cell { at, key_bytes, value_bytes });
         self.hints.insert(position, hint(key, self.shared));
     }
