@@ -88,7 +88,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         eprintln!("these are the newest {}; --limit shows more", args.limit);
     }
     for record in dropped {
-        let (class, time) = (record.class.name(), names::second(record.time_ms));
+        let class = record.class.name();
+        let time = names::second(record.time_ms);
         eprintln!("records of the class {class} were dropped, last at {time}: {}", shown(&record.details));
     }
     for node in down.into_iter().chain(causes) {
@@ -129,7 +130,8 @@ fn table(records: &[Record]) -> String {
 
 /// Prints each record once, from whichever meta node has it, until the reader has gone.
 async fn follow(admin: &Admin, mut addresses: Vec<String>, query: &Query) -> anyhow::Result<Outcome> {
-    let (mut positions, mut was_failing) = (Positions::new(), false);
+    let mut positions = Positions::new();
+    let mut was_failing = false;
     loop {
         let read = audit::read(admin.client(), &addresses[0], &positions).await;
         if let Err(cause) = &read {

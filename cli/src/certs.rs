@@ -52,7 +52,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let (now_s, ca) = (Env::real().clock.now_ms() / 1000, args.dir.join(Authority::CERT_FILE));
+    let now_s = Env::real().clock.now_ms() / 1000;
+    let ca = args.dir.join(Authority::CERT_FILE);
     // Certificates of a new authority would lock out everyone who trusts the old one.
     ensure!(
         ca.exists() || !args.renew,

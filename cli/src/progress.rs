@@ -104,7 +104,8 @@ impl Transfer {
     fn print_line_if_due(&self) {
         let intervals = self.bar.elapsed().as_secs() / LINE_INTERVAL_S;
         if self.bar.is_hidden() && self.intervals.fetch_max(intervals, Ordering::Relaxed) < intervals {
-            let (done, total) = (self.bar.position(), self.bar.length().unwrap_or_default());
+            let done = self.bar.position();
+            let total = self.bar.length().unwrap_or_default();
             eprintln!("{} {}", self.bar.message(), describe(done, total, self.bar.per_sec() as u64));
         }
     }

@@ -41,7 +41,10 @@ pub(crate) struct Recording {
 impl Recording {
     /// Returns the recording of a command line, if it changes a cluster.
     pub fn of(command: &clap::Command, matches: &ArgMatches) -> Option<Self> {
-        let (mut command, mut matches, mut path, mut target) = (command, matches, Vec::new(), None);
+        let mut command = command;
+        let mut matches = matches;
+        let mut path = Vec::new();
+        let mut target = None;
         while let Some((name, next)) = matches.subcommand() {
             (command, matches) = (command.find_subcommand(name)?, next);
             path.push(command.get_name());
@@ -49,7 +52,8 @@ impl Recording {
                 target = Some(matches);
             }
         }
-        let (action, words) = (path.join(" "), own_words(command, matches));
+        let action = path.join(" ");
+        let words = own_words(command, matches);
         let is_changing =
             is_among(&action, CHANGING) || is_among(&action, CHANGING_WITH_ARGUMENTS) && !words.is_empty();
         if !is_changing || words.iter().any(|word| word == "--dry-run") {
@@ -84,7 +88,8 @@ impl Recording {
 
 /// Returns the arguments that were typed, without those that only name the cluster, and without secrets.
 fn own_words(command: &clap::Command, matches: &ArgMatches) -> Vec<String> {
-    let (of_target, mut words) = (Target::augment_args(clap::Command::new("")), Vec::new());
+    let of_target = Target::augment_args(clap::Command::new(""));
+    let mut words = Vec::new();
     for argument in command.get_arguments() {
         let id = argument.get_id().as_str();
         if of_target.get_arguments().any(|known| known.get_id() == id)

@@ -30,7 +30,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let (target, now) = (&args.doctor.target, chrono::Utc::now());
+    let target = &args.doctor.target;
+    let now = chrono::Utc::now();
     let path = args
         .file
         .clone()

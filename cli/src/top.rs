@@ -42,7 +42,8 @@ struct Report {
 }
 
 pub(crate) async fn run(Args { once, target }: &Args) -> anyhow::Result<Outcome> {
-    let (admin, terminal) = (cluster::admin(target)?, Term::stdout());
+    let admin = cluster::admin(target)?;
+    let terminal = Term::stdout();
     let mut report = Report::ask(&admin).await;
     if *once || target.json || !terminal.is_term() || report.is_err() {
         let report = report?;

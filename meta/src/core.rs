@@ -107,7 +107,8 @@ impl Core {
     /// leadership as of the time of the call, because any later leader that has the entry is elected after
     /// that time.
     pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<ProposalResult, ProposeError> {
-        let (asked, begun) = (Instant::now(), self.leadership());
+        let asked = Instant::now();
+        let begun = self.leadership();
         let answer = self.consensus.propose(proposal, wait).await?;
         self.leadership.send_if_modified(|leadership| {
             if begun.is_some_and(|begun| begun.is_same(leadership))
@@ -171,7 +172,8 @@ impl Core {
         deadline: Instant,
         outdated: impl Fn(&mut Tracker, &ClusterState, Instant) -> Option<Instant>,
     ) -> Result<(), PropagationError> {
-        let (mut acks, mut leaderships) = (self.acks.subscribe(), self.leadership.subscribe());
+        let mut acks = self.acks.subscribe();
+        let mut leaderships = self.leadership.subscribe();
         loop {
             acks.mark_unchanged();
             if !leadership.is_same(&leaderships.borrow_and_update()) {

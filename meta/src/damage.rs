@@ -44,7 +44,8 @@ impl Damaged {
 
 /// Returns when this node has found itself damaged. An only voter goes on, because its memory has what its files have lost.
 pub(crate) async fn watch(core: &Core, options: &Options) -> Damaged {
-    let (consensus, mut due) = (&core.consensus, Instant::now() + PAUSE);
+    let consensus = &core.consensus;
+    let mut due = Instant::now() + PAUSE;
     loop {
         next_tick(POLL).await;
         let check = consensus.check.lock().filter(|check| !check.is_done);
@@ -85,7 +86,8 @@ fn read_files(core: &Core, directory: &Path) -> anyhow::Result<()> {
 
 /// Returns true if most members have another digest for this node's last check. Only equal formats are compared.
 async fn differs(core: &Core) -> bool {
-    let (own, begun) = (core.consensus.members(), Instant::now());
+    let own = core.consensus.members();
+    let begun = Instant::now();
     let Some(check) = own.check else { return false };
     while begun.elapsed() < COMPARE_FOR && core.consensus.members().check == own.check {
         let others = own.members.iter().filter(|member| member.id != own.own_id);

@@ -94,7 +94,8 @@ impl StatusMonitor {
         is_in_server: bool,
     ) -> Self {
         let participation = if is_outdated { Participation::Excluded } else { Participation::Checking };
-        let (started, missing) = (Instant::now(), Reminder::default());
+        let started = Instant::now();
+        let missing = Reminder::default();
         Self { core, registry, discovery, directory, is_in_server, participation, started, missing }
     }
 

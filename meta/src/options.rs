@@ -243,7 +243,9 @@ fn problems(options: &Options) -> Vec<(&'static str, String)> {
     if options.proxy_lease_ms < 500 || u32::try_from(options.proxy_lease_ms).is_err() {
         problems.push(("proxy_lease_ms", "must be at least 500, and fit 32 bits".to_owned()));
     }
-    let (heartbeat, min, max) = (options.heartbeat_ms, options.election_min_ms, options.election_max_ms);
+    let heartbeat = options.heartbeat_ms;
+    let min = options.election_min_ms;
+    let max = options.election_max_ms;
     if heartbeat == 0 || min <= heartbeat || max <= min {
         let text = "0 < heartbeat_ms < election_min_ms < election_max_ms must hold";
         problems.push(("election_max_ms", text.to_owned()));

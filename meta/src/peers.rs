@@ -80,7 +80,8 @@ pub(crate) async fn query_over(
 ) -> Result<PeerReply, QueryError> {
     match timeout(QUERY_TIMEOUT, MetaAdminClient::new(channel).members(request)).await {
         Ok(Ok(response)) => {
-            let (history_id, process) = (history_id_in(response.metadata()), process_in(response.metadata()));
+            let history_id = history_id_in(response.metadata());
+            let process = process_in(response.metadata());
             Ok(PeerReply { view: response.into_inner(), history_id, process })
         }
         Ok(Err(status)) if is_of_another_cluster(&status) => Err(QueryError::Foreign),

@@ -21,7 +21,8 @@ const FAILURES_MIN: u32 = 3;
 /// Calls the leader while this node follows, and transfers leadership while followers cannot call this node. Never
 /// returns.
 pub(crate) async fn watch(core: Arc<Core>, health: NodeHealth) {
-    let (raft, fresh) = (&core.consensus.raft, core.consensus.silence_max);
+    let raft = &core.consensus.raft;
+    let fresh = core.consensus.silence_max;
     let mut failures = 0;
     for check in 0u64.. {
         next_tick(CHECK_INTERVAL).await;

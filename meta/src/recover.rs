@@ -99,8 +99,8 @@ pub fn create(
     let identity = Identity { id, address: address.to_owned(), has_joined: true, ..Identity::default() };
     identity.save(&new)?;
 
-    let (cluster_id, first) =
-        (content.state.cluster_id.clone(), LogId::new(committed_leader_id(term, id), 1));
+    let cluster_id = content.state.cluster_id.clone();
+    let first = LogId::new(committed_leader_id(term, id), 1);
     let member = BTreeMap::from([(id, Member { store: id, addr: address.to_owned() })]);
     let mut document = Document::default();
     document

@@ -192,8 +192,8 @@ async fn run_node(
     let mark = PasswordMark::new(&options.data_dir);
     tokio::spawn(tasks.clone().run_until_cancelled_owned(share_logins(core.clone(), mark)));
     let seats = seat.as_ref().map(|seat| (Seats::new(core.clone()), seat.server.contacts.clone()));
-    let (recorder, trail) =
-        (audit::Recorder::default(), AuditService::new(core.clone(), client.clone(), &options));
+    let recorder = audit::Recorder::default();
+    let trail = AuditService::new(core.clone(), client.clone(), &options);
     let recording = recorder.start(&env, client.clone(), client.addresses().concat());
     tokio::spawn(tasks.clone().run_until_cancelled_owned(recording));
     if !env.is_simulated {
@@ -318,7 +318,8 @@ async fn start_raft(
         begins_recovery(&before, members).then_some(*members)
     });
     let recovered = recovered.await?;
-    let (rosters, silence_max) = (watches.rosters.clone(), options.silence_max());
+    let rosters = watches.rosters.clone();
+    let silence_max = options.silence_max();
     let consensus = Consensus {
         id: options.id,
         process: env.entropy.next_u64(),
@@ -402,7 +403,8 @@ fn router(
     registry: Registry,
     seats: Option<(Seats, Arc<Contacts>)>,
 ) -> anyhow::Result<grpc::Router> {
-    let (service, cluster) = (admin.service.clone(), core.consensus.cluster.clone());
+    let service = admin.service.clone();
+    let cluster = core.consensus.cluster.clone();
     let health = daemon::health::service(service.readiness.clone());
     let (seats, contacts) = seats.unzip();
     let admit = move |request: Request<()>| {

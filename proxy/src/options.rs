@@ -256,7 +256,8 @@ impl Options {
 
     /// Returns the certificate for clients, or `None` if no port accepts TLS or the options lack it.
     pub(crate) fn client_files(&self) -> Option<Files> {
-        let (cert, key) = (self.tls_cert_file.clone()?, self.tls_key_file.clone()?);
+        let cert = self.tls_cert_file.clone()?;
+        let key = self.tls_key_file.clone()?;
         self.serves_tls().then(|| Files { cert, key, ca: self.tls_ca_cert_file.clone() })
     }
 }
@@ -315,7 +316,8 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
 }
 
 fn client_tls_problems(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
-    let (serves_tls, checks_clients) = (options.serves_tls(), options.tls_auth_clients != ClientAuth::No);
+    let serves_tls = options.serves_tls();
+    let checks_clients = options.tls_auth_clients != ClientAuth::No;
     let rules = [
         (
             serves_tls && options.tls_cert_file.is_none(),

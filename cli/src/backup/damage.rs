@@ -40,7 +40,8 @@ pub(super) fn all_pieces(catalog: &Catalog) -> Vec<Piece> {
 
 /// Reads the records of `pieces`, and checks that their objects exist and have the right lengths.
 pub(super) fn find(archive: &Archive, catalog: &Catalog, pieces: &[Piece]) -> anyhow::Result<Vec<Fault>> {
-    let (mut stages, mut faults) = (Vec::new(), Vec::new());
+    let mut stages = Vec::new();
+    let mut faults = Vec::new();
     let add = |&piece: &Piece, read: Result<Stage, Error>| match read {
         Ok(stage) => {
             stages.push(stage);
@@ -67,7 +68,8 @@ pub(super) fn find(archive: &Archive, catalog: &Catalog, pieces: &[Piece]) -> an
 
 /// Returns the moments whose routes use none of the `faulty` pieces.
 pub(super) fn whole(catalog: &Catalog, faulty: impl IntoIterator<Item = Piece>) -> BTreeSet<MomentId> {
-    let (mut rest, mut faulty_copies) = (catalog.clone(), BTreeSet::new());
+    let mut rest = catalog.clone();
+    let mut faulty_copies = BTreeSet::new();
     for piece in faulty {
         match piece {
             Piece::Copy(id) => drop(faulty_copies.insert(id)),

@@ -27,7 +27,8 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let archive = args.source.open(&args.target)?;
-    let (catalog, cluster_id) = (archive.catalog()?, archive.cluster_id());
+    let catalog = archive.catalog()?;
+    let cluster_id = archive.cluster_id();
     let id = match args.copy.parse() {
         Ok(id) => catalog.copies.get(&id).copied(),
         Err(_) => source::named(&archive, &catalog, &args.copy)?,
@@ -47,11 +48,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
 fn consequences(catalog: &Catalog, id: MomentId) -> Vec<String> {
     let mut without = catalog.clone();
     without.copies.remove(&id);
-    let (before, after) = (catalog.restorable(), without.restorable());
+    let before = catalog.restorable();
+    let after = without.restorable();
     let lost: Vec<_> = before.keys().filter(|moment| **moment != id && !after.contains_key(moment)).collect();
     let mut lines = Vec::new();
     if let Some(last) = lost.last() {
-        let (count, until) = (names::count(lost.len(), "later moment"), time::format(last.time_ms));
+        let count = names::count(lost.len(), "later moment");
+        let until = time::format(last.time_ms);
         lines.push(format!("{count}, up to {until}, cannot be restored without it"));
     }
     if before.keys().next_back() != after.keys().next_back() {

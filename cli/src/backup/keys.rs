@@ -138,7 +138,8 @@ pub(super) fn run(
     reading: &Reading,
     target: &Target,
 ) -> anyhow::Result<Outcome> {
-    let (state, now_ms) = (cluster_state(target)?, || Env::real().clock.now_ms());
+    let state = cluster_state(target)?;
+    let now_ms = || Env::real().clock.now_ms();
     // A wrong address or password is reported before the backup is read, which can take minutes.
     choice.connect(target, &state)?;
     let coordinator = source.is_default().then(|| super::coordinator(target)).flatten();

@@ -91,7 +91,8 @@ async fn snapshot_with_archive(admin: &Admin) -> anyhow::Result<Snapshot> {
 /// just happened to show in the archive.
 fn coordinator(target: &Target) -> Option<Coordinator> {
     let ask = async {
-        let (admin, deadline) = (cluster::admin(target).ok()?, Instant::now() + FLUSH_RECORDED_WITHIN);
+        let admin = cluster::admin(target).ok()?;
+        let deadline = Instant::now() + FLUSH_RECORDED_WITHIN;
         loop {
             let report = admin.coordinator(&admin.snapshot().await.ok()?).await?;
             if report.unrecorded_flushes == 0 || !report.error.is_empty() || Instant::now() >= deadline {

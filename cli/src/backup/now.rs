@@ -144,7 +144,8 @@ impl Waiter {
         if self.request.name.is_empty() {
             return Ok(());
         }
-        let (state, name) = (state.clone(), self.request.name.clone());
+        let state = state.clone();
+        let name = self.request.name.clone();
         let found = spawn_blocking(move || {
             let archive = Archive::new(source::store_of(&state)?, &state.cluster_id);
             anyhow::Ok(source::named(&archive, &archive.catalog()?, &name)?)

@@ -95,7 +95,8 @@ fn warning(state: &ClusterState, new: &BackupPolicy) -> Option<String> {
             "this policy may delete backups; this machine cannot read the archive to check".to_owned(),
         );
     };
-    let (oldest, newest) = (copies.union(&moments).min()?, copies.union(&moments).max()?);
+    let oldest = copies.union(&moments).min()?;
+    let newest = copies.union(&moments).max()?;
     Some(format!(
         "this policy deletes {} and {}, from {} to {}",
         if copies.len() == 1 { "1 copy".to_owned() } else { format!("{} copies", copies.len()) },
@@ -119,7 +120,8 @@ fn losses(
         let expired = catalog.expired(policy, &named, now_ms);
         (BTreeSet::from_iter(expired.copies), BTreeSet::from_iter(expired.moments))
     };
-    let (old, new) = (state.backups.policy.as_ref().map(expired).unwrap_or_default(), expired(new));
+    let old = state.backups.policy.as_ref().map(expired).unwrap_or_default();
+    let new = expired(new);
     let restorable = catalog.restorable();
     let moments = new.1.difference(&old.1).filter(|id| restorable.get(id).is_some_and(|copy| copy != *id));
     Ok((&new.0 - &old.0, moments.copied().collect()))

@@ -66,7 +66,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         let _ = fs::remove_file(&partial);
         damage::explain(&archive, &catalog, moment, error)
     })?;
-    let (bytes, time) = (names::bytes(report.bytes), time::format(moment.time_ms));
+    let bytes = names::bytes(report.bytes);
+    let time = time::format(moment.time_ms);
     let text = format!(
         "wrote {name} ({bytes}, RDB version {}) as of {time} (moment {moment})\n",
         report.rdb_version

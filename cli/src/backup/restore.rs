@@ -63,7 +63,8 @@ struct Report {
 
 impl Report {
     fn text(&self) -> String {
-        let (keys, took) = (names::count(self.keys as usize, "key"), names::duration(self.duration_ms));
+        let keys = names::count(self.keys as usize, "key");
+        let took = names::duration(self.duration_ms);
         let mut text = format!("restored {keys} in {took}: {}\n", self.origin.text());
         if !self.kept_users.is_empty() {
             let users = names::list(self.kept_users.iter().map(|name| name.escape_debug().to_string()));
@@ -107,7 +108,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
             let explain = |error| damage::explain(&archive, &catalog, origin.moment, error);
             let plan = plan(args, &archive, &catalog, origin.moment).map_err(explain)?;
             let mut is_loading = groups.iter().any(GroupStatus::is_loading);
-            let (keys, stop) = (plan.keys(), reading::stop_on_signals()?);
+            let keys = plan.keys();
+            let stop = reading::stop_on_signals()?;
             let restored = process::block_on(async {
                 // Cancelling also ends the work of other threads, for which the runtime waits.
                 let _ends = stop.drop_guard_ref();

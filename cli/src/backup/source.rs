@@ -80,7 +80,8 @@ impl Source {
 
     /// Opens the backups of the only one of `clusters` that fits `--from`.
     fn choose(&self, store: &Store, clusters: &[String]) -> anyhow::Result<Archive> {
-        let (place, prefix) = (store.location(), self.from.as_deref().unwrap_or_default());
+        let place = store.location();
+        let prefix = self.from.as_deref().unwrap_or_default();
         let fitting: Vec<_> = clusters.iter().filter(|id| id.starts_with(prefix)).cloned().collect();
         match &fitting[..] {
             [id] => Ok(Archive::new(store.clone(), id)),

@@ -98,8 +98,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         problem: faults[at].problem.clone(),
         needed_by: Moments::of(checked.difference(&whole_with(&faults[at..=at]))),
     };
-    let (whole, mut lost) = (whole_with(&faults), checked.clone());
-    let (count, mut findings) = (faults.len() + breaks.len(), Vec::new());
+    let whole = whole_with(&faults);
+    let mut lost = checked.clone();
+    let count = faults.len() + breaks.len();
+    let mut findings = Vec::new();
     for (missing, next) in breaks.into_iter().take(LISTED_MAX) {
         let cut_off = cut_off_by(&catalog, next);
         let problem = format!("the record of the moment {missing} is missing");
@@ -142,7 +144,9 @@ fn read(
 ) -> anyhow::Result<Vec<Fault>> {
     let tails = moments.iter().filter(|id| !catalog.copies.contains(id));
     let passed: BTreeSet<MomentId> = tails.filter_map(|id| *catalog.moments.get(id)?).collect();
-    let (identities, mut faults, mut plans) = (args.reading.identities()?, Vec::<Fault>::new(), Vec::new());
+    let identities = args.reading.identities()?;
+    let mut faults = Vec::<Fault>::new();
+    let mut plans = Vec::new();
     let mut note = |checked: Result<(), rebuild::Error>| {
         if let Some(fault) = checked.err().map(Fault::of).transpose()?
             && faults.iter().all(|known| known.problem != fault.problem)

@@ -54,7 +54,8 @@ impl<'a> Conversion<'a> {
 
     /// Fails if a database has a key of the hash's name that cannot become a namespace.
     pub async fn check(&mut self) -> anyhow::Result<()> {
-        let (key, aside) = (self.key, &self.aside.clone());
+        let key = self.key;
+        let aside = &self.aside.clone();
         for db in 0..self.databases {
             self.ask(&["SELECT", &db.to_string()]).await?;
             let kind = self.ask(&["TYPE", key]).await?;
@@ -75,7 +76,8 @@ impl<'a> Conversion<'a> {
 
     /// Gives the hash its other name.
     pub async fn set_aside(&mut self) -> anyhow::Result<()> {
-        let (key, aside) = (self.key, &self.aside.clone());
+        let key = self.key;
+        let aside = &self.aside.clone();
         for db in 0..self.databases {
             self.ask(&["SELECT", &db.to_string()]).await?;
             match self.ask(&["RENAMENX", key, aside]).await {
@@ -101,8 +103,10 @@ impl<'a> Conversion<'a> {
 
     /// Moves the fields of the selected database, with their expiry times.
     async fn move_fields(&mut self) -> anyhow::Result<()> {
-        let (mut cursor, proxy, from, to) =
-            (b"0".to_vec(), &mut self.proxy, self.aside.as_bytes(), self.key.as_bytes());
+        let mut cursor = b"0".to_vec();
+        let proxy = &mut self.proxy;
+        let from = self.aside.as_bytes();
+        let to = self.key.as_bytes();
         loop {
             let page = proxy.list(&[b"HSCAN", from, &cursor, b"COUNT", b"256"]).await?;
             let (next, pairs) = page.split_first().context("HSCAN has no cursor")?;

@@ -139,7 +139,8 @@ async fn add(named: &RuleArgs) -> anyhow::Result<()> {
 }
 
 async fn convert(named: &RuleArgs, login: &Login) -> anyhow::Result<()> {
-    let (key, admin) = (&named.rule, super::admin(&named.target)?);
+    let key = &named.rule;
+    let admin = super::admin(&named.target)?;
     ensure!(!key.ends_with('*'), "--convert takes one hash: give its name, without `*`");
     let state = admin.snapshot().await?.state;
     let mut conversion = Conversion::connect(key, login, &named.target, &state).await?;

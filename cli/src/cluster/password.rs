@@ -36,7 +36,8 @@ struct Report<'a> {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let (admin, name) = (super::admin(&args.target)?, acl::latin1(args.user.as_bytes()));
+    let admin = super::admin(&args.target)?;
+    let name = acl::latin1(args.user.as_bytes());
     let given = args.password_from_file.as_ref().or(args.password.as_ref());
     let chosen = match given {
         None if name.as_bytes() == DEFAULT => args.target.server_file().read_password()?,
@@ -48,7 +49,8 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         "the password is empty; give one, or leave --password out for a random one"
     );
 
-    let (state, health) = (admin.snapshot().await?.state, admin.health().await.ok());
+    let state = admin.snapshot().await?.state;
+    let health = admin.health().await.ok();
     let import = health.as_ref().and_then(|health| health.import(&state));
     if let Some(standby) = import.filter(|it| it.is_standby && !it.has_problem()) {
         bail!("the cluster is a standby, and has the users of {}: reset the password there", standby.origin);

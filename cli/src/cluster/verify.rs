@@ -32,7 +32,8 @@ pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     let admin = super::admin(target)?;
     let state = admin.snapshot().await?.state;
     admin.apply(&Command::BeginCheck(state.integrity.next_check(Env::real().clock.now_ms(), true))).await?;
-    let (progress, mut last) = (Transfer::new("reading", 0), (0, tokio::time::Instant::now()));
+    let progress = Transfer::new("reading", 0);
+    let mut last = (0, tokio::time::Instant::now());
     let groups = loop {
         tokio::time::sleep(POLL).await;
         let Overview { snapshot, health, members, metas } = Overview::of(&admin).await?;

@@ -178,7 +178,8 @@ fn cluster_at(to: String, login: Login, step: String) -> Cluster {
 }
 
 async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> anyhow::Result<Outcome> {
-    let (to, live) = (args.proxy.address()?, &args.live);
+    let to = args.proxy.address()?;
+    let live = &args.live;
     let mut cluster = cluster_at(to.clone(), args.proxy.login.clone(), step.to_owned());
     let status = if step == "status" { cluster.settled_status().await? } else { cluster.status().await? };
     ensure!(!status.is_standby(), live::machine::Refusal::IsStandby);
@@ -334,7 +335,8 @@ fn plan(
 
 /// Shows the progress until the cluster has caught up. The proxy goes on if this is interrupted.
 async fn watch(cluster: &mut Cluster, lags: impl Fn(&Status) -> bool) -> anyhow::Result<Status> {
-    let (mut progress, mut meter) = (Progress::new(false), Meter::default());
+    let mut progress = Progress::new(false);
+    let mut meter = Meter::default();
     loop {
         let status = cluster.status().await?;
         ensure!(status.is_unfinished(), "another command has ended the import: see `miraft import status`");

@@ -105,7 +105,8 @@ pub(super) async fn promote(args: &PromoteArgs) -> anyhow::Result<Outcome> {
 
 pub(super) async fn forget(args: &ForgetArgs) -> anyhow::Result<Outcome> {
     let mut cluster = client(&args.proxy, "forget", None)?;
-    let (status, mut regions) = (cluster.status().await?, cluster.regions().await?);
+    let status = cluster.status().await?;
+    let mut regions = cluster.regions().await?;
     regions.retain(|region| region.relation() != Relation::Forgotten);
     let origin = status.is_standby().then_some(&*status.notes.origin);
     let known = BTreeSet::from_iter(origin.into_iter().chain(regions.iter().map(Region::url)));

@@ -211,7 +211,9 @@ pub(super) struct Meter(Option<(Instant, bool, u64)>);
 
 impl Meter {
     pub fn show(&mut self, status: &Status, progress: &mut Progress) {
-        let (is_copied, copied, expected) = (status.is_copied(), status.notes.copied, status.notes.expected);
+        let is_copied = status.is_copied();
+        let copied = status.notes.copied;
+        let expected = status.notes.expected;
         let left = if is_copied { status.behind() } else { expected.saturating_sub(copied) };
         if self.0.is_some_and(|(at, ..)| at.elapsed() < LINE_INTERVAL) {
             return;

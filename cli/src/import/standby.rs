@@ -163,7 +163,8 @@ fn pem_text(pem: &[u8]) -> anyhow::Result<String> {
 }
 
 async fn follow(args: &FollowArgs) -> anyhow::Result<Outcome> {
-    let (env, plan) = (Env::real(), plan(&address(&args.url)?, &args.proxy, &args.tls)?);
+    let env = Env::real();
+    let plan = plan(&address(&args.url)?, &args.proxy, &args.tls)?;
     let mut cluster = client(&args.proxy, "follow", Some(&plan))?;
     let route = Route {
         url: plan.origin.clone(),
@@ -192,8 +193,10 @@ async fn follow(args: &FollowArgs) -> anyhow::Result<Outcome> {
 
 /// Shows the progress until the standby has caught up since this call. The proxies go on if this is interrupted.
 async fn until_current(cluster: &mut Cluster, origin: &mut Cluster) -> anyhow::Result<Status> {
-    let (mut progress, mut meter) = (Progress::new(false), Meter::default());
-    let (since_ms, mut alive_at) = (cluster.status().await?.time_ms, Instant::now());
+    let mut progress = Progress::new(false);
+    let mut meter = Meter::default();
+    let since_ms = cluster.status().await?.time_ms;
+    let mut alive_at = Instant::now();
     loop {
         let status = cluster.status().await?;
         ensure!(status.is_standby(), "another command has promoted the standby");
@@ -240,8 +243,10 @@ async fn status(args: &StatusArgs) -> anyhow::Result<Outcome> {
 }
 
 fn show(status: &Status, as_json: bool) -> Outcome {
-    let (origin, problem) = (&status.notes.origin, status.problem().filter(|_| status.is_standby()));
-    let (copied, expected) = (status.notes.copied, status.notes.expected);
+    let origin = &status.notes.origin;
+    let problem = status.problem().filter(|_| status.is_standby());
+    let copied = status.notes.copied;
+    let expected = status.notes.expected;
     let (phase, text) = match status.lag_ms() {
         _ if !status.is_standby() => ("none", "the cluster is no standby".to_owned()),
         Some(lag) if status.is_copied() => (
@@ -276,7 +281,8 @@ fn show(status: &Status, as_json: bool) -> Outcome {
 }
 
 async fn switch(args: &SwitchArgs) -> anyhow::Result<Outcome> {
-    let (env, login) = (Env::real(), &args.proxy.login);
+    let env = Env::real();
+    let login = &args.proxy.login;
     let named = args.url.as_deref().map(address).transpose()?;
     let mut cluster = client(&args.proxy, "switch", None)?;
     let status = cluster.status().await?;

@@ -229,7 +229,8 @@ pub(super) mod tests {
         std::fs::create_dir_all(server.join("meta/log")).unwrap();
         std::fs::create_dir_all(server.join("storage/log")).unwrap();
         std::fs::write(server.join("storage/identity.json"), "{}").unwrap();
-        let (meta, storage) = (server.join("meta"), server.join("storage"));
+        let meta = server.join("meta");
+        let storage = server.join("storage");
         let expected = vec![(Role::Meta, meta), (Role::Storage, storage.clone())];
         assert_eq!(node_directories(&[server]).unwrap(), expected);
         assert_eq!(node_directories(&[storage]).unwrap(), expected[1..]);

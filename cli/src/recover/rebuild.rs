@@ -20,7 +20,8 @@ pub(super) type Best<'a> = (StoreId, &'a StoredGroup);
 
 /// Returns true if `meta` places the copy where it is, and has nothing older than the copy has.
 pub(super) fn fits(meta: &Content, (store, copy): Best<'_>) -> bool {
-    let (state, assigned) = (&meta.state, &copy.assigned);
+    let state = &meta.state;
+    let assigned = &copy.assigned;
     let replica = Replica { id: ReplicaId(copy.replica), store };
     state.groups.get(&GroupId(copy.group)).is_some_and(|group| group.replicas.contains(&replica))
         && state.stores.get(&store).is_some_and(StorageNode::is_member)

@@ -14,9 +14,13 @@ use super::Node;
 const PARTS_MAX: usize = 8;
 
 pub(super) fn of(nodes: &BTreeMap<Node, Figures>, state: &ClusterState, time_ms: u64) -> Breakdown {
-    let (mut machines, mut commands, mut errors, mut processes) =
-        (Vec::new(), Vec::new(), Vec::new(), BTreeMap::new());
-    let (mut latencies, mut syncs, mut free) = (Vec::new(), Vec::new(), Vec::new());
+    let mut machines = Vec::new();
+    let mut commands = Vec::new();
+    let mut errors = Vec::new();
+    let mut processes = BTreeMap::new();
+    let mut latencies = Vec::new();
+    let mut syncs = Vec::new();
+    let mut free = Vec::new();
     for (node, figures) in nodes {
         let per_s = |count: u64| count as f64 * 1000.0 / figures.elapsed_ms.max(1) as f64;
         let host = match node {

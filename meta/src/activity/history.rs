@@ -26,7 +26,8 @@ pub struct Sizes {
 pub fn sample_of(nodes: impl IntoIterator<Item = Figures>, sizes: Sizes, time_ms: u64) -> Sample {
     let Sizes { keys, data_bytes, disk_used_bytes } = sizes;
     let mut sample = Sample { time_ms, keys, data_bytes, disk_used_bytes, ..Sample::default() };
-    let (mut all, mut processes) = (Figures::default(), BTreeMap::new());
+    let mut all = Figures::default();
+    let mut processes = BTreeMap::new();
     for node in nodes {
         let per_s = |count: u64| count as f64 * 1000.0 / node.elapsed_ms.max(1) as f64;
         sample.commands_per_s += per_s(node.commands);

@@ -113,7 +113,8 @@ impl Activity {
             activity_report::Node::Store(store) => (Node::Store(StoreId(store.store_id)), Some(store)),
             activity_report::Node::ProxyId(id) => (Node::Proxy(ProxyId::parse(&id)?), None),
         };
-        let (name, figures) = (node.name(state)?, report.figures?);
+        let name = node.name(state)?;
+        let figures = report.figures?;
         store.iter().for_each(|store| self.note_leaders(store, state, now_ms));
         for survey in report.surveys.into_iter().filter(|it| state.groups.contains_key(&GroupId(it.group))) {
             if self.surveys.get(&GroupId(survey.group)).is_none_or(|known| survey.replaces(known)) {

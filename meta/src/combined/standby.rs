@@ -64,7 +64,8 @@ pub(super) async fn run(
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
     let address = daemon::env::advertised(&options.advertise, listener.local_addr()?)?;
     let identity = Identity { id: new_id(&*env.entropy), address, ..Identity::default() };
-    let (peers, readiness) = (options.unnumbered_peers(), Readiness::default());
+    let peers = options.unnumbered_peers();
+    let readiness = Readiness::default();
     let shown = env.show(Role::Meta, Default::default(), &readiness);
     if let Some(addr) = &options.http_listen {
         let client = MetaClient::new(env.clone(), vec![identity.address.clone()]);

@@ -72,7 +72,8 @@ impl SelfNumberedNode {
         if self.identity.has_joined {
             return resume(consensus, env, &self.identity.address).await;
         }
-        let (mut enough_since, mut reminder) = (None, Reminder::default());
+        let mut enough_since = None;
+        let mut reminder = Reminder::default();
         while !consensus.view().voters.contains(&self.identity.id) {
             let found = self.survey(consensus, env).await?;
             let is_enough = 2 * found.without_group.len() > consensus.peers.len();
@@ -110,7 +111,8 @@ impl SelfNumberedNode {
                 found.silent.push(addr);
                 continue;
             };
-            let (id, is_own) = (answer.view.own_id, addr == self.identity.address);
+            let id = answer.view.own_id;
+            let is_own = addr == self.identity.address;
             if is_own && id != self.identity.id {
                 bail!("another node answers at this node's address {addr}: check `advertise`");
             }

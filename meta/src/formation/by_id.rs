@@ -75,7 +75,8 @@ fn log_missing(reminder: &mut Reminder, others: &[&Member], logs: &[PeerLog]) {
         let found = others.iter().zip(logs).filter(move |(_, log)| **log == wanted);
         found.map(|(member, _)| member.addr.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let (silent, other_group) = (at(PeerLog::Unknown), at(PeerLog::OtherGroup));
+    let silent = at(PeerLog::Unknown);
+    let other_group = at(PeerLog::OtherGroup);
     if silent.is_empty() && other_group.is_empty() || !reminder.is_due() {
         return;
     }

@@ -52,7 +52,8 @@ pub(crate) fn store(path: &Path, format: u32, json: &[u8]) -> io::Result<()> {
 }
 
 fn header(format: u32, json: &[u8]) -> String {
-    let (number, mut checksum) = (format + 1, crc32fast::Hasher::new());
+    let number = format + 1;
+    let mut checksum = crc32fast::Hasher::new();
     if Format(format).allows(Feature::CheckedHeader) {
         checksum.update(&number.to_le_bytes());
     }
@@ -61,7 +62,8 @@ fn header(format: u32, json: &[u8]) -> String {
 }
 
 fn newer(path: &Path, format: u32) -> io::Error {
-    let (path, needed) = (path.display(), topology::version_for(format));
+    let path = path.display();
+    let needed = topology::version_for(format);
     io::Error::other(format!(
         "checkpoint {path} is of a newer version: start this node with {needed}, which reads format {format}"
     ))

@@ -111,7 +111,8 @@ impl Contacts {
 
     /// Queries the meta addresses in rounds, for as long as the server runs.
     pub async fn run(&self, env: &Env) -> Infallible {
-        let (started, mut channels) = (Instant::now(), BTreeMap::new());
+        let started = Instant::now();
+        let mut channels = BTreeMap::new();
         loop {
             let survey = self.survey(env, &mut channels).await;
             if let Some((_, leader)) = survey.leader() {
@@ -126,7 +127,9 @@ impl Contacts {
 
     /// Queries each address once. Keeps in `channels` the connections over which a reply came.
     async fn survey(&self, env: &Env, channels: &mut BTreeMap<String, Channel>) -> Survey {
-        let (begun, cluster, last) = (Some(Instant::now()), self.own_cluster(), self.latest());
+        let begun = Some(Instant::now());
+        let cluster = self.own_cluster();
+        let last = self.latest();
         let (remembered, hints) = {
             let known = self.known.lock();
             (known.members.clone(), known.hints.clone())
@@ -171,7 +174,8 @@ impl Contacts {
 
     /// Waits for a round of queries that begins after this call.
     pub(crate) async fn next(&self) -> Arc<Survey> {
-        let (now, mut surveys) = (Instant::now(), self.surveys.subscribe());
+        let now = Instant::now();
+        let mut surveys = self.surveys.subscribe();
         let survey = surveys.wait_for(|survey| survey.begun >= Some(now)).await;
         survey.expect("this value holds the sender").clone()
     }

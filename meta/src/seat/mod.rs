@@ -80,11 +80,13 @@ impl Seat {
             Entry::Resume => formation::resume(consensus, env, &identity.address).await?,
             Entry::Join => {}
         }
-        let (started, mut reminder) = (Instant::now(), Reminder::default());
+        let started = Instant::now();
+        let mut reminder = Reminder::default();
         let mut offer = Offer::new(&self.server, env, options, &identity);
         loop {
             // The node's own view is taken first, so that the leader's is not older.
-            let (own, history_id) = (consensus.members(), consensus.history_id());
+            let own = consensus.members();
+            let history_id = consensus.history_id();
             if own.members.is_empty() && started.elapsed() >= FIRST_ENTRY_TIMEOUT {
                 return Err(Stale.into());
             }

@@ -88,7 +88,8 @@ impl Seats {
         let mut leaderships = self.core.leadership.subscribe();
         while let Ok(Some(begun)) = leaderships.wait_for(Option::is_some).await.map(|leadership| *leadership)
         {
-            let (mut watch, mut reminder) = (Watch::new(), Reminder::default());
+            let mut watch = Watch::new();
+            let mut reminder = Reminder::default();
             while begun.is_same(&self.core.leadership()) {
                 let situation = Situation { replace_after, ..watch.complete(self.situation()) };
                 match situation.next_change() {
@@ -166,7 +167,8 @@ impl Watch {
 
     /// Adds to `situation` for how long its members have been silent and its voters unchanged.
     fn complete(&mut self, situation: Situation) -> Situation {
-        let (view, now) = (&situation.view, Instant::now());
+        let view = &situation.view;
+        let now = Instant::now();
         let silent = view.members.keys().filter(|id| !view.answering.contains(id));
         self.silent_since =
             silent.map(|id| (*id, self.silent_since.get(id).copied().unwrap_or(now))).collect();

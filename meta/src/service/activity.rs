@@ -42,7 +42,8 @@ impl Activity for Service {
             leads.then(|| self.health()).filter(|health| ::admin::Health::from(health.clone()).is_settled());
         let of_heartbeats =
             of_heartbeats.map(|health| (health, self.core.tracker.lock().present_leaders(Instant::now())));
-        let (members, moves) = (Some(self.core.consensus.members()), self.moves().moves);
+        let members = Some(self.core.consensus.members());
+        let moves = self.moves().moves;
         let mut activity = self.core.activity.lock();
         if watches {
             activity.watch();
@@ -75,7 +76,8 @@ impl Service {
     }
 
     async fn longest_history(&self) -> Option<ClusterActivity> {
-        let (env, consensus) = (&self.core.env, &self.core.consensus);
+        let env = &self.core.env;
+        let consensus = &self.core.consensus;
         let others = consensus.members().members.into_iter().filter(|member| member.id != consensus.id);
         let calls = others.map(async |member| {
             let client = ActivityClient::new(grpc::meta_channel(env, &member.addr).ok()?);

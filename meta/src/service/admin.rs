@@ -158,7 +158,8 @@ impl MetaAdmin for Service {
         }
         let published = self.core.states.borrow().clone();
         let leaders = self.core.tracker.lock().present_leaders(Instant::now());
-        let (state, version) = (published.json(), published.state.version.0);
+        let state = published.json();
+        let version = published.state.version.0;
         Ok(Response::new(GetStateResponse { state, version, leaders }))
     }
 
@@ -232,7 +233,8 @@ impl MetaAdmin for Service {
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let (caller, request) = (Caller::of(&request), request.into_inner());
+        let caller = Caller::of(&request);
+        let request = request.into_inner();
         self.leadership()?;
         let wait = match request.timeout_ms {
             0 => self.core.apply_timeout,
@@ -288,10 +290,12 @@ impl Service {
     /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
     /// topology.
     async fn apply_proposal(&self, proposal: Proposal, wait: Duration) -> Result<ApplyResponse, Status> {
-        let (leadership, deadline) = (self.leadership()?, Instant::now() + wait);
+        let leadership = self.leadership()?;
+        let deadline = Instant::now() + wait;
         let proposal = Proposal { silent: self.core.silent_stores(), ..proposal };
         let published = self.core.states.borrow().clone();
-        let (state, command) = (&published.state, &proposal.command);
+        let state = &published.state;
+        let command = &proposal.command;
         let refusal = waits_for_format(state, command).map(|refused| refused.to_string());
         if let Some(error) = refusal.or_else(|| standby::refusal(state, command, || self.health().into())) {
             let version = state.version.0;

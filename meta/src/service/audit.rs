@@ -42,7 +42,8 @@ struct Inner {
 
 impl AuditService {
     pub fn new(core: Arc<Core>, meta: MetaClient, options: &Options) -> Self {
-        let (dir, class_bytes) = (options.data_dir.join(DIRECTORY), options.audit_bytes);
+        let dir = options.data_dir.join(DIRECTORY);
+        let class_bytes = options.audit_bytes;
         Self(Arc::new(Inner {
             core,
             meta,
@@ -84,10 +85,12 @@ impl AuditService {
 
     /// Sends records to the other nodes. Returns true as soon as a majority has them, and false once the rest has failed.
     async fn spread(&self, records: &[Record]) -> bool {
-        let (others, lines) = (self.others(), Vec::from_iter(records.iter().map(Record::line)));
+        let others = self.others();
+        let lines = Vec::from_iter(records.iter().map(Record::line));
         let channels = others.iter().filter_map(|address| self.0.meta.channel_to(address).ok());
         let copies = FuturesUnordered::from_iter(channels.map(|channel| {
-            let (request, mut client) = (AuditRecords { lines: lines.clone() }, AuditClient::new(channel));
+            let request = AuditRecords { lines: lines.clone() };
+            let mut client = AuditClient::new(channel);
             let copy = async move {
                 loop {
                     match client.copy(request.clone()).await {

@@ -170,7 +170,8 @@ pub(super) fn configure(request: ClusterSettings) -> Planned {
 
 pub(super) fn set_user(state: &ClusterState, SetUserRequest { name, rules }: SetUserRequest) -> Planned {
     ensure!(!name.is_empty() && !acl::has_spaces(name.as_bytes()), "name: give one without spaces");
-    let (mut user, words) = (User::new(Channels::None), Vec::from_iter(rules.iter().map(String::as_bytes)));
+    let mut user = User::new(Channels::None);
+    let words = Vec::from_iter(rules.iter().map(String::as_bytes));
     // The parser's message would quote the rule, which may be a password.
     user.set(&words, Channels::None)
         .map_err(|_| anyhow!("rules: one is not valid; ACL SETUSER tells which"))?;

@@ -71,7 +71,8 @@ impl Edits {
     }
 
     fn compare_settings(&mut self, baseline: &Baseline<'_>, now: &[Setting]) {
-        let (state, mut settings) = (baseline.state, Vec::new());
+        let state = baseline.state;
+        let mut settings = Vec::new();
         let defaults = Settings::default()
             .to_list()
             .into_iter()
@@ -80,7 +81,8 @@ impl Edits {
             let name = default.show().0;
             let find =
                 |settings: &[Setting]| settings.iter().copied().find(|setting| setting.show().0 == name);
-            let (before, configured) = (find(&baseline.before.settings), find(now));
+            let before = find(&baseline.before.settings);
+            let configured = find(now);
             let wanted = configured.unwrap_or(default);
             let is_covered = matches!(wanted, Setting::Databases(count) if count < state.settings.databases);
             if before == configured || is_covered || state.has_setting(wanted) {
@@ -114,7 +116,8 @@ impl Edits {
     }
 
     fn compare_users(&mut self, baseline: &Baseline<'_>, now: BTreeMap<String, User>) {
-        let (stored, mut rules) = (&baseline.state.users, BTreeMap::new());
+        let stored = &baseline.state.users;
+        let mut rules = BTreeMap::new();
         let in_force = |name: &String| User::from_state(&stored.by_name.get(name)?.rules);
         for (name, before) in baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name)) {
             let Some(user) = in_force(name).filter(|user| !is_implied(name, user)) else {
@@ -132,8 +135,8 @@ impl Edits {
         }
         for (name, configured) in now {
             let unwritten = (name.as_bytes() == DEFAULT).then(|| checksums(&User::unrestricted()));
-            let (before, sums) =
-                (baseline.before.users.get(&name).copied().or(unwritten), checksums(&configured));
+            let before = baseline.before.users.get(&name).copied().or(unwritten);
+            let sums = checksums(&configured);
             let wanted = match before.zip(in_force(&name)) {
                 _ if before == Some(sums) => continue,
                 // A new password gives no rights back that a command has taken.

@@ -8,7 +8,8 @@ use super::Service;
 impl Service {
     pub(super) fn health(&self) -> GetHealthResponse {
         let published = self.core.states.borrow().clone();
-        let (now, clock_ms) = (Instant::now(), self.core.env.clock.now_ms());
+        let now = Instant::now();
+        let clock_ms = self.core.env.clock.now_ms();
         let members = self.core.consensus.member_ids();
         let leads_for_ms = self
             .core

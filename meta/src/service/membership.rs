@@ -30,7 +30,8 @@ impl Service {
 
     pub(super) fn members_response(&self) -> Response<MembersResponse> {
         let consensus = &self.core.consensus;
-        let (view, history_id) = (consensus.members(), consensus.history_id());
+        let view = consensus.members();
+        let history_id = consensus.history_id();
         peers::encode_reply(PeerReply { view, history_id, process: Some(consensus.process) })
     }
 

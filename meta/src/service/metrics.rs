@@ -90,7 +90,8 @@ fn encode_sample(encoder: &mut DescriptorEncoder<'_>, now: Sample) -> fmt::Resul
 }
 
 fn encode_keys(encoder: &mut DescriptorEncoder<'_>, activity: ClusterActivity) -> fmt::Result {
-    let (hot, survey) = (activity.hot_keys.iter().map(|hot| hot.rate), activity.survey.unwrap_or_default());
+    let hot = activity.hot_keys.iter().map(|hot| hot.rate);
+    let survey = activity.survey.unwrap_or_default();
     gauge(encoder, "hot_key_commands_per_second", "Commands on the most used keys", ranked(hot))?;
     let borrowed = activity.borrowed_keys.iter().map(|key| key.rate);
     gauge(encoder, "borrowed_key_loans_per_second", "Loans of the most borrowed keys", ranked(borrowed))?;

@@ -64,7 +64,8 @@ impl Service {
         wish: Wish,
         options: Option<PlanOptions>,
     ) -> Result<Response<MovePlan>, Status> {
-        let (leadership, options) = (self.leadership()?, options.unwrap_or_default());
+        let leadership = self.leadership()?;
+        let options = options.unwrap_or_default();
         check_operation(&options.operation_id)?;
         let published = self.core.states.borrow().clone();
         let (state, facts) = (&published.state, self.core.tracker.lock().move_facts(Instant::now()));
@@ -146,7 +147,8 @@ impl Service {
                 MovePhase::Requested => Phase::Waiting,
                 MovePhase::Started => Phase::Copying,
             };
-            let (source, target) = (listed.source, Destination::Group(listed.target));
+            let source = listed.source;
+            let target = Destination::Group(listed.target);
             let estimate =
                 planned(state, &facts, &RequestedMove { source, target, slots: listed.slots.clone() });
             let progress = tracker.move_progress(listed, now).unwrap_or_default();

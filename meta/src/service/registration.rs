@@ -34,7 +34,8 @@ impl Meta for Service {
         }
         let cluster_id = self.check_cluster(&request.cluster_id)?;
         self.check_format("storage node", request.format)?;
-        let (name, rpc_addr) = (request.name, request.rpc_addr);
+        let name = request.name;
+        let rpc_addr = request.rpc_addr;
         self.check_store_is_free(store, &name, &rpc_addr)?;
         let start =
             Start { number: request.start_number, id: request.start_id, previous: request.previous_start_id };
@@ -75,8 +76,8 @@ impl Meta for Service {
         if published.state.is_too_old() {
             return Err(Status::unavailable(Refused::TooOld.to_string()));
         }
-        let (is_forgotten, known) =
-            (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
+        let is_forgotten = published.state.forgotten.contains(&proxy);
+        let known = published.state.proxies.get(&proxy);
         let Edits { commands, record, notices } = match details.as_ref().zip(request.configured.as_ref()) {
             Some((details, users)) => Edits::of(&published.state, &proxy, &details.settings, users)
                 .ok_or_else(|| invalid("configured: the rules of a user are malformed"))?,
@@ -115,7 +116,8 @@ impl Meta for Service {
         &self,
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (caller, mut heartbeats) = (Caller::of(&request), request.into_inner());
+        let caller = Caller::of(&request);
+        let mut heartbeats = request.into_inner();
         let leadership = self.leadership()?;
         let first = heartbeats.message().await?.ok_or_else(|| Status::invalid_argument("no heartbeat"))?;
         let peer = Peer::of(&first).ok_or_else(|| Status::invalid_argument("the heartbeat names no node"))?;

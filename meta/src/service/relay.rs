@@ -115,7 +115,8 @@ impl Round {
     }
 
     async fn run(mut self, mut answers: mpsc::Receiver<RelayAnswer>) -> Option<()> {
-        let (deadline, mut is_complete) = (Instant::now() + ANSWER_TIMEOUT, false);
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let mut is_complete = false;
         while !self.caller.is_closed() && (!is_complete || self.request.is_endless) {
             for proxy in self.order().into_iter().filter(|_| is_complete) {
                 self.tell(proxy, Some(Outcome::Silence(Silence::Absent.into()))).await?;
@@ -171,7 +172,8 @@ impl Relay for RelayService {
         links.lock().attendees.insert(link, (first.proxy_id.clone(), orders));
         tokio::spawn(async move {
             while let Ok(Some(answer)) = answers.message().await {
-                let (id, answer) = (answer.order, RelayAnswer { proxy_id: first.proxy_id.clone(), ..answer });
+                let id = answer.order;
+                let answer = RelayAnswer { proxy_id: first.proxy_id.clone(), ..answer };
                 let orders = &mut links.lock().orders;
                 // A caller that reads too slowly loses its stream, and holds up no other.
                 if orders.get(&id).is_some_and(|order| order.try_send(answer).is_err()) {
@@ -192,7 +194,9 @@ impl Relay for RelayService {
         if links.orders.len() >= ORDERS_MAX {
             return Err(Status::resource_exhausted("too many commands for all servers are under way"));
         }
-        let (id, relay, request) = (links.next_id(), self.clone(), request.into_inner());
+        let id = links.next_id();
+        let relay = self.clone();
+        let request = request.into_inner();
         links.orders.insert(id, answers);
         drop(links);
         let round = Round { relay, id, request, caller, ordered: BTreeMap::new(), told: BTreeSet::new() };

@@ -83,7 +83,8 @@ impl WatchSession {
         if !peer.is_known(&states.borrow().state) {
             return Err(unknown_peer());
         }
-        let (hints, leaderships) = (core.hints.subscribe(), core.leadership.subscribe());
+        let hints = core.hints.subscribe();
+        let leaderships = core.leadership.subscribe();
         let rosters = core.consensus.rosters.clone();
         let libraries = matches!(peer, Peer::Store(_)).then(|| core.libraries.clone());
         let arrivals = Arrivals::default();

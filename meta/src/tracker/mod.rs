@@ -138,7 +138,8 @@ impl Tracker {
     /// heartbeat after which a store counts as unhealthy.
     pub fn new(lease: Duration, silence: Duration) -> Self {
         let (stores, proxies, leaders, libraries, meta_formats) = Default::default();
-        let (rebuild_after, begun) = (Duration::MAX, None);
+        let rebuild_after = Duration::MAX;
+        let begun = None;
         Self {
             lease,
             silence,
@@ -287,7 +288,8 @@ impl Tracker {
     }
 
     fn record_store(&mut self, store: StoreId, heartbeat: &Heartbeat, now: Instant) -> HeartbeatChanges {
-        let (acked, reports) = (Version(heartbeat.acked_version), &heartbeat.replicas);
+        let acked = Version(heartbeat.acked_version);
+        let reports = &heartbeat.replicas;
         let track = self.stores.entry(store).or_default();
         track.format = heartbeat.format;
         let liveness = !track.is_fresh(now, self.silence);

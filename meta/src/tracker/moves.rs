@@ -36,7 +36,8 @@ impl Retired {
 }
 
 pub(super) fn report_of(report: &SlotsReport) -> MoveReport {
-    let (started, stage) = (Version(report.move_started), MoveStage::from_number(report.move_stage));
+    let started = Version(report.move_started);
+    let stage = MoveStage::from_number(report.move_stage);
     MoveReport { started, stage, reason: report.move_reason.clone() }
 }
 

@@ -42,7 +42,8 @@ pub fn of_write<'a>(settings: &Settings, keys: impl Iterator<Item = &'a [u8]>) -
 /// Returns the details of an administrative command, or `None` if this form of it only reads.
 pub fn of_administrative(settings: &Settings, spec: &Spec, args: &[&[u8]]) -> Option<String> {
     let args = args.get(usize::from(spec.name() != spec.full_name)..).unwrap_or_default();
-    let (first, words) = (args.first().copied().unwrap_or_default(), args.iter().copied());
+    let first = args.first().copied().unwrap_or_default();
+    let words = args.iter().copied();
     Some(match spec.id {
         Id::AclLog if !is_any(first, "RESET") => return None,
         Id::MiraftChanges if is_any(first, "CURSOR") => return None,

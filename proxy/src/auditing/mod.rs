@@ -125,7 +125,8 @@ fn submit(shared: &Shared, client: &Arc<ClientInfo>, record: Record) {
     let is_awaited = record.class == Class::Admin && shared.audit.is_started();
     shared.audit.record(record);
     if is_awaited {
-        let (stored, client) = (shared.audit.stored(), client.clone());
+        let stored = shared.audit.stored();
+        let client = client.clone();
         client.unstored_records.fetch_add(1, Relaxed);
         tokio::spawn(async move {
             stored.await;

@@ -96,7 +96,8 @@ pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users>
     if is_first {
         warn_of_other_users(shared, users);
     }
-    let (name, hashes) = (acl::latin1(DEFAULT), shared.users.configured_passwords());
+    let name = acl::latin1(DEFAULT);
+    let hashes = shared.users.configured_passwords();
     let stored = users.by_name.get(&name).and_then(|user| User::from_state(&user.rules));
     let Some(mut default) = stored.filter(|_| !hashes.is_empty()) else {
         *shared.users.configured_password.lock() = Settled;

@@ -55,7 +55,8 @@ fn remove(client: &ClientInfo) {
 
 /// Returns true if a way to log in as the user was removed: a password, `nopass`, or the user was disabled.
 pub fn has_lost_login(before: &Account, now: &Account) -> bool {
-    let (before, now) = (&before.user, &now.user);
+    let before = &before.user;
+    let now = &now.user;
     let loses_password = || before.passwords().any(|old| !now.passwords().any(|new| new == old));
     before.enabled && !now.enabled || !now.nopass && (before.nopass || loses_password())
 }

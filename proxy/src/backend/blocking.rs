@@ -114,7 +114,8 @@ pub(super) struct LoneCommand {
 
 impl LoneCommand {
     pub fn new(driver: Rc<Driver>, owner: Owner, writes: bool) -> Self {
-        let (session, seq) = (driver.env.entropy.next_u64(), Seq::from(writes));
+        let session = driver.env.entropy.next_u64();
+        let seq = Seq::from(writes);
         let backoff = Backoff::new(RETRY_DELAYS);
         Self {
             driver,

@@ -160,7 +160,8 @@ impl Driver {
         if batches.is_empty() {
             return None;
         }
-        let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.script_events.wants_calls());
+        let limits = (self.hooks.encoding_limits)();
+        let shows_calls = self.hooks.script_events.wants_calls();
         let audited_keys = self.hooks.script_events.audited_keys();
         for batch in &mut batches {
             batch.limits.clone_from(&limits);

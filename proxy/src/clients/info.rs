@@ -345,7 +345,8 @@ impl ClientInfo {
         let seconds = |since: u64| now_ms.saturating_sub(since) / 1000;
         let output = self.buffers.output_bytes.load(Relaxed) + self.buffers.message_bytes.load(Relaxed);
         let query = self.buffers.query_bytes.load(Relaxed);
-        let (commands, reads) = (self.traffic.commands.load(Relaxed), self.traffic.reads.load(Relaxed));
+        let commands = self.traffic.commands.load(Relaxed);
+        let reads = self.traffic.reads.load(Relaxed);
         let answered = commands.saturating_sub(self.buffers.pending.load(Relaxed) as u64);
         let executed = answered + self.traffic.script_calls.load(Relaxed);
         let mut line = String::with_capacity(400);

@@ -87,7 +87,8 @@ fn ranges(bounds: &[&[u8]], name: &str) -> Result<SlotSet, Reply> {
     }
     let mut named = Vec::new();
     for [first, last] in pairs {
-        let (first, last) = (slot(first)?.number(), slot(last)?.number());
+        let first = slot(first)?.number();
+        let last = slot(last)?.number();
         if first > last {
             let text = format!("start slot number {first} is greater than end slot number {last}");
             return Err(error(text));

@@ -222,7 +222,8 @@ impl Cluster {
         let change =
             |moved: &Move| Change::MoveSlots { slots: moved.ranges.slots(), node: moved.target.clone() };
         let replies = self.change(moves.iter().map(change).collect()).await?;
-        let (mut outcome, ended_ms) = (Ok(String::new()), self.env.clock.now_ms());
+        let mut outcome = Ok(String::new());
+        let ended_ms = self.env.clock.now_ms();
         // Iterate in reverse, so that the first move ends up at the front of the history.
         for (moved, reply) in moves.into_iter().zip(replies).rev() {
             if let Reply::Error(_) = reply {
@@ -267,7 +268,8 @@ fn moves_from(view: &View<'_>, me: &Proxy, exports: Vec<Export>) -> Result<Vec<M
         if target.myself {
             return refuse("Target node can not be this node.");
         }
-        let (source, target) = (myself.id.to_string(), target.id.to_string());
+        let source = myself.id.to_string();
+        let target = target.id.to_string();
         moves.push(Move { ranges, source, target, imports: false });
     }
     Ok(moves)

@@ -252,7 +252,8 @@ impl Cluster {
     /// because they also notice by themselves.
     pub async fn withdraw(&self) {
         let Some(routes) = self.topologies.fresh() else { return };
-        let (state, proxy) = (&routes.state, self.myself.id.clone());
+        let state = &routes.state;
+        let proxy = self.myself.id.clone();
         let has_others = state.proxies.iter().any(|(id, other)| *id != proxy && other.is_available());
         if let Some(own) = state.proxies.get(&proxy).filter(|_| has_others) {
             let command = Command::ProxyStopping { proxy, incarnation: own.incarnation };
@@ -287,7 +288,8 @@ impl Cluster {
 
     /// Asks for a copy of the cluster, and returns the id of the request once every proxy knows of it.
     pub async fn request_backup(&self) -> Result<u64, Reply> {
-        let (id, time_ms) = (self.env.entropy.next_u64(), self.env.clock.now_ms());
+        let id = self.env.entropy.next_u64();
+        let time_ms = self.env.clock.now_ms();
         let request = BackupRequest { id, name: String::new(), time_ms };
         let version = self.meta.set(&Command::RequestBackup(request)).await?;
         // Meta does not wait for a proxy whose lease has ended.
@@ -509,7 +511,8 @@ fn count_keys(number: &[u8]) -> Result<SlotQuery, Reply> {
 }
 
 fn get_keys(number: &[u8], count: &[u8]) -> Result<SlotQuery, Reply> {
-    let (number, count) = (integer(number)?, integer(count)?);
+    let number = integer(number)?;
+    let count = integer(count)?;
     match (slot(number), u64::try_from(count)) {
         (Some(slot), Ok(count)) => Ok(SlotQuery::GetKeysInSlot { slot, count }),
         _ => Err(Reply::error("ERR Invalid slot or number of keys")),

@@ -59,7 +59,8 @@ impl SentinelView {
         let realm = state.proxies.get(myself.0).map_or(0, |own| own.realm);
         let is_whole = state.announces_one_master();
         let plain_port = |proxy: &Proxy| {
-            let (plain, tls) = (proxy.details.plain_port, proxy.details.tls_port);
+            let plain = proxy.details.plain_port;
+            let tls = proxy.details.tls_port;
             let ports = if uses_tls { [tls, plain] } else { [plain, tls] };
             ports
                 .into_iter()

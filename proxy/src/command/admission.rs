@@ -152,7 +152,8 @@ pub fn paused_until(
         && no_writes.is_none()
         && let Some(script) = ScriptRef::called_by(spec, args)
     {
-        let (worker, caller) = (ctx.worker.clone(), ctx.caller());
+        let worker = ctx.worker.clone();
+        let caller = ctx.caller();
         ctx.conn.fetch_script_flag(async move { script.fetch_no_writes(&*worker.backend, caller).await });
     }
     Some(until_ms)

@@ -301,7 +301,8 @@ impl ClientContext {
     /// Removes all subscriptions of the client. No message is delivered to it afterwards.
     pub fn unsubscribe_all(&mut self) {
         self.session.subscriber = None;
-        let (info, shared) = (&self.conn.info, &self.worker.shared);
+        let info = &self.conn.info;
+        let shared = &self.worker.shared;
         if info.has_message_queue() {
             let subscriber = Subscriber::new(info.clone());
             shared.pubsub.leave(shared.now_ms(), &subscriber);

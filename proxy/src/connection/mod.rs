@@ -409,7 +409,8 @@ impl ReplyTarget for Connection {
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool {
         let bytes = result.unwrap_or_else(error_reply);
         self.end_waiting_noted(token, &bytes);
-        let (reply_bytes, error) = (bytes.len(), error_in(&bytes).map(Bytes::copy_from_slice));
+        let reply_bytes = bytes.len();
+        let error = error_in(&bytes).map(Bytes::copy_from_slice);
         let mut output = self.output.borrow_mut();
         let completed = output.complete(token, bytes);
         let wants_flush = output.wants_flush();

@@ -25,7 +25,8 @@ impl ClientContext {
     /// Notes the command that is being dispatched, if it gets a record.
     #[cold]
     pub(super) fn note_for_audit(&mut self, spec: &Spec, args: &[&[u8]]) {
-        let (shared, info) = (&self.worker.shared, &self.conn.info);
+        let shared = &self.worker.shared;
+        let info = &self.conn.info;
         let Some(record) = auditing::of_command(shared, info, self.session.db, spec, args) else { return };
         let is_data =
             spec.id == Id::MiraftImport && ["APPLY", "LOAD"].contains(&&record.details.to_uppercase()[..]);

@@ -15,7 +15,8 @@ impl ClientContext {
     /// Logs a new client in as the user that its certificate names. As in Redis, the client stays the default
     /// user if there is no such enabled user, and the ACL log records that.
     pub(super) fn log_in_by_certificate(&mut self, name: &str) {
-        let (shared, info) = (&self.worker.shared, &self.conn.info);
+        let shared = &self.worker.shared;
+        let info = &self.conn.info;
         // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
         let is_unverified = self.worker.cluster.is_cut_off();
         let has_succeeded = self.session.access.log_in_by_certificate(&shared.users, name.as_bytes());
@@ -40,7 +41,8 @@ impl ClientContext {
     /// access revoked.
     pub(super) fn refresh_user(&mut self) {
         self.follow_fast_users();
-        let (shared, info) = (&self.worker.shared, &self.conn.info);
+        let shared = &self.worker.shared;
+        let info = &self.conn.info;
         // Check the link before refreshing the users: if the proxy is in contact with meta now, the users
         // read next are current.
         let can_verify = info.login.is_unverified() && !self.worker.cluster.is_cut_off();
@@ -108,7 +110,8 @@ impl ClientContext {
     /// user is unrestricted or the command is no script.
     pub fn script_user(&self, spec: &Spec) -> Option<Bytes> {
         let is_script = matches!(spec.group_command(), Some(GroupCommand::Script(_)));
-        let (access, renames) = (&self.session.access, &self.worker.shared.settings.renames);
+        let access = &self.session.access;
+        let renames = &self.worker.shared.settings.renames;
         (is_script && (access.is_restricted || !renames.is_empty()))
             .then(|| access.account().for_scripts(renames))
     }

@@ -99,7 +99,8 @@ impl Export {
             group.ask(Step::KeepExpired(ExportSignal {})).await?;
         }
         let searches = request.keys && Survey::searches(request.wanted);
-        let (position, is_one_group) = (Cell::new(None), moment.groups.len() == 1);
+        let position = Cell::new(None);
+        let is_one_group = moment.groups.len() == 1;
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
                 Answer::Survey(survey) => {
@@ -177,7 +178,8 @@ impl Export {
         to.write(&start).await?;
         let mut file = File { frame, to, stall_timeout: self.request.stall_timeout, is_skipping: false };
         if self.request.keys {
-            let (version, groups) = (self.version(), &mut self.moment.groups);
+            let version = self.version();
+            let groups = &mut self.moment.groups;
             for group in groups.iter_mut() {
                 group.send(self.request.slots.as_ref().map_or(Step::CopyKeys(version), |slots| {
                     Step::CopySlots(ExportSlots { version, slots: slots.to_bytes().into() })

@@ -92,7 +92,8 @@ impl Blocking {
                 StopReason::Timeout => Reply::NullArray,
                 StopReason::Denied(denial) => {
                     let args = borrow_args(&request.args);
-                    let (shared, account) = (&conn.worker.shared, conn.info.login.account());
+                    let shared = &conn.worker.shared;
+                    let account = conn.info.login.account();
                     authorization::deny(
                         shared,
                         &conn.info,
@@ -123,7 +124,8 @@ pub enum StopReason {
 /// Resolves when a blocked command must be aborted: its user lost the permission, or its slot is no longer
 /// served here.
 fn until_refused(conn: Rc<Connection>, request: &Request) -> impl Future<Output = StopReason> + use<> {
-    let (spec, args) = (request.spec, request.args.clone());
+    let spec = request.spec;
+    let args = request.args.clone();
     async move {
         let args = borrow_args(&args);
         tokio::select! {

@@ -43,7 +43,8 @@ pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Mer
     let further = search::beside_flush(&*ctx.worker.backend, ctx.caller(), (call.spec.id, args), &parts);
     let mut sinks = fan_out(ctx, call, merge, vec![Positions::new(); parts.len() + further.iter().len()]);
     for (part, sink) in parts.iter().zip(&mut sinks) {
-        let (args, slots) = (part.args(args), Some(&part.slots));
+        let args = part.args(args);
+        let slots = Some(&part.slots);
         let command = Outgoing { slots, ..outgoing(ctx, Target::Group(part.group), &args, call.spec, 0) };
         ctx.worker.backend.submit(command, sink);
     }
@@ -62,7 +63,8 @@ pub fn forward_scan(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(step) => step,
         Err(refusal) => return ctx.reject(&refusal),
     };
-    let (backend, scope) = (ctx.worker.backend.clone(), ctx.scope(false));
+    let backend = ctx.worker.backend.clone();
+    let scope = ctx.scope(false);
     if scope.slot_ranges(&*backend, 0).next().is_none() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, Merge::Scan));
     }

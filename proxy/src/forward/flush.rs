@@ -45,7 +45,8 @@ pub fn await_flush_moment(ctx: &mut ClientContext, spec: &Spec) -> Option<Execut
         return None;
     }
     let databases = flushed_databases(ctx, spec);
-    let (conn, env) = (ctx.conn.clone(), ctx.worker.shared.env.clone());
+    let conn = ctx.conn.clone();
+    let env = ctx.worker.shared.env.clone();
     ctx.conn.pause_for(async move {
         // The moment has to contain the client's own earlier writes.
         while conn.has_pending_replies() {

@@ -155,7 +155,8 @@ fn outgoing<'a>(
         ctx.session.written.record(target);
     }
     let flags = flags | wire_flags | wire::flags(protocol) | scope::flags(keyspace, spec);
-    let (id, announced) = (spec.id as u16, scope::is_limited_to_announced(keyspace, spec));
+    let id = spec.id as u16;
+    let announced = scope::is_limited_to_announced(keyspace, spec);
     Outgoing { target, id, flags, db, args, write, writer, announced, slots: None, promise }
 }
 

@@ -109,11 +109,13 @@ fn repeats_commands(ctx: &ClientContext) -> bool {
 ///
 /// A refusal would not reach its program: it would read the slots, and repeat DBSIZE or KEYS at one master alone.
 fn expects_all_keys(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> bool {
-    let (session, worker) = (&ctx.session, &ctx.worker);
+    let session = &ctx.session;
+    let worker = &ctx.worker;
     if session.transaction.is_some() || !repeats_commands(ctx) {
         return false;
     }
-    let (readings, client) = (&worker.shared.readings, ClientKey::of(&ctx.conn.info));
+    let readings = &worker.shared.readings;
+    let client = ClientKey::of(&ctx.conn.info);
     if spec.id == Id::Scan
         && let Ok(cursor) = commands::args::cursor(args[0])
         && let Some(layout) = readings.layout_of_cursor(client, cursor)

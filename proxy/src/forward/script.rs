@@ -53,7 +53,8 @@ fn eval_sha(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(slot) => slot,
         Err(refusal) => return ctx.reply(&refusal),
     };
-    let (worker, target) = (ctx.worker.clone(), Target::Slot(slot));
+    let worker = ctx.worker.clone();
+    let target = Target::Slot(slot);
     let group = worker.backend.group_of(slot);
     let (Some(group), Some(digest)) = (group, digest(args[0])) else {
         return submit(ctx, target, args, call);

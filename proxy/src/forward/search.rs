@@ -55,7 +55,9 @@ pub fn forward_search(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
             .into_iter()
             .for_each(|group| ctx.session.written.record(Target::Group(group)));
     }
-    let (client, caller, args) = (SearchClient::of(ctx), ctx.caller(), copy_args(args));
+    let client = SearchClient::of(ctx);
+    let caller = ctx.caller();
+    let args = copy_args(args);
     ctx.reply_async(call, async move { client.execute(caller, call.spec, &borrow_args(&args)).await });
 }
 
@@ -104,7 +106,9 @@ impl SearchClient {
         args: &[&[u8]],
     ) -> Result<Reply, Reply> {
         let inquiry = inquiry(spec.id, args)?;
-        let (begun, limit, protocol) = (searcher.begun, searcher.limit(&inquiry), caller.protocol);
+        let begun = searcher.begun;
+        let limit = searcher.limit(&inquiry);
+        let protocol = caller.protocol;
         // An error of the query could tell something about the keys.
         if let Some(name) =
             inquiry.index().filter(|_| spec.id != Id::FtInfo && !self.may_use_all_keys(spec, args))

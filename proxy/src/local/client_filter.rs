@@ -78,8 +78,11 @@ pub fn select(asker: Asker<'_>, mut args: &[&[u8]], skips_me: bool) -> Result<Ve
 
 /// Checks the value of an option, and returns the option's test without its negation.
 fn test<'a>(asker: Asker<'_>, name: &str, is_negated: bool, value: &'a [u8]) -> Result<Test<'a>, Reply> {
-    let (shared, me, shown) = (&asker.worker.shared, asker.client, String::from_utf8_lossy(value));
-    let (now_ms, not) = (shared.now_ms(), if is_negated { "NOT-" } else { "" });
+    let shared = &asker.worker.shared;
+    let me = asker.client;
+    let shown = String::from_utf8_lossy(value);
+    let now_ms = shared.now_ms();
+    let not = if is_negated { "NOT-" } else { "" };
     let refused = |text: String| Reply::error(format!("ERR {text}"));
     let seconds_ms = |name: &str| match parse_i64(value) {
         Some(seconds @ 1..) => Ok(seconds.cast_unsigned().saturating_mul(1000)),

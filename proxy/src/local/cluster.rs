@@ -233,7 +233,8 @@ async fn query_slot(query: SlotQuery, backend: &dyn Submit, caller: Caller) -> R
             send_command(backend, caller, slot, Id::CountKeysInSlot, &[number.as_bytes()]).await
         }
         SlotQuery::GetKeysInSlot { slot, count } => {
-            let (number, count) = (slot.number().to_string(), count.to_string());
+            let number = slot.number().to_string();
+            let count = count.to_string();
             let args = [number.as_bytes(), count.as_bytes()];
             send_command(backend, caller, slot, Id::GetKeysInSlot, &args).await
         }

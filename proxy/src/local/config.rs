@@ -138,8 +138,8 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if !changed.is_cluster_wide() && !changed.pass_on(&ctx.worker) {
         return ctx.reply(&Reply::OK);
     }
-    let (conn, markers) =
-        (ctx.conn.clone(), import::role::markers(ctx).filter(|_| changed.password.is_some()));
+    let conn = ctx.conn.clone();
+    let markers = import::role::markers(ctx).filter(|_| changed.password.is_some());
     ctx.reply_async(call, async move {
         let Worker { shared, cluster, .. } = &*conn.worker;
         let apply = changed.apply_cluster_wide(&conn, call.spec);

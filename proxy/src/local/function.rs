@@ -119,7 +119,8 @@ pub struct FunctionExecutor {
 
 impl FunctionExecutor {
     pub fn of(ctx: &ClientContext) -> Self {
-        let (conn, backend) = (ctx.conn.clone(), ctx.worker.backend.clone());
+        let conn = ctx.conn.clone();
+        let backend = ctx.worker.backend.clone();
         let joins = ctx.session.keyspace == Keyspace::Announced;
         let markers = (ctx.session.wire_flags & wire::FLAG_IMPORT == 0).then(|| Groups::of(ctx));
         Self { conn, backend, caller: ctx.caller(), is_isolated: is_isolated(ctx), joins, markers }

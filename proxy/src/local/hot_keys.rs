@@ -22,7 +22,8 @@ fn between(text: &[u8], max: i64, error: &str) -> Result<u64, Reply> {
 }
 
 pub fn start(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let (shared, options) = (&ctx.worker.shared, parse(ctx, &args[1..])?);
+    let shared = &ctx.worker.shared;
+    let options = parse(ctx, &args[1..])?;
     match shared.stats.hot_keys.start(options, shared.env.clock.now_ms(), process_cpu_seconds()) {
         true => Ok(Reply::OK),
         false => refused("hotkey tracking session already in progress"),
@@ -110,8 +111,9 @@ pub fn reset(ctx: &ClientContext) -> Outcome {
 }
 
 pub fn get(ctx: &ClientContext) -> Reply {
-    let (now_ms, scope, cpu) =
-        (ctx.worker.shared.env.clock.now_ms(), ctx.scope(false), process_cpu_seconds());
+    let now_ms = ctx.worker.shared.env.clock.now_ms();
+    let scope = ctx.scope(false);
+    let cpu = process_cpu_seconds();
     let session = ctx.worker.shared.stats.hot_keys.session();
     let Some(session) = &*session else { return Reply::Null };
     let (Options { metrics, count, sample_ratio, slots, .. }, [all, selected, sampled]) =
@@ -127,8 +129,9 @@ pub fn get(ctx: &ClientContext) -> Reply {
         Reply::Array(keys.flat_map(|(key, usage)| [Reply::Bulk(key), int(usage[metric as usize])]).collect())
     };
     let cpu_ms = |at: usize| int(((cpu[at] - session.cpu_before[at]) * 1000.0) as u64);
-    let (has_slots, has_time, has_traffic) =
-        (slots.is_some(), metrics.contains(&Metric::Time), metrics.contains(&Metric::Traffic));
+    let has_slots = slots.is_some();
+    let has_time = metrics.contains(&Metric::Time);
+    let has_traffic = metrics.contains(&Metric::Traffic);
     let has_samples = has_slots && *sample_ratio > 1;
     let fields = [
         (true, "tracking-active", int(session.is_active(now_ms).into())),

@@ -79,7 +79,8 @@ fn draw_graph(event: &str, series: &Series, now_s: u64) -> String {
     const WIDTH: usize = 80;
     let samples: Vec<Sample> = series.samples().collect();
     let of = |pick: fn(u64, u64) -> u64| samples.iter().map(|s| s.latency_ms).reduce(pick).unwrap_or(0);
-    let (high, low) = (of(u64::max), of(u64::min));
+    let high = of(u64::max);
+    let low = of(u64::min);
     let worst = series.worst_ms;
     let mut text = format!("{event} - high {high} ms, low {low} ms (all time high {worst} ms)\n");
     text += &"-".repeat(WIDTH);

@@ -17,7 +17,8 @@ const SLOWLOG_SHOWN: usize = 10;
 
 pub fn time(ctx: &ClientContext) -> Reply {
     let now_us = ctx.worker.shared.env.clock.now_us();
-    let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
+    let seconds = now_us / 1_000_000;
+    let micros = now_us % 1_000_000;
     Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(micros.to_string())])
 }
 

@@ -182,7 +182,8 @@ impl PubsubContext {
             },
             Some(PubsubCommand::Unsubscribe(kind)) => self.unsubscribe(kind, args).resolve().await,
             Some(PubsubCommand::Publish(kind)) => {
-                let (topic, payload) = (Topic::new(kind, args[0]), Bytes::copy_from_slice(args[1]));
+                let topic = Topic::new(kind, args[0]);
+                let payload = Bytes::copy_from_slice(args[1]);
                 // The sender is dropped only when the process shuts down.
                 let outcome = self.hub().publish_once(self.now_ms(), topic, payload).await.unwrap_or(Ok(0));
                 outcome.map_or_else(Reply::from, |count| Reply::Int(count as i64))
@@ -196,7 +197,8 @@ impl PubsubContext {
     /// otherwise those of the whole cluster.
     async fn query(&self, query: Query, args: &[&[u8]]) -> Reply {
         let shared = &self.conn.worker.shared;
-        let (hub, cluster) = (&shared.pubsub, Introspection(shared));
+        let hub = &shared.pubsub;
+        let cluster = Introspection(shared);
         let is_node = self.keyspace == Keyspace::Announced;
         let result = match query {
             Query::Names(_) if args.len() > 2 => return super::too_many_args("pubsub", args),
@@ -244,7 +246,8 @@ impl PubsubContext {
     /// Unsubscribes from the named topics, or from all of this kind if none is named. No message for them
     /// follows the confirmation.
     fn unsubscribe(&self, kind: Kind, names: &[&[u8]]) -> Pending {
-        let (client, word) = (self.conn.info.id, words(kind).1);
+        let client = self.conn.info.id;
+        let word = words(kind).1;
         let topics = match names {
             [] => self.hub().topics_of(client, kind),
             names => topics(kind, names),
@@ -282,7 +285,8 @@ fn publish(ctx: &ClientContext, kind: Kind, args: &[&[u8]], call: Call) {
     let token = ctx.reserve_reply(call);
     let Some(sink) = ctx.conn.sink(token) else { return };
     let outcome = ctx.worker.publications.expect(sink);
-    let (topic, payload) = (Topic::new(kind, args[0]), Bytes::copy_from_slice(args[1]));
+    let topic = Topic::new(kind, args[0]);
+    let payload = Bytes::copy_from_slice(args[1]);
     let shared = ctx.worker.shared.clone();
     ctx.conn.defer(token, payload.len(), move || {
         shared.pubsub.publish(shared.now_ms(), topic, payload, outcome);

@@ -229,7 +229,8 @@ impl Replica {
 
     /// Sends the journal from `position` on, and returns the reason why that has ended.
     async fn stream(&self, mut position: ReplicationPosition, origin: Option<&Origin>) -> String {
-        let (mut backoff, mut keep_at) = (Backoff::new(POLL_DELAY), Instant::now());
+        let mut backoff = Backoff::new(POLL_DELAY);
+        let mut keep_at = Instant::now();
         while !self.client.conn.is_disconnected() {
             if Instant::now() >= keep_at && self.journal(Step::KeepForReplicas(true)).await.is_ok() {
                 keep_at = Instant::now() + KEEP_INTERVAL;

@@ -137,7 +137,8 @@ impl ReplicationPoller {
         loop {
             let progress = self.progress(&indexes).await?;
             indexes = progress.iter().map(|group| group.index).collect();
-            let (refusal, is_met) = (target.refusal(&progress), target.is_met(&progress));
+            let refusal = target.refusal(&progress);
+            let is_met = target.is_met(&progress);
             latest.set(progress);
             if refusal.is_some() || is_met {
                 return Ok(refusal.map(Reply::from));

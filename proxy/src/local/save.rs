@@ -38,7 +38,8 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if let Some(refusal) = refusal(&ctx.worker, args) {
         return ctx.reply(&refusal);
     }
-    let (worker, is_background) = (ctx.worker.clone(), call.spec.id == Id::Bgsave);
+    let worker = ctx.worker.clone();
+    let is_background = call.spec.id == Id::Bgsave;
     ctx.reply_async(call, async move {
         let saved = match has_archive(&worker).await {
             Ok(true) if is_background => worker.cluster.request_backup().await.map(drop),

@@ -29,7 +29,8 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(command) => command,
         Err(reply) => return ctx.reply(&reply),
     };
-    let (worker, caller) = (ctx.worker.clone(), ctx.caller());
+    let worker = ctx.worker.clone();
+    let caller = ctx.caller();
     worker.scripts.clear();
     ctx.reply_async(call, run_on_all_groups(worker.backend.clone(), caller, command));
 }
@@ -47,8 +48,9 @@ pub async fn run_in_transaction(worker: &Worker, caller: Caller, id: Id, args: &
 
 /// Executes SCRIPT SHOW.
 pub fn show(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    let (backend, caller, digest) =
-        (ctx.worker.backend.clone(), ctx.caller(), Bytes::copy_from_slice(args[1]));
+    let backend = ctx.worker.backend.clone();
+    let caller = ctx.caller();
+    let digest = Bytes::copy_from_slice(args[1]);
     ctx.reply_async(call, source(backend, caller, digest));
 }
 

@@ -99,8 +99,8 @@ impl<'a> Sentinel<'a> {
 
     /// Returns the description of a listener: the fields that all kinds have, followed by `own`.
     fn describe(&self, name: &str, kind: &str, at: &Endpoint, own: &[(&str, &str)]) -> Reply {
-        let (port, flags) =
-            (at.port.to_string(), format!("{}{kind}", if self.is_down { "s_down," } else { "" }));
+        let port = at.port.to_string();
+        let flags = format!("{}{kind}", if self.is_down { "s_down," } else { "" });
         let common = [
             ("name", name),
             ("ip", &at.host),
@@ -269,8 +269,9 @@ pub fn info(ctx: &ClientContext) -> String {
         u8::from(view.is_some())
     );
     if let Some(SentinelView { master: Endpoint { host, port, .. }, replicas, sentinels, .. }) = view {
-        let (status, replicas, sentinels) =
-            (if is_down { "sdown" } else { "ok" }, replicas.len(), sentinels.len() + 1);
+        let status = if is_down { "sdown" } else { "ok" };
+        let replicas = replicas.len();
+        let sentinels = sentinels.len() + 1;
         // Writing to a string cannot fail.
         let _ = write!(
             text,
@@ -285,7 +286,8 @@ pub fn info(ctx: &ClientContext) -> String {
 /// An application's pattern should match only its own messages, so outside the Sentinel listener patterns get
 /// these only once this proxy has been used as a Sentinel.
 pub async fn announce_switches(shared: Arc<Shared>, cluster: Cluster) {
-    let (mut topologies, mut contacts) = (cluster.topologies(), shared.contacts.subscribe());
+    let mut topologies = cluster.topologies();
+    let mut contacts = shared.contacts.subscribe();
     let mut named: [Option<Endpoint>; 2] = [None, None];
     loop {
         for (uses_tls, named) in [false, true].into_iter().zip(&mut named) {

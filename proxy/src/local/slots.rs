@@ -37,7 +37,8 @@ const FINGERPRINT: &str = "miraft";
 /// A hash tag for each slot.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let mut tags = vec![0; usize::from(SLOT_COUNT)];
-    let (mut missing, mut number) = (tags.len(), 0u32);
+    let mut missing = tags.len();
+    let mut number = 0u32;
     while missing > 0 {
         number += 1;
         let tag = &mut tags[usize::from(slot_of(number.to_string().as_bytes()).number())];
@@ -54,8 +55,10 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     {
         ctx.session.written.record(Target::Slot(slot));
     }
-    let (worker, listener, caller, args) =
-        (Rc::clone(&ctx.worker), ctx.conn.info.listener, ctx.caller(), copy_args(args));
+    let worker = Rc::clone(&ctx.worker);
+    let listener = ctx.conn.info.listener;
+    let caller = ctx.caller();
+    let args = copy_args(args);
     ctx.reply_async(call, async move {
         execute(&worker, listener, caller, call.spec.id, &borrow_args(&args)).await
     });
@@ -104,7 +107,8 @@ struct Order {
 async fn stats(worker: &Worker, caller: Caller, args: &[&[u8]]) -> Outcome {
     let (wanted, order) = match args[1..] {
         [word, first, last] if is(word, "SLOTSRANGE") => {
-            let (first, last) = (parse_slot(first)?.number(), parse_slot(last)?.number());
+            let first = parse_slot(first)?.number();
+            let last = parse_slot(last)?.number();
             if first > last {
                 return Err(Reply::error(format!(
                     "ERR Start slot number {first} is greater than end slot number {last}"
@@ -147,7 +151,8 @@ fn parse_order(metric: &[u8], mut options: &[&[u8]]) -> Result<Order, Reply> {
     if !is(metric, "KEY-COUNT") {
         return Err(Reply::error("ERR Unrecognized sort metric for ORDERBY."));
     }
-    let (mut is_descending, mut limit) = (None, None);
+    let mut is_descending = None;
+    let mut limit = None;
     loop {
         let is_repeated;
         (is_repeated, options) = match options {
@@ -177,7 +182,8 @@ fn parse_order(metric: &[u8], mut options: &[&[u8]]) -> Result<Order, Reply> {
 
 /// Executes CLUSTERSCAN. A cursor is `fingerprint-{tag}-position`, so that clients route it like a key of its slot.
 async fn scan(worker: &Worker, caller: Caller, args: &[&[u8]]) -> Outcome {
-    let (mut only, mut options) = (None, Vec::new());
+    let mut only = None;
+    let mut options = Vec::new();
     for option in args[1..].chunks(2) {
         match option {
             [word, _] if is(word, "SLOT") && only.is_some() => {

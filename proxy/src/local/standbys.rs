@@ -71,7 +71,8 @@ pub(super) fn group(groups: &Groups) -> Result<GroupId, Reply> {
 }
 
 async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> Outcome {
-    let (group, worker) = (group(groups)?, &groups.worker);
+    let group = group(groups)?;
+    let worker = &groups.worker;
     let ask = async |read: &StandbyRead| groups.journal(group, Some(Step::ForStandby(read.clone()))).await;
     let has_witness = |state: &JournalState| state.proof.as_ref().is_some_and(|proof| proof.has_witness);
     let mut state = ask(&read).await?;
@@ -84,7 +85,9 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
             state = ask(&read).await?;
         }
     }
-    let (continues, mut pieces, mut total) = (state.bytes.is_some(), Vec::new(), 0);
+    let continues = state.bytes.is_some();
+    let mut pieces = Vec::new();
+    let mut total = 0;
     while let Some(bytes) = state.bytes.take().filter(|_| has_witness(&state)) {
         pieces.extend(bytes.chunks(PIECE_BYTES).map(|piece| Reply::Bulk(bytes.slice_ref(piece))));
         total += bytes.len();
@@ -113,7 +116,8 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
 
 /// Lists the client among the replicas for as long as it is connected, so that no second group cuts it off unnoticed.
 fn list(conn: &Connection) {
-    let (shared, id) = (conn.worker.shared.clone(), conn.info.id);
+    let shared = conn.worker.shared.clone();
+    let id = conn.info.id;
     if shared.replicas.lock().contains_key(&id) {
         return;
     }

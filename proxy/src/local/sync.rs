@@ -90,7 +90,8 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if let Some(refusal) = refusal(ctx, args, call) {
         return ctx.reject(&Reply::error(refusal));
     }
-    let (settings, options) = (&ctx.worker.shared.settings, ctx.session.sync);
+    let settings = &ctx.worker.shared.settings;
+    let options = ctx.session.sync;
     let can_compare = ctx.worker.cluster.require(Feature::ComparedStandbys);
     // Another Miraft goes on with commands that were executed on the stored keys, and may write to this cluster's later.
     let keeps_expired = (options.is_miraft || options.wants_digests) && can_compare.is_ok();
@@ -102,7 +103,8 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     // A standby must get all data, whichever version is set for other clients.
     let version = version.filter(|_| !(options.is_miraft && options.rdb_only));
     let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
-    let (keys, functions) = (!options.skips_keys && !options.wants_digests, !options.skips_functions);
+    let keys = !options.skips_keys && !options.wants_digests;
+    let functions = !options.skips_functions;
     // A standby wants all keys, whichever slots this proxy is announced for.
     let slots = (ctx.session.keyspace == Keyspace::Announced && !options.is_miraft)
         .then(|| ctx.scope(false).slots().clone());
@@ -184,12 +186,14 @@ pub(super) struct Client {
 impl Client {
     /// Sends an export. Returns its error if that can still be sent as a reply.
     async fn serve(self, request: Request, is_psync: bool) -> Option<ExportError> {
-        let (started, client) = (Instant::now(), &self.conn.info.peer);
+        let started = Instant::now();
+        let client = &self.conn.info.peer;
         let export = match self.begin(request).await {
             Ok(export) => export,
             Err(error) => return Some(error),
         };
-        let (version, held_us) = (export.version(), export.held().as_micros() as u64);
+        let version = export.version();
+        let held_us = export.held().as_micros() as u64;
         let cursor = export.cursor.map(|id| id.to_string());
         let position = export.replication.clone().filter(|_| self.is_miraft);
         let position = position.unwrap_or_else(|| ReplicationPosition { id: self.random_id(), offset: 0 });

@@ -57,7 +57,8 @@ fn apply(ctx: &mut ClientContext, args: &[&[u8]]) -> Result<Option<Acknowledgeme
 }
 
 fn parse(ctx: &ClientContext, mut args: &[&[u8]]) -> Result<(TrackingOptions, Vec<Bytes>), Reply> {
-    let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
+    let mut options = TrackingOptions::default();
+    let mut prefixes = Vec::new();
     loop {
         args = match args {
             [] => return Ok((options, prefixes)),
@@ -156,7 +157,8 @@ fn overlapping<'a>(known: &'a BTreeSet<Bytes>, prefix: &Bytes) -> Option<&'a Byt
 fn first_overlapping(prefixes: &[Bytes]) -> Option<usize> {
     let mut sorted: Vec<(&Bytes, usize)> = prefixes.iter().zip(0..).collect();
     sorted.sort_unstable();
-    let (mut shortest, mut first) = (*sorted.first()?, None);
+    let mut shortest = *sorted.first()?;
+    let mut first = None;
     for &(prefix, at) in &sorted[1..] {
         if prefix.starts_with(shortest.0) {
             first = first.into_iter().chain([at, shortest.1]).min();

@@ -66,8 +66,10 @@ pub fn fetch_tokens(
     caller: Caller,
     keys: Vec<Bytes>,
 ) -> impl Future<Output = Result<Vec<Bytes>, Reply>> + use<> {
-    let (caller, count) = (Caller { protocol: Protocol::Resp2, ..caller }, keys.len());
-    let (target, spec) = (Target::Slot(slot_of(&keys[0])), Id::WatchTokens.spec());
+    let caller = Caller { protocol: Protocol::Resp2, ..caller };
+    let count = keys.len();
+    let target = Target::Slot(slot_of(&keys[0]));
+    let spec = Id::WatchTokens.spec();
     let answer = send_request(backend, &Request::new(caller, target, spec, keys), 0);
     async move {
         let bytes = answer.await?;

@@ -301,7 +301,8 @@ impl<W> Lanes<W> {
     /// Applies the leader hints that meta sent.
     pub fn leaders_reported(&mut self, now_ms: u64, hints: &[LeaderHint]) {
         for hint in hints {
-            let (group, store) = (GroupId(hint.group), StoreId(hint.store_id));
+            let group = GroupId(hint.group);
+            let store = StoreId(hint.store_id);
             if self.leaders.get(&group).is_some_and(|known| known.term >= hint.term) {
                 continue;
             }

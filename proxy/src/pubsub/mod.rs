@@ -337,7 +337,8 @@ impl Hub {
         reply: EventReply,
     ) -> Vec<PrefixEvent> {
         let mut state = self.state.lock();
-        let (mut completions, mut prefix_events) = (Vec::new(), Vec::new());
+        let mut completions = Vec::new();
+        let mut prefix_events = Vec::new();
         for event in reply.events.into_iter().filter_map(|Event { event }| event) {
             match event {
                 event::Event::Answer(answer) => {

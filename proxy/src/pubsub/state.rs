@@ -121,7 +121,8 @@ impl State {
         now_ms: u64,
         completions: &mut Vec<Completion>,
     ) -> (BTreeSet<StoreId>, bool) {
-        let (mut wake, mut reset_timer) = (BTreeSet::new(), false);
+        let mut wake = BTreeSet::new();
+        let mut reset_timer = false;
         while self.lanes.has_effects() {
             let effects = self.lanes.take_effects();
             wake.extend(effects.wake);

@@ -206,7 +206,8 @@ pub async fn broadcast_merged(
     let positions = parts.iter().map(|_| Positions::new());
     let gather = Gather::new(to, 0, merge, caller.protocol, positions, 0, spec.is_write());
     for (part, sink) in parts.iter().zip(gather.sinks(caller.origin)) {
-        let (args, slots) = (part.args(args), Some(&part.slots));
+        let args = part.args(args);
+        let slots = Some(&part.slots);
         backend.submit(Outgoing { slots, ..caller.outgoing(Target::Group(part.group), spec, &args) }, sink);
     }
     await_reply(reply).await

@@ -243,7 +243,9 @@ impl Searcher {
 
     /// Deletes the keys of an index in steps, in the order of their slots.
     pub async fn delete_keys(&self, index: &[u8]) -> Result<(), Reply> {
-        let (mut slot, mut from, mut progressed_at) = (0, Bytes::new(), Instant::now());
+        let mut slot = 0;
+        let mut from = Bytes::new();
+        let mut progressed_at = Instant::now();
         while let Some(range) = Scope::everything().slot_ranges(&*self.backend, slot).next() {
             let [first, end] = [range.first.number(), range.end].map(|slot| Bytes::from(slot.to_string()));
             let args = vec![Bytes::copy_from_slice(index), first, end, from.clone()];

@@ -34,7 +34,8 @@ impl Allowances {
         if state.version <= table.version {
             return;
         }
-        let (version, maxmemory) = (state.version, state.settings.maxmemory);
+        let version = state.version;
+        let maxmemory = state.settings.maxmemory;
         let serving = state.groups.iter().filter(|(_, group)| maxmemory > 0 && !group.slots.is_empty());
         let groups = serving.map(|(&id, group)| {
             let empty = MemoryUse { slots: group.slots.fingerprint(), ..MemoryUse::default() };

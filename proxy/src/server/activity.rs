@@ -15,7 +15,8 @@ const NAME_BYTES_MAX: usize = 128;
 
 /// Sends reports until it is dropped.
 pub async fn report(shared: Arc<Shared>, meta: MetaClient, id: ProxyId) {
-    let (stats, mut reporter) = (&shared.stats, Reporter::new(meta));
+    let stats = &shared.stats;
+    let mut reporter = Reporter::new(meta);
     let mut is_watched = false;
     loop {
         let elapsed = reporter.due().await;
@@ -32,7 +33,8 @@ pub async fn report(shared: Arc<Shared>, meta: MetaClient, id: ProxyId) {
 
 /// Returns the largest sets of similar connections.
 fn clients(shared: &Shared, id: &ProxyId) -> Vec<ClientSet> {
-    let (mut sets, now_ms) = (BTreeMap::new(), shared.now_ms());
+    let mut sets = BTreeMap::new();
+    let now_ms = shared.now_ms();
     for client in shared.clients.all() {
         let (names, last) =
             (client.names.lock().clone(), (client.silent_ms(now_ms) / 1000, *client.last_command.lock()));
@@ -79,7 +81,8 @@ fn totals(shared: &Shared) -> Figures {
         .filter(|(_, total)| total.calls > total.failed);
     let errors = shared.stats.errors();
     let commands = shared.stats.total(|counters| &counters.commands);
-    let (pause, now_ms) = (&shared.clients.pause, shared.now_ms());
+    let pause = &shared.clients.pause;
+    let now_ms = shared.now_ms();
     let clients = shared.clients.all();
     let count_at =
         |listener| Some(clients.iter().filter(|client| client.listener == listener).count() as u64);

@@ -137,7 +137,8 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port
 /// connection.
 pub fn connect_own(worker: &Rc<Worker>, user: Option<&str>) -> Option<BoxIo> {
     let (shared, (io, other_end)) = (&worker.shared, tokio::io::duplex(OWN_BUFFER_BYTES));
-    let (id, address) = (shared.clients.admit(usize::MAX)?, (std::net::Ipv4Addr::LOCALHOST, 0).into());
+    let id = shared.clients.admit(usize::MAX)?;
+    let address = (std::net::Ipv4Addr::LOCALHOST, 0).into();
     let info = Arc::new(ClientInfo::new(id, address, address, ListenerKind::Plain, shared.now_ms()));
     shared.clients.insert(info.clone());
     let client = Client::new(info, Box::new(io), Transport::Own { user: user.map(str::to_owned) });

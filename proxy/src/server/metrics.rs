@@ -91,8 +91,8 @@ impl ProxyMetrics {
     }
 
     fn encode_waits(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (name, help) =
-            ("miraft_proxy_slow_seconds", "Time of the commands in the slow log, by what they waited for");
+        let name = "miraft_proxy_slow_seconds";
+        let help = "Time of the commands in the slow log, by what they waited for";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (cause, waited_us) in
             (0..).map_while(|number| Cause::try_from(number).ok()).zip(&self.0.stats.slowest.waited_us)
@@ -104,8 +104,8 @@ impl ProxyMetrics {
     }
 
     fn encode_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (name, help) =
-            ("miraft_proxy_command_duration_seconds", "Time from reading a command to its reply");
+        let name = "miraft_proxy_command_duration_seconds";
+        let help = "Time from reading a command to its reply";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for spec in table::all() {
             let Some(durations) = self.0.stats.durations(spec) else { continue };

@@ -298,8 +298,9 @@ impl WorkerSetup {
             script_events: Rc::new(script_reports::ScriptReports { shared: self.shared.clone(), number }),
         };
         let backend = Backend::start(env, self.topologies.clone(), limits, hooks);
-        let (env, topologies, health) =
-            (self.shared.env.clone(), self.topologies.clone(), self.shared.health.clone());
+        let env = self.shared.env.clone();
+        let topologies = self.topologies.clone();
+        let health = self.shared.health.clone();
         if number == 0 {
             spawn_local(backend.clone().probe(self.shared.contacts.clone()));
         }
@@ -308,7 +309,8 @@ impl WorkerSetup {
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
         let congested = worker.clone();
         spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
-        let (balanced, host) = (worker.clone(), worker.clone());
+        let balanced = worker.clone();
+        let host = worker.clone();
         spawn_local(async move { balanced.shared.threads.balance(&balanced).await });
         spawn_local(async move {
             while let Some(arrival) = arrivals.recv().await {
@@ -401,8 +403,8 @@ async fn close_idle(shared: Arc<Shared>) {
     const STALLED_MS_MAX: u64 = 60_000;
     loop {
         next_tick(IDLE_CHECK_INTERVAL).await;
-        let (timeout_ms, now_ms) =
-            (shared.settings.number(Number::TimeoutS).saturating_mul(1000), shared.now_ms());
+        let timeout_ms = shared.settings.number(Number::TimeoutS).saturating_mul(1000);
+        let now_ms = shared.now_ms();
         if timeout_ms <= 0 && !shared.clients.hold_memory() {
             continue;
         }

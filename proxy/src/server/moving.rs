@@ -21,7 +21,8 @@ const LEFT_S: i64 = 2;
 
 /// Sends the push message MOVING, and waits until those clients have left. Returns at once if none can be told.
 pub async fn send_clients_away(shared: &Shared, cluster: &Cluster, names_address: bool) {
-    let (deadline, mut told) = (Instant::now() + GRACE, BTreeSet::new());
+    let deadline = Instant::now() + GRACE;
+    let mut told = BTreeSet::new();
     // Clients ignore a message whose number they have seen.
     let number = (shared.env.clock.now_ms() / 1000).cast_signed();
     loop {
@@ -35,10 +36,8 @@ pub async fn send_clients_away(shared: &Shared, cluster: &Cluster, names_address
                 } else {
                     (LEFT_S, Reply::Null)
                 };
-                let (push, mut bytes) = (
-                    vec![Reply::bulk("MOVING"), Reply::Int(number), Reply::Int(seconds), address],
-                    Vec::new(),
-                );
+                let push = vec![Reply::bulk("MOVING"), Reply::Int(number), Reply::Int(seconds), address];
+                let mut bytes = Vec::new();
                 resp::encode(&Reply::Push(push), Protocol::Resp3, &mut bytes);
                 subscriber.push(
                     &shared.clients.held().frame(bytes),

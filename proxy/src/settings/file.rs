@@ -70,7 +70,8 @@ fn apply(text: &[u8], settings: &Settings) -> Result<(), LoadError> {
 }
 
 fn name_and_value(line: &[u8]) -> Option<(String, Vec<u8>)> {
-    let (mut words, mut ends) = (Vec::new(), Vec::new());
+    let mut words = Vec::new();
+    let mut ends = Vec::new();
     resp::inline::split(line, &mut words, &mut ends).ok()?;
     let &[name_end, value_end] = ends.as_slice() else { return None };
     let value = words.get(name_end as usize..value_end as usize)?.to_vec();

@@ -277,7 +277,8 @@ impl Settings {
 
     fn output_limits(&self) -> String {
         let number = |number| self.number(number);
-        let (hard, soft) = (number(Number::PubsubHardBytes), number(Number::PubsubSoftBytes));
+        let hard = number(Number::PubsubHardBytes);
+        let soft = number(Number::PubsubSoftBytes);
         let normal = number(Number::OutputBytesMax);
         let seconds = number(Number::PubsubSoftS);
         format!("normal {normal} 0 0 {REPLICA_LIMITS} pubsub {hard} {soft} {seconds}")

@@ -12,7 +12,8 @@ const PERCENT_MIN: u64 = 2;
 
 /// Returns the parts of a command's duration, the longest first. `delay` is that of its batch, if that was slow.
 pub fn explain(spec: &Spec, duration_us: u64, delay: Option<Delay>) -> Vec<Wait> {
-    let (mut waits, mut left_us) = (Vec::<Wait>::new(), duration_us);
+    let mut waits = Vec::<Wait>::new();
+    let mut left_us = duration_us;
     let mut add = |cause: Cause, part_us: u64, blocker: &str| {
         let part_us = part_us.min(left_us);
         left_us -= part_us;

@@ -68,7 +68,8 @@ impl Contacts {
     /// Calls `on_change` with the contact of each group, and again whenever it changes. A group that is
     /// forgotten is reported as silent. Never returns.
     pub async fn follow(self, mut on_change: impl FnMut(GroupId, &Contact)) {
-        let (mut changes, mut known) = (self.subscribe(), BTreeMap::new());
+        let mut changes = self.subscribe();
+        let mut known = BTreeMap::new();
         loop {
             let newest = changes.borrow_and_update().clone();
             for (group, contact) in &newest {

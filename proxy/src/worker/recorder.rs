@@ -110,7 +110,8 @@ impl Recorder {
     ) {
         let settings = &self.shared.settings;
         let time_s = self.shared.env.clock.now_ms() / 1000;
-        let (latency_ms, threshold_ms) = (duration_us / 1000, settings.number(Number::LatencyThresholdMs));
+        let latency_ms = duration_us / 1000;
+        let threshold_ms = settings.number(Number::LatencyThresholdMs);
         if threshold_ms > 0 && latency_ms >= threshold_ms as u64 {
             let event = if call.spec.flags.has(flag::FAST) { "fast-command" } else { "command" };
             self.shared.stats.latency.lock().push(event, Sample { time_s, latency_ms });

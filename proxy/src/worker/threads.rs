@@ -81,7 +81,8 @@ impl Threads {
         if worker.shared.env.is_simulated {
             return;
         }
-        let (mut meter, mut calm) = (LoadMeter::new(thread_time()), 0_u32);
+        let mut meter = LoadMeter::new(thread_time());
+        let mut calm = 0_u32;
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.all[worker.number].percent.store(meter.percent(thread_time()), Relaxed);

@@ -265,7 +265,8 @@ async fn cancel(mut ids: Vec<u64>, yes: bool, target: &Target) -> anyhow::Result
 /// Shows the progress of moves until all have ended, and returns them as they are then. Outlasts meta's absence.
 async fn follow(admin: &Admin, mut moves: Vec<MoveRow>) -> anyhow::Result<Vec<MoveRow>> {
     let transfer = Transfer::new("moving", moves.iter().map(|row| row.total_bytes).sum());
-    let (mut obstacle, mut polls) = (None, 0);
+    let mut obstacle = None;
+    let mut polls = 0;
     while !moves.iter().all(|row| row.phase.has_ended()) {
         sleep(POLL_INTERVAL).await;
         let newest = match admin.moves().await {

@@ -57,8 +57,8 @@ pub(super) fn plan(plan: &Plan) -> String {
             names::list(stores.iter().cloned())
         );
     }
-    let (bytes, rate) =
-        (plan.moves.iter().map(|row| row.total_bytes).sum(), storage_node::Options::default().move_rate);
+    let bytes = plan.moves.iter().map(|row| row.total_bytes).sum();
+    let rate = storage_node::Options::default().move_rate;
     let seconds = bytes / rate + 2 * plan.moves.len() as u64;
     text += &format!(
         "Copying {} takes about {} at the default `move_rate`, and longer for small keys. Clients go on meanwhile.\n",

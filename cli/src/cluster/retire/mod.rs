@@ -63,9 +63,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     let seen = super::overview(target).await?;
     let host = plan::find_host(&seen, &args.host)?;
     let server = Server::on(&host, &seen);
-    let (mut done, mut still_runs) = (format!("{host} is already retired"), false);
+    let mut done = format!("{host} is already retired");
+    let mut still_runs = false;
     if !server.is_empty() {
-        let (env, timeout, progress) = (target.env()?, target.timeout(), Progress::new(target.json));
+        let env = target.env()?;
+        let timeout = target.timeout();
+        let progress = Progress::new(target.json);
         let admin = admin_of(&env, timeout, &seen);
         still_runs = Retirement { env, timeout, admin, seen, server, progress }.run(args.yes).await?;
         done = format!("{host} is retired");
@@ -159,7 +162,8 @@ impl Retirement {
 
     /// Waits until meta has no member on the host, and its voters again. Removes the member after `patience`.
     async fn move_vote(&mut self, patience: Duration) -> anyhow::Result<()> {
-        let (begun, voters) = (Instant::now(), self.seen.members.voters().count());
+        let begun = Instant::now();
+        let voters = self.seen.members.voters().count();
         let wanted = if voters >= VOTERS_MIN && self.server.votes() { VOTERS_MIN } else { 1 };
         while !self.server.metas.is_empty() || self.seen.members.voters().count() < wanted {
             self.progress.show(0, STEPS, "moving its place in meta to another server");
@@ -181,7 +185,8 @@ impl Retirement {
             loop {
                 self.refresh().await?;
                 let state = &self.seen.snapshot.state;
-                let (name, left) = (names::store(state, store), groups_left_on(state, store));
+                let name = names::store(state, store);
+                let left = groups_left_on(state, store);
                 if left.is_empty() {
                     break;
                 }
@@ -206,7 +211,8 @@ impl Retirement {
         self.server.check_replicas(&self.seen)?;
         let state = &self.seen.snapshot.state;
         let has_replicas = |store: &StoreId| !groups_left_on(state, *store).is_empty();
-        let (is_running, mut stores) = (self.server.running_stores(&self.seen), self.server.stores.clone());
+        let is_running = self.server.running_stores(&self.seen);
+        let mut stores = self.server.stores.clone();
         ensure!(
             !is_running.iter().any(has_replicas),
             "{} is up again: run this command again",

@@ -79,7 +79,9 @@ impl Server {
 
     /// Returns an error if the groups would lose data, a majority or a replica with this server.
     pub fn check_replicas(&self, seen: &Overview) -> anyhow::Result<()> {
-        let (state, health, host) = (&seen.snapshot.state, seen.health.as_ref(), &self.host);
+        let state = &seen.snapshot.state;
+        let health = seen.health.as_ref();
+        let host = &self.host;
         let running = self.running_stores(seen);
         for &store in self.stores.iter().filter(|store| !running.contains(store)) {
             let loss = replicas::Loss::of(state, health, store);
@@ -153,9 +155,11 @@ impl Server {
 
     /// Describes what the retirement will do, with one line for each process.
     pub fn describe(&self, seen: &Overview) -> Vec<String> {
-        let (state, running) = (&seen.snapshot.state, self.running_stores(seen));
+        let state = &seen.snapshot.state;
+        let running = self.running_stores(seen);
         let store = |store: &StoreId| {
-            let (name, groups) = (names::store(state, *store), groups_left_on(state, *store));
+            let name = names::store(state, *store);
+            let groups = groups_left_on(state, *store);
             match (groups.is_empty(), running.contains(store)) {
                 (true, _) => format!("storage node {name} is removed"),
                 (false, true) => format!("storage node {name} hands over {}", names::groups(&groups)),

@@ -190,7 +190,8 @@ fn next(snapshot: &Snapshot, desired: Desired, expected: Expected) -> Result<Nex
 
 /// Returns a message if fewer storage nodes or proxies have registered than expected.
 fn absent(state: &ClusterState, desired: Desired, expected: Expected) -> Option<String> {
-    let (stores, proxies) = (state.present_stores().count(), state.live_proxies().count());
+    let stores = state.present_stores().count();
+    let proxies = state.live_proxies().count();
     let least_proxies = desired.masters.unwrap_or(1) * (desired.replicas + 1);
     let wanted_stores = expected.stores.unwrap_or(state.replication as usize);
     let wanted_proxies = expected.proxies.unwrap_or(least_proxies);
@@ -216,7 +217,8 @@ fn served(snapshot: &Snapshot) -> SlotSet {
 
 /// Returns a message if some slots are not served yet although no change is left to make.
 fn unserved(snapshot: &Snapshot) -> Option<String> {
-    let (served, all) = (served(snapshot).len(), SlotSet::all().len());
+    let served = served(snapshot).len();
+    let all = SlotSet::all().len();
     (served < all).then(|| match snapshot.state.groups.is_empty() {
         true => {
             let stores = names::count(snapshot.state.present_stores().count(), "storage node");

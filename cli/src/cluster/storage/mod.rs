@@ -151,8 +151,8 @@ impl Cluster {
         }
         let mut next = self.after_loss(store, &kept);
         if !loss.majority.is_empty() {
-            let (groups, others) =
-                (names::groups(&loss.majority), loss.others(&self.stores.state, Some(&self.stores.health)));
+            let groups = names::groups(&loss.majority);
+            let others = loss.others(&self.stores.state, Some(&self.stores.health));
             next.insert(
                 0,
                 format!("there is no majority left of {groups}: start {others}, or give up their data, too"),

@@ -98,7 +98,8 @@ impl Search {
         if is_blocked {
             self.hopeful_since_ms = now_ms;
         }
-        let (waited_ms, was_cut_off) = (now_ms - self.started_ms, self.is_cut_off);
+        let waited_ms = now_ms - self.started_ms;
+        let was_cut_off = self.is_cut_off;
         self.is_cut_off = is_blocked && waited_ms >= CUT_OFF_AFTER_MS
             || now_ms >= self.hopeful_since_ms + self.deadline_ms.max(GIVE_UP_AFTER_MS);
         if self.is_cut_off {

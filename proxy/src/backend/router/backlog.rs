@@ -231,7 +231,9 @@ impl<S: Recipient> Backlog<S> {
             return;
         }
         let others_max = parts_max - usize::from(singles.contains(&true));
-        let (mut shared, mut parts, mut last_client) = (OpenBatch::default(), Vec::new(), None);
+        let mut shared = OpenBatch::default();
+        let mut parts = Vec::new();
+        let mut last_client = None;
         let mut singles = singles.into_iter();
         std::mem::take(&mut pair.reads).each(|entry, encoded| {
             if singles.next() == Some(true) {

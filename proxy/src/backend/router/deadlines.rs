@@ -17,7 +17,8 @@ impl<S: Recipient> BatchRouter<S> {
     pub(super) fn expire(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         let replies = &mut self.effects.replies;
-        let (mut freed, first) = (0, replies.len());
+        let mut freed = 0;
+        let first = replies.len();
         queue.backlog.edit_postponed(|commands| freed += expire_unsent(commands, now_ms, replies));
         let earlier = replies.len();
         for batch in queue.unanswered.iter_mut().filter(|b| b.commands.deadline_min_ms <= now_ms) {

@@ -265,7 +265,8 @@ impl<S: Recipient> BatchRouter<S> {
         writes: bool,
         fill: impl FnOnce(&mut dyn FnMut(Entry<S>, &[u8])),
     ) {
-        let (queue, kind) = (&mut self.queues[at], if writes { BatchKind::Writes } else { BatchKind::Reads });
+        let queue = &mut self.queues[at];
+        let kind = if writes { BatchKind::Writes } else { BatchKind::Reads };
         fill(&mut |entry, encoded| self.queued_bytes += queue.backlog.push_of_run(kind, entry, encoded));
         self.effects.wake.extend(queue.take_wake(now_ms, &self.limits));
     }

@@ -91,7 +91,8 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Creates the queues of new routes in the places of ended ones, updates the replicas of all, and rebuilds `by_route`.
     fn index_groups(&mut self) {
-        let (routes, queues) = (self.routes.clone(), &self.queues);
+        let routes = self.routes.clone();
+        let queues = &self.queues;
         let current: HashSet<GroupId> = routes.groups().iter().map(|group| group.id).collect();
         self.by_group.retain(|route, at| current.contains(route) || !queues[*at].is_idle());
         self.carriers.retain(|group| current.contains(&group));
@@ -101,10 +102,8 @@ impl<S: Recipient> BatchRouter<S> {
         self.by_route.clear();
         for route in routes.groups() {
             if !self.by_group.contains_key(&route.id) {
-                let (at, mut queue) = (
-                    free.next().expect("it has no end"),
-                    Queue::new(route.id, self.rng.next_u64(), &self.limits),
-                );
+                let at = free.next().expect("it has no end");
+                let mut queue = Queue::new(route.id, self.rng.next_u64(), &self.limits);
                 if let Some(listed) = routes.move_of(route.id) {
                     queue.switch_to(&self.queues[self.by_group[&listed.source]], self.rng.next_u64());
                     self.moving.push(at);

@@ -335,7 +335,8 @@ impl<S: Recipient> Queue<S> {
 
     /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
     fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
-        let (is_in_doubt, is_carrier) = (self.unanswered[at].is_in_doubt(), self.is_carrier());
+        let is_in_doubt = self.unanswered[at].is_in_doubt();
+        let is_carrier = self.is_carrier();
         // A client that got UNKNOWN has gone on, so the later deadlines of the others must not let its bundle commit.
         if self.share.is_some()
             && self.unanswered[at].commands.entries.iter().any(|entry| entry.sink.is_none())

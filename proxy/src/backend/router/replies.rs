@@ -43,8 +43,8 @@ impl<S: Recipient> BatchRouter<S> {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;
             if reply.refusal() == Refusal::DiskFull && !queue.unanswered[position].is_in_doubt() {
-                let (replies, entries) =
-                    (&mut self.effects.replies, &mut queue.unanswered[position].commands.entries);
+                let replies = &mut self.effects.replies;
+                let entries = &mut queue.unanswered[position].commands.entries;
                 let earlier = replies.len();
                 replies.extend(
                     entries
@@ -126,7 +126,8 @@ impl<S: Recipient> BatchRouter<S> {
             let read = |(index, key)| Some((served(index)?, reads.slice_ref(key)));
             self.effects.tracked_reads.extend(wire::reads(reads).filter_map(read));
         }
-        let (earlier, led_for_us) = (self.effects.replies.len(), self.led_for_us(now_ms, at));
+        let earlier = self.effects.replies.len();
+        let led_for_us = self.led_for_us(now_ms, at);
         for (index, reply) in ready.iter().enumerate().filter_map(|(index, reply)| Some((index, (*reply)?))) {
             let entry = &mut commands.entries[index];
             let is_slow = self.is_slow(now_ms, entry.deadline_ms);

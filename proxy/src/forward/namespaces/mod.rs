@@ -159,7 +159,8 @@ fn send_parts(ctx: &ClientContext, name: &[u8], parts: &[ShardPart<'_>], call: C
 
 /// Deletes namespaces and ordinary keys at one instant.
 fn delete(ctx: &ClientContext, rules: &Namespaces, names: &[&[u8]], call: Call) {
-    let (mut together, mut keys) = (atomic::Parts::default(), Vec::new());
+    let mut together = atomic::Parts::default();
+    let mut keys = Vec::new();
     let sinks = fan_out(ctx, call, Merge::Sum, names.iter().map(|_| Positions::new()));
     for (name, sink) in names.iter().zip(sinks) {
         if rules.phase_of(name).is_none() {
@@ -205,7 +206,8 @@ struct ShardPart<'a> {
 impl ShardPart<'_> {
     /// Calls `send` with the arguments of this part of a command on the namespace `name`.
     fn with_args(&self, name: &[u8], send: impl FnOnce(&[&[u8]])) {
-        let (key, count) = (shard_key(self.slot, name), self.positions.len().to_string());
+        let key = shard_key(self.slot, name);
+        let count = self.positions.len().to_string();
         let mut args: ArgVec<'_> = SmallVec::from_slice(&[&key[..]]);
         args.extend_from_slice(self.before);
         if self.counted {
@@ -238,7 +240,8 @@ fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<ShardPart<'a>> {
     for (number, field) in args[begin..].chunks(step).enumerate() {
         let slot = shard_of(field[0]);
         let at = *by_slot.entry(slot).or_insert_with(|| {
-            let (fields, positions) = (ArgVec::new(), Positions::new());
+            let fields = ArgVec::new();
+            let positions = Positions::new();
             parts.push(ShardPart { slot, before, counted, fields, positions });
             parts.len() - 1
         });
@@ -258,7 +261,8 @@ fn scan_shards(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if backend.groups().is_empty() {
         return ctx.reply(&RouteError::NO_CLUSTER.into());
     }
-    let (id, key) = (id_of(call.spec), Bytes::copy_from_slice(args[0]));
+    let id = id_of(call.spec);
+    let key = Bytes::copy_from_slice(args[0]);
     let make_args = move |cursor: Bytes, run: SlotRange| {
         let shards = encode_shards(&shards_between(run.first.number(), run.end).collect::<Vec<_>>());
         vec![shards.into(), id.clone(), key.clone(), cursor]

@@ -86,7 +86,8 @@ impl KeyRequest {
         match rules.phase_of(&name) {
             Some(_) => pending.send(shards().collect()),
             None => {
-                let (target, args) = (Target::Slot(slot_of(&name)), pending.args.clone());
+                let target = Target::Slot(slot_of(&name));
+                let args = pending.args.clone();
                 let request = Request::new(pending.caller, target, spec, args);
                 let answer = try_request(&*pending.backend, &request, 0);
                 pending.in_flight.push((Vec::new(), Box::pin(answer)));
@@ -110,7 +111,8 @@ impl KeyRequest {
         for (_, slots) in parts {
             let mut args = vec![Bytes::from(encode_shards(&slots)), super::id_of(self.spec)];
             args.extend_from_slice(&self.args);
-            let (target, writes) = (Target::Slot(slots[0]), self.spec.is_write());
+            let target = Target::Slot(slots[0]);
+            let writes = self.spec.is_write();
             let request = Request { writes, ..Request::new(self.caller, target, spec, args) };
             self.in_flight.push((slots, Box::pin(try_request(&*self.backend, &request, self.caller.flags))));
         }

@@ -46,7 +46,9 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         return client::unblock(ctx, args, call);
     }
     client::publish_own_entry(ctx);
-    let (worker, client, args) = (ctx.worker.clone(), ctx.conn.info.id, copy_args(args));
+    let worker = ctx.worker.clone();
+    let client = ctx.conn.info.id;
+    let args = copy_args(args);
     ctx.reply_async(call, async move { execute(&worker, client, call.spec, &borrow_args(&args)).await });
 }
 
@@ -58,7 +60,8 @@ pub async fn execute(worker: &Rc<Worker>, client: u64, spec: &Spec, args: &[&[u8
     };
     let words =
         [Bytes::from_static(spec.container().as_bytes())].into_iter().chain(copy_args(args)).collect();
-    let (meta, skipped) = (worker.cluster.meta_client(), vec![worker.cluster.proxy_id().to_string()]);
+    let meta = worker.cluster.meta_client();
+    let skipped = vec![worker.cluster.proxy_id().to_string()];
     let request = RelayRequest { words, client, skipped, is_endless: false };
     let name = spec.full_name.replace('|', " ").to_uppercase();
     let answers = match meta.ask_proxies(&meta.addresses_leader_first(), request).await {

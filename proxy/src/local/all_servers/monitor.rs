@@ -73,8 +73,8 @@ impl Follower {
     }
 
     async fn run(mut self) -> Option<()> {
-        let (meta, own) =
-            (self.worker.cluster.meta_client().clone(), self.worker.cluster.proxy_id().to_string());
+        let meta = self.worker.cluster.meta_client().clone();
+        let own = self.worker.cluster.proxy_id().to_string();
         let request = RelayRequest {
             words: vec![Bytes::from_static(b"MONITOR")],
             client: 0,

@@ -138,9 +138,11 @@ pub fn read_changes(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok(read) => read,
         Err(refusal) => return ctx.reply(&refusal),
     };
-    let (conn, protocol) = (ctx.conn.clone(), ctx.session.protocol);
+    let conn = ctx.conn.clone();
+    let protocol = ctx.session.protocol;
     ctx.reply_async(call, async move {
-        let (mut found, stop_reason) = (read.next().await, Rc::new(Cell::default()));
+        let mut found = read.next().await;
+        let stop_reason = Rc::new(Cell::default());
         if let (Ok(None), Some(timeout_ms)) = (&found, read.block_ms) {
             let _blocked = BlockedGuard::without_keys(&conn);
             tokio::select! {

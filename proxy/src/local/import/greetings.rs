@@ -78,7 +78,8 @@ fn way_back(worker: &Worker, route: RegionRoute) -> RegionRoute {
 
 /// Answers the greeting of a client that is logged in as `user`.
 pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Outcome {
-    let (own, sender) = (own_id(&groups.worker), greeting.sender_id.clone());
+    let own = own_id(&groups.worker);
+    let sender = greeting.sender_id.clone();
     if greeting.receiver_id != own {
         return Err(Reply::error("ERR this is another cluster"));
     }

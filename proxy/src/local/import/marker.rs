@@ -12,8 +12,10 @@ use topology::GroupId;
 use crate::local::journal::Groups;
 
 pub async fn mark(groups: &Groups, request: MarkerRequest) -> Result<MarkerState, Reply> {
-    let (ids, read) = (groups.ids()?, MarkerRequest::default());
-    let (home, others) = (ids[0], &ids[1..]);
+    let ids = groups.ids()?;
+    let read = MarkerRequest::default();
+    let home = ids[0];
+    let others = &ids[1..];
     if matches!(request.step, Some(Step::Region(_))) {
         return groups.marker(groups.oldest()?, &request).await;
     }
@@ -63,7 +65,8 @@ async fn close(
     state: &MarkerState,
     whole: ImportPhase,
 ) -> Result<MarkerState, Reply> {
-    let (attempt, mut phase) = (state.attempt, state.phase());
+    let attempt = state.attempt;
+    let mut phase = state.phase();
     if (whole, phase) == (ImportPhase::ImportLoading, ImportPhase::ImportFollowing) {
         phase = groups
             .marker(

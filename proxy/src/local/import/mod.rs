@@ -59,8 +59,8 @@ fn try_run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> Result<(), Re
         [word, planned] if is(word, "PROBE") => {
             standby::admit(ctx)?;
             let planned = Status::from(MarkerState::decode(*planned).map_err(|_| syntax_error())?);
-            let (host, own) =
-                (host_of(ctx)?, standby::own_tls(&ctx.worker, planned.notes.needs_certificate)?);
+            let host = host_of(ctx)?;
+            let own = standby::own_tls(&ctx.worker, planned.notes.needs_certificate)?;
             reply_with(ctx, call, async move {
                 Box::pin(import::live::standby::probe(host, own, &planned)).await.map_err(refusal)?;
                 Ok(Reply::OK)
@@ -137,14 +137,16 @@ fn client_of(ctx: &ClientContext) -> Cluster {
 
 /// Returns the means for a job that works through `cluster`.
 fn host(worker: &Worker, cluster: Cluster, address: String) -> Result<Host, Reply> {
-    let (env, imports) = (worker.shared.env.clone(), &worker.shared.settings.imports);
+    let env = worker.shared.env.clone();
+    let imports = &worker.shared.settings.imports;
     let spool_dir = imports.spool_dir.as_ref().ok_or_else(|| Reply::error(NO_CONSENT))?.into();
     if worker.backend.namespaces().is_some() {
         return Err(Reply::error(
             "ERR a cluster with namespaces cannot follow another server: remove their rules first",
         ));
     }
-    let (spool_bytes, allowed) = (imports.spool_bytes, imports.allowed.clone());
+    let spool_bytes = imports.spool_bytes;
+    let allowed = imports.allowed.clone();
     Ok(Host { env, cluster, address, spool_dir, spool_bytes, allowed, planted: Default::default() })
 }
 
@@ -154,7 +156,8 @@ fn host_of(ctx: &ClientContext) -> Result<Host, Reply> {
 
 /// Checks a plan, replies, and then does its work on this worker for as long as that takes.
 fn start(ctx: &ClientContext, plan: ImportPlan, call: Call) -> Result<(), Reply> {
-    let (host, conn) = (host_of(ctx)?, ctx.conn.clone());
+    let host = host_of(ctx)?;
+    let conn = ctx.conn.clone();
     reply_with(ctx, call, async move {
         conn.confirm_permission(call.spec).await?;
         if let Some(job) = Box::pin(Job::start(host, plan)).await.map_err(refusal)? {
@@ -249,6 +252,7 @@ fn plan_of(worker: &Worker, args: &[&[u8]]) -> Result<ImportPlan, Reply> {
 
 /// Returns the state of the import, if its group answers soon.
 pub async fn status(groups: &Groups) -> Option<Status> {
-    let (home, request) = (groups.ids().ok()?[0], MarkerRequest::default());
+    let home = groups.ids().ok()?[0];
+    let request = MarkerRequest::default();
     Some(Status::from(timeout(STATUS_TIMEOUT, groups.marker(home, &request)).await.ok()?.ok()?))
 }

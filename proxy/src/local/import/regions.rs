@@ -194,7 +194,8 @@ impl Caller {
     }
 
     fn line_to(&mut self, other: Region) -> anyhow::Result<&mut Line> {
-        let (worker, route) = (&self.groups.worker, other.route.unwrap_or_default());
+        let worker = &self.groups.worker;
+        let route = other.route.unwrap_or_default();
         let imports = &worker.shared.settings.imports;
         imports
             .spool_dir
@@ -226,7 +227,8 @@ impl Caller {
         };
         // A standby has the users of its origin.
         if marker.origin().is_none() {
-            let (worker, name) = (&self.groups.worker, Bytes::from(other.route.unwrap_or_default().user));
+            let worker = &self.groups.worker;
+            let name = Bytes::from(other.route.unwrap_or_default().user);
             let delete = |table: &UserTable| {
                 let users = [(name.clone(), None)].into();
                 Ok((table.get(&name).map(|_| UserEdit { users, replace_all: false }), ()))

@@ -56,7 +56,8 @@ impl Known {
 
     /// Returns the role, which is that of a replica while another server takes the writes; `None` if that is not known.
     fn role(&self, worker: &Worker, listener: ListenerKind) -> Option<Role> {
-        let (role, marker) = (worker.cluster.role(listener), self.0.as_ref()?);
+        let role = worker.cluster.role(listener);
+        let marker = self.0.as_ref()?;
         if let Some(status) = self.unfinished() {
             let is_up = status.is_copied() && status.problem().is_none();
             let offset = status.notes.sources.get("0").map_or(0, |source| source.position.offset);

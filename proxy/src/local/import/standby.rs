@@ -30,7 +30,9 @@ pub async fn attend(worker: Rc<Worker>) {
     if worker.shared.settings.imports.spool_dir.is_none() {
         return;
     }
-    let (groups, mut looks, mut last_failure) = (Groups::of_proxy(worker.clone()), 0, String::new());
+    let groups = Groups::of_proxy(worker.clone());
+    let mut looks = 0;
+    let mut last_failure = String::new();
     let mut took_writes = false;
     loop {
         sleep(POLL).await;
@@ -114,7 +116,8 @@ pub(super) fn admit(ctx: &ClientContext) -> Result<(), Reply> {
 /// Replaces the users by these, if they still have this revision.
 pub(super) async fn store_users(conn: Rc<Connection>, users: StandbyUsers) -> Outcome {
     conn.confirm_permission(Id::AclSetuser.spec()).await?;
-    let (table, cluster) = (conn.worker.shared.users.table(), &conn.worker.cluster);
+    let table = conn.worker.shared.users.table();
+    let cluster = &conn.worker.cluster;
     let changed = || Reply::error("ERR the users have been changed meanwhile");
     if table.revision != users.revision {
         return Err(changed());

@@ -67,10 +67,12 @@ pub fn load(
     commands: &[u8],
     call: Call,
 ) -> Result<(), Reply> {
-    let (ids, backend) = (groups.ids()?, &groups.worker.backend);
+    let ids = groups.ids()?;
+    let backend = &groups.worker.backend;
     let mut parts = vec![(opening(request), Vec::new()); ids.len()];
     for (index, command) in decode(commands).enumerate() {
-        let (command, mut group) = (command?, None);
+        let command = command?;
+        let mut group = None;
         command.each_key(&mut |_, key| group = backend.group_of(slot_of(key)));
         let (part, indexes) =
             &mut parts[ids.iter().position(|&id| Some(id) == group).ok_or(RouteError::Scattered)?];

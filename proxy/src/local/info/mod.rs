@@ -224,7 +224,8 @@ impl InfoContext {
 
     /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
     fn replication(&self, import: Option<&Known>) -> Fields {
-        let (worker, listener) = (&self.worker, self.client.listener);
+        let worker = &self.worker;
+        let listener = self.client.listener;
         let role =
             import.map_or_else(|| worker.cluster.role(listener), |it| it.role_or_replica(worker, listener));
         let mut shown = role.fields();

@@ -90,7 +90,8 @@ fn system() -> String {
 /// Returns the fields of INFO memory. `used_memory` is the stored data of the cluster, as the groups last reported
 /// it; the fields about allocation describe this process.
 pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Fields {
-    let (shared, settings) = (&worker.shared, worker.cluster.settings());
+    let shared = &worker.shared;
+    let settings = worker.cluster.settings();
     let used = shared.stats.used_bytes.load(Relaxed);
     let peak = shared.stats.used_bytes_peak.fetch_max(used, Relaxed).max(used);
     let Some(memory) = process_memory(shared.stats.startup_bytes) else { return Vec::new() };

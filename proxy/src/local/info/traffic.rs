@@ -53,7 +53,8 @@ pub fn clients(shared: &Shared) -> Fields {
     let longest = |buffer: fn(&ClientInfo) -> &AtomicUsize| {
         all.iter().map(|client| buffer(client).load(Relaxed)).max().unwrap_or(0).to_string()
     };
-    let (now_ms, pause) = (shared.now_ms(), &shared.clients.pause);
+    let now_ms = shared.now_ms();
+    let pause = &shared.clients.pause;
     let count =
         |of: &dyn Fn(&ClientInfo) -> usize| all.iter().map(|client| of(client)).sum::<usize>().to_string();
     let paused_ms = pause.holds(|| true, || now_ms).map(|until_ms| until_ms - now_ms);
@@ -87,7 +88,8 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
     let rate = |of: fn(&Totals) -> u64| shared.stats.rates.lock().per_second(of);
     let milliseconds = |micros: u64| format!("{:.2}", micros as f64 / 1000.0);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
-    let (commands, pipelines) = (shared.stats.total(|c| &c.commands), shared.stats.total(|c| &c.pipelines));
+    let commands = shared.stats.total(|c| &c.commands);
+    let pipelines = shared.stats.total(|c| &c.pipelines);
     let tracking = shared.tracking.sizes();
     let mut shown = fields([
         ("total_connections_received", total(|c| &c.connections)),

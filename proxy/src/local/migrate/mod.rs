@@ -251,7 +251,8 @@ impl Source {
         writes: bool,
     ) -> Result<Reply, Reply> {
         // The wrapping transaction uses database 0; each command inside it carries its own database.
-        let (caller, spec) = (Caller { db: 0, ..self.caller }, Id::Transaction.spec());
+        let caller = Caller { db: 0, ..self.caller };
+        let spec = Id::Transaction.spec();
         let args = vec![watched.into(), commands.into()];
         let request = Request { writes, ..Request::new(caller, Target::Slot(slot_of(key)), spec, args) };
         let bytes = send_request(&*self.backend, &request, 0).await?;
@@ -292,7 +293,8 @@ impl Source {
     /// Deletes the migrated keys. Returns false, and deletes none, if one of them changed since it was
     /// watched.
     async fn delete(&self, watched: &[(&Bytes, &Bytes)]) -> Result<bool, Reply> {
-        let (mut tokens, mut commands) = (Vec::new(), Vec::new());
+        let mut tokens = Vec::new();
+        let mut commands = Vec::new();
         for (key, token) in watched {
             wire::put_watched(&mut tokens, &wire::Watched { db: self.caller.db, token, key });
         }

@@ -54,7 +54,9 @@ pub fn exec(ctx: &mut ClientContext, call: Call) {
         }
         Ok(None) if !transaction.has_async() => {
             let Transaction { queued, commands, .. } = transaction;
-            let (commands, replies, async_replies) = (commands.into(), Vec::new(), Vec::new());
+            let commands = commands.into();
+            let replies = Vec::new();
+            let async_replies = Vec::new();
             let reply = assemble(ctx, Executed { queued, commands, replies, async_replies, exec: call });
             ctx.reply(&reply);
         }
@@ -78,7 +80,8 @@ fn recheck(ctx: &ClientContext, transaction: &mut Transaction) {
                 let Some(spec) = commands::by_id(command.id) else { continue };
                 let denied = ctx.recheck_permissions(command.db, spec, &client_args(&command));
                 if denied.is_none() {
-                    let (flags, args) = (command.flags & !wire::FLAG_USER, without_user(&command));
+                    let flags = command.flags & !wire::FLAG_USER;
+                    let args = without_user(&command);
                     put_keyed(ctx, &mut transaction.commands, spec, command.db, flags, args);
                 }
                 denied

@@ -34,7 +34,8 @@ pub(super) fn with_messages(transaction: &Transaction) -> Option<Bytes> {
     if !writes || !queued.iter().any(|queued| message_of(queued).is_some()) || queued.iter().any(subscribes) {
         return None;
     }
-    let (mut keyed, mut all) = (wire::commands(commands), Vec::new());
+    let mut keyed = wire::commands(commands);
+    let mut all = Vec::new();
     for queued in queued {
         if let Some((kind, channel, payload)) = message_of(queued) {
             let args = [&channel[..], &payload[..], wire::SHARD_CHANNEL];
@@ -51,7 +52,9 @@ pub(super) fn with_messages(transaction: &Transaction) -> Option<Bytes> {
 /// Takes the group's replies to the commands of [`with_messages`], and publishes the messages that the group has
 /// left to the proxy. Marks all messages as answered, and returns the replies to the key commands.
 pub(super) async fn settle(shared: &Shared, queued: &mut [Queued], replies: Vec<Bytes>) -> Vec<Bytes> {
-    let (mut replies, mut keyed, mut sent) = (replies.into_iter(), Vec::new(), Vec::new());
+    let mut replies = replies.into_iter();
+    let mut keyed = Vec::new();
+    let mut sent = Vec::new();
     for queued in queued {
         let Some((kind, channel, payload)) = message_of(queued) else {
             if let Queued::Keyed(_) = queued {

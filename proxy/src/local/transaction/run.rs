@@ -26,7 +26,8 @@ const REPLIES_BYTES_MAX: usize = 64 << 20;
 pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target: Option<Target>, call: Call) {
     let watched = ctx.session.watched.encode();
     let _ = watch::unwatch(ctx);
-    let (has_async, has_messages) = (transaction.has_async(), transaction.has_messages());
+    let has_async = transaction.has_async();
+    let has_messages = transaction.has_messages();
     let caller = Caller { db: 0, ..ctx.caller() };
     let spec = Id::Transaction.spec();
     let with_messages = target.and_then(|_| messages::with_messages(&transaction));
@@ -41,7 +42,8 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
             target.iter().for_each(|&target| ctx.session.written.record(target));
         }
     }
-    let (writes, announced) = (transaction.writes, transaction.announced);
+    let writes = transaction.writes;
+    let announced = transaction.announced;
     let request =
         target.map(|target| Request { writes, announced, ..Request::new(caller, target, spec, args) });
     let spec_of = |queued: &Queued| if let Queued::Keyed(spec) = queued { Some(*spec) } else { None };
@@ -143,7 +145,8 @@ pub(super) struct Executed {
 /// charge each command with the duration of the whole transaction.
 pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
     let Executed { queued, commands, replies, async_replies, exec } = executed;
-    let (mut replies, mut async_replies) = (replies.into_iter(), async_replies.into_iter());
+    let mut replies = replies.into_iter();
+    let mut async_replies = async_replies.into_iter();
     let mut keyed = wire::commands(&commands);
     let worker = ctx.worker.clone();
     let duration_us = worker.shared.now_us().saturating_sub(exec.started_us);

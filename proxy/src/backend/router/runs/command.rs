@@ -68,15 +68,18 @@ pub struct Command<S> {
 
 impl<S> Command<S> {
     pub fn new(entry: Entry<S>, encoded: Vec<u8>) -> Self {
-        let (mut slots, mut class, mut is_joined, mut needs_target) =
-            (SmallVec::new(), Class::Pinned, false, false);
+        let mut slots = SmallVec::new();
+        let mut class = Class::Pinned;
+        let mut is_joined = false;
+        let mut needs_target = false;
         let mut is_bookable = false;
         if let Some(Ok(command)) = wire::commands(&encoded).next() {
             command.each_key(&mut |_, name| slots.push(slot_of(name)));
             if !command.slots.is_empty() {
                 slots.extend(SlotSet::from_bytes(command.slots).iter());
             }
-            let (mut is_wide, mut is_read) = (slots.is_empty(), command.id != Id::Transaction as u16);
+            let mut is_wide = slots.is_empty();
+            let mut is_read = command.id != Id::Transaction as u16;
             command.each_inner(&mut |spec, _| {
                 is_wide |= matches!(spec.kind, Kind::Broadcast { .. });
                 is_read &=
@@ -98,7 +101,8 @@ impl<S> Command<S> {
                 && encoded.len() <= BUNDLED_BYTES_MAX
                 && command.is_bookable();
         }
-        let (rest, weight) = (SlotSet::default(), encoded.len() + size_of::<Self>());
+        let rest = SlotSet::default();
+        let weight = encoded.len() + size_of::<Self>();
         Self {
             entry,
             encoded,

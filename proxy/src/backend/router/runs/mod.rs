@@ -188,7 +188,8 @@ impl<S: Recipient> Sequencer<S> {
     fn settle_all(&mut self, router: &mut Router<S>, now_ms: u64) {
         for (entry, encoded) in router.unmarked.drain(..) {
             let Some(id) = entry.sink.as_ref().map(Recipient::client) else { continue };
-            let (client, command) = (self.wake(id), Command::new(entry.map(|to| to.sink), encoded));
+            let client = self.wake(id);
+            let command = Command::new(entry.map(|to| to.sink), encoded);
             router.queued_bytes += command.weight;
             client.commands.insert(client.adopted, command);
             client.adopted += 1;
@@ -267,8 +268,9 @@ impl<S: Recipient> Sequencer<S> {
         for id in self.due.drain(..) {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             client.is_due = false;
-            let (heat, counts, piped_in_wait_queues) =
-                (&mut self.heat, &mut self.counts, &mut self.piped_in_wait_queues);
+            let heat = &mut self.heat;
+            let counts = &mut self.counts;
+            let piped_in_wait_queues = &mut self.piped_in_wait_queues;
             let bundler = &mut self.bundler;
             if (Planner { id, client, router, heat, bundler, counts, piped_in_wait_queues, now_ms })
                 .plan()

@@ -128,8 +128,10 @@ impl<S: Recipient> Planner<'_, S> {
 
     /// Returns the queue of all slots of a command, `None` if they have several, or the error with which the command fails.
     fn place(&mut self, at: usize) -> Result<Option<usize>, RouteError> {
-        let (command, router) = (&mut self.client.commands[at], &*self.router);
-        let (entry, limit_ms) = (&mut command.entry, router.limits.deadline_ms);
+        let command = &mut self.client.commands[at];
+        let router = &*self.router;
+        let entry = &mut command.entry;
+        let limit_ms = router.limits.deadline_ms;
         // A long pipeline is not late while its earlier commands are being answered.
         if entry.deadline_ms < self.now_ms + limit_ms / 2
             && entry.deadline_ms < self.client.answered_at_ms + limit_ms
@@ -259,10 +261,12 @@ impl<S: Recipient> Planner<'_, S> {
         if self.is_strict(0) && self.client.commands[0].widen() {
             return self.send_exclusive();
         }
-        let (command, router) = (&mut self.client.commands[0], &*self.router);
+        let command = &mut self.client.commands[0];
+        let router = &*self.router;
         let queue = router.queue_of_slot(command.slots[0]).map_err(|_| Stalled)?;
         command.begin_part(|&slot| router.queue_of_slot(slot) == Ok(queue));
-        let (run, is_deferred) = ([(0, Some(queue))], matches!(command.stage, Stage::Deferred));
+        let run = [(0, Some(queue))];
+        let is_deferred = matches!(command.stage, Stage::Deferred);
         self.client.is_exclusive = true;
         if is_deferred {
             return self.send_to_wait_queue(&run).inspect_err(|_| self.client.commands[0].end_part(false));
@@ -372,7 +376,8 @@ impl<S: Recipient> Planner<'_, S> {
 
     /// Sends the first commands to the wait queue of their home.
     fn send_to_wait_queue(&mut self, window: &[Placed]) -> Result<(), Stalled> {
-        let (commands, router) = (&self.client.commands, &*self.router);
+        let commands = &self.client.commands;
+        let router = &*self.router;
         let own_queue = |&(at, queue): &Placed| match &commands[at] {
             Command { class: Class::Pinned, .. } => queue,
             Command { needs_target: true, entry, .. } => router.queue_for(entry.target, &[]).ok(),
