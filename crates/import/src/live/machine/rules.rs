@@ -78,7 +78,11 @@ pub fn resume_standby(status: &Status, page: &StandbyPage) -> Result<Resume, Ref
 
 /// Returns the reason why no import may begin in a cluster whose keys are its own.
 pub fn occupied(status: &Status) -> Refusal {
-    if status.phase() == Phase::None { Refusal::HasKeys(status.keys) } else { Refusal::CutOver }
+    match status.phase() {
+        Phase::None => Refusal::HasKeys(status.keys),
+        Phase::Returned(_) => Refusal::HandedBack,
+        _ => Refusal::CutOver,
+    }
 }
 
 /// Returns the reason why a server cannot be imported while its `master` is this cluster.

@@ -16,6 +16,7 @@ use proto::v1::{
     ImportPhase::{ImportFollowing, NoImport},
     ImportReport, MarkerRequest, StandbyRead,
     marker_request::Step,
+    region::Relation,
 };
 use tokio::time::{Instant, sleep};
 
@@ -48,6 +49,7 @@ pub async fn switch(
     if theirs.phase() == Phase::None {
         let notes = back.notes(&own, status.notes.user.clone(), status.notes.password.clone())?;
         let prepare = async {
+            check_unfenced(origin, &own.cluster_id).await?;
             settings::check_clock(standby, origin).await?;
             catch_up(standby, origin, APPROACH).await?;
             origin.probe(&notes).await.context("the origin could not follow the standby (see --back-to)")
@@ -56,6 +58,8 @@ pub async fn switch(
         indexes::await_built(standby, "switch").await?;
         compare::check_keys(standby).await.context(UNCHANGED)?;
         catch_up(standby, origin, APPROACH).await.context(UNCHANGED)?;
+        // The comparison may have taken long.
+        check_unfenced(origin, &own.cluster_id).await.context(UNCHANGED)?;
         began = Instant::now();
         let attempt = next_attempt(env, &theirs);
         let held =
@@ -107,6 +111,20 @@ pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> 
         }
         ensure!(waited < CONTACT, UNFOLLOWED);
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Fails if the origin has lost the writes to a third cluster, so that it has none to hand over.
+async fn check_unfenced(origin: &mut Cluster, standby_id: &str) -> anyhow::Result<()> {
+    let regions = origin.regions().await?;
+    let mut successors = regions.iter().filter(|region| region.relation() == Relation::Successor);
+    match successors.find(|region| region.cluster_id != standby_id) {
+        None => Ok(()),
+        Some(third) => bail!(
+            "the origin's other standby {0} has been promoted, and takes the writes: follow that one with \
+             `miraft standby follow {0} --replace`",
+            third.url()
+        ),
     }
 }
 

@@ -220,6 +220,15 @@ async fn a_fence_ends_with_the_data_that_it_was_meant_for() {
 }
 
 #[tokio::test]
+async fn a_fenced_origin_has_no_writes_to_hand_to_its_other_standby() {
+    let ((east, west), north) = tokio::join!(pair(Vec::new(), Vec::new()), Region::start(1));
+    north.follow(&east).await;
+    north.standby("promote --yes").await.unwrap();
+    assert_refused(west.standby("switch").await, "has been promoted, and takes the writes");
+    expect(&mut west.hosts.client(1).await, &[("INCR order", "READONLY")]).await;
+}
+
+#[tokio::test]
 async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
     let (mut east, west) = pair(Vec::new(), Vec::new()).await;
     east.kill_all();
