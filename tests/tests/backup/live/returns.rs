@@ -40,7 +40,7 @@ async fn the_side_that_has_the_only_copy_is_named() {
 
     redis.restart(false).await;
     await_problem(proxy, "restarted since the return").await;
-    assert_refused(import(proxy, url).await, "has been cut over");
+    assert_refused(import(proxy, url).await, "has handed back");
     assert_refused(import(proxy, "compare").await, "only the cluster has it\nof all 1 keys");
     make_replica(&redis, proxy).await;
     assert_refused(import(proxy, "revert").await, "its keys differ");
