@@ -71,7 +71,7 @@ pub(super) fn client_tls(seen: &Collected) -> CheckResult {
     found(
         processes(seen, "clients may connect without TLS to", |roles| roles.get("proxy").is_some_and(is_plain))?,
         "whoever can read the network sees their passwords and data",
-        "set `plain_listener_tls`, `cluster_listener_tls` and `sentinel_listener_tls` in [proxy] (docs/operating/tls-clients.md)"
+        "set `plain_listener_tls`, `cluster_listener_tls` and `sentinel_listener_tls` in [proxy] (docs/operating/security.md)"
             .to_owned(),
     )
 }
