@@ -4,7 +4,7 @@
 #   deploy/stop.sh         stops it; --purge removes the data as well
 #
 # Settings: .env (see .env.example). A proxy listens on the port it is published under, so that one
-# announced address serves clients on either side. More: docs/operating/compose.md.
+# announced address serves clients on either side. More: docs/reference/containers.md.
 services:
   meta-1:
     extends: {file: base.yml, service: meta}

@@ -259,7 +259,7 @@ check_secret_is_required() {
     [[ $said == *"requires the cluster's secret"* ]] || die "the CLI without the secret gets: $said"
 }
 
-# backup ARGUMENT…: runs `miraft backup` in a container, as docs/operating/compose.md says.
+# backup ARGUMENT…: runs `miraft backup` in a container, as docs/reference/containers.md says.
 backup() {
     local said
     said=$(docker exec "$(container_of "$inner")" miraft backup "$@" --meta 127.0.0.1:7300 --timeout-s "$PATIENCE_S" 2>&1) ||
