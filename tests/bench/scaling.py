@@ -150,7 +150,7 @@ def measure_single(args: argparse.Namespace) -> None:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with one_core(), yielding_cluster(args, 3) as three:
-        for growth in (RECOMMENDED, "grow"):
+        for growth in (RECOMMENDED, "grow --groups 6"):
             print_cost_header(f"six servers after `{growth}` · three", "command", "µs of the busiest server", "gain")
             with yielding_cluster(args, 6, growth) as six:
                 gains = single_gains(args, six, three, "cluster") | single_gains(args, six, three, "plain")

@@ -623,11 +623,9 @@ fn anchors(text: &str) -> impl Iterator<Item = String> {
 
 #[test]
 fn every_guarantee_has_a_test() {
-    let page = fs::read_to_string(root().join("docs/guarantees.md")).unwrap();
-    let (_, section) = page.split_once("\n## Tested guarantees\n").unwrap();
-    let section = section.split("\n## ").next().unwrap_or_default();
+    let page = fs::read_to_string(root().join("docs/internals/tested-guarantees.md")).unwrap();
     // Each row is `| id | guarantee |`, and the header of each table begins with `| id |` literally.
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
     let guaranteed: BTreeSet<&str> = rows.map(|(id, _)| id).filter(|id| *id != "id").collect();
     let sources = all_sources();
     let (mut covered, mut offenders) = (BTreeSet::new(), Vec::new());
@@ -641,5 +639,5 @@ fn every_guarantee_has_a_test() {
         }
     }
     offenders.extend(guaranteed.difference(&covered).map(|id| format!("no test covers {id}")));
-    expect_none("the guarantees of docs/guarantees.md", offenders);
+    expect_none("the tested guarantees", offenders);
 }
