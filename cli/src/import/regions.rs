@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 #[derive(Debug, clap::Args)]
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
-    pub proxy: Proxy,
+    pub(super) proxy: Proxy,
     /// Proceed without asking.
     #[arg(long)]
     yes: bool,
@@ -31,7 +31,7 @@ pub(crate) struct ForgetArgs {
     /// The other cluster, as `miraft standby status` names it [default: the only one].
     url: Option<String>,
     #[command(flatten)]
-    pub proxy: Proxy,
+    pub(super) proxy: Proxy,
     /// Proceed without asking.
     #[arg(long)]
     yes: bool,

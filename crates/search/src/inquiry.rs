@@ -251,7 +251,7 @@ impl Inquiry {
         }))
     }
 
-    /// Merges the shares of all slots, which have taken `elapsed_ms`.
+    /// Merges the partial results of all slots, which have taken `elapsed_ms`.
     pub fn finish(
         &self,
         partials: Vec<PartialResult>,
@@ -259,14 +259,14 @@ impl Inquiry {
         allowance: &mut Allowance<'_>,
     ) -> Result<Finished, Error> {
         let mut found = Found::default();
-        let mut partials = vec![];
+        let mut aggregated = vec![];
         let mut contenders = vec![];
         let mut names = BTreeSet::new();
         let mut described = Described { commands: Vec::new(), totals: Totals::default(), stale: 0 };
         for partial in partials {
             match partial.result {
                 Outcome::Found(other) => found.merge(other),
-                Outcome::Partial(other) => partials.push(other),
+                Outcome::Partial(other) => aggregated.push(other),
                 Outcome::Contenders(mut other) => contenders.append(&mut other),
                 Outcome::Names(mut other) => names.append(&mut other),
                 Outcome::Info(Described { commands, totals, stale }) => {
@@ -278,7 +278,7 @@ impl Inquiry {
         Ok(Finished::Reply(match self {
             Self::Search(search) => search.reply(found, protocol),
             Self::Aggregate(aggregation) => {
-                match (aggregation.finish(partials, allowance)?, aggregation.cursor) {
+                match (aggregation.finish(aggregated, allowance)?, aggregation.cursor) {
                     (table, Some(cursor)) => return Ok(Finished::Rows(table, cursor)),
                     (mut table, None) => table.take_reply(usize::MAX, protocol),
                 }

@@ -28,11 +28,11 @@ pub struct ScriptReports {
 }
 
 impl ScriptReports {
-    fn publish(&self, Publication { shard, channel, payload, turn }: Publication) {
+    fn publish(&self, Publication { shard, channel, payload, ordinal }: Publication) {
         let kind = if shard { Kind::Shard } else { Kind::Channel };
         let topic = Topic::new(kind, &channel);
         // The script already has its receiver count, so the result is not needed.
-        drop(self.shared.pubsub.publish_in_turn(self.shared.now_ms(), topic, payload, turn));
+        drop(self.shared.pubsub.publish_in_order(self.shared.now_ms(), topic, payload, ordinal));
     }
 
     fn show(&self, calls: &[ShownCall]) {

@@ -146,7 +146,7 @@ impl Store {
     fn inquire_by(&mut self, mut inquiry: Inquiry, parts: usize, basis: &Basis) -> Result<Reply, Error> {
         inquiry.set_basis(Basis::decode(&basis.encode())?);
         let mut answers = Vec::new();
-        for slots in (0..parts).map(|part| SlotSet::partial(part, parts)) {
+        for slots in (0..parts).map(|part| SlotSet::share(part, parts)) {
             let allowance = allowance();
             let mut cx = Context {
                 kv: &mut self.kv,

@@ -31,7 +31,7 @@ impl Conversion {
         let cursor = conversion::advance(view, from, now_ms)?;
         let slices = self.slices + 1;
         // A pass that ends at once has found an empty group, or the end of an earlier pass.
-        if slices % STORED_EVERY == 0 || slices > 1 && cursor == END {
+        if slices.is_multiple_of(STORED_EVERY) || slices > 1 && cursor == END {
             view.put(Bytes::from_static(CURSOR_KEY), cursor.clone());
         }
         Ok(Self { cursor: Some(cursor), slices })

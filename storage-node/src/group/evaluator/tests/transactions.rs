@@ -58,6 +58,7 @@ async fn only_the_messages_of_committed_scripts_get_turns() {
     let undone = transaction(&[(Id::Eval, 0, &[script, "0", "2"]), (Id::Eval, 0, &[script, "0", "100000"])]);
     let batch = leader.submit(5, 1, [eval("1"), eval("100000"), undone, eval("3")].concat());
     let published = reply(&batch).await.aside.unwrap().published;
-    let turns: Vec<_> = published.iter().map(|sent| (&sent.payload[..], sent.turn.unwrap().number)).collect();
+    let turns: Vec<_> =
+        published.iter().map(|sent| (&sent.payload[..], sent.ordinal.unwrap().number)).collect();
     assert_eq!(turns, [(&b"1"[..], 1), (b"3", 2)]);
 }
