@@ -107,7 +107,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<Outcome> {
         println!("the files can be imported");
         return Ok(Outcome::Fine);
     }
-    let Imported { keys, libraries, indexes, expired } = import.write(args.connect()?)?;
+    let Imported { keys, libraries, indexes, expired } = import.write(&mut args.connect()?)?;
     println!("imported {keys} keys and {libraries} function libraries; {expired} keys had expired");
     if indexes > 0 {
         println!("search indexes that were created, and are now being built: {indexes}");

@@ -107,6 +107,19 @@ impl Destination {
         Ok(keyspace.contains("keys="))
     }
 
+    /// Returns the number of keys that have been evicted so far, or `None` if further ones are about to be.
+    pub fn evicted_keys(&mut self) -> anyhow::Result<Option<u64>> {
+        let info = self.call(&[b"INFO", b"memory", b"stats"])?;
+        let field = |name: &str| {
+            let value = info.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix(':'));
+            value.with_context(|| format!("INFO has no `{name}`"))
+        };
+        let bound: u64 = field("maxmemory")?.parse()?;
+        let has_room = bound == 0 || field("used_memory")?.parse::<u64>()? <= bound;
+        let is_settled = has_room || field("maxmemory_policy")? == "noeviction";
+        Ok(is_settled.then_some(field("evicted_keys")?.parse()?))
+    }
+
     /// Deletes all keys, search indexes and function libraries.
     pub fn clear(&mut self) -> anyhow::Result<()> {
         self.call(&[b"FLUSHALL"])?;

@@ -84,7 +84,7 @@ impl Import {
     }
 
     /// Writes the function libraries and the keys. Refuses a database with keys, unless `destination` replaces them.
-    pub fn write(self, mut destination: Destination) -> anyhow::Result<Imported> {
+    pub fn write(self, destination: &mut Destination) -> anyhow::Result<Imported> {
         for db in self.sources.iter().flat_map(|(_, replay)| replay.databases()).collect::<BTreeSet<_>>() {
             let keys = destination.key_count(db)?;
             ensure!(
@@ -102,7 +102,7 @@ impl Import {
         }
         let library_count = libraries.len();
         let catalogs = Vec::from_iter(self.sources.iter().filter_map(|(_, replay)| replay.indexes()));
-        let expired = self.write_keys(&mut destination).with_context(|| Stopped(destination.restored()))?;
+        let expired = self.write_keys(destination).with_context(|| Stopped(destination.restored()))?;
         let mut indexes = 0;
         for catalog in catalogs {
             indexes += destination.add_indexes(&catalog, &|_| true)?;

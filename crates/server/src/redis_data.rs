@@ -192,7 +192,8 @@ impl RedisData {
             return self.tidy();
         }
         self.mark(&self.cluster_id().context("the storage node has no cluster: start the server again")?)?;
-        let Imported { keys, libraries, expired, .. } = import.write(to).map_err(|error| {
+        let evicted = to.evicted_keys()?;
+        let Imported { keys, libraries, expired, .. } = import.write(&mut to).map_err(|error| {
             // That context advises a flag of `miraft import`.
             let causes = error.chain().skip(error.is::<Stopped>().into()).map(ToString::to_string);
             anyhow!(
@@ -200,6 +201,11 @@ impl RedisData {
                 Vec::from_iter(causes).join(": ")
             )
         })?;
+        ensure!(
+            evicted.is_some() && to.evicted_keys()? == evicted,
+            "the keys of {path} need more than `maxmemory` here, so some would be evicted: raise that and start the server again, \
+             or move the file away to begin empty"
+        );
         ensure!(
             versions(set) == *before,
             "{path} has changed while it was loaded: stop the Redis that writes it, and start the server again"

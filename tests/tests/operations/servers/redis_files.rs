@@ -118,6 +118,18 @@ async fn a_dump_is_loaded_once_and_never_passes_for_a_backup() {
 }
 
 #[tokio::test]
+async fn a_load_evicts_no_key() {
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("").await;
+    let fill = "for i = 1, 3000 do redis.call('SET', 'key' .. i, string.rep('x', 1000)) end";
+    old.call(["EVAL", fill, "0"]).await.unwrap();
+    play(&mut old, "SAVE => OK").await;
+    drop(redis);
+    place.assert_fails("--maxmemory 2mb --maxmemory-policy allkeys-lru", "need more than `maxmemory`").await;
+    play(&mut place.start("--maxmemory 8mb --maxmemory-policy allkeys-lru").await, "DBSIZE => 3000").await;
+}
+
+#[tokio::test]
 async fn a_second_try_does_not_serve_the_data_of_the_first() {
     let mut place = Place::new();
     play(&mut place.start("").await, "SET counter 1 => OK").await;
