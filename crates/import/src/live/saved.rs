@@ -56,8 +56,9 @@ pub(super) fn advice(paths: &[PathBuf], address: &str, plan: &ImportPlan) -> Str
 pub(super) fn advice_for_standby(paths: &[PathBuf]) -> String {
     let (name, files) = place_of(paths);
     format!(
-        "a whole copy of the origin is saved on the host {name}: if the origin is lost, send the standby REPLICAOF NO ONE, which \
-         deletes the incomplete copy, and run `miraft import {files} --replace` on that host"
+        "a whole copy of the origin is saved on the host {name}, and its load needs no origin: wait for that; only if it has \
+         stopped and the origin is lost, send the standby REPLICAOF NO ONE, which deletes the incomplete copy, and run \
+         `miraft import {files} --replace` on that host"
     )
 }
 

@@ -205,7 +205,10 @@ async fn end_import(groups: Groups, client: Result<Cluster, Reply>) -> Outcome {
         )));
     }
     let status = Status::from(marker);
-    if status.is_unfinished() {
+    if status.is_standby() && !status.has_whole_copy() {
+        // The cluster will be empty, and must not stop an origin that has the keys.
+        Box::pin(import::live::standby::detach(&mut client?, &status)).await.map_err(refusal)?;
+    } else if status.is_unfinished() {
         Box::pin(import::live::close(&mut client?, status)).await.map_err(refusal)?;
     }
     Ok(Reply::OK)

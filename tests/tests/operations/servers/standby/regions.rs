@@ -5,7 +5,7 @@ use miraft_tests::{
     copy_directory,
     hosts::Hosts,
     real_redis::RealRedis,
-    resp::{Connection, Value as Reply, encode, play, run},
+    resp::{Connection, Value as Reply, encode, play, run, send_all},
     wait,
 };
 use prost::Message as _;
@@ -207,6 +207,23 @@ async fn a_cluster_that_has_only_its_own_data_fences_nobody() {
     play(&mut west.hosts.client(1).await, "REPLICAOF NO ONE => OK\nINCR own => 2").await;
     east.until_reply(1, "ACL USERS", "[default]").await;
     play(&mut east.hosts.client(1).await, "INCR order => 1").await;
+}
+
+#[tokio::test]
+async fn a_standby_that_ends_during_a_second_copy_fences_nobody() {
+    let (east, west) = pair(Vec::new(), Vec::new()).await;
+    let mut at_east = east.hosts.client(1).await;
+    send_all(&mut at_east, (0..20_000).map(|number| format!("SET key{number} {number}"))).await;
+    let mut at_west = west.hosts.client(1).await;
+    let follow = format!("follow {} --replace --yes", east.url());
+    let end_it = async {
+        while !run(&mut at_west, "GET order").await.starts_with("LOADING") {}
+        play(&mut at_west, "REPLICAOF NO ONE => OK\nDBSIZE => 0").await;
+    };
+    let (_, ended) = tokio::join!(west.standby(&follow), tokio::time::timeout(TIMEOUT, end_it));
+    ended.unwrap();
+    east.until_reply(1, "ACL USERS", "[default]").await;
+    play(&mut at_east, "INCR order => 2").await;
 }
 
 #[tokio::test]
