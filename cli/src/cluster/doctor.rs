@@ -14,7 +14,7 @@ pub(crate) struct Args {
     /// File that holds that password. It overrides --auth.
     #[arg(long = "password-file", value_name = "FILE", value_parser = read_password)]
     password_from_file: Option<String>,
-    /// Also list what the cluster lacks for production: passwords, TLS, backups, metrics, zones and Sentinel.
+    /// Add what the cluster lacks for production: passwords, TLS, backups, metrics, zones and Sentinel.
     #[arg(long)]
     production: bool,
     #[command(flatten)]

@@ -60,7 +60,7 @@ pub struct Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     Health,
-    /// Also those for what the cluster lacks for production.
+    /// The checks of health, and those of the checklist for production.
     Production,
 }
 

@@ -17,7 +17,7 @@ const SPREADS: &str = "Each group's slots are announced at its own servers. Clus
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Grow {
-    /// Also spread cluster clients over the servers of their keys, by announcing several masters.
+    /// Spread cluster clients too, over the servers of their keys, by announcing several masters.
     #[arg(long)]
     spread: bool,
     /// Confirm that only cluster clients use the cluster listener. Needed by --spread while one master is announced.
