@@ -145,7 +145,7 @@ async fn a_second_try_does_not_serve_the_data_of_the_first() {
     play(&mut new, "INCR counter => 8").await;
 
     // An export under the name of the dump is no sign of a Redis.
-    new.write(b"SYNC\r\n").await.unwrap();
+    new.write(b"PSYNC ? -1\r\n").await.unwrap();
     let export = new.read_file().await.unwrap();
     place.hosts.kill(1);
     fs::write(place.dir.join("dump.rdb"), export).unwrap();

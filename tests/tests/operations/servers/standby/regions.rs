@@ -217,7 +217,7 @@ async fn a_standby_that_ends_during_a_second_copy_fences_nobody() {
     let mut at_west = west.hosts.client(1).await;
     let follow = format!("follow {} --replace --yes", east.url());
     let end_it = async {
-        while !run(&mut at_west, "GET order").await.starts_with("LOADING") {}
+        while !run(&mut at_west, "GET order").await.starts_with("-LOADING") {}
         play(&mut at_west, "REPLICAOF NO ONE => OK\nDBSIZE => 0").await;
     };
     let (_, ended) = tokio::join!(west.standby(&follow), tokio::time::timeout(TIMEOUT, end_it));
