@@ -256,6 +256,8 @@ async fn a_founder_that_lost_its_log_does_not_begin_anew() {
 #[tokio::test]
 async fn a_member_that_lost_its_directory_does_not_elect_one_that_is_behind() {
     let mut metas = Metas::start(3, default_options);
+    metas.leader().await;
+    eventually("it serves", async || metas.admin(1).members(MembersRequest {}).await.ok()).await;
     eventually("the first node knows the last one's directory", async || {
         metas.members_at(1).await.members.iter().any(|it| it.id == 3 && it.generation > 0).then_some(())
     })
