@@ -106,9 +106,9 @@ fn the_packages_example_needs_a_secret_as_soon_as_it_joins() {
     assert_eq!(check(example).0, Some(0));
     let joined = example.replace("#join = ", "advertise = '10.0.0.1'\njoin = ");
     let with_placeholder = joined.replace("#cluster_secret", "cluster_secret");
-    for config in [&joined, &with_placeholder] {
+    for (config, words) in [(&joined, "openssl rand"), (&with_placeholder, "placeholder")] {
         let (status, said) = check(config);
-        assert!(status == Some(2) && said.contains("1 problem") && said.contains("openssl rand"), "{said}");
+        assert!(status == Some(2) && said.contains("1 problem") && said.contains(words), "{said}");
     }
     assert_eq!(check(&with_placeholder.replace("...", "a-secret-for-this-test")).0, Some(0));
 }
