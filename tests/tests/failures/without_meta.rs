@@ -44,7 +44,7 @@ async fn storage_nodes_that_restart_without_meta_serve_as_before() {
 
     let mut worker = cluster.connect().await;
     worker.write(&encode("BLMOVE a b LEFT LEFT 0".split(' '))).await.unwrap();
-    let is_blocked = async || run(&mut client, "CLIENT LIST").await.contains(" flags=b ");
+    let is_blocked = async || run(&mut client, "INFO clients").await.contains("blocked_clients:1");
     wait::until_true("the worker is blocked", TIMEOUT, is_blocked).await;
     assert_eq!(run(&mut client, "RPUSH a job").await, "1");
     assert_eq!(worker.read().await.unwrap().to_string(), "job");
