@@ -86,6 +86,8 @@ impl Machines {
         server.envs(self.setup.variables.iter().copied());
         server.envs(self.setup.archive.iter().map(|dir| ("MIRAFT_STORAGE_ARCHIVE", dir.path())));
         server.env("MIRAFT_PROXY_PROTECTED_MODE", "false");
+        // The tests ask a server for its clients while other machines are cut off.
+        server.env("MIRAFT_PROXY_CLUSTER_WIDE_CLIENTS", "false");
         server.env("MIRAFT_PROXY_HTTP_LISTEN", address(host, PROXY_HTTP_PORT));
         server.env("MIRAFT_META_HTTP_LISTEN", address(host, META_HTTP_PORT));
         server.env("MIRAFT_STORAGE_HTTP_LISTEN", address(host, STORAGE_HTTP_PORT));

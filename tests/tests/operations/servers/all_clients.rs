@@ -50,7 +50,7 @@ async fn expect_held(client: &mut Connection) {
 
 #[tokio::test]
 async fn the_command_line_reaches_all_clients_and_names_a_server_that_does_not_answer() {
-    let mut hosts = start(&[]).await;
+    let mut hosts = start(&["--cluster-wide-clients", "no"]).await;
     let (mut clients, mut admin) = (shops(&hosts, &[1, 2, 3]).await, hosts.client(1).await);
     assert_eq!(run(&mut admin, "CLIENT LIST USER shop").await.lines().count(), 1, "the setting is off");
     let listed = ask(&hosts, 2, "clients --user shop").unwrap();
@@ -81,7 +81,7 @@ async fn the_command_line_reaches_all_clients_and_names_a_server_that_does_not_a
 
 // covers: O12
 #[tokio::test]
-async fn with_the_setting_the_commands_of_redis_concern_all_servers() {
+async fn in_a_new_cluster_the_commands_of_redis_concern_all_servers() {
     let mut hosts = start(&[]).await;
     let (mut clients, mut admin) = (shops(&hosts, &[1, 2, 3]).await, hosts.client(1).await);
     assert_eq!(run(&mut admin, "CLIENT LIST USER shop").await.lines().count(), 3);
