@@ -146,6 +146,8 @@ impl Spool {
 impl Contents {
     fn append(&mut self, dir: &std::path::Path, bytes: &[u8]) -> std::io::Result<()> {
         if self.files.back().is_none_or(|(.., written)| *written >= FILE_BYTES && !self.is_one_file) {
+            // A proxy that continues the work of another has made no copy, and so has not prepared the directory.
+            std::fs::create_dir_all(dir)?;
             self.files.push_back((tempfile::tempfile_in(dir)?, 0, 0));
         }
         let (file, _, written) = self.files.back_mut().expect("there is a file");
@@ -168,7 +170,9 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_come_out_in_order_and_a_full_spool_stops() {
-        let room = Rc::new(Room { dir: std::env::temp_dir(), bytes_max: 5 << 20, used: Cell::new(0) });
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("not made yet");
+        let room = Rc::new(Room { dir, bytes_max: 5 << 20, used: Cell::new(0) });
         let (spool, mut taken) = (Spool::new(room.clone()), Vec::new());
         let bytes = Vec::from_iter((0..6_000_000u32).map(|at| (at % 251) as u8));
         for (at, chunk) in bytes.chunks(300_000).enumerate() {
