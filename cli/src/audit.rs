@@ -121,7 +121,10 @@ fn table(records: &[Record]) -> String {
             Cell::of(shortened(shown(&record.user))),
             Cell::of(shown(&record.origin())),
             Cell::of(record.via.name()),
-            Cell::styled(style, format!("{} {}", record.outcome.name(), shown(&record.error)).trim_end()),
+            Cell::styled(
+                style,
+                format!("{} {}", record.outcome.name(), shown(record.shown_error())).trim_end(),
+            ),
             Cell::of(shown(&action)),
         ]);
     }

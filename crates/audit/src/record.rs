@@ -175,6 +175,11 @@ impl Record {
         }
     }
 
+    /// Returns the error as it is shown after the outcome, which has said "failed" already.
+    pub fn shown_error(&self) -> &str {
+        self.error.strip_prefix("failed ").unwrap_or(&self.error)
+    }
+
     pub fn line(&self) -> String {
         serde_json::to_string(self).expect("a record has a JSON form")
     }

@@ -55,7 +55,7 @@ impl Act<'_> {
             Err(status) if status.code() == Code::DeadlineExceeded => {
                 Record { outcome: Outcome::Unknown, ..record }
             }
-            Err(status) => record.failed(format!("{:?}", status.code())),
+            Err(status) => record.failed(wording::code(status.code())),
             Ok(response) if response.get_ref().is_refusal() => record.failed("refused"),
             Ok(_) => record,
         });

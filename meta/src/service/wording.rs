@@ -5,6 +5,7 @@ use std::fmt::Display;
 use ::admin::names;
 use proto::v1::{self, change_proxy_request::Change, place_leaders_request::Place};
 use serde_json::Value;
+use tonic::Code;
 use topology::{ClusterState, Command, ProxyId, StoreId};
 
 /// The words of an act's details.
@@ -168,6 +169,18 @@ fn described(state: &ClusterState, value: &Value) -> String {
     }
 }
 
+/// Returns the name of a gRPC code in lower-case words, such as "failed precondition".
+pub(super) fn code(code: Code) -> String {
+    let mut name = String::new();
+    for letter in format!("{code:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push(' ');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
+}
+
 #[cfg(test)]
 mod tests {
     use topology::{Setting, StorageNode};
@@ -190,6 +203,13 @@ mod tests {
             let (action, details) = command(&state, &serde_json::to_vec(&given).unwrap());
             assert_eq!(format!("{action} {details}"), expected);
         }
+    }
+
+    #[test]
+    fn the_code_of_a_refusal_is_recorded_in_words() {
+        assert_eq!(code(Code::FailedPrecondition), "failed precondition");
+        assert_eq!(code(Code::OutOfRange), "out of range");
+        assert_eq!(code(Code::Internal), "internal");
     }
 
     #[test]
