@@ -14,7 +14,7 @@ use datatypes::{
 use resp::Reply;
 
 use super::{
-    link::{accepted, bytes, items, text},
+    link::{accepted, bytes, field, items, text},
     servers::{Routed, Servers},
 };
 
@@ -248,12 +248,9 @@ impl Pager<'_> {
         command.words.insert(1, "GROUPS".into());
         let mut hasher = DefaultHasher::new();
         for group in items(accepted(self.run(command).await?)?).into_iter().map(items) {
-            let field = |name: &str| {
-                group.as_chunks::<2>().0.iter().find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]))
-            };
-            let name = field("name").unwrap_or_default();
+            let name = text(&field(&group, "name"));
             let mut cursor = Some("-".to_owned());
-            (&name, field("last-delivered-id")).hash(&mut hasher);
+            (&name, text(&field(&group, "last-delivered-id"))).hash(&mut hasher);
             while let Some(from) = cursor.take() {
                 for pending in items(self.call("XPENDING", &[&name, &from, "+", &PAGE.to_string()]).await?)
                     .into_iter()

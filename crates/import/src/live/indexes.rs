@@ -18,7 +18,7 @@ use super::{
     batch::{Batch, skips_name},
     cluster::{IMPORT, RETRY_PAUSE},
     halt::Lasting,
-    link::{Link, Refused, bytes, items, text},
+    link::{Link, Refused, bytes, field, items, text},
     sides::Sides,
     steps::Steps,
     warnings::{is_unknown, unchecked},
@@ -82,11 +82,8 @@ async fn list(link: &mut Link) -> anyhow::Result<Result<Listed, Refused>> {
             aliases
         });
         let pairs = items(info);
-        let figure = |name: &str| {
-            pairs.as_chunks::<2>().0.iter().find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]))
-        };
-        let documents = figure("num_docs").unwrap_or_default();
-        let is_built = figure("indexing").is_none_or(|it| it == "0");
+        let documents = text(&field(&pairs, "num_docs"));
+        let is_built = matches!(text(&field(&pairs, "indexing")).as_str(), "" | "0");
         listed.insert(name, Shown { definition, aliases, documents, is_built });
     }
     Ok(Ok(listed))

@@ -15,7 +15,7 @@ use super::{
     batch::skips_name,
     cluster::IMPORT,
     dialect::probe,
-    link::{Refused, bytes, items, text},
+    link::{Refused, bytes, field, items, text},
     machine::{Note, rules},
     servers::Servers,
     sides::{APPROACH, Sides},
@@ -37,15 +37,6 @@ struct Library {
     /// The code, if it was asked for.
     code: Bytes,
     functions: Vec<String>,
-}
-
-fn field(pairs: &[Reply], name: &str) -> Reply {
-    pairs
-        .as_chunks::<2>()
-        .0
-        .iter()
-        .find(|pair| text(&pair[0]) == name)
-        .map_or(Reply::Null, |pair| pair[1].clone())
 }
 
 /// Returns the libraries that FUNCTION LIST shows with these options.

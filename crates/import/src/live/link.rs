@@ -54,6 +54,16 @@ pub(super) fn text(reply: &Reply) -> String {
     String::from_utf8_lossy(&bytes(reply)).into()
 }
 
+/// Returns the value of a field in a reply of names and values, or `Null` if the field is missing.
+pub(super) fn field(pairs: &[Reply], name: &str) -> Reply {
+    pairs
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .find(|pair| text(&pair[0]) == name)
+        .map_or(Reply::Null, |pair| pair[1].clone())
+}
+
 /// Turns an error reply into an error.
 pub(super) fn accepted(reply: Reply) -> anyhow::Result<Reply> {
     if let Reply::Error(text) = reply { Err(Refused::of(&text).into()) } else { Ok(reply) }

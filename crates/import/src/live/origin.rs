@@ -11,7 +11,7 @@ use topology::{Slot, SlotSet, host_of};
 
 use super::{
     Address,
-    link::{Info, LIMITS, Link, Refused, accepted, items, text},
+    link::{Info, LIMITS, Link, Refused, accepted, field, items, text},
     machine::{Note, Status},
 };
 
@@ -203,14 +203,7 @@ impl Origin {
     }
 
     async fn master_at_sentinel(&self, sentinel: &mut Link) -> anyhow::Result<String> {
-        let field = |master: &[Reply], name: &str| {
-            master
-                .as_chunks::<2>()
-                .0
-                .iter()
-                .find(|pair| text(&pair[0]) == name)
-                .map_or_else(String::new, |pair| text(&pair[1]))
-        };
+        let shown = |master: &[Reply], name: &str| text(&field(master, name));
         let mut masters = Vec::from_iter(
             items(accepted(sentinel.ask(&["SENTINEL", "MASTERS"]).await?)?).into_iter().map(items),
         );
@@ -219,11 +212,11 @@ impl Origin {
             "the Sentinel at {} watches no master: give the URL of the master itself",
             sentinel.name
         );
-        let names = Vec::from_iter(masters.iter().map(|master| field(master, "name"))).join(", ");
+        let names = Vec::from_iter(masters.iter().map(|master| shown(master, "name"))).join(", ");
         masters
-            .retain(|master| self.address.master.is_empty() || field(master, "name") == self.address.master);
+            .retain(|master| self.address.master.is_empty() || shown(master, "name") == self.address.master);
         match &masters[..] {
-            [master] => Ok(Address::join(&field(master, "ip"), field(master, "port"))),
+            [master] => Ok(Address::join(&shown(master, "ip"), shown(master, "port"))),
             _ => bail!(
                 "the Sentinel at {0} knows the masters [{names}]: name one, as in redis://{0}/NAME",
                 sentinel.name
