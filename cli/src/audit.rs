@@ -119,7 +119,7 @@ fn table(records: &[Record]) -> String {
         table.row([
             Cell::of(names::time(record.time_ms)),
             Cell::of(shortened(shown(&record.user))),
-            Cell::of(shown(&record.origin())),
+            Cell::of(shown(&record.place())),
             Cell::of(record.via.name()),
             Cell::styled(
                 style,

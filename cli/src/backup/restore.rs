@@ -9,7 +9,7 @@ use admin::names;
 use anyhow::{anyhow, ensure};
 use archive::{Archive, MomentId};
 use daemon::process::{self, CancellationToken};
-use restore::{Cluster, GroupStatus, Origin, Progress, Restore, StepError};
+use restore::{Cluster, GroupStatus, Progress, Restore, RestorePoint, StepError};
 use serde::Serialize;
 use storage_node::rebuild::{self, Plan};
 use topology::GroupId;
@@ -53,7 +53,7 @@ pub(crate) struct Args {
 #[derive(Debug, Serialize)]
 struct Report {
     #[serde(flatten)]
-    origin: Origin,
+    point: RestorePoint,
     /// The number of stored keys, which includes the shards of namespaces and keys that have expired since.
     keys: u64,
     duration_ms: u64,
@@ -65,7 +65,7 @@ impl Report {
     fn text(&self) -> String {
         let keys = names::count(self.keys as usize, "key");
         let took = names::duration(self.duration_ms);
-        let mut text = format!("restored {keys} in {took}: {}\n", self.origin.text());
+        let mut text = format!("restored {keys} in {took}: {}\n", self.point.text());
         if !self.kept_users.is_empty() {
             let users = names::list(self.kept_users.iter().map(|name| name.escape_debug().to_string()));
             text += &format!(
@@ -92,38 +92,38 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         let archive = args.source.open_for_restore(&args.target, &state)?;
         let catalog = archive.catalog()?;
         let moment = source::resolve(&archive, &catalog, args.at.as_deref())?;
-        anyhow::Ok((Origin { from: archive.cluster_id().to_owned(), moment }, archive, catalog))
+        anyhow::Ok((RestorePoint { from: archive.cluster_id().to_owned(), moment }, archive, catalog))
     };
-    let (origin, keys, kept_users) = match restore::partly_open(&groups) {
-        Some((attempt, origin)) => {
-            ensure!(args.at.is_none() || choose()?.0 == origin, "{}", restore::only_finishing(&origin));
+    let (point, keys, kept_users) = match restore::partly_open(&groups) {
+        Some((attempt, point)) => {
+            ensure!(args.at.is_none() || choose()?.0 == point, "{}", restore::only_finishing(&point));
             process::block_on(async {
                 restore::finish(&Cluster::reconnect(admin(&args.target)?).await?, attempt).await
             })??;
-            (origin, groups.iter().map(|group| group.keys).sum(), Vec::new())
+            (point, groups.iter().map(|group| group.keys).sum(), Vec::new())
         }
         None => {
             restore::check_empty(&groups)?;
-            let (origin, archive, catalog) = choose()?;
-            let explain = |error| damage::explain(&archive, &catalog, origin.moment, error);
-            let plan = plan(args, &archive, &catalog, origin.moment).map_err(explain)?;
+            let (point, archive, catalog) = choose()?;
+            let explain = |error| damage::explain(&archive, &catalog, point.moment, error);
+            let plan = plan(args, &archive, &catalog, point.moment).map_err(explain)?;
             let mut is_loading = groups.iter().any(GroupStatus::is_loading);
             let keys = plan.keys();
             let stop = reading::stop_on_signals()?;
             let restored = process::block_on(async {
                 // Cancelling also ends the work of other threads, for which the runtime waits.
                 let _ends = stop.drop_guard_ref();
-                let restored = stop.run_until_cancelled(fill(args, &origin, plan, &stop, &mut is_loading));
+                let restored = stop.run_until_cancelled(fill(args, &point, plan, &stop, &mut is_loading));
                 restored.await.unwrap_or_else(|| Err(rebuild::Error::Stopped.into()))
             })?;
             let kept_users = restored.map_err(|error| match (is_loading, error.downcast_ref()) {
                 (false, _) | (_, Some(StepError::Superseded)) => explain(error),
                 (true, _) => anyhow!("{:#}\n{STILL_LOADING}", explain(error)),
             })?;
-            (origin, keys, kept_users)
+            (point, keys, kept_users)
         }
     };
-    let report = Report { origin, keys, duration_ms: started.elapsed().as_millis() as u64, kept_users };
+    let report = Report { point, keys, duration_ms: started.elapsed().as_millis() as u64, kept_users };
     cluster::print(&args.target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
@@ -142,13 +142,13 @@ fn plan(
 /// Runs one attempt while showing its progress, and returns the users that were kept.
 async fn fill(
     args: &Args,
-    origin: &Origin,
+    point: &RestorePoint,
     plan: Plan,
     stop: &CancellationToken,
     is_loading: &mut bool,
 ) -> anyhow::Result<Vec<String>> {
     let cluster = Cluster::reconnect(admin(&args.target)?).await?;
-    let what = origin.text();
+    let what = point.text();
     let transfer = OnceLock::new();
     let progress = Arc::new(move |progress| match progress {
         Progress::Begun => eprintln!("restoring {what}"),
@@ -158,7 +158,7 @@ async fn fill(
     });
     let scratch = args.reading.scratch_parent();
     Restore { cluster, plan: Arc::new(plan), scratch, stop: stop.clone(), progress }
-        .run(origin, is_loading)
+        .run(point, is_loading)
         .await
 }
 

@@ -9,7 +9,7 @@ pub const LIMIT_MAX: u32 = 100_000;
 pub fn matches(query: &Query, record: &Record) -> bool {
     let has_text = || {
         let wanted = query.text.to_lowercase();
-        let texts = [&format!("{} {}", record.action, record.details), &record.origin(), &record.server];
+        let texts = [&format!("{} {}", record.action, record.details), &record.place(), &record.server];
         texts.into_iter().any(|text| text.to_lowercase().contains(&wanted))
     };
     (query.since_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX)).contains(&record.time_ms)

@@ -167,7 +167,7 @@ impl Record {
     }
 
     /// Returns the place from which the act has come, for people.
-    pub fn origin(&self) -> String {
+    pub fn place(&self) -> String {
         if self.machine.is_empty() {
             self.address.clone()
         } else {

@@ -28,7 +28,7 @@ impl Kind {
     }
 }
 
-/// The origin of a program.
+/// The source of a program.
 #[derive(Debug, Clone, Copy)]
 pub struct Build {
     pub commit: &'static str,

@@ -152,7 +152,7 @@ fn all_problems_are_reported_together() {
 }
 
 #[test]
-fn values_that_do_not_fit_name_their_origin() {
+fn values_that_do_not_fit_name_their_source() {
     let text = problems(load(&["--deadline-ms", "0"], &[])).to_string();
     assert!(text.contains("flag --deadline-ms: `deadline_ms`: must be above 0"), "{text}");
 }

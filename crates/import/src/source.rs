@@ -102,7 +102,7 @@ pub(crate) fn saved_s(input: &Input) -> Option<u64> {
     while let Ok(Some((Item::Metadata, consumed))) = reader.next_item(rest) {
         rest = &rest[consumed..];
     }
-    reader.origin().saved_s
+    reader.info().saved_s
 }
 
 /// The part of a file that has been read and not yet consumed.
@@ -224,7 +224,7 @@ fn read_rdb(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<Pu
                 search::Catalog::decode(&record).context("its search indexes cannot be read")?,
             ))?,
             Item::Metadata => {}
-            Item::End => return Ok(reader.origin().purpose),
+            Item::End => return Ok(reader.info().purpose),
         }
     }
 }

@@ -26,12 +26,12 @@ use self::load::Loader;
 
 /// A moment of one cluster's backups. Groups keep it in their markers as `cluster/moment`.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Origin {
+pub struct RestorePoint {
     pub from: String,
     pub moment: MomentId,
 }
 
-impl Origin {
+impl RestorePoint {
     fn of(marker: &RestoreMarker) -> Option<Self> {
         let (from, moment) = marker.source.split_once('/')?;
         Some(Self { from: from.to_owned(), moment: moment.parse().ok()? })
@@ -70,12 +70,12 @@ pub struct Restore {
 impl Restore {
     /// Restores all keys and settings, and returns the users that were kept. Updates `is_loading` when groups start or
     /// stop to refuse clients.
-    pub async fn run(self, origin: &Origin, is_loading: &mut bool) -> anyhow::Result<Vec<String>> {
+    pub async fn run(self, point: &RestorePoint, is_loading: &mut bool) -> anyhow::Result<Vec<String>> {
         let Self { cluster, plan, progress, .. } = &self;
         settings::check_namespaces(&cluster.state().await?.namespaces, &plan.settings.namespaces)?;
         settings::check_replicas(cluster, &plan.settings.namespaces).await?;
         let attempt = cluster.admin.env.entropy.next_u64().max(1);
-        begin(cluster, attempt, origin, is_loading).await?;
+        begin(cluster, attempt, point, is_loading).await?;
         progress(Progress::Begun);
         settings::add_namespaces(cluster, &plan.settings.namespaces).await?;
         let loaded = Loader { restore: &self, attempt }.run().await?;
@@ -103,7 +103,7 @@ impl Restore {
 async fn begin(
     cluster: &Cluster,
     attempt: u64,
-    origin: &Origin,
+    point: &RestorePoint,
     is_loading: &mut bool,
 ) -> anyhow::Result<()> {
     let groups = cluster.inspect().await?;
@@ -111,7 +111,7 @@ async fn begin(
     check_empty(&groups)?;
     *is_loading = true;
     for (at, group) in groups.iter().enumerate() {
-        let begin = RestoreBegin { seen: Some(group.marker.clone()), source: origin.source() };
+        let begin = RestoreBegin { seen: Some(group.marker.clone()), source: point.source() };
         let begun = cluster.step(group.id, attempt, Step::Begin(begin)).await;
         if let Err(StepError::HasKeys) = begun {
             for earlier in &groups[..at] {
@@ -138,8 +138,8 @@ pub async fn finish(cluster: &Cluster, attempt: u64) -> anyhow::Result<()> {
 /// Ends an unfinished restore, and returns the groups that were loading and are empty now.
 pub async fn abort(cluster: &Cluster) -> anyhow::Result<Vec<GroupId>> {
     let groups = cluster.inspect().await?;
-    if let Some((_, origin)) = partly_open(&groups) {
-        bail!("{}", only_finishing(&origin));
+    if let Some((_, point)) = partly_open(&groups) {
+        bail!("{}", only_finishing(&point));
     }
     let mut aborted = Vec::new();
     for group in groups.iter().filter(|group| group.is_loading()) {
@@ -151,18 +151,18 @@ pub async fn abort(cluster: &Cluster) -> anyhow::Result<Vec<GroupId>> {
 }
 
 /// Returns the attempt that has opened some groups and not yet the others, if there is one.
-pub fn partly_open(groups: &[GroupStatus]) -> Option<(u64, Origin)> {
+pub fn partly_open(groups: &[GroupStatus]) -> Option<(u64, RestorePoint)> {
     let open = groups.iter().map(|group| &group.marker).find(|it| it.phase() == RestorePhase::Restored)?;
     let has_closed = groups.iter().any(|group| group.is_loading() && group.marker.attempt == open.attempt);
-    Some((open.attempt, Origin::of(open).filter(|_| has_closed)?))
+    Some((open.attempt, RestorePoint::of(open).filter(|_| has_closed)?))
 }
 
 /// Returns the refusal of anything but finishing a restore that has opened some groups.
-pub fn only_finishing(origin: &Origin) -> String {
+pub fn only_finishing(point: &RestorePoint) -> String {
     format!(
         "a restore of {} has loaded everything, and some groups already serve clients; run `miraft backup restore` \
          without --at or --abort to open the others",
-        origin.text()
+        point.text()
     )
 }
 
@@ -173,9 +173,9 @@ pub fn check_empty(groups: &[GroupStatus]) -> anyhow::Result<()> {
         return Ok(());
     }
     let restored = groups.iter().find(|group| group.marker.phase() == RestorePhase::Restored);
-    let restored = restored.and_then(|group| Origin::of(&group.marker));
+    let restored = restored.and_then(|group| RestorePoint::of(&group.marker));
     let history =
-        restored.map(|origin| format!(" (it was restored from {})", origin.text())).unwrap_or_default();
+        restored.map(|point| format!(" (it was restored from {})", point.text())).unwrap_or_default();
     let first = if groups.iter().any(GroupStatus::is_loading) { "run this with --abort and " } else { "" };
     bail!(
         "the cluster is not empty but has {}{history}; bring keys back into it with --keys PATTERN, restore into a \

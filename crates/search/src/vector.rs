@@ -95,7 +95,7 @@ fn to_single(number: f64) -> f32 {
     if number.is_finite() { (number as f32).clamp(f32::MIN, f32::MAX) } else { number as f32 }
 }
 
-/// The numbers of a ruler's origin, and room for those of another vector.
+/// The numbers of a ruler's sought vector, and room for those of another vector.
 enum Numbers {
     Single([Vec<f32>; 2]),
     Double([Vec<f64>; 2]),
@@ -111,12 +111,12 @@ pub struct Ruler {
 
 impl Ruler {
     pub fn new(element: Element, metric: Metric, vector: &[u8]) -> Self {
-        let origin = element.numbers(vector);
+        let sought = element.numbers(vector);
         let numbers = match element {
             // The sums over a few hundred integers have more digits than single precision.
-            Element::Float64 | Element::Int8 | Element::Uint8 => Numbers::Double([origin, Vec::new()]),
+            Element::Float64 | Element::Int8 | Element::Uint8 => Numbers::Double([sought, Vec::new()]),
             Element::Float32 | Element::Float16 | Element::BrainFloat16 => {
-                Numbers::Single([origin.into_iter().map(to_single).collect(), Vec::new()])
+                Numbers::Single([sought.into_iter().map(to_single).collect(), Vec::new()])
             }
         };
         Self { element, metric, vector_bytes: vector.len(), numbers }
@@ -125,13 +125,13 @@ impl Ruler {
     /// Returns the distance to the nearest of the vectors that follow each other in `vectors`.
     pub fn distance(&mut self, vectors: &[u8]) -> f64 {
         let each = vectors.chunks_exact(self.vector_bytes).map(|vector| match &mut self.numbers {
-            Numbers::Single([origin, other]) => {
+            Numbers::Single([sought, other]) => {
                 self.element.decode(vector, other, to_single);
-                self.metric.distance(origin, other)
+                self.metric.distance(sought, other)
             }
-            Numbers::Double([origin, other]) => {
+            Numbers::Double([sought, other]) => {
                 self.element.decode(vector, other, identity);
-                self.metric.double_distance(origin, other)
+                self.metric.double_distance(sought, other)
             }
         });
         each.fold(f64::INFINITY, f64::min)

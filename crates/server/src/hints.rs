@@ -2,11 +2,11 @@
 //! by naming the right place.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use daemon::config::{ConfigError, Field, Options as _, Origin, Problem, own_name};
+use daemon::config::{ConfigError, Field, GivenAt, Options as _, Problem, own_name};
 
 /// Improves the hints for unknown top-level keys of the file and unknown `MIRAFT_SERVER_` variables.
 pub(crate) fn above_tables(error: ConfigError) -> ConfigError {
-    corrected(error, |origin, name| match name {
+    corrected(error, |given_at, name| match name {
         "logging" | "log" => Some("write `log_level`, above the tables".to_owned()),
         "cluster" => {
             Some("name the hosts with `join`, above the tables [meta], [storage] and [proxy]".to_owned())
@@ -17,8 +17,8 @@ pub(crate) fn above_tables(error: ConfigError) -> ConfigError {
         }
         _ => {
             let (section, field) = place(name)?;
-            Some(match origin {
-                Origin::Variable(_) => format!("here it is `{}`: {}", field.variable(section), field.help()),
+            Some(match given_at {
+                GivenAt::Variable(_) => format!("here it is `{}`: {}", field.variable(section), field.help()),
                 _ => format!("write `{}` into the table [{section}]: {}", field.name, field.help()),
             })
         }
@@ -27,10 +27,10 @@ pub(crate) fn above_tables(error: ConfigError) -> ConfigError {
 
 /// Improves the hints for logging options that were put into a role's table or variables.
 pub(crate) fn in_table(error: ConfigError) -> ConfigError {
-    corrected(error, |origin, name| {
+    corrected(error, |given_at, name| {
         let name = ["log_level", "log_format"].into_iter().find(|own| name.ends_with(own))?;
-        Some(match origin {
-            Origin::Variable(_) => {
+        Some(match given_at {
+            GivenAt::Variable(_) => {
                 format!("all roles share one log: use `MIRAFT_SERVER_{}`", name.to_uppercase())
             }
             _ => "write it above the tables: all roles share one log".to_owned(),
@@ -39,11 +39,11 @@ pub(crate) fn in_table(error: ConfigError) -> ConfigError {
 }
 
 /// Replaces the hint of each unknown-key error with the one that `advice` returns, if any.
-fn corrected(mut error: ConfigError, advice: impl Fn(&Origin, &str) -> Option<String>) -> ConfigError {
+fn corrected(mut error: ConfigError, advice: impl Fn(&GivenAt, &str) -> Option<String>) -> ConfigError {
     for problem in &mut error.problems {
-        let Problem::UnknownKey { origin, key, fix } = problem else { continue };
+        let Problem::UnknownKey { given_at, key, fix } = problem else { continue };
         let name = key.strip_prefix("MIRAFT_SERVER_").unwrap_or(key).to_lowercase().replace('-', "_");
-        if let Some(better) = advice(origin, &name) {
+        if let Some(better) = advice(given_at, &name) {
             *fix = better;
         }
     }
@@ -84,11 +84,11 @@ mod tests {
     use super::*;
 
     fn fix(correct: fn(ConfigError) -> ConfigError, key: &str) -> String {
-        let origin = match key.starts_with("MIRAFT_") {
-            true => Origin::Variable(key.to_owned()),
-            false => Origin::File { path: "miraft.toml".into(), line: 3 },
+        let given_at = match key.starts_with("MIRAFT_") {
+            true => GivenAt::Variable(key.to_owned()),
+            false => GivenAt::File { path: "miraft.toml".into(), line: 3 },
         };
-        let problem = Problem::UnknownKey { origin, key: key.to_owned(), fix: "as before".to_owned() };
+        let problem = Problem::UnknownKey { given_at, key: key.to_owned(), fix: "as before".to_owned() };
         let error = ConfigError { program: "miraft server", problems: vec![problem] };
         match correct(error).problems.remove(0) {
             Problem::UnknownKey { fix, .. } => fix,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use daemon::{
-    config::{self, Action, ConfigError, Origin, Problem, load_table},
+    config::{self, Action, ConfigError, GivenAt, Problem, load_table},
     logging,
     security::TlsMode,
     tls,
@@ -237,7 +237,7 @@ impl Roles {
 }
 
 fn problem(role: &'static str, key: &str, fix: String) -> Problem {
-    Problem::Invalid { origin: Origin::Role(role), key: key.to_owned(), fix }
+    Problem::Invalid { given_at: GivenAt::Role(role), key: key.to_owned(), fix }
 }
 
 fn refuse(problems: Vec<Problem>) -> Result<(), ConfigError> {

@@ -52,7 +52,7 @@ pub use self::{
     meet::address_of,
     metaraft::{Action as MetaRaftAction, parse as parse_meta_raft},
     migrations::{MigrationHistory, parse as parse_migration},
-    role::Role,
+    role::ReplicationRole,
     sentinel::{Endpoint, ReplicaPorts, SentinelView},
 };
 use self::{health::Health, meta::MetaAccess};
@@ -382,11 +382,12 @@ impl Cluster {
 
     /// Returns this proxy's replication role for ROLE and INFO, from the newest known topology. On the plain
     /// listener it is always a master without replicas.
-    pub fn role(&self, listener: ListenerKind) -> Role {
+    pub fn role(&self, listener: ListenerKind) -> ReplicationRole {
         let newest = self.topologies.newest();
         let followers =
             newest.routes.state.groups.values().map(|group| group.replicas.len().saturating_sub(1)).min();
-        let role = Role::of(&self.myself.view(&newest.routes.state), followers.unwrap_or(usize::MAX));
+        let role =
+            ReplicationRole::of(&self.myself.view(&newest.routes.state), followers.unwrap_or(usize::MAX));
         if listener == ListenerKind::Plain { role.standalone() } else { role }
     }
 

@@ -5,7 +5,7 @@ use topology::view::{Node, View};
 
 /// The replication role that a proxy announces to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Role {
+pub struct ReplicationRole {
     position: Position,
     /// The replication id. As in Redis, a master and its replicas have the same one.
     id: String,
@@ -28,7 +28,7 @@ enum Position {
 
 type Address = (String, u16);
 
-impl Role {
+impl ReplicationRole {
     /// Returns the role in a view. It has no more replicas than the groups have `followers`, because clients WAIT for all.
     pub fn of(view: &View<'_>, followers: usize) -> Self {
         let address = |node: &Node<'_>| (node.host.to_owned(), node.port);

@@ -89,13 +89,13 @@ impl Drop for Listed {
 }
 
 /// A client that follows the cluster.
-pub struct Replica {
+pub struct RedisReplica {
     client: Client,
     groups: Groups,
     _listed: Listed,
 }
 
-impl Replica {
+impl RedisReplica {
     pub fn new(client: Client, groups: Groups) -> Self {
         let info = &client.conn.info;
         let listed = Listed::new(groups.worker.shared.clone(), info.id, info.peer.to_string());

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 use topology::Feature;
 
 use super::{
-    changes, import::origin::Identity, integer, is, journal::Groups, replicas::Replica, syntax_error,
+    changes, import::origin::Identity, integer, is, journal::Groups, replicas::RedisReplica, syntax_error,
 };
 use crate::{
     clients::{Keyspace, ListenerKind},
@@ -131,7 +131,7 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         return ctx.conn.spawn_beside(
             ctx.reserve_reply(call),
             resp::Protocol::Resp2,
-            Replica::new(client, groups).serve(request, wanted, Identity::of(ctx)),
+            RedisReplica::new(client, groups).serve(request, wanted, Identity::of(ctx)),
         );
     }
     let served = async move {

@@ -1,4 +1,4 @@
-//! Reads the configuration layers (file, environment, flags) into values that remember their origin.
+//! Reads the configuration layers (file, environment, flags) into values that remember their source.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     field::Field,
     foreign,
-    problem::{Origin, Problem, suggestion},
+    problem::{GivenAt, Problem, suggestion},
     text,
 };
 
@@ -23,16 +23,16 @@ pub(super) struct Settings(pub BTreeMap<&'static str, Setting>);
 #[derive(Debug)]
 pub(super) struct Setting {
     pub value: Value,
-    pub origin: Origin,
+    pub given_at: GivenAt,
 }
 
 impl Settings {
-    fn set(&mut self, field: &Field, value: Value, origin: Origin) {
-        self.0.insert(field.name, Setting { value, origin });
+    fn set(&mut self, field: &Field, value: Value, given_at: GivenAt) {
+        self.0.insert(field.name, Setting { value, given_at });
     }
 
-    pub fn origin(&self, key: &str) -> Origin {
-        self.0.get(key).map_or(Origin::Default, |setting| setting.origin.clone())
+    pub fn given_at(&self, key: &str) -> GivenAt {
+        self.0.get(key).map_or(GivenAt::Default, |setting| setting.given_at.clone())
     }
 }
 
@@ -115,13 +115,13 @@ fn toml_text(
         text[..start].matches('\n').count() + 1
     };
     for (key, value) in values {
-        let origin = Origin::File { path: path.to_owned(), line: line_of(&key) };
+        let given_at = GivenAt::File { path: path.to_owned(), line: line_of(&key) };
         match find(fields, &key) {
-            Some(field) => settings.set(field, json_of(value), origin),
+            Some(field) => settings.set(field, json_of(value), given_at),
             None => {
                 let own = foreign::advice(fields, &key, |field| field.name.to_owned());
                 let fix = own.unwrap_or_else(|| suggestion(&key, fields.iter().map(|field| field.name)));
-                problems.push(Problem::UnknownKey { origin, key, fix });
+                problems.push(Problem::UnknownKey { given_at, key, fix });
             }
         }
     }
@@ -142,7 +142,7 @@ fn report_placeholders(path: &Path, text: &str, table: &DeTable<'_>, problems: &
         } else if is_placeholder(value) || items.any(|item| is_placeholder(item.get_ref())) {
             let line = text[..key.span().start].matches('\n').count() + 1;
             problems.push(Problem::Invalid {
-                origin: Origin::File { path: path.to_owned(), line },
+                given_at: GivenAt::File { path: path.to_owned(), line },
                 key: key.get_ref().to_string(),
                 fix: "is still the placeholder of the example: write your own value".to_owned(),
             });
@@ -173,13 +173,13 @@ pub(super) fn environment(
     let names: Vec<String> = fields.iter().map(|field| field.variable(section)).collect();
     let prefix = format!("MIRAFT_{}_", section.to_uppercase().replace('-', "_"));
     for (name, text) in variables.iter().filter(|(name, _)| name.starts_with(&prefix)) {
-        let origin = Origin::Variable(name.clone());
+        let given_at = GivenAt::Variable(name.clone());
         match names.iter().position(|known| known == name) {
-            Some(at) => settings.set(&fields[at], fields[at].value_of(text), origin),
+            Some(at) => settings.set(&fields[at], fields[at].value_of(text), given_at),
             None => {
                 let own = foreign::advice(fields, &name[prefix.len()..], |field| field.variable(section));
                 let fix = own.unwrap_or_else(|| suggestion(name, names.iter().map(String::as_str)));
-                problems.push(Problem::UnknownKey { origin, key: name.clone(), fix });
+                problems.push(Problem::UnknownKey { given_at, key: name.clone(), fix });
             }
         }
     }
@@ -190,7 +190,7 @@ pub(super) fn flags(matches: &clap::ArgMatches, fields: &[Field], settings: &mut
     for field in fields {
         if let Some(given) = matches.get_many::<String>(field.name) {
             let text = given.map(String::as_str).collect::<Vec<_>>().join(",");
-            settings.set(field, field.value_of(&text), Origin::Flag(field.flag()));
+            settings.set(field, field.value_of(&text), GivenAt::Flag(field.flag()));
         }
     }
 }

@@ -98,7 +98,7 @@ pub fn load_matched<T: Options>(
         (false, false) => Action::Run,
     };
     if problems.is_empty() {
-        problems = with_origins(inspect(&options, action), &settings);
+        problems = with_sources(inspect(&options, action), &settings);
     }
     match problems.is_empty() {
         true => Ok(Loaded { action, file, options, logging }),
@@ -127,15 +127,15 @@ pub fn load_table<T: Options>(
     }
 }
 
-/// Runs the options' own validation and returns its findings, each with the origin of the value.
+/// Runs the options' own validation and returns its findings, each with the source of the value.
 fn validate(options: &impl Options, settings: &Settings) -> Vec<Problem> {
-    with_origins(options.check(), settings)
+    with_sources(options.check(), settings)
 }
 
-fn with_origins(found: Vec<(&'static str, String)>, settings: &Settings) -> Vec<Problem> {
+fn with_sources(found: Vec<(&'static str, String)>, settings: &Settings) -> Vec<Problem> {
     found
         .into_iter()
-        .map(|(key, fix)| Problem::Invalid { origin: settings.origin(key), key: key.to_owned(), fix })
+        .map(|(key, fix)| Problem::Invalid { given_at: settings.given_at(key), key: key.to_owned(), fix })
         .collect()
 }
 
@@ -171,7 +171,7 @@ fn wrong_value(field: &Field, setting: &Setting, error: &serde_json::Error) -> P
         false => error.to_string(),
     };
     Problem::WrongValue {
-        origin: setting.origin.clone(),
+        given_at: setting.given_at.clone(),
         key: field.name.to_owned(),
         found,
         fix: match field.quantity() {

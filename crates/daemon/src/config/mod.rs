@@ -24,7 +24,7 @@ pub use flags::command;
 pub use foreign::own_name;
 pub use inspection::{Inspection, inspect, overlap};
 pub use load::{Action, LoadError, Loaded, Sources, load, load_matched, load_table};
-pub use problem::{ConfigError, Origin, Problem};
+pub use problem::{ConfigError, GivenAt, Problem};
 pub use render::{SECRET_PARAMETERS, dump, may_have_login, reference, summary};
 pub use text::read as read_text;
 pub use units::Quantity;

@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf};
 
 /// The source of an option's value: the default, a line of the file, a variable or a flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum GivenAt {
     Default,
     File {
         path: PathBuf,
@@ -16,14 +16,14 @@ pub enum Origin {
     Role(&'static str),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for GivenAt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Default => f.write_str("default"),
-            Origin::File { path, line } => write!(f, "{}:{line}", path.display()),
-            Origin::Variable(name) => write!(f, "environment variable {name}"),
-            Origin::Flag(name) => write!(f, "flag --{name}"),
-            Origin::Role(name) => write!(f, "[{name}]"),
+            GivenAt::Default => f.write_str("default"),
+            GivenAt::File { path, line } => write!(f, "{}:{line}", path.display()),
+            GivenAt::Variable(name) => write!(f, "environment variable {name}"),
+            GivenAt::Flag(name) => write!(f, "flag --{name}"),
+            GivenAt::Role(name) => write!(f, "[{name}]"),
         }
     }
 }
@@ -31,16 +31,16 @@ impl fmt::Display for Origin {
 /// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    #[error("{origin}: unknown key `{key}`: {fix}")]
-    UnknownKey { origin: Origin, key: String, fix: String },
-    #[error("{origin}: `{key}`: {found}; {fix}")]
-    WrongValue { origin: Origin, key: String, found: String, fix: String },
-    #[error("{origin}: `{key}`: {fix}")]
-    Invalid { origin: Origin, key: String, fix: String },
+    #[error("{given_at}: unknown key `{key}`: {fix}")]
+    UnknownKey { given_at: GivenAt, key: String, fix: String },
+    #[error("{given_at}: `{key}`: {found}; {fix}")]
+    WrongValue { given_at: GivenAt, key: String, found: String, fix: String },
+    #[error("{given_at}: `{key}`: {fix}")]
+    Invalid { given_at: GivenAt, key: String, fix: String },
     #[error("{}: not valid TOML: {text}", path.display())]
     Syntax { path: PathBuf, text: String },
-    #[error("{origin}: {cause}")]
-    Text { origin: Origin, cause: String },
+    #[error("{given_at}: {cause}")]
+    Text { given_at: GivenAt, cause: String },
     #[error("{}: cannot be read: {cause}", path.display())]
     Unreadable { path: PathBuf, cause: String },
 }

@@ -4,7 +4,7 @@
 
 use std::{fs::File, io, io::Read as _, os::unix::fs::FileTypeExt as _, path::Path};
 
-use super::problem::{Origin, Problem};
+use super::problem::{GivenAt, Problem};
 
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -22,7 +22,10 @@ impl LineProblem {
     }
 
     fn in_file(self, path: &Path) -> Problem {
-        Problem::Text { origin: Origin::File { path: path.to_owned(), line: self.line }, cause: self.cause }
+        Problem::Text {
+            given_at: GivenAt::File { path: path.to_owned(), line: self.line },
+            cause: self.cause,
+        }
     }
 }
 

@@ -88,7 +88,7 @@ pub enum Purpose {
 
 /// The facts that an RDB file states about itself, before its first key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Origin {
+pub struct FileInfo {
     pub purpose: Purpose,
     /// The time of the file's snapshot, in Unix seconds.
     pub saved_s: Option<u64>,
@@ -108,7 +108,7 @@ pub struct Reader {
     pub(super) expiry_ms: Option<u64>,
     last_key: Bytes,
     templates: Templates,
-    origin: Origin,
+    info: FileInfo,
 }
 
 impl Reader {
@@ -124,13 +124,13 @@ impl Reader {
         if Dialect::of(version) != Some(dialect) {
             return Err(FileError::Version(version));
         }
-        let (crc, (last_key, templates, origin)) = (crc64(0, header), Default::default());
-        Ok(Self { version, dialect, crc, db: 0, expiry_ms: None, last_key, templates, origin })
+        let (crc, (last_key, templates, info)) = (crc64(0, header), Default::default());
+        Ok(Self { version, dialect, crc, db: 0, expiry_ms: None, last_key, templates, info })
     }
 
     /// Returns the facts that the items so far have stated about the file.
-    pub fn origin(&self) -> Origin {
-        self.origin
+    pub fn info(&self) -> FileInfo {
+        self.info
     }
 
     /// Decodes the item at the front of `bytes`, and returns it with its length in bytes. Returns `None` if
@@ -175,13 +175,13 @@ impl Reader {
 
     fn auxiliary(&mut self, name: &[u8], value: &[u8]) -> Item {
         match (name, value) {
-            (b"ctime", _) => self.origin.saved_s = parse_i64(value).and_then(|time| time.try_into().ok()),
+            (b"ctime", _) => self.info.saved_s = parse_i64(value).and_then(|time| time.try_into().ok()),
             (b"repl-stream-db", _) => {
-                self.origin.stream_db = parse_i64(value).and_then(|db| db.try_into().ok()).unwrap_or(0);
+                self.info.stream_db = parse_i64(value).and_then(|db| db.try_into().ok()).unwrap_or(0);
             }
             (INDEXES_FIELD, _) => return Item::Indexes(Bytes::copy_from_slice(value)),
-            (b"aof-preamble", b"1") => self.origin.purpose = Purpose::Preamble,
-            (b"aof-base", b"1") => self.origin.purpose = Purpose::Base,
+            (b"aof-preamble", b"1") => self.info.purpose = Purpose::Preamble,
+            (b"aof-base", b"1") => self.info.purpose = Purpose::Base,
             // KeyDB writes the expiry times of single members after their key.
             (b"keydb-subexpire-when", _) => {
                 return Item::Unsupported { kind: "member-expiry".into(), key: self.last_key.clone() };

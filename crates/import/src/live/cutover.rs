@@ -20,7 +20,7 @@ use super::{
     dialect,
     link::{items, text},
     machine::{
-        Note, Role, Server, Source, Way,
+        Note, ReplicationRole, Server, Source, Way,
         rules::{self, Fence, Resume},
     },
     notifications::own_key,
@@ -163,7 +163,7 @@ impl Sides<'_> {
         let login = self.prepare_login(&settings.back_to, settings.uses_tls).await?;
         let began = Instant::now();
         // A paused replica would lose its position when its link is closed.
-        if self.seen[0].role == Role::Master {
+        if self.seen[0].role == ReplicationRole::Master {
             self.link().call(&PAUSE_WRITES).await?;
         }
         let unsaved = match is_first {
@@ -191,7 +191,7 @@ impl Sides<'_> {
         way_back: WayBack,
         spared: &Spared,
     ) -> anyhow::Result<Option<String>> {
-        let was_demoted = self.seen[0].role != Role::Master;
+        let was_demoted = self.seen[0].role != ReplicationRole::Master;
         if was_demoted {
             self.demote(login, false).await?;
             self.check_vector_sets().await.context("send the origin REPLICAOF NO ONE first")?;
@@ -243,7 +243,7 @@ impl Sides<'_> {
                 return Ok(OVERTAKEN);
             }
         }
-        if is_demoted || self.seen[0].role == Role::Master {
+        if is_demoted || self.seen[0].role == ReplicationRole::Master {
             if has_demoted {
                 self.release(NO_ONE).await?;
             }
@@ -254,7 +254,10 @@ impl Sides<'_> {
 
     async fn check_paused(&mut self) -> anyhow::Result<()> {
         self.catch_up(PAUSE).await?;
-        ensure!(self.seen[0].role == Role::Master, "the origin has become a replica: repeat the cut-over");
+        ensure!(
+            self.seen[0].role == ReplicationRole::Master,
+            "the origin has become a replica: repeat the cut-over"
+        );
         self.check_counts().await?;
         self.check_indexes().await?;
         self.check_libraries().await
@@ -267,7 +270,10 @@ impl Sides<'_> {
         self.demote(login, false).await?;
         // The pause may have run out, so only the offset of the replica counts.
         self.catch_up(PAUSE).await?;
-        ensure!(self.seen[0].role != Role::Master, "the origin was promoted again: repeat the cut-over");
+        ensure!(
+            self.seen[0].role != ReplicationRole::Master,
+            "the origin was promoted again: repeat the cut-over"
+        );
         self.check_vector_sets().await?;
         let id = &self.seen[0].position.id;
         let called =
@@ -288,7 +294,7 @@ impl Sides<'_> {
             let is_unwritten =
                 now.writes == before.writes && !now.statistics.were_reset_since(&before.statistics);
             ensure!(
-                before.role != Role::Master || is_unwritten,
+                before.role != ReplicationRole::Master || is_unwritten,
                 "the origin may have taken writes during its pause, and now refuses them: repeat the command"
             );
             notes.extend([

@@ -311,7 +311,7 @@ pub(super) async fn load(
     }
     loader.flush().await?;
     // A replica passes on the commands of its own master, which do not begin with SELECT.
-    let source = replica.source(replica.start, reader.origin().stream_db, Some(replica.start));
+    let source = replica.source(replica.start, reader.info().stream_db, Some(replica.start));
     let mut steps = Steps::for_keys(work, "stream", &name);
     steps.send(Batch::default(), replica.start, Some(source.clone())).await?;
     steps.drain().await.map(|()| source)

@@ -24,7 +24,7 @@ use super::{
     Halt,
     cluster::RETRY_PAUSE,
     link::{Link, REPLY_TIMEOUT, text},
-    machine::{Position, Role, Server, Source},
+    machine::{Position, ReplicationRole, Server, Source},
     origin::Master,
     servers::observe,
     spool::Spool,
@@ -83,7 +83,7 @@ async fn psync(work: &Work, server: &str, position: Option<&Position>) -> anyhow
             .call(&["PSYNC", id, &offset])
             .await
             .with_context(|| match &seen.role {
- Role::Replica { master, is_linked: false } => format!(
+ ReplicationRole::Replica { master, is_linked: false } => format!(
                 "{server} takes no replica now, because it has no link to {master} (if that is or was this cluster, send \
                  the origin REPLICAOF NO ONE, and remove any `replicaof` from its configuration)"),
  _ => format!("{server} takes no replica now"), })?,

@@ -9,7 +9,7 @@ use topology::{SlotSet, slot_of};
 
 use super::{
     link::{Info, Link, accepted},
-    machine::{Position, Role, Server, Statistics},
+    machine::{Position, ReplicationRole, Server, Statistics},
     origin::{Layout, Origin, master_of},
 };
 
@@ -70,7 +70,8 @@ pub(super) async fn observe(link: &mut Link) -> anyhow::Result<Server> {
         address: link.name.clone(),
         // A Miraft cluster forgets no write when a server restarts.
         process: info.0.get("miraft_cluster_id").map_or(info.text("run_id"), String::as_str).to_owned(),
-        role: master_of(&info).map_or(Role::Master, |master| Role::Replica { master, is_linked }),
+        role: master_of(&info)
+            .map_or(ReplicationRole::Master, |master| ReplicationRole::Replica { master, is_linked }),
         position: position("master_replid", info.number("master_repl_offset")),
         previous: info
             .number("second_repl_offset")

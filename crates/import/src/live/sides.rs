@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Cluster, Origin, Status,
     link::{Info, Link},
-    machine::{Dirty, Note, Role, Server, Way, rules},
+    machine::{Dirty, Note, ReplicationRole, Server, Way, rules},
     origin::Layout,
     servers::{Servers, observe},
 };
@@ -110,7 +110,7 @@ impl<'a> Sides<'a> {
         }
         let master = notes.masters.split_whitespace().next()?;
         let followed = observe(&mut self.origin.connect(master).await.ok()?).await.ok()?;
-        (followed.role == Role::Master && followed.process == source.process).then(|| {
+        (followed.role == ReplicationRole::Master && followed.process == source.process).then(|| {
             format!(
                 "the cluster has copied {master}, which still takes writes, but the URL now leads to {0}: repeat \
                  `miraft import URL` with the address {master}, or stop that server if {0} has replaced it",
@@ -184,12 +184,12 @@ pub async fn problem_at_origin(origin: &Origin, cluster: &mut Cluster) -> anyhow
     }
     let evicted = rules::evictions(&status, &seen);
     Ok(match (rules::divergence(&status, &seen), &seen[0].role) {
-        (Some(refusal), Role::Master) if status.way_back() == Some(Way::Replica) => {
+        (Some(refusal), ReplicationRole::Master) if status.way_back() == Some(Way::Replica) => {
             Some(format!("both sides take writes, because the origin is a master; {refusal}"))
         }
         (Some(refusal), _) => Some(refusal.to_string()),
         (None, _) if lacking.is_some() => lacking,
-        (None, Role::Replica { master, is_linked: false }) => Some(format!(
+        (None, ReplicationRole::Replica { master, is_linked: false }) => Some(format!(
             "the origin has no link to {master}: if that lasts, run `miraft import back` with --back-to HOST:PORT"
         )),
         (None, _) if evicted > 0 => Some(format!(

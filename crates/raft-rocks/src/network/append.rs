@@ -23,9 +23,9 @@ use topology::GroupId;
 use super::{
     codec::{self, Append, AppendResult},
     lag_limit::LagLimit,
+    late_follower::Pace,
     mux::{Disconnected, Mux, Reply},
     pieces::Outgoing,
-    standby::Pace,
 };
 use crate::NodeId;
 use crate::types::{LogId, TypeConfig};

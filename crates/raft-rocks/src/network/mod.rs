@@ -18,7 +18,7 @@
 //! - A store is dialled at its current address, not at the one in the membership: see
 //!   [`Peers::set_addresses`].
 //! - Every frame carries its sender's clock, disk state and reports of unreachable leaders: see [`NodeHealth`].
-//! - At most one follower of a group gets its entries late, in batches: see `standby`.
+//! - At most one follower of a group gets its entries late, in batches: see `late_follower`.
 //! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
 mod append;
@@ -31,6 +31,7 @@ mod handle;
 mod heartbeat_timer;
 mod heartbeat_watchdog;
 mod lag_limit;
+mod late_follower;
 mod mux;
 mod node_health;
 mod outbox;
@@ -40,7 +41,6 @@ mod registry;
 mod server;
 mod snapshot;
 mod spool;
-mod standby;
 mod vote_gate;
 
 pub use clocks::CLOCK_SKEW_MAX_MS;

@@ -18,9 +18,9 @@ use super::{
     append::{AppendStream, OpenStream, Target, unreachable},
     codec::{self, Append, AppendResult, Malformed},
     lag_limit::LagLimit,
+    late_follower::{Followers, Pace},
     mux::{ConnectionKind, Disconnected, Peers, Reply},
     snapshot,
-    standby::{Followers, Pace},
 };
 use crate::types::{Member, NodeId, Snapshot, SnapshotData, TypeConfig, Vote};
 
@@ -86,7 +86,7 @@ pub struct PeerNetwork {
     stream: Option<OpenStream>,
     /// The group's limit on follower lag if this client replicates entries. Other clients have no limit.
     lag_limit: Arc<LagLimit>,
-    /// The group's choice of a standby if this client replicates entries. Other clients never become one.
+    /// The group's choice of a late follower if this client replicates entries. Other clients never are one.
     followers: Arc<Followers>,
     /// True for a snapshot client, which backs off longer because each attempt copies and sends the entire
     /// state.

@@ -17,7 +17,7 @@ use crate::{
     error::{Error, check_limit},
     find::{Context, Formula, Hit, Wanted, find},
     index::{Index, keys::DocumentId},
-    query::{Origin, Query, Syntax, TUNING, effort_of},
+    query::{Query, Sought, Syntax, TUNING, effort_of},
     request::{ROWS_MAX, map_of, property},
     value::{Row, Value},
     vector::Metric,
@@ -234,8 +234,8 @@ impl Hybrid {
         };
         let vector =
             syntax.parameters.get(&self.vector).ok_or(Error::UnknownParameter((&self.vector).into()))?;
-        let origin = Origin { effort: self.effort, ..Origin::new(*number, kind, vector.clone())? };
-        near.nearest = Some((origin, self.depths()[1]));
+        let sought = Sought { effort: self.effort, ..Sought::new(*number, kind, vector.clone())? };
+        near.nearest = Some((sought, self.depths()[1]));
         Ok(([text, near], kind.metric))
     }
 

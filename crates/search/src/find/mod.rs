@@ -135,7 +135,7 @@ pub struct Hit {
     /// The document, if it had to be read or was asked for.
     pub document: Option<Document>,
     pub score: f64,
-    /// The distance from the origin of KNN, or 0.
+    /// The distance from the sought vector of KNN, or 0.
     pub distance: f64,
     /// The distances that the query has given names.
     pub distances: Row,
@@ -190,12 +190,12 @@ pub fn find(
         needs_document,
     };
     finder.derive_due()?;
-    for (origin, radius) in &query.balls {
+    for (sought, radius) in &query.balls {
         let inside =
-            finder.measure(origin, None)?.into_iter().filter(|(_, distance)| distance <= radius).collect();
+            finder.measure(sought, None)?.into_iter().filter(|(_, distance)| distance <= radius).collect();
         finder.balls.push(inside);
     }
-    let Some((origin, count)) = &query.nearest else {
+    let Some((sought, count)) = &query.nearest else {
         for id in finder.candidates(wanted.keys, usize::MAX)?.unwrap_or_default() {
             if let Some(hit) = finder.examine(id, 0.0)? {
                 visit(finder.cx, hit)?;
@@ -203,7 +203,7 @@ pub fn find(
         }
         return Ok(());
     };
-    for hit in finder.nearest(origin, *count, wanted.keys)? {
+    for hit in finder.nearest(sought, *count, wanted.keys)? {
         visit(finder.cx, hit)?;
     }
     Ok(())

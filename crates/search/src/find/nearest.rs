@@ -22,7 +22,7 @@ use crate::{
         keys::{self, DocumentId},
         vectors::parse_vector_id,
     },
-    query::{Node, Origin},
+    query::{Node, Sought},
     vector::{Element, Ruler},
 };
 
@@ -36,39 +36,39 @@ const CODE_BYTES_PER_WORK: usize = 2048;
 type Measured = Vec<(DocumentId, f64)>;
 
 impl<'a> Finder<'a, '_> {
-    fn field(&self, origin: &Origin) -> (&'a Field, &'a VectorKind, Ruler) {
-        let field = &self.index.definition.fields[usize::from(origin.field)];
+    fn field(&self, sought: &Sought) -> (&'a Field, &'a VectorKind, Ruler) {
+        let field = &self.index.definition.fields[usize::from(sought.field)];
         let Kind::Vector(kind) = &field.kind else { unreachable!("the parser has checked the field") };
-        (field, kind, Ruler::new(kind.element, kind.metric, &origin.vector))
+        (field, kind, Ruler::new(kind.element, kind.metric, &sought.vector))
     }
 
     /// Returns up to `count` matches from the nearest on. If `keys` are given, only those count.
     pub(super) fn nearest(
         &mut self,
-        origin: &Origin,
+        sought: &Sought,
         count: usize,
         keys: Option<&[Bytes]>,
     ) -> Result<Vec<Hit>, Error> {
-        let (field, kind, ruler) = self.field(origin);
+        let (field, kind, ruler) = self.field(sought);
         let documents = self.index.totals(self.cx.kv)?.documents as usize;
         let few = EXACT_MAX.max(EXACT_FOR_EACH.saturating_mul(count)).max(EXACT_FOR_ROOT * documents.isqrt());
         let effort =
-            kind.effort(origin.effort).filter(|_| documents > few && !ruler.has_out_of_range(&origin.vector));
+            kind.effort(sought.effort).filter(|_| documents > few && !ruler.has_out_of_range(&sought.vector));
         let approximate = self.index.partitions(field).zip(effort);
         self.need_check = keys.is_some() || !matches!(self.query.root, Node::All);
         let most = if approximate.is_some() { few } else { usize::MAX };
         let candidates = if self.need_check { self.candidates(keys, most)? } else { None };
         if let Some((partitions, effort)) = approximate.filter(|_| candidates.is_none()) {
             let mut search =
-                partitions.search(&kind.element.rounded(kind.metric, &origin.vector), count, effort);
+                partitions.search(&kind.element.rounded(kind.metric, &sought.vector), count, effort);
             search.is_rounded = kind.element == Element::Float64;
-            if let Some(hits) = self.search(origin, count, search)? {
+            if let Some(hits) = self.search(sought, count, search)? {
                 return Ok(hits);
             }
             // The search has used up the documents that are due.
             self.derive_due()?;
         }
-        let measured = self.measure(origin, candidates.as_deref())?.into_iter();
+        let measured = self.measure(sought, candidates.as_deref())?.into_iter();
         // Distances may be negative, so they need the same encoding as numbers do in postings.
         let mut queue =
             BinaryHeap::from_iter(measured.map(|(id, it)| Reverse((keys::sortable(it), id, it.to_bits()))));
@@ -84,11 +84,11 @@ impl<'a> Finder<'a, '_> {
     /// their range, because they may then have missed nearer ones.
     fn search(
         &mut self,
-        origin: &Origin,
+        sought: &Sought,
         count: usize,
         mut search: Search<'_>,
     ) -> Result<Option<Vec<Hit>>, Error> {
-        let (field, _, mut ruler) = self.field(origin);
+        let (field, _, mut ruler) = self.field(sought);
         let mut best = Best::new(count);
         let mut seen = BTreeSet::from_iter(self.due.keys().copied());
         for (id, distance) in self.measure_due(field, &mut ruler, None)? {
@@ -129,10 +129,10 @@ impl<'a> Finder<'a, '_> {
     /// Returns the distance of each document that has a vector, or of each of some ascending `candidates`.
     pub(super) fn measure(
         &mut self,
-        origin: &Origin,
+        sought: &Sought,
         candidates: Option<&[DocumentId]>,
     ) -> Result<Measured, Error> {
-        let (field, _, mut ruler) = self.field(origin);
+        let (field, _, mut ruler) = self.field(sought);
         let slots = self.cx.slots;
         let mut distances = Vec::new();
         let documents = self.index.totals(self.cx.kv)?.documents as usize;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use datatypes::geo::Point;
 
 use super::{
-    Node, Origin, Pattern, effort_of,
+    Node, Pattern, Sought, effort_of,
     parse::{Parsed, Parser},
     scanner::Scanner,
 };
@@ -176,9 +176,9 @@ impl<'a> Parser<'a> {
         if self.scanner.take_keyword("VECTOR_RANGE") {
             let radius =
                 self.scanner.parsed("a radius", |it| parse_number(it).filter(|radius| *radius >= 0.0))?;
-            let origin = self.origin(named)?;
+            let sought = self.sought(named)?;
             check_limit(self.balls.len() + 1, BALLS_MAX, "vector ranges in a query")?;
-            self.balls.push((origin, radius));
+            self.balls.push((sought, radius));
             return Ok(Node::Ball(self.balls.len() - 1));
         } else if ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"]
             .iter()
@@ -254,11 +254,11 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the parameter with the vector of a VECTOR field.
-    fn origin(&mut self, named: &Named) -> Result<Origin, Error> {
+    fn sought(&mut self, named: &Named) -> Result<Sought, Error> {
         let needs_dialect = self.scanner.expected("a parameter with the vector, and DIALECT 2");
         let vector = self.scanner.parameter()?.ok_or(needs_dialect)?;
         match self.field(named, "VECTOR")? {
-            Some(Field { number, kind: Kind::Vector(kind), .. }) => Origin::new(*number, kind, vector),
+            Some(Field { number, kind: Kind::Vector(kind), .. }) => Sought::new(*number, kind, vector),
             _ => Err(Error::UnknownField { offset: named.offset, name: (&named.name).into() }),
         }
     }
@@ -267,13 +267,13 @@ impl<'a> Parser<'a> {
     pub(super) fn vector_attribute(
         scanner: &mut Scanner<'_>,
         name: &str,
-        origin: &mut Origin,
+        sought: &mut Sought,
     ) -> Result<(), Error> {
         if name == "YIELD_DISTANCE_AS" {
-            origin.alias = Some(scanner.value("a value")?);
+            sought.alias = Some(scanner.value("a value")?);
         } else if TUNING.contains(&name) {
             let asked = effort_of(name, &scanner.value("a value")?)?;
-            origin.effort = asked.into_iter().chain(origin.effort).reduce(f64::max);
+            sought.effort = asked.into_iter().chain(sought.effort).reduce(f64::max);
         } else {
             return Err(Error::UnknownArgument(name.into()));
         }
@@ -281,7 +281,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses `[KNN count @field $vector …]` and its attributes.
-    pub(super) fn nearest(&mut self) -> Result<(Origin, usize), Error> {
+    pub(super) fn nearest(&mut self) -> Result<(Sought, usize), Error> {
         self.scanner.require("[")?;
         if !self.scanner.take_keyword("KNN") {
             return Err(self.scanner.expected("KNN"));
@@ -290,9 +290,9 @@ impl<'a> Parser<'a> {
         check_limit(count, NEIGHBOURS_MAX, "neighbours")?;
         let named = self.named()?;
         let alias = Some(Bytes::from([b"__", &named.name[..], b"_score"].concat()));
-        let mut origin = Origin { alias, ..self.origin(&named)? };
+        let mut sought = Sought { alias, ..self.sought(&named)? };
         let mut set =
-            |this: &mut Self, name: &str| Self::vector_attribute(&mut this.scanner, name, &mut origin);
+            |this: &mut Self, name: &str| Self::vector_attribute(&mut this.scanner, name, &mut sought);
         while !self.scanner.take("]") {
             match &*String::from_utf8_lossy(&self.scanner.value("]")?).to_ascii_uppercase() {
                 "AS" => set(self, "YIELD_DISTANCE_AS")?,
@@ -300,6 +300,6 @@ impl<'a> Parser<'a> {
             }
         }
         self.attributes(set)?;
-        Ok((origin, count))
+        Ok((sought, count))
     }
 }

@@ -70,7 +70,7 @@ pub struct Proximity {
 }
 
 /// A vector from which distances are measured.
-pub struct Origin {
+pub struct Sought {
     pub field: u16,
     pub vector: Bytes,
     /// The name under which a result has its distance.
@@ -90,7 +90,7 @@ pub fn effort_of(option: &str, value: &[u8]) -> Result<Option<f64>, Error> {
     Ok(is_exact.then_some(f64::INFINITY))
 }
 
-impl Origin {
+impl Sought {
     pub fn new(field: u16, kind: &VectorKind, vector: Bytes) -> Result<Self, Error> {
         if vector.len() != kind.bytes() {
             return Err(Error::VectorSize { given: vector.len(), expected: kind.bytes() });
@@ -101,10 +101,10 @@ impl Origin {
 
 pub struct Query {
     pub root: Node,
-    /// The origin and the radius of each VECTOR_RANGE.
-    pub balls: Vec<(Origin, f64)>,
-    /// The origin of KNN, and the number of the nearest matches that are the result.
-    pub nearest: Option<(Origin, usize)>,
+    /// The sought vector and the radius of each VECTOR_RANGE.
+    pub balls: Vec<(Sought, f64)>,
+    /// The sought vector of KNN, and the number of the nearest matches that are the result.
+    pub nearest: Option<(Sought, usize)>,
     /// The number of clauses, as a measure of the work on one document.
     pub clauses: usize,
 }
@@ -205,7 +205,7 @@ impl Query {
 
     /// Returns the names under which results have their distances: first that of KNN, and then those of the balls.
     pub fn aliases(&self) -> impl Iterator<Item = Option<&Bytes>> {
-        let nearest = self.nearest.iter().map(|(origin, _)| origin);
-        nearest.chain(self.balls.iter().map(|(origin, _)| origin)).map(|origin| origin.alias.as_ref())
+        let nearest = self.nearest.iter().map(|(sought, _)| sought);
+        nearest.chain(self.balls.iter().map(|(sought, _)| sought)).map(|sought| sought.alias.as_ref())
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! In dialect 1, words that follow each other are one primary. A clause that has only stop words is `None`, and is left out.
 
-use super::{Node, Origin, Pattern, Proximity, Query, Syntax, Terms, scanner::Scanner};
+use super::{Node, Pattern, Proximity, Query, Sought, Syntax, Terms, scanner::Scanner};
 use crate::{
     definition::{Definition, Field, TextFields},
     error::{Error, check_limit},
@@ -30,7 +30,7 @@ pub(super) struct Parser<'a> {
     pub scanner: Scanner<'a>,
     pub definition: &'a Definition,
     pub syntax: &'a Syntax,
-    pub balls: Vec<(Origin, f64)>,
+    pub balls: Vec<(Sought, f64)>,
     depth: usize,
     clauses: usize,
     patterns: usize,

@@ -9,7 +9,7 @@ use super::{RedisSettings, from_dir, source::Directive, values, vocabulary};
 
 impl RedisSettings {
     /// Adds one directive, which overrides an earlier one of its name. An error says what is wrong and what to do.
-    pub(super) fn add(&mut self, Directive { name, args, origin }: &Directive) -> Result<(), String> {
+    pub(super) fn add(&mut self, Directive { name, args, given_at }: &Directive) -> Result<(), String> {
         let args = &values::unquoted(name, args);
         let one =
             || match args.as_slice() {
@@ -37,7 +37,7 @@ impl RedisSettings {
             }
             "cluster-enabled" if is("yes") || is("no") => {
                 (self.port_defaults.standalone, self.cluster_enabled) =
-                    (is("no"), is("yes").then(|| origin.clone()))
+                    (is("no"), is("yes").then(|| given_at.clone()))
             }
             "cluster-enabled" => return Err("argument must be 'yes' or 'no'".to_owned()),
             "rename-command" if args.len() == 2 && vocabulary::is_missing_command(&args[0]) => {}
@@ -56,7 +56,7 @@ impl RedisSettings {
             "masterauth" | "primaryauth" => self.ignore(name),
             "databases" if one()?.parse().is_ok_and(|count: u32| count > DATABASES_MAX.into()) => {
                 self.notices.push(format!(
-                    "{origin}: `databases`: there are {DATABASES_MAX}, which is the most that Miraft has"
+                    "{given_at}: `databases`: there are {DATABASES_MAX}, which is the most that Miraft has"
                 ));
                 self.add_parameter(name, &DATABASES_MAX.to_string())?;
             }

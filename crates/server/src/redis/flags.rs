@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use daemon::config::Origin;
+use daemon::config::GivenAt;
 
 use super::{
     source::{self, Directive},
@@ -60,7 +60,7 @@ impl CommandLine {
             while let Some(value) = arguments.next_if(|word| !is_flag(word)) {
                 args.push(value.to_string_lossy().into_owned());
             }
-            line.directives.push(Directive { origin: Origin::Flag(name.clone()), name, args });
+            line.directives.push(Directive { given_at: GivenAt::Flag(name.clone()), name, args });
         }
         line
     }

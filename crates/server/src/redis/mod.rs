@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use daemon::config::{ConfigError, Options as _, Origin, Problem};
+use daemon::config::{ConfigError, GivenAt, Options as _, Problem};
 use proxy::PortTls;
 
 use self::source::Directive;
@@ -45,7 +45,7 @@ pub(crate) struct RedisSettings {
     dir: PathBuf,
     pub port_defaults: PortDefaults,
     /// The place of a `cluster-enabled yes`.
-    cluster_enabled: Option<Origin>,
+    cluster_enabled: Option<GivenAt>,
     /// The sentences about directives that are honoured only in part.
     notices: Vec<String>,
     port: Option<u16>,
@@ -79,10 +79,10 @@ impl RedisSettings {
         let is_unprotected = last("protected-mode").is_some_and(|value| value.eq_ignore_ascii_case("no"));
         settings.port_defaults.all_interfaces =
             line.file.is_none() && last("bind").is_none() && (has_login || is_unprotected);
-        let mut port_origin = Origin::Default;
+        let mut port_given_at = GivenAt::Default;
         for directive in &directives {
-            let Directive { origin, name, .. } = directive;
-            if matches!(origin, Origin::Flag(_))
+            let Directive { given_at, name, .. } = directive;
+            if matches!(given_at, GivenAt::Flag(_))
                 && directive.args.iter().any(|arg| arg.contains(char::REPLACEMENT_CHARACTER))
             {
                 settings.notices.push(format!(
@@ -90,10 +90,10 @@ impl RedisSettings {
                 ));
             }
             if name == "port" {
-                port_origin = origin.clone();
+                port_given_at = given_at.clone();
             }
             if let Err(fix) = settings.add(directive) {
-                problems.push(Problem::Invalid { origin: origin.clone(), key: name.clone(), fix });
+                problems.push(Problem::Invalid { given_at: given_at.clone(), key: name.clone(), fix });
             }
         }
         // A `bind` without an address turns TCP off.
@@ -102,7 +102,7 @@ impl RedisSettings {
         {
             settings.port = Some(0);
             settings.tls_port = None;
-            port_origin = bind.origin.clone();
+            port_given_at = bind.given_at.clone();
         }
         settings.port_defaults.all_addresses = settings.bind.len() > 1;
         settings.port_defaults.socket_in_dir = last("unixsocket").is_some_and(|path| !path.starts_with('/'));
@@ -117,7 +117,7 @@ impl RedisSettings {
         };
         if let Some(fix) = conflict {
             problems.push(Problem::Invalid {
-                origin: port_origin,
+                given_at: port_given_at,
                 key: "port".to_owned(),
                 fix: fix.to_owned(),
             });
@@ -131,11 +131,13 @@ impl RedisSettings {
 
     /// Fails if a directive contradicts the server's own options.
     pub fn check_against(&self, options: &Options) -> Result<(), ConfigError> {
-        let Some(origin) = self.cluster_enabled.clone().filter(|_| options.standalone) else { return Ok(()) };
+        let Some(given_at) = self.cluster_enabled.clone().filter(|_| options.standalone) else {
+            return Ok(());
+        };
         let fix = "`yes` contradicts the option `standalone`: remove one of the two".to_owned();
         Err(ConfigError {
             program: Options::PROGRAM,
-            problems: vec![Problem::Invalid { origin, key: "cluster-enabled".to_owned(), fix }],
+            problems: vec![Problem::Invalid { given_at, key: "cluster-enabled".to_owned(), fix }],
         })
     }
 

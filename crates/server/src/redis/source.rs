@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use daemon::config::{self, Origin, Problem};
+use daemon::config::{self, GivenAt, Problem};
 
 /// The most files that one configuration may include.
 const FILES_MAX: usize = 256;
@@ -13,7 +13,7 @@ const FILES_MAX: usize = 256;
 /// One line of a file, or one flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Directive {
-    pub origin: Origin,
+    pub given_at: GivenAt,
     /// The name in lower case.
     pub name: String,
     pub args: Vec<String>,
@@ -53,14 +53,14 @@ impl Reader<'_> {
             if content.is_empty() || content.starts_with('#') {
                 continue;
             }
-            let origin = Origin::File { path: path.to_owned(), line };
+            let given_at = GivenAt::File { path: path.to_owned(), line };
             // The messages do not quote the line, which may hold a password.
             match words(content).as_deref() {
                 Ok([name, args @ ..]) => {
-                    self.directive(Directive { origin, name: name.to_lowercase(), args: args.to_vec() });
+                    self.directive(Directive { given_at, name: name.to_lowercase(), args: args.to_vec() });
                 }
                 Ok([]) => {}
-                Err(cause) => self.problems.push(Problem::Text { origin, cause: cause.to_string() }),
+                Err(cause) => self.problems.push(Problem::Text { given_at, cause: cause.to_string() }),
             }
         }
         self.open.pop();
@@ -71,7 +71,7 @@ impl Reader<'_> {
             return self.directives.push(directive);
         }
         if let Err(fix) = self.include(&directive.args) {
-            self.problems.push(Problem::Invalid { origin: directive.origin, key: directive.name, fix });
+            self.problems.push(Problem::Invalid { given_at: directive.given_at, key: directive.name, fix });
         }
     }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::STATUS_TIMEOUT;
 use crate::{
     clients::{Keyspace, ListenerKind},
-    cluster::Role,
+    cluster::ReplicationRole,
     connection::ClientContext,
     local::{connection::role_reply, journal::Groups},
     worker::{Call, Shared, Worker},
@@ -55,7 +55,7 @@ impl Known {
     }
 
     /// Returns the role, which is that of a replica while another server takes the writes; `None` if that is not known.
-    fn role(&self, worker: &Worker, listener: ListenerKind) -> Option<Role> {
+    fn role(&self, worker: &Worker, listener: ListenerKind) -> Option<ReplicationRole> {
         let role = worker.cluster.role(listener);
         let marker = self.0.as_ref()?;
         if let Some(status) = self.unfinished() {
@@ -70,7 +70,7 @@ impl Known {
     }
 
     /// Returns the role for a reply that must have one. An unknown one is that of a replica without a link.
-    pub fn role_or_replica(&self, worker: &Worker, listener: ListenerKind) -> Role {
+    pub fn role_or_replica(&self, worker: &Worker, listener: ListenerKind) -> ReplicationRole {
         self.role(worker, listener)
             .unwrap_or_else(|| worker.cluster.role(listener).importing(master_at(""), false, 0))
     }

@@ -43,7 +43,7 @@ pub enum Sort {
 
 /// The option that gives the centre of a GEOSEARCH: FROMMEMBER, FROMLONLAT or BYPOLYGON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum CenterOption {
     Member,
     LonLat,
     Polygon,
@@ -55,7 +55,7 @@ pub struct Query<'a> {
     pub center: Option<Point>,
     pub shape: Option<Shape>,
     /// The option that gave the centre of a GEOSEARCH. It is set even if the key is missing and `center` is not.
-    origin: Option<Origin>,
+    center_option: Option<CenterOption>,
     pub with_distance: bool,
     pub with_hash: bool,
     pub with_coordinates: bool,
@@ -153,21 +153,21 @@ impl<'a> Query<'a> {
             [member, rest @ ..]
                 if is(word, "FROMMEMBER")
                     && form.is_search()
-                    && matches!(self.origin, None | Some(Origin::Member)) =>
+                    && matches!(self.center_option, None | Some(CenterOption::Member)) =>
             {
                 if !set.is_missing() {
                     self.center = Some(position_of(kv, set, member)?);
                 }
-                self.origin = Some(Origin::Member);
+                self.center_option = Some(CenterOption::Member);
                 Ok(rest)
             }
             [longitude, latitude, rest @ ..]
                 if is(word, "FROMLONLAT")
                     && form.is_search()
-                    && matches!(self.origin, None | Some(Origin::LonLat)) =>
+                    && matches!(self.center_option, None | Some(CenterOption::LonLat)) =>
             {
                 self.center = Some(point(longitude, latitude)?);
-                self.origin = Some(Origin::LonLat);
+                self.center_option = Some(CenterOption::LonLat);
                 Ok(rest)
             }
             [radius, unit, rest @ ..]
@@ -190,11 +190,14 @@ impl<'a> Query<'a> {
                 if is(word, "BYPOLYGON")
                     && form.is_search()
                     && !rest.is_empty()
-                    && matches!((self.origin, &self.shape), (None, None) | (Some(Origin::Polygon), _)) =>
+                    && matches!(
+                        (self.center_option, &self.shape),
+                        (None, None) | (Some(CenterOption::Polygon), _)
+                    ) =>
             {
                 let corners = polygon(count, rest)?;
                 let rest = &rest[2 * corners.len()..];
-                (self.origin, self.center) = (Some(Origin::Polygon), Some(middle_of(&corners)));
+                (self.center_option, self.center) = (Some(CenterOption::Polygon), Some(middle_of(&corners)));
                 self.shape = Some(Shape::Polygon(corners));
                 Ok(rest)
             }
@@ -212,7 +215,7 @@ impl<'a> Query<'a> {
                 return Err(GeoError::StoreWithOthers);
             }
         }
-        if form.is_search() && self.origin.is_none() {
+        if form.is_search() && self.center_option.is_none() {
             return Err(GeoError::From(name));
         }
         if form.is_search() && self.shape.is_none() {

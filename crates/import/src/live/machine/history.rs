@@ -8,7 +8,7 @@ pub use proto::v1::ReplicationPosition as Position;
 use super::statistics::Statistics;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub enum Role {
+pub enum ReplicationRole {
     #[default]
     Master,
     Replica {
@@ -23,7 +23,7 @@ pub struct Server {
     pub address: String,
     /// An id that changes whenever the server may have forgotten writes; empty if it shows none.
     pub process: String,
-    pub role: Role,
+    pub role: ReplicationRole,
     pub position: Position,
     /// The position at which it got its present replication id.
     pub previous: Option<Position>,
@@ -63,7 +63,8 @@ impl Server {
     pub fn continues(&self, source: &Source) -> bool {
         let id = &source.position.id;
         // A master also changes its id when it creates or drops its backlog. It then has no previous one.
-        let has_kept_data = self.position.id == *id || self.role == Role::Master && self.previous.is_none();
+        let has_kept_data =
+            self.position.id == *id || self.role == ReplicationRole::Master && self.previous.is_none();
         !self.process.is_empty() && self.process == source.process && has_kept_data
             || source.written.is_some_and(|offset| self.has(&Position { id: id.clone(), offset }))
     }

@@ -16,7 +16,7 @@ mod statistics;
 mod status;
 
 pub use self::{
-    history::{Position, Role, Server, Source},
+    history::{Position, ReplicationRole, Server, Source},
     notes::{Dirty, EarlierCopy, Note, Notes},
     refusal::{Loss, Refusal},
     rules::Permit,

@@ -8,7 +8,7 @@ use commands::StreamId;
 use proto::v1::{ImportPhase::*, import_plan::Method};
 
 use super::{
-    EarlierCopy, Note, Phase, Position, Refusal, Role, Server, Source, Status, Way,
+    EarlierCopy, Note, Phase, Position, Refusal, ReplicationRole, Server, Source, Status, Way,
     rules::{self, Fence, Resume, Revert},
 };
 
@@ -107,7 +107,7 @@ struct World {
     /// The earlier states to which each side can return.
     dump: Side<Server>,
     snapshot: Side<Status>,
-    saved_role: Role,
+    saved_role: ReplicationRole,
     /// The number of the ids and keys that were made.
     made: u32,
 }
@@ -120,10 +120,10 @@ impl World {
             cluster: Side::default(),
             dump: Side::default(),
             snapshot: Side::default(),
-            saved_role: Role::Master,
+            saved_role: ReplicationRole::Master,
             made: 0,
         };
-        world.restart_origin(Data::None, Role::Master);
+        world.restart_origin(Data::None, ReplicationRole::Master);
         world.origin.keys = if kind == Kind::WithSkippedKeys { SKIPPED } else { 0 };
         world
     }
@@ -150,7 +150,7 @@ impl World {
     }
 
     fn is_master(&self) -> bool {
-        self.origin.state.role == Role::Master
+        self.origin.state.role == ReplicationRole::Master
     }
 
     fn rename_history(&mut self, id: String) {
@@ -162,19 +162,19 @@ impl World {
         if !self.is_master() {
             let id = self.fresh().to_string();
             self.rename_history(id);
-            self.origin.state.role = Role::Master;
+            self.origin.state.role = ReplicationRole::Master;
         }
     }
 
     fn demote(&mut self) {
         self.note([Note::BackTo(CLUSTER.into())]);
-        self.origin.state.role = Role::Replica { master: CLUSTER.into(), is_linked: false };
+        self.origin.state.role = ReplicationRole::Replica { master: CLUSTER.into(), is_linked: false };
         if self.kind != Kind::Unconfigured {
             self.saved_role = self.origin.state.role.clone();
         }
     }
 
-    fn restart_origin(&mut self, data: Data, role: Role) {
+    fn restart_origin(&mut self, data: Data, role: ReplicationRole) {
         let process = self.fresh().to_string();
         match data {
             Data::All => {}
@@ -209,7 +209,7 @@ impl World {
         if earlier == EarlierCopy::Deleted {
             self.empty_cluster(earlier);
         }
-        self.restart_origin(data, Role::Master);
+        self.restart_origin(data, ReplicationRole::Master);
         let is_noticed = rules::divergence(&self.status(), &[self.server()]).is_some();
         assert!(is_noticed || copied & !self.origin.keys == 0, "the origin's loss goes unnoticed");
         Ok(())
@@ -377,7 +377,7 @@ impl World {
                 Revert::CompareAndPromote if self.origin.keys & !SKIPPED != self.cluster.keys => break,
                 step @ (Revert::Promote | Revert::CompareAndPromote | Revert::Done) => {
                     self.promote();
-                    self.saved_role = Role::Master;
+                    self.saved_role = ReplicationRole::Master;
                     assert_eq!(self.cluster.keys & !self.origin.keys, 0, "the origin lacks writes");
                     if step == Revert::CompareAndPromote {
                         self.note_return();
@@ -407,7 +407,7 @@ impl World {
             Event::RestartDuringSecondCopy(earlier, data) => {
                 self.restart_during_second_copy(earlier, data)?
             }
-            Event::FailOver(data) => self.restart_origin(data, Role::Master),
+            Event::FailOver(data) => self.restart_origin(data, ReplicationRole::Master),
             Event::RestartCluster(Data::None) => self.cluster = Side::default(),
             Event::RestartCluster(Data::Old) => self.cluster = self.snapshot.clone(),
             Event::PromoteByHand => self.promote(),

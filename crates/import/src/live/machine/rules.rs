@@ -6,7 +6,7 @@
 use proto::v1::{ImportPhase, StandbyPage, import_plan::Method};
 
 use super::{
-    history::{Position, Role, Server, Source},
+    history::{Position, ReplicationRole, Server, Source},
     notes::{Dirty, EarlierCopy, Note},
     refusal::{Loss, Refusal},
     statistics::Statistics,
@@ -148,7 +148,7 @@ pub struct Fence {
 /// Decides by which way back the origin follows after `cutover`.
 pub fn cut_over(status: &Status, servers: &[Server], fence: Fence) -> Result<Way, Refusal> {
     if let [server] = servers
-        && let Role::Replica { master, is_linked: false } = &server.role
+        && let ReplicationRole::Replica { master, is_linked: false } = &server.role
         && status.is_copied()
         && !status.is_master_of(server)
     {
@@ -167,7 +167,7 @@ pub fn cut_over(status: &Status, servers: &[Server], fence: Fence) -> Result<Way
         Phase::Following => return Err(Refusal::NoFence),
     };
     for server in servers.iter().filter(|server| !status.is_master_of(server)) {
-        if let Role::Replica { master, is_linked } = &server.role
+        if let ReplicationRole::Replica { master, is_linked } = &server.role
             && (*is_linked || status.is_unfinished())
         {
             return Err(Refusal::Replica { origin: server.address.clone(), master: master.clone() });
@@ -191,7 +191,7 @@ pub enum Resume {
 pub fn resume_replica(status: &Status, server: &Server, is_confirmed: bool) -> Result<Resume, Refusal> {
     let is_admitted =
         status.has(&server.position) || status.notes.replaceable.as_ref() == Some(&server.position);
-    if server.role != Role::Master && is_admitted && !status.notes.stopped && !is_confirmed {
+    if server.role != ReplicationRole::Master && is_admitted && !status.notes.stopped && !is_confirmed {
         return Ok(Resume::Continue);
     }
     let loss = loss_of_keys(std::slice::from_ref(server))
@@ -372,7 +372,7 @@ pub fn revert(status: &Status, servers: &[Server]) -> Result<Revert, Refusal> {
         }
         (Phase::Finished(_) | Phase::Returning(_), _) => Err(Refusal::NotFollowing(names(servers))),
         (Phase::Returned(Way::Replica), [server]) if has_all(server) => match &server.role {
-            Role::Replica { master, .. } if !status.is_master_of(server) => {
+            ReplicationRole::Replica { master, .. } if !status.is_master_of(server) => {
                 Err(Refusal::Replica { origin: server.address.clone(), master: master.clone() })
             }
             _ => Ok(Revert::Promote),

@@ -3,7 +3,7 @@
 use proto::v1::{ImportPhase, ImportReport, MarkerState, import_plan::Method};
 
 use super::{
-    history::{Position, Role, Server, reaches},
+    history::{Position, ReplicationRole, Server, reaches},
     notes::{EarlierCopy, Notes},
 };
 
@@ -204,7 +204,7 @@ impl Status {
 
     /// Returns true if the server was made a replica of the cluster.
     pub fn is_master_of(&self, server: &Server) -> bool {
-        let Role::Replica { master, is_linked } = &server.role else { return false };
+        let ReplicationRole::Replica { master, is_linked } = &server.role else { return false };
         let id = &server.position.id;
         self.journal.as_ref().is_some_and(|end| end.id == *id)
             || !is_linked && (*master == self.notes.back_to || !id.is_empty() && *id == self.notes.caller)

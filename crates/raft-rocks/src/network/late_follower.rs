@@ -1,9 +1,9 @@
 //! Lets one follower of a group take small entries in batches while the others commit them (ADR 41).
 //!
 //! A majority does not need its slowest follower, yet that follower pays a message, a wake-up and a sync for each
-//! entry. As the *standby* it gets all entries of a few milliseconds in one request. This only delays requests, so
-//! it has no bearing on what is committed. A commit that does need the standby is late by at most one pause, and
-//! the group then has no standby for a while.
+//! entry. As the *late follower* it gets all entries of a few milliseconds in one request. This only delays
+//! requests, so it has no bearing on what is committed. A commit that does need that follower waits for at most
+//! one pause, and the group then has no late follower for a while.
 
 use std::{
     pin::Pin,
@@ -18,16 +18,16 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::codec::Append;
 use crate::types::LogId;
 
-/// The time between two requests to the standby.
+/// The time between two requests to the late follower.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The longest time for which a group has no standby after pauses in which nothing was committed.
+/// The longest time for which a group has no late follower after pauses in which nothing was committed.
 const VACANCY_MAX: Duration = Duration::from_secs(1);
 /// The size of a request in bytes above which a follower is not paused, because batching would save little.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The number of entries in a request above which a follower is not paused, because it is catching up.
 const REQUEST_ENTRIES_MAX: usize = 256;
 
-/// The state that the append streams of one group share to choose its standby.
+/// The state that the append streams of one group share to choose its late follower.
 #[derive(Default)]
 pub(super) struct Followers(Mutex<Choice>);
 
@@ -35,8 +35,8 @@ pub(super) struct Followers(Mutex<Choice>);
 struct Choice {
     /// The last entry that any follower has acknowledged.
     acknowledged: Option<LogId>,
-    has_standby: bool,
-    /// The time without a standby after the last useless pause. It doubles with each one in a row.
+    has_late_follower: bool,
+    /// The time without a late follower after the last useless pause. It doubles with each one in a row.
     vacancy: Duration,
     not_before: Option<Instant>,
 }
@@ -49,21 +49,21 @@ impl Choice {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum Stage {
     /// The follower gets each entry at once.
     Prompt,
-    /// The follower is the standby, and its first pause begins with the next request.
+    /// The follower is the late one, and its first pause begins with the next request.
     Chosen,
-    /// The follower is the standby, and gets no request until the timer fires.
+    /// The follower is the late one, and gets no request until the timer fires.
     Paused,
-    /// The follower is the standby, and its pause has just ended.
+    /// The follower is the late one, and its pause has just ended.
     Due,
 }
 
 /// Decides when one append stream takes its next request from openraft, which batches the entries meanwhile.
 pub(super) struct Pace {
     followers: Arc<Followers>,
-    role: Role,
+    stage: Stage,
     /// The last entry that this follower has acknowledged.
     acknowledged: Option<LogId>,
     pause: Option<Pin<Box<Sleep>>>,
@@ -71,44 +71,44 @@ pub(super) struct Pace {
 
 impl Pace {
     pub fn new(followers: Arc<Followers>) -> Self {
-        Self { followers, role: Role::Prompt, acknowledged: None, pause: None }
+        Self { followers, stage: Stage::Prompt, acknowledged: None, pause: None }
     }
 
     /// Returns `Ready` if the stream may take a request.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let (Role::Paused, Some(pause)) = (self.role, &mut self.pause) {
+        if let (Stage::Paused, Some(pause)) = (self.stage, &mut self.pause) {
             ready!(pause.as_mut().poll(cx));
-            self.role = Role::Due;
+            self.stage = Stage::Due;
         }
         Poll::Ready(())
     }
 
-    /// Records that openraft has no request. The standby resigns if no entry was written during its pause.
+    /// Records that openraft has no request. The late follower resigns if no entry was written during its pause.
     pub fn idle(&mut self) {
-        if self.role == Role::Due {
+        if self.stage == Stage::Due {
             self.resign();
         }
     }
 
-    /// Records a sent request of `bytes` bytes, and pauses the standby if the group commits without it.
+    /// Records a sent request of `bytes` bytes, and pauses the late follower if the group commits without it.
     pub fn sent(&mut self, request: &Append, bytes: usize) {
-        if self.role == Role::Prompt || request.entries.is_empty() {
+        if self.stage == Stage::Prompt || request.entries.is_empty() {
             return;
         }
         let is_small = bytes <= REQUEST_BYTES_MAX && request.entries.len() <= REQUEST_ENTRIES_MAX;
-        let was_missed = self.role == Role::Due && request.leader_commit <= request.prev_log_id;
+        let was_missed = self.stage == Stage::Due && request.leader_commit <= request.prev_log_id;
         if was_missed || !is_small {
             self.followers.0.lock().back_off();
             return self.resign();
         }
-        if self.role == Role::Due {
+        if self.stage == Stage::Due {
             self.followers.0.lock().vacancy = Duration::ZERO;
         }
-        self.role = Role::Paused;
+        self.stage = Stage::Paused;
         self.pause = Some(Box::pin(sleep(PAUSE)));
     }
 
-    /// Records an acknowledgement. The follower becomes the standby if another one was faster and there is none.
+    /// Records an acknowledgement. The follower becomes the late one if another one was faster and there is none.
     pub fn acknowledged(&mut self, last: Option<LogId>) {
         if last <= self.acknowledged {
             return;
@@ -117,15 +117,15 @@ impl Pace {
         let mut choice = self.followers.0.lock();
         if last > choice.acknowledged {
             choice.acknowledged = last;
-        } else if !choice.has_standby && choice.not_before.is_none_or(|at| at <= Instant::now()) {
-            choice.has_standby = true;
-            self.role = Role::Chosen;
+        } else if !choice.has_late_follower && choice.not_before.is_none_or(|at| at <= Instant::now()) {
+            choice.has_late_follower = true;
+            self.stage = Stage::Chosen;
         }
     }
 
     fn resign(&mut self) {
-        if std::mem::replace(&mut self.role, Role::Prompt) != Role::Prompt {
-            self.followers.0.lock().has_standby = false;
+        if std::mem::replace(&mut self.stage, Stage::Prompt) != Stage::Prompt {
+            self.followers.0.lock().has_late_follower = false;
         }
     }
 }
@@ -170,7 +170,7 @@ mod tests {
     async fn pauses_after(pace: &mut Pace, request: Append) -> bool {
         poll_fn(|cx| pace.poll_ready(cx)).await;
         pace.sent(&request, 100);
-        pace.role == Role::Paused
+        pace.stage == Stage::Paused
     }
 
     #[tokio::test(start_paused = true)]
@@ -188,13 +188,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_standby_that_a_commit_waited_for_pauses_no_more() {
-        let [_stalled, mut standby] = followers();
-        assert!(pauses_after(&mut standby, request(1, 2, 1)).await);
-        assert!(!pauses_after(&mut standby, request(2, 3, 2)).await);
-        standby.acknowledged(id(3));
-        assert!(!pauses_after(&mut standby, request(3, 4, 3)).await);
-        assert!(standby.followers.0.lock().not_before.is_some());
+    async fn a_late_follower_that_a_commit_waited_for_pauses_no_more() {
+        let [_stalled, mut late] = followers();
+        assert!(pauses_after(&mut late, request(1, 2, 1)).await);
+        assert!(!pauses_after(&mut late, request(2, 3, 2)).await);
+        late.acknowledged(id(3));
+        assert!(!pauses_after(&mut late, request(3, 4, 3)).await);
+        assert!(late.followers.0.lock().not_before.is_some());
     }
 
     #[tokio::test(start_paused = true)]
