@@ -85,8 +85,8 @@ def measure_vectors(args: argparse.Namespace) -> None:
         ours.client.run("FT.CREATE", "near", "SCHEMA", *SCHEMA)
         additions = [("VADD", "set", "FP32", vector, name) for name, vector in stored.items()]
         print_header(f"CPU µs to add one of {len(stored):,} vectors", "")
-        print_row("Miraft, HSET, three copies", f"{ours.load([('HSET', name, 'v', it) for name, it in stored.items()]):,.0f}")
-        print_row("Miraft, VADD, three copies", f"{ours.load(additions):,.0f}")
+        print_row("Miraft, HSET, three replicas", f"{ours.load([('HSET', name, 'v', it) for name, it in stored.items()]):,.0f}")
+        print_row("Miraft, VADD, three replicas", f"{ours.load(additions):,.0f}")
         print_row(f"{redis_name(args)}, VADD", f"{other.load(additions):,.0f}")
         truths = [ours.names(knn(query, "HYBRID_POLICY ADHOC_BF")) for query in queries[:JUDGED]]
         time.sleep(SECONDS)

@@ -21,22 +21,22 @@ pub(super) enum Part {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StoredCopy {
-    /// The data directory that holds this copy.
+    /// The data directory that holds this replica.
     pub dir: PathBuf,
     /// The meta node's id, or the replica's id.
     pub id: u64,
-    /// The Raft term of the copy's last log entry.
+    /// The Raft term of the replica's last log entry.
     pub term: u64,
     pub last_index: u64,
     /// The time of the last log entry in milliseconds since the Unix epoch, if recorded.
     pub time_ms: Option<u64>,
-    /// The number of keys in the copy's RocksDB, not counting writes that are only in the log.
+    /// The number of keys in the replica's RocksDB, not counting writes that are only in the log.
     pub keys: Option<u64>,
-    /// The group's voters as this copy last knew them: id, and host:port of the node.
+    /// The group's voters as this replica last knew them: id, and host:port of the node.
     pub voters: BTreeMap<u64, String>,
 }
 
-/// All copies found in the given directories, which belong to one cluster.
+/// All replicas found in the given directories, which belong to one cluster.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// The cluster's id; empty if none of the nodes has joined a cluster.
@@ -49,7 +49,7 @@ pub(super) struct Found {
     pub servers: Vec<PathBuf>,
 }
 
-/// Reads the copies in `dirs` without changing anything. No process may be running on these directories.
+/// Reads the replicas in `dirs` without changing anything. No process may be running on these directories.
 pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
     let mut found = Found::default();
     let mut directories = node_directories(dirs)?;
@@ -78,7 +78,7 @@ pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
 }
 
 impl Found {
-    /// Adds the copy in a meta node's directory. There is none if the node never joined, or if its server has
+    /// Adds the replica in a meta node's directory. There is none if the node never joined, or if its server has
     /// founded another cluster beside the data of its storage node.
     fn read_meta(&mut self, dir: &Path) -> anyhow::Result<String> {
         let stored = meta::recover::inspect(dir)?;
@@ -129,19 +129,19 @@ impl Found {
     }
 }
 
-/// Returns the most up-to-date copy, by the term and then the index of its last entry; on a tie, the first.
+/// Returns the most up-to-date replica, by the term and then the index of its last entry; on a tie, the first.
 pub(super) fn best(copies: &[StoredCopy]) -> Option<&StoredCopy> {
     copies.iter().rev().max_by_key(|copy| (copy.term, copy.last_index))
 }
 
-/// Returns the addresses of the voters whose copies are not among `copies`.
+/// Returns the addresses of the voters whose replicas are not among `copies`.
 pub(super) fn missing(copies: &[StoredCopy]) -> Vec<String> {
     let here: BTreeSet<u64> = copies.iter().map(|copy| copy.id).collect();
     let voters = best(copies).into_iter().flat_map(|best| &best.voters);
     voters.filter(|(id, _)| !here.contains(id)).map(|(_, address)| address.clone()).collect()
 }
 
-/// Returns true if the copies must contain every acknowledged write, because the missing voters are not a
+/// Returns true if the replicas must contain every acknowledged write, because the missing voters are not a
 /// majority.
 pub(super) fn are_complete(copies: &[StoredCopy]) -> bool {
     let voters = best(copies).map_or(0, |best| best.voters.len());
@@ -186,7 +186,7 @@ fn role_of(dir: &Path) -> Option<Role> {
 pub(super) mod tests {
     use super::*;
 
-    /// Returns a test copy of a group that has three voters.
+    /// Returns a test replica of a group that has three voters.
     pub fn copy(id: u64, term: u64, last_index: u64) -> StoredCopy {
         StoredCopy {
             dir: format!("/data/{id}").into(),

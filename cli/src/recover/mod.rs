@@ -1,7 +1,7 @@
 //! `miraft recover`: inspects the directories of stopped nodes, and restarts a group or meta from its best
-//! remaining copy after the majority is permanently lost. If no copy of meta fits the groups, it makes a new meta.
+//! remaining replica after the majority is permanently lost. If no replica of meta fits the groups, it makes a new meta.
 //!
-//! Running meta nodes are asked only whether a group still works without these copies. Such a group is left
+//! Running meta nodes are asked only whether a group still works without these replicas. Such a group is left
 //! alone, because the recovered one would replace it with older data.
 
 mod copies;
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Data directories of storage nodes, meta nodes or servers. Their processes must be stopped.
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
-    /// Recover each group, and meta, from its best copy in these directories, and discard all other copies.
+    /// Recover each group, and meta, from its best replica in these directories, and discard all other replicas.
     #[arg(long)]
     write: bool,
     /// Do not ask for confirmation.
@@ -57,7 +57,7 @@ pub(crate) struct Args {
     /// The option `id` of that meta node.
     #[arg(long, value_name = "ID", default_value_t = 1, requires = "new_meta", value_parser = clap::value_parser!(u64).range(1..))]
     new_meta_id: u64,
-    /// Rebuild meta although some groups have no copy in these directories. Their slots start empty.
+    /// Rebuild meta although some groups have no replica in these directories. Their slots start empty.
     #[arg(long, requires = "write")]
     lose_data: bool,
     /// Print the output as JSON.
@@ -72,7 +72,7 @@ pub(crate) struct Args {
 struct Report {
     cluster_id: String,
     parts: Vec<PartReport>,
-    /// The directory in which meta is rebuilt from the groups, if no copy of meta fits them.
+    /// The directory in which meta is rebuilt from the groups, if no replica of meta fits them.
     new_meta: Option<PathBuf>,
     /// The settings and data that a recovery does not bring back, as sentences.
     lost: Vec<String>,
@@ -86,15 +86,15 @@ struct PartReport {
     /// The group's id, or `None` for meta.
     group: Option<GroupId>,
     copies: Vec<CopyRow>,
-    /// The number of voters that the group had, according to its best copy.
+    /// The number of voters that the group had, according to its best replica.
     voters: usize,
-    /// True if the best copy must contain every acknowledged write.
+    /// True if the best replica must contain every acknowledged write.
     complete: bool,
-    /// The host:port of each voter whose copy is not in the given directories.
+    /// The host:port of each voter whose replica is not in the given directories.
     missing: Vec<String>,
-    /// True if the group still works without these copies, so that it needs no recovery.
+    /// True if the group still works without these replicas, so that it needs no recovery.
     serves: bool,
-    /// True if this run has recovered the group from its best copy.
+    /// True if this run has recovered the group from its best replica.
     written: bool,
 }
 
@@ -109,7 +109,7 @@ struct CopyRow {
     best: bool,
 }
 
-/// Runs `miraft recover`. It must be called outside a tokio runtime, because reading and rewriting the copies
+/// Runs `miraft recover`. It must be called outside a tokio runtime, because reading and rewriting the replicas
 /// start their own.
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let found = copies::read(&args.dirs)?;
@@ -130,7 +130,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     if args.write {
         ensure!(
             !chosen.is_empty(),
-            "all groups still work without these copies: there is nothing to recover"
+            "all groups still work without these replicas: there is nothing to recover"
         );
         new_meta.iter().try_for_each(|new| new.check_complete(args.lose_data))?;
         if !confirm(&chosen, &report, args.yes)? {
@@ -196,7 +196,7 @@ struct Running {
 }
 
 impl Running {
-    /// Returns the step that leads to a working meta, for directories that hold no copy of it.
+    /// Returns the step that leads to a working meta, for directories that hold no replica of it.
     fn meta_advice(&self) -> String {
         match &self.meta_node {
             Some(address) => format!(
@@ -251,7 +251,7 @@ async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
     Ok(Running { serving: groups.map(Part::Group).chain([Part::Meta]).collect(), meta_node, env })
 }
 
-/// Returns the best copy of each group, or meta, that needs recovery.
+/// Returns the best replica of each group, or meta, that needs recovery.
 fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a StoredCopy)> {
     let lost = found.parts.iter().filter(|(part, _)| !serving.contains(part));
     lost.filter_map(|(&part, copies)| Some((part, copies::best(copies)?))).collect()
@@ -264,7 +264,7 @@ fn confirm(chosen: &[(Part, &StoredCopy)], report: &Report, yes: bool) -> anyhow
     }
     eprint!("{}", report.consequences());
     eprintln!(
-        "Writes that only other copies hold will be lost permanently, and those copies are never used again."
+        "Writes that only other replicas hold will be lost permanently, and those replicas are never used again."
     );
     crate::confirm::confirmed(yes)
 }
@@ -297,7 +297,7 @@ impl Report {
                 "start every node whose data directory still exists: a majority recovers automatically, \
                  without losing data".to_owned(),
                 "if most of them are permanently lost, repeat this command with --write to recover from the \
-                 best copies".to_owned(),
+                 best replicas".to_owned(),
             ],
             };
         Self { cluster_id: found.cluster_id.clone(), parts, new_meta: None, lost: Vec::new(), next }
@@ -314,7 +314,7 @@ impl Report {
     fn consequences(&self) -> String {
         let new_meta = self.new_meta.iter().map(|dir| {
             format!(
-                "no copy of meta here fits these groups, so --write rebuilds it from them in {}\n",
+                "no replica of meta here fits these groups, so --write rebuilds it from them in {}\n",
                 dir.display()
             )
         });
@@ -331,7 +331,7 @@ impl Report {
     }
 }
 
-/// Returns the steps that an operator should take after the chosen copies were recovered.
+/// Returns the steps that an operator should take after the chosen replicas were recovered.
 fn next_steps(chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> Vec<String> {
     let mut steps = Vec::new();
     let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| copy);
@@ -416,14 +416,14 @@ impl PartReport {
     fn verdict(&self) -> String {
         let missing = names::list(self.missing.iter().cloned());
         if self.written {
-            "recovered from the best copy".to_owned()
+            "recovered from the best replica".to_owned()
         } else if self.serves {
-            "still works without these copies: they are not touched".to_owned()
+            "still works without these replicas: they are not touched".to_owned()
         } else if self.complete {
-            "the best copy has everything that was acknowledged".to_owned()
+            "the best replica has everything that was acknowledged".to_owned()
         } else {
             format!(
-                "the best copy may lack the latest writes: {missing} had copies, too. If one of their \
+                "the best replica may lack the latest writes: {missing} had replicas, too. If one of their \
                  directories still exists, add it to the command"
             )
         }
@@ -444,7 +444,7 @@ mod tests {
         console::set_colors_enabled(false);
         let text = Report::of(&found(vec![copy(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("/data/2  5     20          2026-01-01 00:00:00 UTC  7     best"), "{text}");
-        assert!(text.contains("10.0.0.1:7400 and 10.0.0.3:7400 had copies, too"), "{text}");
+        assert!(text.contains("10.0.0.1:7400 and 10.0.0.3:7400 had replicas, too"), "{text}");
         let text = Report::of(&found(vec![copy(1, 4, 9), copy(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("everything that was acknowledged"), "{text}");
     }
@@ -456,7 +456,7 @@ mod tests {
         let serving = BTreeSet::from([Part::Meta]);
         let parts: Vec<Part> = chosen(&found, &serving).into_iter().map(|(part, _)| part).collect();
         assert_eq!(parts, [Part::Group(GroupId(1))]);
-        assert!(Report::of(&found, &serving).text().contains("still works without these copies"));
+        assert!(Report::of(&found, &serving).text().contains("still works without these replicas"));
     }
 
     #[test]

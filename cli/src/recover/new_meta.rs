@@ -22,12 +22,12 @@ pub(super) struct NewMeta {
     pub id: u64,
     address: String,
     content: Content,
-    /// The slots of which the given directories hold no copy.
+    /// The slots of which the given directories hold no replica.
     missing: SlotSet,
 }
 
 impl NewMeta {
-    /// Returns the meta node to write. Returns `None` if meta works, has a copy that fits the groups, or may exist
+    /// Returns the meta node to write. Returns `None` if meta works, has a replica that fits the groups, or may exist
     /// elsewhere because only directories of separate storage nodes were given.
     pub fn plan(args: &Args, found: &Found, running: &Running) -> anyhow::Result<Option<Self>> {
         let copies = best_copies(found);
@@ -71,7 +71,7 @@ impl NewMeta {
             .or_else(|| first.members.get(&first.replica).map(|(_, address)| meta_address(host_of(address))));
         let content = rebuild::content(&found.cluster_id, &copies, old.map(|(_, old)| &old.content));
         let mut content =
-            content.context("these copies contradict each other: leave out the oldest directory")?;
+            content.context("these replicas contradict each other: leave out the oldest directory")?;
         // Without the old state, servers get the announcement under which no client sees only a part of the keys.
         content.state.one_master |= old.is_none() && !found.servers.is_empty();
         if content.state.users.revision == 0 && found.nodes.keys().any(|dir| PasswordMark::is_set_in(dir)) {
@@ -86,18 +86,18 @@ impl NewMeta {
         }))
     }
 
-    /// Fails if slots have no copy, unless the operator gives their keys up.
+    /// Fails if slots have no replica, unless the operator gives their keys up.
     pub fn check_complete(&self, may_lose_data: bool) -> anyhow::Result<()> {
         ensure!(
             may_lose_data || self.missing.is_empty(),
-            "these directories hold no copy of the slots {}: add those of the other storage nodes, or give these keys \
+            "these directories hold no replica of the slots {}: add those of the other storage nodes, or give these keys \
              up with --lose-data",
             names::slots(&self.missing)
         );
         Ok(())
     }
 
-    /// Writes the meta node. First discards the inferior copies on the stores that stay, which it does not know.
+    /// Writes the meta node. First discards the inferior replicas on the stores that stay, which it does not know.
     pub fn write(&self, found: &Found) -> anyhow::Result<()> {
         let best = best_copies(found);
         for (dir, node) in &found.nodes {
@@ -106,7 +106,7 @@ impl NewMeta {
                 |group, replica| best.iter().any(|(_, best)| best.group == group && best.replica != replica);
             for copy in node.groups.iter().filter(|copy| stays && is_inferior(copy.group, copy.replica)) {
                 storage_node::recover::discard(dir, copy.group).with_context(|| {
-                    format!("cannot discard the copy of group {} in {}", copy.group, dir.display())
+                    format!("cannot discard the replica of group {} in {}", copy.group, dir.display())
                 })?;
             }
         }
@@ -138,16 +138,16 @@ pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredCopy)], new: Option<
     if let Some(new) = new {
         if !new.missing.is_empty() {
             lost.push(format!(
-                "the keys of the slots {}, unless you add a copy of them",
+                "the keys of the slots {}, unless you add a replica of them",
                 names::slots(&new.missing)
             ));
         }
         let settings = "users, passwords, the backup policy and notify-keyspace-events";
         lost.push(match old {
-            Some(_) => format!("changes of {settings} since the copy of meta fell behind"),
+            Some(_) => format!("changes of {settings} since the replica of meta fell behind"),
             None => format!("{settings}, which only meta kept"),
         });
-        lost.push("slots and roles that were given to proxies by hand".to_owned());
+        lost.push("slots and replication roles that were given to proxies by hand".to_owned());
     } else if found.parts.get(&Part::Meta).is_some_and(|copies| copies::are_complete(copies)) {
         return lost;
     }
@@ -175,7 +175,7 @@ fn best_meta(found: &Found) -> Option<(&Path, &StoredMeta)> {
     Some((best.dir.as_path(), found.metas.get(&best.dir)?))
 }
 
-/// Returns the best copy of each group that serves slots, or has given some that no other copy has taken.
+/// Returns the best replica of each group that serves slots, or has given some that no other replica has taken.
 fn best_copies(found: &Found) -> Vec<Best<'_>> {
     let stored = |(part, best): (Part, &StoredCopy)| {
         let node = found.nodes.get(&best.dir)?;

@@ -1,6 +1,6 @@
-//! Derives meta's state from the best copy of each group (ADR 45), and tells whether a copy of meta fits them.
+//! Derives meta's state from the best replica of each group (ADR 45), and tells whether a replica of meta fits them.
 //!
-//! In the derived state each group has only its best copy. Every other store is given up, so that old replicas cannot
+//! In the derived state each group has only its best replica. Every other store is given up, so that old replicas cannot
 //! form a majority of their own. Ids and versions jump, because the lost meta may have used any number of them.
 
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use topology::{
 /// The distance from the highest known id or version to the first new one.
 const JUMP: u64 = 1_000_000_000;
 
-/// The best copy of a group, with the id of its store.
+/// The best replica of a group, with the id of its store.
 pub(super) type Best<'a> = (StoreId, &'a StoredGroup);
 
-/// Returns true if `meta` places the copy where it is, and has nothing older than the copy has.
+/// Returns true if `meta` places the replica where it is, and has nothing older than the replica has.
 pub(super) fn fits(meta: &Content, (store, copy): Best<'_>) -> bool {
     let state = &meta.state;
     let assigned = &copy.assigned;
@@ -30,13 +30,13 @@ pub(super) fn fits(meta: &Content, (store, copy): Best<'_>) -> bool {
         && meta.libraries.version >= assigned.libraries_version
 }
 
-/// Returns the slots that none of the copies holds.
+/// Returns the slots that none of the replicas holds.
 pub(super) fn missing_slots(copies: &[Best<'_>]) -> SlotSet {
     SlotSet::all().difference(&SlotSet::union_of(slots_by_group(copies).values()))
 }
 
-/// Returns the slots of each copy. Copies from different moments of a move may both serve a slot, which the one with the
-/// later move then gets. A slot that was given and that no copy has taken goes back.
+/// Returns the slots of each replica. Replicas from different moments of a move may both serve a slot, which the one with the
+/// later move then gets. A slot that was given and that no replica has taken goes back.
 fn slots_by_group(copies: &[Best<'_>]) -> BTreeMap<u64, SlotSet> {
     let mut latest_first: Vec<&StoredGroup> = copies.iter().map(|(_, copy)| *copy).collect();
     latest_first.sort_by_key(|copy| std::cmp::Reverse(copy.assigned.move_started));
@@ -46,7 +46,7 @@ fn slots_by_group(copies: &[Best<'_>]) -> BTreeMap<u64, SlotSet> {
     for (copy, slots) in served.chain(given) {
         let own = by_group.entry(copy.group).or_default();
         *own = own.union(&slots.difference(&taken));
-        // Without a move, two copies with the same slot are from different histories, which the state's check refuses.
+        // Without a move, two replicas with the same slot are from different histories, which the state's check refuses.
         if latest_first[0].assigned.move_started > 0 {
             taken = taken.union(slots);
         }
@@ -54,8 +54,8 @@ fn slots_by_group(copies: &[Best<'_>]) -> BTreeMap<u64, SlotSet> {
     by_group
 }
 
-/// Returns the content of a meta that runs these copies, and an empty group for the slots that they lack. `old` is
-/// a copy of meta that does not fit them, from which the users and settings are kept.
+/// Returns the content of a meta that runs these replicas, and an empty group for the slots that they lack. `old` is
+/// a replica of meta that does not fit them, from which the users and settings are kept.
 pub(super) fn content(
     cluster_id: &str,
     copies: &[Best<'_>],

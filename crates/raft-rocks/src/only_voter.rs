@@ -37,7 +37,9 @@ pub async fn make_only_voter(
         None => members_applied.membership().clone(),
     };
     let Some(member) = before.get_node(&replica) else {
-        return Err(invalid(format!("replica {replica} is not a member of its group: choose another copy")));
+        return Err(invalid(format!(
+            "replica {replica} is not a member of its group: choose another replica"
+        )));
     };
     let nodes = BTreeMap::from([(replica, member.clone())]);
     let alone = Membership::new(vec![BTreeSet::from([replica])], nodes).map_err(io::Error::other)?;
@@ -62,14 +64,14 @@ pub async fn make_only_voter(
 async fn end_of_log(log: &mut GroupLog, applied: Option<LogId>) -> io::Result<(LogId, bool)> {
     let state = log.get_log_state().await?;
     if state.last_purged_log_id > applied {
-        return Err(invalid("entries between state and log are missing: choose another copy"));
+        return Err(invalid("entries between state and log are missing: choose another replica"));
     }
     let last = state.last_log_id.max(applied);
-    let last = last.ok_or_else(|| invalid("the group has no entries: choose another copy"))?;
+    let last = last.ok_or_else(|| invalid("the group has no entries: choose another replica"))?;
     match state.last_log_id {
         Some(end) if end == last => Ok((last, true)),
         Some(end) if end.index >= last.index => {
-            Err(invalid("state and log contradict each other: choose another copy"))
+            Err(invalid("state and log contradict each other: choose another replica"))
         }
         _ => Ok((last, false)),
     }

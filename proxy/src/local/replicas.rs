@@ -129,7 +129,7 @@ impl RedisReplica {
             },
             Some(()) = report => "its way back is closed".to_owned(),
         };
-        tracing::info!(replica = %peer, "a replica no longer follows: {ended}");
+        tracing::info!(replica = %peer, "a Redis replica no longer follows: {ended}");
         self.client.conn.info.kill();
         Reply::Raw(bytes::Bytes::new())
     }
@@ -206,7 +206,7 @@ impl RedisReplica {
         announce(&position).await?;
         let sent = async {
             self.client.send(export, wanted.map(|_| labelled(&position))).await?;
-            tracing::info!(replica = %self.client.conn.info.peer, "sent a replica its copy");
+            tracing::info!(replica = %self.client.conn.info.peer, "sent a Redis replica its full copy");
             if self.client.reads_end_mark { self.await_acknowledgement().await } else { Ok(()) }
         };
         Ok(sent.await.map(|()| position))

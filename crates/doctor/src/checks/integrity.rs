@@ -44,7 +44,7 @@ pub(super) fn damage(seen: &Collected) -> CheckResult {
             .iter()
             .filter(|(id, it)| id.0 == damage.group || damage.group == 0 && it.is_on(*store));
         let next = if groups.clone().any(|(_, group)| group.replicas.len() == 1) {
-            "there is no other copy: save what can be read, and fill a new cluster with `miraft backup restore`"
+            "there is no other replica: save what can be read, and fill a new cluster with `miraft backup restore`"
         } else if groups.all(|(id, _)| snapshot.leaders.get(id).is_some_and(|leader| leader != store)) {
             "wait until it is rebuilt from the other replicas, and check this disk"
         } else {

@@ -179,7 +179,7 @@ pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let engine = engine(data_dir)?;
     let Some(replica) = engine.replica_of(GroupId(group))? else {
         bail!(
-            "there is no copy of group {group} in {}: `miraft recover` lists the copies in it",
+            "there is no replica of group {group} in {}: `miraft recover` lists the replicas in it",
             data_dir.display()
         );
     };

@@ -92,7 +92,10 @@ async fn both_directions(variable: &str, has_groups: bool) {
     let logs = String::from_iter(
         cluster.processes().into_iter().map(|id| miraft_tests::hosts::text(&cluster.log(id))),
     );
-    assert!(!logs.contains("sent a replica its copy"), "the origin does not continue where it was");
+    assert!(
+        !logs.contains("sent a Redis replica its full copy"),
+        "the origin does not continue where it was"
+    );
     writer.write(&[&proxy], 2 * share).await;
     replace_leader(&mut cluster).await;
     if has_groups {

@@ -73,7 +73,7 @@ async fn replicas_get_a_copy_and_continue_over_a_failover() {
         );
     }
     let logs = String::from_iter(cluster.processes().into_iter().map(|id| text(&cluster.log(id))));
-    assert_eq!(logs.matches("sent a replica its copy").count(), replicas.len());
+    assert_eq!(logs.matches("sent a Redis replica its full copy").count(), replicas.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

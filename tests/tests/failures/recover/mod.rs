@@ -27,7 +27,7 @@ enum Left {
 const CASES: [Left; 3] = [Left::OneOfThree, Left::OneOfTwo, Left::OlderAndNewer];
 
 /// Runs `miraft recover` on the directories, first read-only and then with `--write` to continue from the
-/// best copy.
+/// best replica.
 fn recover(directories: &[PathBuf]) {
     let arguments =
         || [OsStr::new("recover")].into_iter().chain(directories.iter().map(|dir| dir.as_os_str()));

@@ -154,7 +154,7 @@ async fn a_stale_meta_directory_beside_newer_data_gives_only_its_users() {
     fs::rename(&stale, dir.join("meta")).unwrap();
 
     let report = recover(&dir, &["--write", "--yes"]).unwrap();
-    assert!(report.contains("since the copy of meta fell behind") && report.contains(OPEN), "{report}");
+    assert!(report.contains("since the replica of meta fell behind") && report.contains(OPEN), "{report}");
     hosts.start(3);
     keys.assert_there(&hosts.plain(3)).await;
     keys.write(&hosts.plain(3)).await;
@@ -193,7 +193,7 @@ async fn meta_is_rebuilt_from_groups_on_several_storage_nodes() {
 
     assert!(recover(&dirs, "--json").unwrap().contains("--new-meta DIR"));
     let refused = recover(&dirs[..1], &write).unwrap_err();
-    assert!(refused.contains("hold no copy of the slots"), "{refused}");
+    assert!(refused.contains("hold no replica of the slots"), "{refused}");
     // The second run stands for the repetition after an interruption.
     for _ in 0..2 {
         recover(&dirs, &write).unwrap();
