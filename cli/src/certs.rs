@@ -17,7 +17,7 @@ const DAY_S: u64 = 24 * 3600;
 /// The remaining life of the authority below which it is pointed out that certificates outlive it.
 const WARNING_DAYS: u64 = 365;
 
-/// The certificates that are made if none is named, with their roles.
+/// The certificates that are made if none is named, with their certificate roles.
 const USUAL: [(&str, &[Role]); 6] = [
     ("meta", &[Meta]),
     ("storage", &[Storage]),
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u64).range(1..=3650))]
     days: u64,
     /// Replace existing certificates and their keys. They keep their hosts, to which --hosts adds, and their
-    /// roles unless --roles is given.
+    /// certificate roles unless --roles is given.
     #[arg(long)]
     renew: bool,
 }

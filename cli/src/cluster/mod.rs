@@ -29,7 +29,7 @@ use crate::{Outcome, target::Target};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Form a cluster from unconfigured proxies: introduce them to each other, assign all slots and add
-    /// replicas. Safe to run again.
+    /// announced replicas. Safe to run again.
     #[command(visible_alias = "create")]
     Setup(setup::Args),
     /// Show a summary of the cluster's state.

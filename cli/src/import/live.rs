@@ -51,7 +51,7 @@ pub(super) struct Args {
     /// Confirm to `cutover` that no application writes to the origin any more.
     #[arg(long)]
     writers_stopped: bool,
-    /// Keep `cutover` and `back` from saving the origin's role in its configuration file.
+    /// Keep `cutover` and `back` from saving the origin's replication role in its configuration file.
     #[arg(long)]
     no_config_rewrite: bool,
     /// Let `check`, `status` and `compare` print JSON.
@@ -273,7 +273,7 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
                 }
                 let mut reached = watch(&mut cluster, &lags).await?;
                 if is_in_doubt && differs(&origin, &mut cluster).await? {
-                    println!("the copy begins again");
+                    println!("the full copy begins again");
                     cluster.start(&ImportPlan { copies_anew: true, accepts_empty: false, ..plan }).await?;
                     reached = watch(&mut cluster, &lags).await?;
                 }
@@ -286,7 +286,7 @@ async fn run_step(args: &super::Args, step: &str, address: Option<Address>) -> a
 
 /// Compares both sides for `--replace`, so that a repeated command leaves a good copy alone.
 async fn differs(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<bool> {
-    println!("comparing both sides, because the copy is replaced only if it differs");
+    println!("comparing both sides, because the full copy is replaced only if it differs");
     let found = Box::pin(live::compare(origin, cluster, None, &|_| ())).await?;
     Ok(matches!(report::comparison(&found, false), Outcome::Findings))
 }
@@ -328,7 +328,7 @@ fn plan(
         skipped,
         skipped_keys: skipped_keys.into_iter().map(Into::into).collect(),
         accepts_empty: args.replace,
-        // A copy that has stopped may never catch up, which a comparison needs.
+        // A full copy that has stopped may never catch up, which a comparison needs.
         copies_anew: args.replace && status.notes.stopped,
     })
 }
@@ -375,11 +375,11 @@ async fn close(
             "the keys that were copied so far are deleted from the cluster"
         }
         Phase::Loading | Phase::Following if !status.is_copied() || status.problem().is_some() => {
-            "the cluster keeps its copy, which is not up to date, and takes writes: it lacks those that the origin has taken \
+            "the cluster keeps its data, which is not up to date, and takes writes: it lacks those that the origin has taken \
              since the import was interrupted, and all later ones"
         }
         Phase::Loading | Phase::Following => {
-            "the cluster keeps its copy and takes writes, and so does the origin: later writes there are not copied"
+            "the cluster keeps its data and takes writes, and so does the origin: later writes there are not copied"
         }
         Phase::Finished(_) | Phase::Returning(_) => {
             "the origin gets no further writes, and `miraft import revert` is no longer possible"
@@ -403,11 +403,13 @@ async fn close(
     if status.way_back() == Some(Way::Replica) || status.is_unfinished() && !status.notes.back_to.is_empty() {
         match briefly(async { live::detach(&origin?, cluster).await }).await {
             Some(true) => println!(
-                "the origin keeps its data as a replica of nobody, and refuses writes until it gets REPLICAOF NO ONE"
+                "the origin keeps its data as a Redis replica of nobody, and refuses writes until it gets REPLICAOF NO ONE"
             ),
-            Some(false) => println!("note: the origin is no replica of the cluster, and may take writes"),
+            Some(false) => {
+                println!("note: the origin is no Redis replica of the cluster, and may take writes")
+            }
             None => println!(
-                "note: the origin cannot be reached, and may still be a replica: to use it again, send it REPLICAOF NO ONE, and reset its `masteruser` and `masterauth`"
+                "note: the origin cannot be reached, and may still be a Redis replica: to use it again, send it REPLICAOF NO ONE, and reset its `masteruser` and `masterauth`"
             ),
         }
     }

@@ -35,7 +35,7 @@ pub(crate) struct Args {
     #[arg(long)]
     check: bool,
     /// Import into databases that have keys, overwriting keys and function libraries of the same names. With a
-    /// URL: give up the cluster's earlier copy, unless it follows and is equal. With `back`: give up the writes that only the origin has.
+    /// URL: give up the cluster's earlier full copy, unless it follows and is equal. With `back`: give up the writes that only the origin has.
     #[arg(long)]
     replace: bool,
     /// Leave out the unsupported types and commands with these names, separated by commas.

@@ -67,12 +67,12 @@ pub(super) async fn promote(args: &PromoteArgs) -> anyhow::Result<Outcome> {
     }
     ensure!(
         !(status.notes.lacks_origin && status.has_whole_copy()),
-        "the standby has no copy of its origin yet, but only its own earlier data: wait for the copy, or keep that data with \
+        "the standby has no full copy of its origin yet, but only its own earlier data: wait for the full copy, or keep that data with \
          `miraft standby forget`"
     );
     if !status.has_whole_copy() {
         let next = status.saved().unwrap_or("wait for it, or delete the part with `miraft standby forget`");
-        bail!("the standby has no complete copy, and so no state that the origin once had: {next}");
+        bail!("the standby has no full copy, and so no state that the origin once had: {next}");
     }
     println!("the standby stops following, and takes writes: {}", age(&status));
     let answers = !status.notes.hands_over && standby::origin_answers(&cluster, &status).await;
@@ -154,7 +154,8 @@ fn detaching(status: &Status) -> anyhow::Result<String> {
          `miraft standby promote` if the other cluster is lost"
     );
     let origin = &status.notes.origin;
-    let data = if status.has_whole_copy() { age(status) } else { "its part of a copy is deleted".to_owned() };
+    let data =
+        if status.has_whole_copy() { age(status) } else { "its part of a full copy is deleted".to_owned() };
     Ok(format!("the cluster stops following {origin}, and both take writes of their own: {data}"))
 }
 

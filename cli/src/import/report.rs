@@ -47,11 +47,11 @@ pub(super) fn status(status: &Status, seen: Option<&str>, as_json: bool) -> Outc
     let (phase, text) = match status.phase() {
         Phase::None => ("none", "there is no import".to_owned()),
         Phase::Loading => {
-            let kept = if status.has_whole_copy() { "; it still has its earlier copy" } else { "" };
+            let kept = if status.has_whole_copy() { "; it still has its earlier full copy" } else { "" };
             ("loading", format!("the cluster loads {origin}: {copied} of about {expected} keys{kept}"))
         }
         Phase::Following if problem.is_some() => {
-            ("following", format!("the cluster has a copy of {origin}, which may not be up to date"))
+            ("following", format!("the cluster has the data of {origin}, which may not be up to date"))
         }
         Phase::Following if status.is_scan() => (
             "following",

@@ -53,7 +53,7 @@ pub(crate) struct FollowArgs {
     proxy: Proxy,
     #[command(flatten)]
     tls: OriginTls,
-    /// Give up the data that the cluster of --to has, and make a new copy.
+    /// Give up the data that the cluster of --to has, and make a new full copy.
     #[arg(long)]
     replace: bool,
     /// Proceed without asking.
@@ -260,7 +260,7 @@ fn show(status: &Status, as_json: bool) -> Outcome {
         ),
         _ if status.has_whole_copy() => (
             "loading",
-            format!("the cluster is the standby of {origin}, and waits for a copy; {}", age(status)),
+            format!("the cluster is the standby of {origin}, and waits for a full copy; {}", age(status)),
         ),
         _ => (
             "loading",

@@ -22,7 +22,7 @@ pub struct Plan {
     pub is_first_split: bool,
     /// The cluster's setting `across-groups`; `None` if its groups cannot lend each other keys yet.
     pub across_groups: Option<String>,
-    /// The addresses of the Redis replicas that the moves cut off.
+    /// The addresses of the Redis replicas that the moves drop.
     pub dropped_replicas: Vec<String>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// Number of proxies that own slots [default: as many as --replicas allows].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16384))]
     masters: Option<u32>,
-    /// Number of replica proxies for each master; any remaining proxies become replicas too.
+    /// Number of announced replicas for each master; any remaining proxies become such replicas too.
     #[arg(long, default_value_t = 0)]
     replicas: u32,
     /// Number of storage nodes to wait for [default: those of the cluster in --dir, else the replication

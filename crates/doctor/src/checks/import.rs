@@ -60,11 +60,11 @@ pub(super) fn progressing(seen: &Collected) -> CheckResult {
 fn standby(report: &ImportReport) -> Fault {
     let lag = report
         .lag_ms
-        .map_or("has no complete copy".to_owned(), |ms| format!("is at most {} behind", names::lag(ms)));
+        .map_or("has no full copy".to_owned(), |ms| format!("is at most {} behind", names::lag(ms)));
     let what = format!("the cluster is the standby of {}, and {lag}", report.origin);
     match (&*report.problem, report.lag_ms) {
         ("", _) if report.has_problem() => Fault::error(what)
-            .because("no server works on the copy")
+            .because("no server works on the full copy")
             .next("start a server that has the option `spool_dir`, and see its log"),
         ("", None) => {
             Fault::warning(what).because("it is loading one").next("follow it with `miraft standby status`")

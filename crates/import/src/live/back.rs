@@ -1,4 +1,4 @@
-//! The way back to a server that cannot be a replica: applies the change stream to it, as an ordinary client.
+//! The way back to a server that cannot be a Redis replica: applies the change stream to it, as an ordinary client.
 //!
 //! Such a server stores no position, and expires keys by its own clock. So a command is not applied if it may have been before,
 //! or comes too late. Its keys are *dirty* instead, as are those of all later commands on dirty keys. The cluster is asked to

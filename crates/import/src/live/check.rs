@@ -21,7 +21,7 @@ use super::{
     warnings::{self, unchecked},
 };
 
-/// The most keys of each database whose types are looked at. The copy itself finds the others.
+/// The most keys of each database whose types are looked at. The full copy itself finds the others.
 const KEYS_MAX: usize = 20_000;
 /// The seconds of writes that the origin's backlog should hold.
 const BACKLOG_S_MIN: u64 = 60;
@@ -99,8 +99,9 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
                 return Err(rules::own_replica(&status, &seen[0], master).into());
             }
             Ok(_) => {}
-            Err(error) => warnings
-                .push(format!("the origin is a replica, and its master could not be checked: {error:#}")),
+            Err(error) => warnings.push(format!(
+                "the origin is a Redis replica, and its master could not be checked: {error:#}"
+            )),
         }
     }
     let databases = cluster.setting("databases").await?;
@@ -128,7 +129,7 @@ pub async fn check(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Che
     {
         let seconds =
             info.number("repl_backlog_size") / (1024 * info.number("instantaneous_input_kbps")).max(1);
-        warnings.push(format!("a break of more than about {seconds} s begins the copy again: raise `repl-backlog-size` at the origin"));
+        warnings.push(format!("a break of more than about {seconds} s begins the full copy again: raise `repl-backlog-size` at the origin"));
     }
     warnings.extend(warnings::users(first, info, &origin.plan.user, cluster.link().await?).await?);
     warnings.extend(warnings::settings(first, &infos, cluster.link().await?).await?);

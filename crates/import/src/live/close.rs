@@ -1,4 +1,4 @@
-//! Ends an import in any phase. Only a copy that was never complete is deleted.
+//! Ends an import in any phase. Only a full copy that was never complete is deleted.
 
 use proto::v1::ImportPhase::{ImportLoading, NoImport};
 
@@ -22,7 +22,7 @@ pub async fn close(cluster: &mut Cluster, mut status: Status) -> anyhow::Result<
     Ok(role::delete_users(cluster, None).await.is_ok())
 }
 
-/// Makes an origin that is a replica of the cluster follow nobody, with its earlier parameters. It keeps its data, and goes on
+/// Makes an origin that is a Redis replica of the cluster follow nobody, with its earlier parameters. It keeps its data, and goes on
 /// refusing writes. Returns false if it is no such replica.
 pub async fn detach(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<bool> {
     let mut sides = Sides::open(origin, cluster).await?;

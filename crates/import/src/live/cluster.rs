@@ -144,7 +144,7 @@ impl Cluster {
         self.mark(MarkerRequest { attempt, notes: Note::encode(notes), ..MarkerRequest::default() }).await
     }
 
-    /// Ends the job that could begin the copy again, and makes the groups treat the copy as complete.
+    /// Ends the job that could begin the full copy again, and makes the groups treat the full copy as complete.
     pub(super) async fn keep_copy(&mut self, status: &Status) -> anyhow::Result<Status> {
         self.keep_copy_if(status, Status::is_copied).await
     }
@@ -156,7 +156,10 @@ impl Cluster {
     ) -> anyhow::Result<Status> {
         let attempt = status.attempt + 1;
         let claim = MarkerRequest { attempt, step: Some(Step::Claim(true)), ..MarkerRequest::default() };
-        ensure!(suffices(&self.mark(claim).await?), "the copy has begun again: repeat `miraft import URL`");
+        ensure!(
+            suffices(&self.mark(claim).await?),
+            "the full copy has begun again: repeat `miraft import URL`"
+        );
         self.change_phase(attempt, ImportPhase::ImportLoading, ImportPhase::ImportFollowing).await
     }
 

@@ -128,7 +128,7 @@ impl Sides<'_> {
         }
         match has_begun {
             true => self.catch_up(PAUSE).await.ok().context(
-                "the origin is a replica with writes that the cluster lacks: send it REPLICAOF NO ONE, and repeat the import",
+                "the origin is a Redis replica with writes that the cluster lacks: send it REPLICAOF NO ONE, and repeat the import",
             ),
             false if self.status.is_scan() => Ok(()),
             false => self.catch_up(APPROACH).await.context("nothing has changed"),
@@ -174,7 +174,7 @@ impl Sides<'_> {
         let paused = if is_first { began.elapsed() } else { Duration::ZERO };
         let warning = unsaved?.map(|cause| {
             format!(
-                "the origin's role is not saved ({cause}), so it takes writes again after a restart: add `replicaof {}` to \
+                "the origin's replication role is not saved ({cause}), so it takes writes again after a restart: add `replicaof {}` to \
                  its configuration, and run `miraft import back` after each restart",
                 NOBODY.join(" ")
             )
@@ -183,7 +183,7 @@ impl Sides<'_> {
         Ok(Switched { paused, warnings, trouble: self.await_replica(&login).await.err() })
     }
 
-    /// Makes the paused origin a replica, and lets the cluster take writes. Returns the reason why the role is not saved.
+    /// Makes the paused origin a Redis replica, and lets the cluster take writes. Returns the reason why the role is not saved.
     async fn take_over(
         &mut self,
         settings: &Cutover,
@@ -256,7 +256,7 @@ impl Sides<'_> {
         self.catch_up(PAUSE).await?;
         ensure!(
             self.seen[0].role == ReplicationRole::Master,
-            "the origin has become a replica: repeat the cut-over"
+            "the origin has become a Redis replica: repeat the cut-over"
         );
         self.check_counts().await?;
         self.check_indexes().await?;
@@ -268,7 +268,7 @@ impl Sides<'_> {
             return Ok(());
         }
         self.demote(login, false).await?;
-        // The pause may have run out, so only the offset of the replica counts.
+        // The pause may have run out, so only the offset of the Redis replica counts.
         self.catch_up(PAUSE).await?;
         ensure!(
             self.seen[0].role != ReplicationRole::Master,
@@ -281,7 +281,7 @@ impl Sides<'_> {
         called.ok().with_context(|| format!("{UNREACHED}, or with --yes to do without the way back"))
     }
 
-    /// Makes the origin a replica again. Returns the reason why the role is not saved.
+    /// Makes the origin a Redis replica again. Returns the reason why the role is not saved.
     async fn attach_again(&mut self, settings: &Cutover, login: &Login) -> anyhow::Result<Option<String>> {
         self.observe().await?;
         let before = self.seen[0].clone();
@@ -311,7 +311,7 @@ impl Sides<'_> {
         Ok(Note::Failures(self.link().info("stats").await?.number("unexpected_error_replies")))
     }
 
-    /// Waits until the origin follows the cluster, for as long as a copy to it takes.
+    /// Waits until the origin follows the cluster, for as long as a full copy to it takes.
     async fn await_replica(&mut self, login: &Login) -> anyhow::Result<()> {
         loop {
             let link = &mut self.servers.0[0].1;

@@ -74,7 +74,7 @@ pub(super) async fn way_back(link: &mut Link) -> anyhow::Result<WayBack> {
 }
 
 /// Returns an RDB version that the server at the end of a way back reads, or 0 if it reads all of Redis's. The cluster takes
-/// idempotent producers although that server lacks them, and they would otherwise raise the version of a copy.
+/// idempotent producers although that server lacks them, and they would otherwise raise the version of a full copy.
 pub(super) fn rdb_version(way_back: &WayBack) -> u64 {
     let lacks = |id: Id| way_back.lacking.contains(&(id as u32));
     match (lacks(Id::Xnack), lacks(Id::Hpexpireat)) {
@@ -102,7 +102,7 @@ async fn database_count(link: &mut Link) -> anyhow::Result<Option<u8>> {
 
 impl Sides<'_> {
     /// Returns a sentence if the origin lacks a database that has keys in the cluster, or that clients may write to since the
-    /// cut-over. A copy with such a database would end the origin's process, and a write would go to another database.
+    /// cut-over. A full copy with such a database would end the origin's process, and a write would go to another database.
     pub async fn lacking_databases(&mut self) -> anyhow::Result<Option<String>> {
         let Some(count) = database_count(self.link()).await? else { return Ok(None) };
         let used = self.cluster.link().await?.info("keyspace").await?.databases();

@@ -43,17 +43,17 @@ use crate::{
     skipping::{INDEXES, skips_command},
 };
 
-/// The cause after which the position is tried once more, before the copy is deleted.
+/// The cause after which the position is tried once more, before the full copy is deleted.
 pub(super) const CANNOT_CONTINUE: &str = "the origin no longer has the commands after the cluster's position";
 const SLOTS_MOVED: &str = "the origin has moved or flushed slots";
 /// The interval at which the slots of a cluster are compared.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// The interval at which a second copy looks whether its files have arrived.
+/// The interval at which a second full copy looks whether its files have arrived.
 const FILES_POLL: Duration = Duration::from_millis(2);
 /// The interval at which commands beyond the limit look whether it has been raised.
 pub(super) const LIMIT_POLL: Duration = Duration::from_millis(2);
 
-/// Continues the copy unless it `must_copy` again, or else makes a new one.
+/// Continues the full copy unless it `must_copy` again, or else makes a new one.
 pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible, Halt> {
     let layout = work.origin.discover().await?;
     migration::check_settled(&work.origin, &layout).await?;
@@ -87,10 +87,10 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
     let has_files = || replicas.iter().all(|replica| replica.file.as_ref().is_some_and(Spool::is_closed));
     let loaded = Notify::new();
     let replaces_copy = unused_permit.is_some();
-    // The earlier copy may have been given up because the files exceed the spool.
+    // The earlier full copy may have been given up because the files exceed the spool.
     let is_paced = !replaces_copy && status.notes.earlier_copy == EarlierCopy::Deleted;
     let unsaved = |error: std::io::Error| {
-        let cause = format!("the new copy cannot be saved in {} ({error})", work.room.dir.display());
+        let cause = format!("the new full copy cannot be saved in {} ({error})", work.room.dir.display());
         Halt::Stop(Loss::EarlyDeletion { cause, keys: status.keys }.into())
     };
     let mut parts = Vec::new();
@@ -151,7 +151,7 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
     Err(Halt::CopyAgain(CANNOT_CONTINUE))
 }
 
-/// Lets clients read the copy, and removes the files that were saved in its place.
+/// Lets clients read the full copy, and removes the files that were saved in its place.
 pub(super) async fn end_load(work: &Work) -> anyhow::Result<()> {
     let change = phase_change(work.attempt, ImportLoading, ImportFollowing, None);
     let saved_files = SavedFiles::in_dir(&work.room.dir);
@@ -165,7 +165,7 @@ pub(super) async fn end_load(work: &Work) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Passes a cluster's messages on, and ends the copy once it has moved slots, because the commands of two masters have no common order.
+/// Passes a cluster's messages on, and ends the full copy once it has moved slots, because the commands of two masters have no common order.
 async fn watch(work: &Work, layout: &Layout) -> Result<(), Halt> {
     if !layout.is_cluster {
         return Ok(());
@@ -233,11 +233,11 @@ impl Input<'_> {
                     return Ok((state, decoded));
                 }
                 Ok(None) if self.double().await? => {}
-                Ok(None) => return Err(anyhow!("the origin's copy ends too early").into()),
+                Ok(None) => return Err(anyhow!("the origin's full copy ends too early").into()),
                 Err(FileError::SlotImport) => return Err(Halt::CopyAgain(SLOTS_MOVED)),
                 Err(error) => {
                     return stop(format!(
-                        "cannot read the origin's copy ({error}): delete such keys there, and repeat the import"
+                        "cannot read the origin's full copy ({error}): delete such keys there, and repeat the import"
                     ));
                 }
             }
@@ -310,7 +310,7 @@ pub(super) async fn load(
         work.progress.copied.update(|keys| keys + 1);
     }
     loader.flush().await?;
-    // A replica passes on the commands of its own master, which do not begin with SELECT.
+    // A Redis replica passes on the commands of its own master, which do not begin with SELECT.
     let source = replica.source(replica.start, reader.info().stream_db, Some(replica.start));
     let mut steps = Steps::for_keys(work, "stream", &name);
     steps.send(Batch::default(), replica.start, Some(source.clone())).await?;

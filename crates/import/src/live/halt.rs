@@ -8,7 +8,7 @@ pub(super) enum Halt {
     Retry(anyhow::Error),
     /// The cause lasts until the operator removes it.
     Stop(anyhow::Error),
-    /// The copy cannot be continued, for this reason.
+    /// The full copy cannot be continued, for this reason.
     CopyAgain(&'static str),
     /// Another job has taken over, or the import has ended.
     Replaced,

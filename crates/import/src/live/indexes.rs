@@ -1,6 +1,6 @@
 //! Copies and compares the definitions of search indexes, which both sides show with FT._LIST and FT.INFO.
 //!
-//! A copy first gets the definitions that the origin has a little later than its keys. The origin's commands then run in forms that
+//! A full copy first gets the definitions that the origin has a little later than its keys. The origin's commands then run in forms that
 //! may be repeated, and so end at the origin's state whatever they find.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -171,7 +171,7 @@ impl Work {
         self.claim(cluster, notes).await
     }
 
-    /// Begins or resumes the copy, unless another proxy works on it. The operator's confirmation of a loss holds only here.
+    /// Begins or resumes the full copy, unless another proxy works on it. The operator's confirmation of a loss holds only here.
     async fn claim_copy(&mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
         let method = check(&self.origin, cluster).await?.method;
         self.origin.plan.set_method(method);
@@ -185,7 +185,7 @@ impl Work {
         if may_go_on && planned == *earlier && has_worker(cluster).await? {
             return Ok(false);
         }
-        // Only a new copy brings the data that is no longer to be left out.
+        // Only a new full copy brings the data that is no longer to be left out.
         let lacks_nothing = earlier.skipped_keys.iter().all(|it| planned.skipped_keys.contains(it))
             && earlier.skipped_names.iter().all(|it| planned.skipped_names.contains(it));
         if may_go_on && lacks_nothing && status.is_copied() && !status.is_scan() && method == Method::Follow {
@@ -208,7 +208,7 @@ impl Work {
             };
             match halt {
                 Halt::CopyAgain(cause) => {
-                    tracing::warn!("the copy begins again, because {cause}");
+                    tracing::warn!("the full copy begins again, because {cause}");
                     must_copy |= cause != follow::CANNOT_CONTINUE;
                 }
                 Halt::Retry(error) => {

@@ -109,7 +109,7 @@ impl Status {
 }
 
 impl Work {
-    /// Returns the note that carries the names of the imported libraries over to a new copy.
+    /// Returns the note that carries the names of the imported libraries over to a new full copy.
     pub async fn libraries_note(&self) -> anyhow::Result<Note> {
         let status = self.cluster.clone().status().await?;
         let goes_on = status.is_unfinished() && !status.skips_libraries();

@@ -1,6 +1,6 @@
 //! Recognizes the atomic slot migrations of Redis and Valkey, which CLUSTER NODES does not show until they have ended.
 //!
-//! The target passes the arriving keys on to its replicas as ordinary writes, while the source still has them. The import
+//! The target passes the arriving keys on to its Redis replicas as ordinary writes, while the source still has them. The import
 //! applies none of those, and copies again once the migration has ended.
 
 use anyhow::ensure;

@@ -1,4 +1,4 @@
-//! Connects to the origin, and finds its masters: alone, behind a replica or a Sentinel, or in a cluster.
+//! Connects to the origin, and finds its masters: alone, behind a Redis replica or a Sentinel, or in a cluster.
 
 use std::cell::RefCell;
 
@@ -39,7 +39,7 @@ pub(super) struct Master {
 }
 
 impl Master {
-    /// Returns a name that stays the same when a replica takes the master's place.
+    /// Returns a name that stays the same when a Redis replica takes the master's place.
     pub fn name(&self) -> String {
         self.slots.iter().next().map_or(0, Slot::number).to_string()
     }
@@ -184,7 +184,7 @@ impl Origin {
             };
             let Ok(mut above) = self.connect(&master).await else { break };
             match above.info("default").await {
-                // After a cut-over the origin is a replica of the cluster.
+                // After a cut-over the origin is a Redis replica of the cluster.
                 Ok(of_master) if of_master.text("miraft_version").is_empty() => {
                     (link, info) = (above, of_master)
                 }
@@ -235,7 +235,7 @@ fn wrong_login(server: &str) -> anyhow::Error {
     anyhow::Error::new(Refused("WRONGPASS".into())).context(format!("{server} refuses the login: {advice}"))
 }
 
-/// Returns the address of a replica's master.
+/// Returns the address of a Redis replica's master.
 pub(super) fn master_of(info: &Info) -> Option<String> {
     (info.text("role") == "slave").then(|| Address::join(info.text("master_host"), info.text("master_port")))
 }

@@ -1,7 +1,7 @@
-//! The link to one master, as its replica: puts its file and its commands into spools, and acknowledges what has taken effect.
+//! The link to one master, as its Redis replica: puts its file and its commands into spools, and acknowledges what has taken effect.
 //!
-//! It acknowledges one byte less, because FAILOVER promotes the first replica that has all of them. WAIT still works, because it
-//! appends a command. Only a master that shuts down, and so waits for its replicas, is told of the last byte.
+//! It acknowledges one byte less, because FAILOVER promotes the first Redis replica that has all of them. WAIT still works, because it
+//! appends a command. Only a master that shuts down, and so waits for its Redis replicas, is told of the last byte.
 
 use std::{
     cell::{Cell, RefCell},
@@ -84,9 +84,9 @@ async fn psync(work: &Work, server: &str, position: Option<&Position>) -> anyhow
             .await
             .with_context(|| match &seen.role {
  ReplicationRole::Replica { master, is_linked: false } => format!(
-                "{server} takes no replica now, because it has no link to {master} (if that is or was this cluster, send \
+                "{server} takes no Redis replica now, because it has no link to {master} (if that is or was this cluster, send \
                  the origin REPLICAOF NO ONE, and remove any `replicaof` from its configuration)"),
- _ => format!("{server} takes no replica now"), })?,
+ _ => format!("{server} takes no Redis replica now"), })?,
     );
     let (id, new_start) = match Vec::from_iter(answer.split(' '))[..] {
         ["CONTINUE"] => (id, None),
@@ -141,9 +141,9 @@ impl Replica {
     pub async fn receive(&self, work: &Work, mut stream: Stream, is_paced: bool) -> Result<(), Halt> {
         if let Some(file) = &self.file {
             receive_file(&mut stream, file, is_paced).await.map_err(|halt| match halt {
-                Halt::Retry(error) => {
-                    Halt::Retry(error.context(format!("{} has not sent its whole copy", self.master.address)))
-                }
+                Halt::Retry(error) => Halt::Retry(
+                    error.context(format!("{} has not sent all of its full copy", self.master.address)),
+                ),
                 halt => halt,
             })?;
         }
@@ -266,7 +266,7 @@ async fn acknowledge(stream: &mut Stream, offset: u64) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Receives `$length` or `$EOF:mark`, and the file. Nothing follows a mark until the replica acknowledges.
+/// Receives `$length` or `$EOF:mark`, and the file. Nothing follows a mark until the Redis replica acknowledges.
 pub(super) async fn receive_file(stream: &mut Stream, spool: &Spool, is_paced: bool) -> Result<(), Halt> {
     let mut line = Vec::new();
     while line.trim_ascii().is_empty() {

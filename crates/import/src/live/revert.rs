@@ -51,7 +51,7 @@ pub async fn revert(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Ve
         let found = sides.compare(None, &|_| {}).await?;
         ensure!(
             found.different.is_empty() && found.unchecked.is_empty(),
-            "neither side takes writes, because the origin has restarted as a replica, and its keys differ: list them with \
+            "neither side takes writes, because the origin has restarted as a Redis replica, and its keys differ: list them with \
              `miraft import compare`, and then use the cluster with `miraft import close`, or else send the origin \
              REPLICAOF NO ONE and remove `replicaof` from its configuration"
         );
@@ -63,7 +63,7 @@ pub async fn revert(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<Ve
             .await
             .context("neither side may take writes now: repeat `miraft import revert`")?;
         warnings.extend(sides.save_role().await?.map(|cause| {
-            format!("the origin's role is not saved ({cause}): remove any `replicaof` from its configuration")
+            format!("the origin's replication role is not saved ({cause}): remove any `replicaof` from its configuration")
         }));
     }
     if step == Revert::CompareAndPromote {
@@ -120,7 +120,7 @@ impl Sides<'_> {
         notes
     }
 
-    /// Waits while a replica rewrites its append-only file. After a full copy, the earlier file lacks the cluster's writes.
+    /// Waits while a Redis replica rewrites its append-only file. After a full copy, the earlier file lacks the cluster's writes.
     async fn await_rewrite(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + REWRITE_PATIENCE;
         loop {
@@ -138,7 +138,7 @@ impl Sides<'_> {
         }
     }
 
-    /// Fails if the origin would evict keys as soon as it is promoted. A replica ignores its `maxmemory`.
+    /// Fails if the origin would evict keys as soon as it is promoted. A Redis replica ignores its `maxmemory`.
     async fn check_room(&mut self) -> anyhow::Result<()> {
         let memory = self.link().info("memory").await?.memory();
         let (used, bound) = (memory.used, memory.bound);

@@ -1,7 +1,7 @@
-//! Changes the origin's role: makes it a replica of the cluster, and gives it its own role and parameters back.
+//! Changes the origin's replication role: makes it a Redis replica of the cluster, and gives it its own role and parameters back.
 //!
 //! The origin logs in as a user that only this cluster has. Any other server at the cluster's address refuses that login, and so
-//! cannot send it a copy. The cluster knows the origin by that user.
+//! cannot send it a full copy. The cluster knows the origin by that user.
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use super::{
 
 /// The beginning of the name of the origin's user in the cluster.
 pub const ORIGIN_USER: &str = "miraft-origin-";
-/// The master of a replica that only has to refuse writes. No server can have this port.
+/// The master of a Redis replica that only has to refuse writes. No server can have this port.
 pub(super) const NOBODY: [&str; 2] = ["127.0.0.1", "0"];
 pub(super) const NO_ONE: [&str; 2] = ["NO", "ONE"];
 /// The command that holds the origin's writes for longer than a cut-over waits.
@@ -62,7 +62,7 @@ impl Sides<'_> {
         let read_only = parameter(self.link(), "replica-read-only").await;
         ensure!(
             read_only.context("the origin's user needs the command CONFIG")?.is_some_and(|it| it == "yes"),
-            "the origin would take writes as a replica: set its `replica-read-only` to yes"
+            "the origin would take writes as a Redis replica: set its `replica-read-only` to yes"
         );
         let entropy = &self.origin.env.entropy;
         let random = || {
@@ -106,8 +106,8 @@ impl Sides<'_> {
         Ok(String::from_utf8(user.into()).ok().filter(|user| user.starts_with(ORIGIN_USER)))
     }
 
-    /// Makes the origin a replica of the address that was prepared. With `new_id` a replica first gets a new replication id,
-    /// because one without any cannot say which data a copy would replace.
+    /// Makes the origin a Redis replica of the address that was prepared. With `new_id` a Redis replica first gets a new replication id,
+    /// because one without any cannot say which data a full copy would replace.
     pub async fn demote(&mut self, login: &Login, new_id: bool) -> anyhow::Result<()> {
         let back_to = self.status.notes.back_to.clone();
         // A link that is up would keep its earlier login.
@@ -139,7 +139,7 @@ impl Sides<'_> {
         Ok(())
     }
 
-    /// Writes the origin's role into its configuration file, unless that must be kept. Returns the reason if it does not.
+    /// Writes the origin's replication role into its configuration file, unless that must be kept. Returns the reason if it does not.
     pub async fn save_first_role(&mut self, keeps_file: bool) -> anyhow::Result<Option<String>> {
         let obstacle = if keeps_file { Some("as asked") } else { obstacle_to_saving(self.link()).await? };
         if let Some(obstacle) = obstacle {
@@ -149,7 +149,7 @@ impl Sides<'_> {
         self.save_role().await
     }
 
-    /// Writes the origin's role into its configuration file if the cut-over has done so. Returns the reason if it does not.
+    /// Writes the origin's replication role into its configuration file if the cut-over has done so. Returns the reason if it does not.
     pub async fn save_role(&mut self) -> anyhow::Result<Option<String>> {
         if !self.status.notes.rewritten {
             return Ok(Some("the cut-over has not saved it either".to_owned()));

@@ -1,4 +1,4 @@
-//! The RDB files that replace a complete copy. They stay on the disk for as long as they may be the only copy (ADR 78).
+//! The RDB files that replace a full copy. They stay on the disk for as long as they may be the only copy (ADR 78).
 //!
 //! A file is named `copy-IMPORT-ATTEMPT-RANDOM.rdb`. Until it is whole and synced, it ends in `.part` and is locked.
 
@@ -46,7 +46,7 @@ pub(super) fn advice(paths: &[PathBuf], address: &str, plan: &ImportPlan) -> Str
     let extra = if plan.skipped_keys.is_empty() { "" } else { ", with the skipped keys," };
     let to = quoted(address);
     format!(
-        "a whole copy of the origin{extra} is saved on the host {name} ({address}): if the origin has lost data, run there, with \
+        "a full copy of the origin{extra} is saved on the host {name} ({address}): if the origin has lost data, run there, with \
          your flags for the login, `miraft import close --yes --to {to}`, then \
          `miraft import {files} --replace{skip} --to {to}`, and once that has succeeded `rm {files}`"
     )
@@ -56,8 +56,8 @@ pub(super) fn advice(paths: &[PathBuf], address: &str, plan: &ImportPlan) -> Str
 pub(super) fn advice_for_standby(paths: &[PathBuf]) -> String {
     let (name, files) = place_of(paths);
     format!(
-        "a whole copy of the origin is saved on the host {name}, and its load needs no origin: wait for that; only if it has \
-         stopped and the origin is lost, send the standby REPLICAOF NO ONE, which deletes the incomplete copy, and run \
+        "a full copy of the origin is saved on the host {name}, and its load needs no origin: wait for that; only if it has \
+         stopped and the origin is lost, send the standby REPLICAOF NO ONE, which deletes the unfinished full copy, and run \
          `miraft import {files} --replace` on that host"
     )
 }

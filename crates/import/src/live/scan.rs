@@ -1,4 +1,4 @@
-//! Copies an origin that takes no replica: scans its keys, and copies each again after it has changed.
+//! Copies an origin that takes no Redis replica: scans its keys, and copies each again after it has changed.
 //!
 //! A name leaves the changed ones before its key is read. No notification shows a flush, a swap, the work of a consumer
 //! group or a change of a vector set. So the scan keeps a key of its own in each database, and copies those values once more when it
@@ -236,7 +236,7 @@ impl<'a> Scanner<'a> {
         self.loader.flush().await
     }
 
-    /// Deletes the keys of an earlier copy that the master no longer has, or that are now left out.
+    /// Deletes the keys of an earlier full copy that the master no longer has, or that are now left out.
     async fn delete_leftovers(&mut self) -> Result<(), Halt> {
         let mut cluster = self.work.cluster.open().await?;
         cluster.call(&[IMPORT, b"INSPECT"]).await?;
@@ -374,7 +374,7 @@ fn unread(error: anyhow::Error, key: &[u8]) -> Halt {
     ))
 }
 
-/// Begins the copy again if the error says that a key's slot has moved.
+/// Begins the full copy again if the error says that a key's slot has moved.
 fn moved(error: anyhow::Error) -> Halt {
     match error.downcast_ref().map(Refused::code) {
         Some("MOVED" | "ASK") => Halt::CopyAgain("the origin has moved slots"),

@@ -100,7 +100,7 @@ impl<'a> Sides<'a> {
         }
     }
 
-    /// Returns a sentence if the copy is of a running master, and the origin's URL now leads to another server.
+    /// Returns a sentence if the full copy is of a running master, and the origin's URL now leads to another server.
     pub async fn other_master(&self) -> Option<String> {
         let notes = &self.status.notes;
         let named = &self.seen[0];
@@ -205,7 +205,7 @@ pub async fn other_master(origin: &Origin, cluster: &mut Cluster) -> anyhow::Res
     Ok(Sides::open(origin, cluster).await?.other_master().await)
 }
 
-/// Returns true if the cluster has a complete copy whose history the origin continues.
+/// Returns true if the cluster has a full copy whose history the origin continues.
 pub async fn continues_copy(origin: &Origin, cluster: &mut Cluster) -> anyhow::Result<bool> {
     let Sides { status, seen, .. } = Sides::open(origin, cluster).await?;
     Ok(status.is_copied() && status.is_copy_of(&seen))

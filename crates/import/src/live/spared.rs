@@ -79,7 +79,7 @@ impl Sides<'_> {
                 )??;
             }
         }
-        // A replica without a link may refuse to list them.
+        // A Redis replica without a link may refuse to list them.
         let mut notes = self.spared_libraries().await.unwrap_or_else(|_| spared.libraries.clone());
         notes.push(Note::Spares(true));
         Ok((Some(data).filter(|data| *data != SkippedData::default()), notes))

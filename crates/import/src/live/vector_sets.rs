@@ -1,4 +1,4 @@
-//! Compares the vector sets of both sides at a cut-over. Redis 8.8 does not send its replicas a VADD that changes an existing element.
+//! Compares the vector sets of both sides at a cut-over. Redis 8.8 does not send its Redis replicas a VADD that changes an existing element.
 
 use anyhow::bail;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::printable;
 
-pub(super) const UNSENT_UPDATES: &str = "Redis does not send replicas a VADD that changes an existing element, so the cut-over \
+pub(super) const UNSENT_UPDATES: &str = "Redis does not send Redis replicas a VADD that changes an existing element, so the cut-over \
     compares all vector sets while writes are refused: if the application changes elements, use `miraft import scan`";
 
 /// Returns true for a Redis that has vector sets.
@@ -26,7 +26,7 @@ async fn next_sets(link: &mut Link, db: u64, cursor: &mut Option<Bytes>) -> anyh
 }
 
 impl Sides<'_> {
-    /// Returns true if the copy depends on the origin's commands, and those may leave out a change of a vector set.
+    /// Returns true if the full copy depends on the origin's commands, and those may leave out a change of a vector set.
     async fn may_miss_updates(&mut self) -> anyhow::Result<bool> {
         Ok(!self.status.is_scan() && omits_updates(&self.link().info("server").await?))
     }
@@ -75,7 +75,7 @@ impl Sides<'_> {
                 for name in next_sets(&mut link, db, &mut cursor).await? {
                     if self.are_equal(&mut own, db, std::slice::from_ref(&name)).await? != [true] {
                         bail!(
-                            "the vector set \"{}\" has changes that Redis does not send to replicas: copy again with \
+                            "the vector set \"{}\" has changes that Redis does not send to Redis replicas: copy again with \
                              `miraft import scan URL --replace`",
                             printable(&name)
                         );

@@ -136,7 +136,7 @@ pub(super) async fn lacking_for_fence(link: &mut Link) -> anyhow::Result<Vec<&'s
 }
 
 /// Returns the sentences about the cut-over and the way back. `may_be_replica` is true if the layouts of both sides let the
-/// origin become a replica of the cluster.
+/// origin become a Redis replica of the cluster.
 pub(super) async fn cut_over(
     origin: &mut Link,
     info: &Info,
@@ -148,7 +148,7 @@ pub(super) async fn cut_over(
             lacking => format!("refuses {}", lacking.join(", ")),
         }
     } else {
-        "cannot become a replica of this cluster".to_owned()
+        "cannot become a Redis replica of this cluster".to_owned()
     };
     let mut sentences = vec![format!(
         "the origin {cause}, so it cannot be kept from taking writes: stop its writers for the cut-over, and use `miraft import cutover --writers-stopped`"
@@ -170,14 +170,14 @@ async fn as_replica(origin: &mut Link, info: &Info) -> anyhow::Result<Vec<String
     if info.number("maxmemory") > 0
         && setting(origin, "replica-ignore-maxmemory").await?.as_deref() != Some("no")
     {
-        sentences.push("after the cut-over the origin is a replica, which ignores its `maxmemory`: bound the cluster's data, or leave the origin room for all of it".to_owned());
+        sentences.push("after the cut-over the origin is a Redis replica, which ignores its `maxmemory`: bound the cluster's data, or leave the origin room for all of it".to_owned());
     }
     if setting(origin, "tls-replication").await?.as_deref() == Some("yes") {
         sentences.push("the origin has `tls-replication yes`, so the cut-over needs --tls at a proxy whose certificate the origin trusts, or else --back-without-tls for plain text".to_owned());
     }
     sentences.push(match super::role::obstacle_to_saving(origin).await? {
-        Some(obstacle) => format!("the origin cannot keep its role as a replica over a restart, because {obstacle}: after the cut-over, add `--replicaof 127.0.0.1 0` to the command that starts it, which makes it a replica of no master"),
-        None => "the cut-over saves the origin's role with CONFIG REWRITE, which also saves its password and the options of its command line: prevent that with --no-config-rewrite".to_owned(),
+        Some(obstacle) => format!("the origin cannot stay a Redis replica over a restart, because {obstacle}: after the cut-over, add `--replicaof 127.0.0.1 0` to the command that starts it, which makes it a Redis replica of no master"),
+        None => "the cut-over saves the origin's replication role with CONFIG REWRITE, which also saves its password and the options of its command line: prevent that with --no-config-rewrite".to_owned(),
     });
     Ok(sentences)
 }

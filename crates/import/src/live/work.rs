@@ -81,7 +81,7 @@ impl Progress {
         self.hindrance.take();
     }
 
-    /// Returns the note with the age of a standby's copy, in the time of its own group. It never makes the copy seem newer.
+    /// Returns the note with the age of a standby's copy, in the time of its own group. It never makes the standby's data seem newer.
     fn currency(&self) -> Option<Note> {
         let (at, (time_ms, read_at)) = self.current_at.get().zip(self.clock.get())?;
         let millis = |later: Instant, earlier: Instant| (later - earlier).as_millis() as u64;
@@ -144,7 +144,7 @@ impl Work {
         notes
     }
 
-    /// Returns the notes with the figures of the copy, which a way back leaves as they are.
+    /// Returns the notes with the figures of the full copy, which a way back leaves as they are.
     pub fn figures(&self) -> Vec<Note> {
         let progress = &self.progress;
         match self.origin.plan.method() {
@@ -190,7 +190,7 @@ impl Work {
         Ok(status)
     }
 
-    /// Begins to load the masters of a layout. Deletes what was copied so far, or keeps a complete copy and returns the permit.
+    /// Begins to load the masters of a layout. Deletes what was copied so far, or keeps a full copy and returns the permit.
     pub async fn begin(
         &self,
         permit: Permit,
@@ -208,7 +208,7 @@ impl Work {
         Ok(is_kept.then_some(permit))
     }
 
-    /// Deletes the complete copy that [`Self::begin`] has kept, and notes where its replacement is `saved`.
+    /// Deletes the full copy that [`Self::begin`] has kept, and notes where its replacement is `saved`.
     pub async fn delete_copy(
         &self,
         _: Permit,
@@ -219,7 +219,7 @@ impl Work {
         self.mark_beginning(EarlierCopy::Deleted, saved, layout, masters).await
     }
 
-    /// Records the beginning of a copy. Unless the `earlier` one is kept, that deletes all keys.
+    /// Records the beginning of a full copy. Unless the `earlier` one is kept, that deletes all keys.
     pub async fn mark_beginning(
         &self,
         earlier: EarlierCopy,
@@ -238,7 +238,7 @@ impl Work {
         notes.extend([Note::FirstAttempt(self.first_attempt), Note::Saved(saved.to_owned())]);
         notes.extend([Note::EarlierCopy(earlier), Note::Stopped(false), Note::Problem(String::new())]);
         let is_kept = earlier == EarlierCopy::Kept;
-        // A copy that stays untouched keeps its history.
+        // A full copy that stays untouched keeps its history.
         if !is_kept || self.origin.plan.method() == Method::Scan {
             let sources = layout.masters.iter().zip(masters);
             notes.extend(sources.map(|(master, seen)| Note::Source(master.name(), seen.as_source())));

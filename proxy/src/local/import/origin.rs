@@ -1,4 +1,4 @@
-//! Guards the replica that is the origin of an import, and reports in the marker whether it follows (ADR 78).
+//! Guards the Redis replica that is the origin of an import, and reports in the marker whether it follows (ADR 78).
 
 use std::{cell::Cell, net::SocketAddr, time::Duration};
 
@@ -14,17 +14,17 @@ use tokio::time::sleep;
 use super::marker::mark;
 use crate::{connection::ClientContext, local::journal::Groups};
 
-/// The interval at which a replica acknowledges its offset.
+/// The interval at which a Redis replica acknowledges its offset.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The shortest time between two announcements, each of which is a write.
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(5);
 /// The length of a replication id.
 const ID_BYTES: usize = 40;
 
-/// The facts by which a replica is recognised as the origin.
+/// The facts by which a Redis replica is recognised as the origin.
 pub struct Identity {
     has_origin_user: bool,
-    /// The address at which the replica listens.
+    /// The address at which the Redis replica listens.
     address: SocketAddr,
 }
 
@@ -37,11 +37,11 @@ impl Identity {
     }
 }
 
-/// The origin, as a replica of the cluster.
+/// The origin, as a Redis replica of the cluster.
 pub struct Origin {
     groups: Groups,
     attempt: u64,
-    /// The version in which it gets a copy, unless it or the operator names one.
+    /// The version in which it gets a full copy, unless it or the operator names one.
     pub rdb_version: Option<Version>,
     /// The offset up to which this connection may send the journal.
     announced: Cell<Option<u64>>,
@@ -94,7 +94,7 @@ impl Origin {
         if status.way_back() == Some(Way::Replica) {
             self.note([Note::Problem(refusal.clone()), Note::Stopped(true)], false).await?;
         }
-        // A replica takes any other error for a master without PSYNC.
+        // A Redis replica takes any other error for a master without PSYNC.
         Err(Reply::error(format!("NOMASTERLINK {refusal}").replace(char::is_control, " ")))
     }
 
@@ -112,7 +112,7 @@ impl Origin {
         tokio::join!(self.announce(end), sleep(ANNOUNCEMENT_INTERVAL)).0.is_ok()
     }
 
-    /// Sends heartbeats from the origin's admission on, while it gets a copy, makes progress or has nothing to do. Returns once
+    /// Sends heartbeats from the origin's admission on, while it gets a full copy, makes progress or has nothing to do. Returns once
     /// the import is closed.
     pub async fn report(&self, acknowledged: impl Fn() -> Option<u64>) {
         while self.announced.get().is_none() {

@@ -93,7 +93,7 @@ fn needs_task(groups: &Groups, marker: &MarkerState, other: &Region) -> bool {
     }
 }
 
-/// Makes the origin remember a new standby before that has a copy which could be promoted.
+/// Makes the origin remember a new standby before that has a full copy which could be promoted.
 pub(super) async fn introduce(groups: &Groups) {
     if let Some(origin) = read(groups).await.ok().and_then(|marker| marker.origin()) {
         let mut caller = Caller::new(groups.clone(), origin.cluster_id);
@@ -190,7 +190,7 @@ impl Caller {
                 return Ok(theirs);
             }
         }
-        bail!("the other cluster keeps changing its role")
+        bail!("the other cluster keeps changing its replication role")
     }
 
     fn line_to(&mut self, other: Region) -> anyhow::Result<&mut Line> {

@@ -54,7 +54,7 @@ impl Known {
         Some(Status::from(marker.clone()))
     }
 
-    /// Returns the role, which is that of a replica while another server takes the writes; `None` if that is not known.
+    /// Returns the role, which is that of a Redis replica while another server takes the writes; `None` if that is not known.
     fn role(&self, worker: &Worker, listener: ListenerKind) -> Option<ReplicationRole> {
         let role = worker.cluster.role(listener);
         let marker = self.0.as_ref()?;
@@ -69,7 +69,7 @@ impl Known {
         }
     }
 
-    /// Returns the role for a reply that must have one. An unknown one is that of a replica without a link.
+    /// Returns the role for a reply that must have one. An unknown one is that of a Redis replica without a link.
     pub fn role_or_replica(&self, worker: &Worker, listener: ListenerKind) -> ReplicationRole {
         self.role(worker, listener)
             .unwrap_or_else(|| worker.cluster.role(listener).importing(master_at(""), false, 0))

@@ -10,7 +10,7 @@ use crate::{local::journal::Groups, worker::Worker};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs until no file is left, because another proxy may complete the copy at any time.
+/// Runs until no file is left, because another proxy may complete the full copy at any time.
 pub async fn sweep_spool(worker: Rc<Worker>) {
     let Some(dir) = worker.shared.settings.imports.spool_dir.as_ref().map(PathBuf::from) else { return };
     let groups = Groups::of_proxy(worker);

@@ -172,7 +172,7 @@ fn assigned(state: &GroupState) -> anyhow::Result<Assigned> {
 }
 
 /// Makes the replica of `group` in a stopped node's data directory the only member of its group. Entries that
-/// only the other replicas have are lost. The other replicas are recorded as cut off, and replaced once the
+/// only the other replicas have are lost. The other replicas are recorded as excluded, and replaced once the
 /// node starts.
 pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let _stopped = Stopped::find(data_dir)?;
@@ -184,7 +184,7 @@ pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
         );
     };
     let Applied { log_id, membership, .. } = stored_applied(&engine.open(GroupId(group))?)?;
-    // Record the cut-off first, or the old replicas would be added to the group again.
+    // Record the exclusion first, or the old replicas would be added to the group again.
     CutOff::load(&group_dir(data_dir, GroupId(group)), replica.0)?.begin()?;
     block_on_new_thread(async || {
         let log = open_log(Arc::new(RealDisk::open(&data_dir.join(LOG))?))?;

@@ -119,7 +119,7 @@ async fn a_scanned_copy_is_kept_when_the_import_ends_without_a_cut_over() {
     import(proxy, &format!("scan {url}")).await.unwrap();
     old.run("SHUTDOWN NOSAVE").await.unwrap_err();
     await_problem(proxy, "cannot connect").await;
-    assert!(import(proxy, "close --yes").await.unwrap().contains("keeps its copy"));
+    assert!(import(proxy, "close --yes").await.unwrap().contains("cluster keeps its data"));
     play(new, "INCR a => 3").await;
 }
 

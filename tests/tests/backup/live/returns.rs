@@ -76,7 +76,7 @@ async fn a_return_awaits_the_append_only_file_and_outlasts_a_restart_as_a_replic
     let old = &mut connect(&redis.address).await;
     await_reply(old, "EXISTS a", "1").await;
     make_replica(&redis, proxy).await;
-    await_problem(proxy, "still a replica").await;
+    await_problem(proxy, "still a Redis replica").await;
     for words in ["revert", "revert", "status"] {
         import(proxy, words).await.unwrap();
     }

@@ -14,7 +14,7 @@ use super::{
     TIMEOUT, assert_refused, await_problem, await_reply, connect, import, importing, origin, status,
 };
 
-const KEEPS_COPY: &str = "keeps its complete copy";
+const KEEPS_COPY: &str = "keeps its full copy";
 
 fn with_small_spool(config: Config) -> Config {
     one_server(config).option(Role::Proxy, "spool_bytes", 20_000)
@@ -43,7 +43,7 @@ async fn interrupt_scan(redis: &RealRedis, proxy: &str) {
 }
 
 async fn assert_kept(proxy: &str, values: &str) {
-    assert!(import(proxy, "close --yes").await.unwrap().contains("keeps its copy"));
+    assert!(import(proxy, "close --yes").await.unwrap().contains("cluster keeps its data"));
     assert_eq!(run(&mut connect(proxy).await, "MGET a b c").await, values);
 }
 

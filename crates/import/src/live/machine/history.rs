@@ -75,7 +75,7 @@ impl Server {
         self.previous.iter().filter(is_unchanged).chain([&self.position])
     }
 
-    /// Returns this server as the source of a copy that begins now.
+    /// Returns this server as the source of a full copy that begins now.
     pub fn as_source(&self) -> Source {
         let position = Position { id: self.position.id.clone(), offset: 0 };
         Source { process: self.process.clone(), position, ..Source::default() }

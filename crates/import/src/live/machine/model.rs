@@ -45,7 +45,7 @@ enum Event {
     /// The following side catches up after the backlog or the journal has lost its position.
     FlowAfterLongBreak,
     RestartOrigin(Data),
-    /// The origin restarts after a second copy has done this to the first.
+    /// The origin restarts after a second full copy has done this to the first.
     RestartDuringSecondCopy(EarlierCopy, Data),
     RestartCluster(Data),
     FailOver(Data),

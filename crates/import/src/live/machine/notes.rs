@@ -102,7 +102,7 @@ pub enum Dirty {
     All,
 }
 
-/// The fate of the complete copy that the cluster had when the present one began.
+/// The fate of the full copy that the cluster had when the present one began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EarlierCopy {
     /// There was none, or the operator has given it up.
@@ -177,11 +177,11 @@ notes! {
     Libraries libraries: Vec<String>,
     /// The attempt by which the import's saved files are told from those of others. Miraft 0.12 has not noted it.
     FirstAttempt first_attempt: u64,
-    /// The sentence that says where the files are for which the last complete copy was deleted, and how to load them.
+    /// The sentence that says where the files are for which the last full copy was deleted, and how to load them.
     Saved saved: String,
     /// The keys that were copied.
     Copied copied: u64,
-    /// The keys that the origin had when the copy began.
+    /// The keys that the origin had when the full copy began.
     Expected expected: u64,
     /// The bytes that have arrived from the origin and have not taken effect.
     Behind behind: u64,
@@ -191,7 +191,7 @@ notes! {
     Skipped skipped: u64,
     /// The expected length of a scan's cut-over; 0 until it has copied everything once.
     PauseMs pause_ms: u64,
-    /// True if the origin reports its changes to a scan, which otherwise catches up by a new copy.
+    /// True if the origin reports its changes to a scan, which otherwise catches up by a new full copy.
     Notified notified: bool,
     /// The number of the last request to a scan to copy all that has changed, or to a standby to compare its keys.
     Sync sync: u64,
@@ -202,7 +202,7 @@ notes! {
     BackTo back_to: String,
     /// The origin's parameters that were changed for that, each as `name=earlier value`. No value is a secret.
     Parameters parameters: Vec<String>,
-    /// True if the origin's configuration file may have its role as a replica.
+    /// True if the origin's configuration file may have its role as a Redis replica.
     Rewritten rewritten: bool,
     /// The replication id with which the origin has asked to follow before the import was finished.
     Caller caller: String,
@@ -234,7 +234,7 @@ notes! {
     /// The cursor of a way back by a client.
     Cursor cursor: Option<StreamId>,
     Dirty dirty: Dirty,
-    /// The origin's processes to which that client has written, or the replica that took over; empty if they are not known.
+    /// The origin's processes to which that client has written, or the Redis replica that took over; empty if they are not known.
     Processes processes: Vec<String>,
     /// The most writing commands that those processes have executed unless another client has written too.
     Writes writes: Option<u64>,
@@ -247,7 +247,7 @@ notes! {
 
     /// True once the origin may have taken writes again.
     Returned returned: bool,
-    /// The position of the journal at which a replica took over.
+    /// The position of the journal at which a Redis replica took over.
     ReturnedAt returned_at: Option<Position>,
 
     /// The id of the cluster whose standby this one is; empty in an ordinary import.
@@ -258,7 +258,7 @@ notes! {
     Authorities authorities: String,
     /// True if the origin demands a client certificate.
     NeedsCertificate needs_certificate: bool,
-    /// True until the cluster has had a complete copy of this origin. Any data that it has until then is its own.
+    /// True until the cluster has had a full copy of this origin. Any data that it has until then is its own.
     LacksOrigin lacks_origin: bool,
     /// The addresses of the origin's proxies.
     Servers servers: Vec<String>,

@@ -6,7 +6,7 @@ use super::status::Status;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Loss {
     #[error(
-        "{origin} has restarted or is another server, and may lack writes that the cluster has, so a new copy could lose \
+        "{origin} has restarted or is another server, and may lack writes that the cluster has, so a new full copy could lose \
          the cluster's {keys} keys: keep them with `miraft import close`, or delete them by repeating the import with --replace"
     )]
     Copy { origin: String, keys: u64 },
@@ -22,24 +22,24 @@ pub enum Loss {
     )]
     PartialCopy { origin: String, theirs: u64, ours: u64 },
     #[error(
-        "{origin} has restarted or is another server, and its {theirs} keys may lack earlier writes; the cluster's copy is \
-         incomplete, but {saved}; or give that copy up by repeating the import of the URL with --replace"
+        "{origin} has restarted or is another server, and its {theirs} keys may lack earlier writes; the cluster's full copy is \
+         incomplete, but {saved}; or give that full copy up by repeating the import of the URL with --replace"
     )]
     SavedCopy { origin: String, theirs: u64, saved: String },
     #[error(
-        "{cause}; the cluster keeps its complete copy of {keys} keys, because deleting it before the new one is whole would \
+        "{cause}; the cluster keeps its full copy of {keys} keys, because deleting it before the new one is whole would \
          lose them if the origin failed: accept that by repeating the import with --replace, or end the import with \
          `miraft import close`"
     )]
     EarlyDeletion { cause: String, keys: u64 },
     #[error(
         "{origin} has restarted, was promoted or is another server (or the cluster runs on older disks), so its \
-         {keys} keys may have writes that the cluster lacks, and a copy would delete those: list them with \
+         {keys} keys may have writes that the cluster lacks, and a full copy would delete those: list them with \
          `miraft import compare`, and then give them up with `miraft import back --replace`"
     )]
     Origin { origin: String, keys: u64 },
     #[error(
-        "{0} has restarted, was promoted or is another server, and a copy would delete its function libraries: load those \
+        "{0} has restarted, was promoted or is another server, and a full copy would delete its function libraries: load those \
          that you need into the cluster, and then run `miraft import back --replace`"
     )]
     Libraries(String),
@@ -88,10 +88,10 @@ pub enum Refusal {
         "the import has been cut over, and the cluster may have writes that the origin lacks: see `miraft import status`"
     )]
     CutOver,
-    #[error("{0} is a replica of this cluster already: finish with `miraft import cutover`")]
+    #[error("{0} is a Redis replica of this cluster already: finish with `miraft import cutover`")]
     HalfCutOver(String),
     #[error(
-        "{origin} is a replica of {master}, but the cluster knows of no cut-over, so the origin may have the newer data: if \
+        "{origin} is a Redis replica of {master}, but the cluster knows of no cut-over, so the origin may have the newer data: if \
          that address is this cluster's, send the origin REPLICAOF NO ONE, remove any `replicaof` from its configuration, \
          and repeat `miraft import URL`; otherwise name that master"
     )]
@@ -109,16 +109,16 @@ pub enum Refusal {
     #[error("the origin cannot be kept from taking writes: stop its writers, and then add --writers-stopped")]
     NoFence,
     #[error(
-        "{origin} is a replica of {master}, which would go on taking writes that the cluster lacks: name that master, with a \
+        "{origin} is a Redis replica of {master}, which would go on taking writes that the cluster lacks: name that master, with a \
          login that it accepts"
     )]
     Replica { origin: String, master: String },
     #[error(
-        "Sentinels watch the origin, and would promote one of its replicas: send `SENTINEL REMOVE name` to each of them first"
+        "Sentinels watch the origin, and would promote one of its Redis replicas: send `SENTINEL REMOVE name` to each of them first"
     )]
     Sentinels,
     #[error(
-        "the origin does not say whether Sentinels watch it, which would promote one of its replicas: allow its user the \
+        "the origin does not say whether Sentinels watch it, which would promote one of its Redis replicas: allow its user the \
          command PUBSUB"
     )]
     UnknownSentinels,
@@ -129,12 +129,12 @@ pub enum Refusal {
          with `miraft import compare`, and use the cluster again with `miraft import close`"
     )]
     ChangedSinceReturn(String),
-    #[error("neither side takes writes, because {0} is still a replica: repeat `miraft import revert`")]
+    #[error("neither side takes writes, because {0} is still a Redis replica: repeat `miraft import revert`")]
     NotPromoted(String),
 }
 
 impl Refusal {
-    /// Returns the refusal of a step that needs a complete copy. It advises waiting only while the copy goes on.
+    /// Returns the refusal of a step that needs a full copy. It advises waiting only while the full copy goes on.
     pub fn not_copied(status: &Status) -> Self {
         status.problem().map_or(Self::NotCopied, |problem| Self::CopyHindered(problem.to_owned()))
     }

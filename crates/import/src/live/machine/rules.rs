@@ -39,7 +39,7 @@ fn loss_of_skipped(status: &Status) -> Option<Loss> {
     status.has_skipped().then(|| Loss::Skipped(skipped.join(", ")))
 }
 
-/// Decides whether a new copy of these servers may replace the cluster's keys.
+/// Decides whether a new full copy of these servers may replace the cluster's keys.
 pub fn copy(status: &Status, servers: &[Server], is_confirmed: bool) -> Result<Permit, Refusal> {
     let loss = match status.phase() {
         Phase::Loading
@@ -56,7 +56,7 @@ pub fn copy(status: &Status, servers: &[Server], is_confirmed: bool) -> Result<P
             (keys > 0).then(|| Loss::Deletions { origin: names(servers), keys })
         }
         _ if status.keys == 0 => None,
-        // No client has seen an incomplete copy, and none can.
+        // No client has seen an unfinished full copy, and none can.
         Phase::Loading if !status.has_whole_copy() => None,
         Phase::Loading | Phase::Following => loss_of_copy(status, servers),
         _ => return Err(occupied(status)),
@@ -101,7 +101,7 @@ pub fn own_replica(status: &Status, server: &Server, master: String) -> Refusal 
     }
 }
 
-/// Decides what becomes of the cluster's complete copy when a permitted new one begins.
+/// Decides what becomes of the cluster's full copy when a permitted new one begins.
 pub fn earlier_copy(
     status: &Status,
     servers: &[Server],
@@ -114,7 +114,7 @@ pub fn earlier_copy(
         false => status.notes.earlier_copy,
         true if status.keys == 0 => EarlierCopy::None,
         true if method == Method::Scan && status.access != ImportPhase::ImportLoading => {
-            let cause = "a scan cannot write over a copy that clients can read".to_owned();
+            let cause = "a scan cannot write over a full copy that clients can read".to_owned();
             permit(Some(Loss::EarlyDeletion { cause, keys: status.keys }), is_confirmed)?;
             EarlierCopy::Deleted
         }
@@ -129,7 +129,7 @@ pub fn is_file_needless(status: &Status, import: u64, attempt: u64) -> bool {
     match status.phase() {
         _ if status.notes.first_attempt != import || status.attempt < attempt => false,
         Phase::None => false,
-        // The present attempt may be about to delete the copy that it has kept.
+        // The present attempt may be about to delete the full copy that it has kept.
         Phase::Loading => status.has_whole_copy() && status.attempt > attempt,
         Phase::Following | Phase::Finished(_) | Phase::Returning(_) | Phase::Returned(_) => true,
     }
@@ -338,7 +338,7 @@ pub enum Revert {
         proves: bool,
     },
     Promote,
-    /// The origin has restarted as a replica without its history. It is promoted if every key is equal.
+    /// The origin has restarted as a Redis replica without its history. It is promoted if every key is equal.
     CompareAndPromote,
     Done,
 }

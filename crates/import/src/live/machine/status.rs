@@ -12,7 +12,7 @@ pub const TOO_FAST: &str = "the origin writes faster than the cluster can follow
 /// The means by which the cluster's writes reach the origin after the cut-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Way {
-    /// The origin is a replica of the cluster, and so refuses other writes.
+    /// The origin is a Redis replica of the cluster, and so refuses other writes.
     Replica,
     /// A proxy writes to the origin as an ordinary client.
     Client,
@@ -21,7 +21,7 @@ pub enum Way {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
     None,
-    /// The cluster has a part of the origin's keys, or an earlier copy that it cannot continue.
+    /// The cluster has a part of the origin's keys, or an earlier full copy that it cannot continue.
     Loading,
     /// The cluster has copied every key, and the origin takes the writes.
     Following,
@@ -104,12 +104,12 @@ impl Status {
         self.phase() == Phase::Following
     }
 
-    /// Returns true if the cluster has a complete copy, even if it is making a newer one.
+    /// Returns true if the cluster has a full copy, even if it is making a newer one.
     pub fn has_whole_copy(&self) -> bool {
         self.is_copied() || self.phase() == Phase::Loading && self.notes.earlier_copy == EarlierCopy::Kept
     }
 
-    /// Returns the sentence about the saved files, while the cluster has no complete copy besides them.
+    /// Returns the sentence about the saved files, while the cluster has no full copy besides them.
     pub fn saved(&self) -> Option<&str> {
         let is_needed = self.is_unfinished() && !self.has_whole_copy();
         (is_needed && !self.notes.saved.is_empty()).then_some(self.notes.saved.as_str())
@@ -132,7 +132,7 @@ impl Status {
         self.notes.problem == TOO_FAST
     }
 
-    /// Returns true if the origin may have data that was left out of the copy.
+    /// Returns true if the origin may have data that was left out of the full copy.
     pub fn has_skipped(&self) -> bool {
         !self.notes.skipped_names.is_empty() || !self.notes.skipped_keys.is_empty()
     }
@@ -150,7 +150,7 @@ impl Status {
             }
             Some(Way::Client) => "no proxy works on the way back: run `miraft import back`",
             None if self.is_standby() => {
-                "no server works on the copy: if that lasts, start one that has the option `spool_dir`, and see its log"
+                "no server works on the full copy: if that lasts, start one that has the option `spool_dir`, and see its log"
             }
             None if self.is_unfinished() => "no proxy works on the import: repeat `miraft import URL`",
             None => return None,
@@ -202,7 +202,7 @@ impl Status {
         !sources.is_empty() && sources.values().all(|source| servers.iter().any(|it| it.continues(source)))
     }
 
-    /// Returns true if the server was made a replica of the cluster.
+    /// Returns true if the server was made a Redis replica of the cluster.
     pub fn is_master_of(&self, server: &Server) -> bool {
         let ReplicationRole::Replica { master, is_linked } = &server.role else { return false };
         let id = &server.position.id;

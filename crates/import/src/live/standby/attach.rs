@@ -201,7 +201,7 @@ impl Attachment {
         Ok(Self { own_id: own.cluster_id, status, notes, has_user, losses })
     }
 
-    /// Creates the standby's user at the origin, and lets the proxies begin. With `copies_anew`, no earlier copy is continued.
+    /// Creates the standby's user at the origin, and lets the proxies begin. With `copies_anew`, no earlier full copy is continued.
     pub async fn carry_out(
         self,
         env: &Env,
@@ -239,7 +239,7 @@ impl Attachment {
     }
 }
 
-/// Returns the things that a copy of the origin would take from the cluster.
+/// Returns the things that a full copy of the origin would take from the cluster.
 async fn losses(
     cluster: &mut Cluster,
     status: &Status,
@@ -253,7 +253,7 @@ async fn losses(
     let lacking = own.rules.keys().filter(is_lacking).min();
     let losses = [
         (status.keys > 0).then(|| format!("its {} keys", status.keys)),
-        (status.keys == 0 && status.notes.witness.is_some()).then(|| "its copy of the origin".to_owned()),
+        (status.keys == 0 && status.notes.witness.is_some()).then(|| "its data from the origin".to_owned()),
         (!libraries::codes(cluster).await?.is_empty()).then(|| "its function libraries".to_owned()),
         indexes::has_any(cluster).await?.then(|| "its search indexes".to_owned()),
         lacking

@@ -36,7 +36,7 @@ const WANTS_DIGESTS: [&str; 3] = ["REPLCONF", "miraft-digests", "1"];
 /// Returns the refusal of a switch to a standby that differs from its origin in this way.
 pub(super) fn refusal(difference: &str) -> String {
     format!(
-        "the standby has {difference}, so a switch would lose data: save what only the standby has, and make a new copy \
+        "the standby has {difference}, so a switch would lose data: save what only the standby has, and make a new full copy \
          with `miraft standby follow URL --replace`"
     )
 }
@@ -44,7 +44,7 @@ pub(super) fn refusal(difference: &str) -> String {
 /// Has the job of a standby compare its keys, and fails unless they are those of the origin.
 pub(super) async fn check_keys(standby: &mut Cluster) -> anyhow::Result<()> {
     let first = standby.status().await?;
-    // A new copy clears the notes, but the job remembers its last answer.
+    // A new full copy clears the notes, but the job remembers its last answer.
     let request = first.time_ms.max(first.notes.sync.max(first.notes.synced) + 1);
     let mut worked_at = Instant::now();
     loop {

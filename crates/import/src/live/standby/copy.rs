@@ -1,4 +1,4 @@
-//! The job of a standby: continues its copy or makes a new one, and measures how old the copy is.
+//! The job of a standby: continues its copy or makes a new one, and measures how old the standby's data is.
 //!
 //! The age needs no agreement between the clocks of the two clusters. The end of the journal in a reply is later than the
 //! request, so once the standby has reached that end, it has every write that was acknowledged before the request.
@@ -42,7 +42,7 @@ use crate::live::{
 /// The pause after a reply without commands, and that after one with all commands so far.
 const IDLE_PAUSE: Duration = Duration::from_millis(40);
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// The interval at which the age of the copy is renewed.
+/// The interval at which the age of the standby's data is renewed.
 const AGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of ends at which every second one is forgotten.
 const ENDS_MAX: usize = 4096;
@@ -53,12 +53,12 @@ const READ_ONLY_ORIGIN: &str = "the origin takes no writes, because it follows a
 struct Run<'a> {
     work: &'a Work,
     replica: Replica,
-    /// The ends of the origin's journal that the copy has not reached, each with the moment of its request.
+    /// The ends of the origin's journal that the standby's data has not reached, each with the moment of its request.
     ends: RefCell<VecDeque<(u64, Instant)>>,
     users: watch::Sender<Option<StandbyUsers>>,
 }
 
-/// Continues the copy, or makes a new one if the origin provably has all its writes.
+/// Continues the full copy, or makes a new one if the origin provably has all its writes.
 pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
     let status = work.status().await?;
     let mut feed = Feed::new(&work.origin, &status.notes);
@@ -85,7 +85,9 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
             let run = run(position, false);
             run.beside(feed, &status, run.resume(source)).await
         }
-        (Resume::Continue, None) => Err(anyhow!("the origin continues a copy that does not exist").into()),
+        (Resume::Continue, None) => {
+            Err(anyhow!("the origin continues a full copy that does not exist").into())
+        }
         (Resume::Refill(permit), _) => {
             // The witness must not lie beyond the file, so it is taken first.
             let (now, _) = feed.read(StandbyRead { follows: true, ..StandbyRead::default() }).await?;
@@ -109,12 +111,12 @@ async fn ask_for_file(work: &Work, server: &str) -> anyhow::Result<(Position, u6
     let mut link = work.origin.connect(server).await.map_err(|error| anyhow!("{error}"))?;
     let keys = link.info("keyspace").await?.keys();
     link.call(&["REPLCONF", "rdb-only", "1", "capa", "eof", "capa", "miraft"]).await?;
-    let start = feed::freeze(&mut link).await.with_context(|| format!("{server} gives no copy"))?;
+    let start = feed::freeze(&mut link).await.with_context(|| format!("{server} gives no full copy"))?;
     Ok((start, keys, link.connection.into_stream()))
 }
 
 impl Run<'_> {
-    /// Receives commands and users while `begin` provides the copy, and then applies the commands.
+    /// Receives commands and users while `begin` provides the full copy, and then applies the commands.
     async fn beside(
         &self,
         feed: Feed<'_>,
@@ -135,7 +137,7 @@ impl Run<'_> {
         match never {}
     }
 
-    /// Returns the source with which the copy goes on. After a switch there is none yet, so it is stored first.
+    /// Returns the source with which the full copy goes on. After a switch there is none yet, so it is stored first.
     async fn resume(&self, source: Option<Source>) -> Result<Source, Halt> {
         if let Some(source) = source {
             return Ok(source);
@@ -147,7 +149,7 @@ impl Run<'_> {
         steps.drain().await.map(|()| source)
     }
 
-    /// Replaces the cluster's data by a file of the origin. A complete copy is deleted only once that file is on the disk.
+    /// Replaces the cluster's data by a file of the origin. A full copy is deleted only once that file is on the disk.
     async fn load(
         &self,
         permit: Permit,
@@ -156,7 +158,7 @@ impl Run<'_> {
         asked_at: Option<Instant>,
     ) -> Result<Source, Halt> {
         let Self { work, replica, .. } = self;
-        let file = replica.file.as_ref().expect("a copy has a file");
+        let file = replica.file.as_ref().expect("a full copy has a file");
         let layout = Layout { masters: vec![replica.master.clone()], is_cluster: false };
         let seen = [replica.server.borrow().clone()];
         let libraries = RefCell::new(BTreeSet::new());

@@ -61,7 +61,7 @@ pub async fn promote(cluster: &mut Cluster, seen: &Status) -> anyhow::Result<Sta
     end_by(cluster, seen, Parting::Promoted).await
 }
 
-/// Makes the standby that `seen` shows a cluster of its own, and fences nobody. A part of a copy is deleted.
+/// Makes the standby that `seen` shows a cluster of its own, and fences nobody. A part of a full copy is deleted.
 pub async fn detach(cluster: &mut Cluster, seen: &Status) -> anyhow::Result<()> {
     end_by(cluster, seen, Parting::Detached).await.map(drop)
 }
@@ -71,7 +71,7 @@ pub(super) async fn end(cluster: &mut Cluster, seen: &Status) -> anyhow::Result<
     end_by(cluster, seen, Parting::Switched).await
 }
 
-/// Ends the standby that `seen` shows, and no later one, unless it has lost its complete copy since. Returns its last state.
+/// Ends the standby that `seen` shows, and no later one, unless it has lost its full copy since. Returns its last state.
 async fn end_by(cluster: &mut Cluster, seen: &Status, parting: Parting) -> anyhow::Result<Status> {
     for _ in 0..ATTEMPTS {
         let now = cluster.status().await?;
@@ -81,7 +81,7 @@ async fn end_by(cluster: &mut Cluster, seen: &Status, parting: Parting) -> anyho
         );
         ensure!(
             now.has_whole_copy() || parting == Parting::Detached && !seen.has_whole_copy(),
-            "the standby has begun a new copy: see `miraft standby status`"
+            "the standby has begun a new full copy: see `miraft standby status`"
         );
         match cluster.mark(phase_change(now.attempt, now.access, NoImport, None).with_parting(parting)).await
         {

@@ -215,7 +215,7 @@ async fn catch_up(standby: &mut Cluster, origin: &mut Cluster, patience: Duratio
         let status = standby.status().await?;
         ensure!(status.is_standby(), "the standby has been promoted meanwhile");
         let has_all = status.is_copied() && !status.notes.hands_over && status.has(&end);
-        let mut lack = if status.has_whole_copy() { "all writes" } else { "a complete copy" };
+        let mut lack = if status.has_whole_copy() { "all writes" } else { "a full copy" };
         if has_all {
             let read = StandbyRead { witness: status.notes.witness.clone(), ..StandbyRead::default() };
             let (own, theirs, codes) = tokio::try_join!(

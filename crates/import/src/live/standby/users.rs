@@ -32,7 +32,7 @@ pub(super) async fn mirror(
                 equal_at = Some(own.revision);
                 return Ok(());
             }
-            // The revision was read before this check, so a user that is changed after a promotion makes the copy fail.
+            // The revision was read before this check, so a user that is changed after a promotion makes the full copy fail.
             work.status().await?;
             let users = StandbyUsers { revision: own.revision, ..wanted };
             cluster.call(&[IMPORT, b"USERS", &users.encode_to_vec()]).await?;
