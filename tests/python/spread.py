@@ -22,15 +22,6 @@ def is_refused(client: redis.Redis) -> bool:
     return False
 
 
-def wait_until_no_reading_counts(cluster: redis.RedisCluster) -> None:
-    """Waits until every master refuses a new plain client, although a cluster client on its host has read the slots."""
-    deadline = time.monotonic() + TIMEOUT_S
-    hosts = [master.host for master in cluster.get_primaries()]
-    while not all(is_refused(redis.Redis(host, 6379, socket_timeout=TIMEOUT_S)) for host in hosts):
-        assert time.monotonic() < deadline, "a plain client keeps getting a part of the keys"
-        time.sleep(0.1)
-
-
 def main() -> None:
     pooled, reconnected, flushing, busy = (redis.RedisCluster(HOST, 6379, socket_timeout=TIMEOUT_S) for _ in range(4))
     plain = redis.Redis(HOST, 6379, socket_timeout=TIMEOUT_S)
@@ -55,8 +46,9 @@ def main() -> None:
     assert sorted(pooled.scan_iter(count=10)) == KEYS
     assert sorted(fresh.keys(target_nodes=fresh.PRIMARIES)) == KEYS
 
-    wait_until_no_reading_counts(fresh)
+    # Another client's reading of the slots is fresh when this one comes back with the one old master.
     reconnected.disconnect_connection_pools()
+    fresh.nodes_manager.initialize()
     assert reconnected.dbsize(target_nodes=reconnected.PRIMARIES) == len(KEYS)
 
     deadline = time.monotonic() + TIMEOUT_S
@@ -64,7 +56,6 @@ def main() -> None:
         assert time.monotonic() < deadline, "commands on keys do not make the client read the slots"
         assert all(busy.get(key) == b"value" for key in KEYS)
 
-    wait_until_no_reading_counts(fresh)
     assert flushing.flushall()
     assert redis.Redis(HOST, 6380, socket_timeout=TIMEOUT_S).dbsize() == 0
 

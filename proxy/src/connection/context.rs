@@ -18,6 +18,7 @@ use crate::{
     auditing,
     backend_api::Sink,
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
+    readings::ClientKey,
     requests::{internal::Caller, scope::Scope},
     stats::{error_of, hot_keys::Sample, slowlog::Log},
     worker::{Call, Worker},
@@ -233,6 +234,19 @@ impl ClientContext {
                     if announced.has_one_master() { Keyspace::Whole } else { Keyspace::Announced };
             });
         }
+    }
+
+    /// Remembers that the connection closes with outdated masters, if it does, so that the one that replaces it is refused instead.
+    pub fn leave_outdated_masters(&self) {
+        let (KnownMasters::Presumed(known) | KnownMasters::Confirmed(known)) = &self.session.known_masters
+        else {
+            return;
+        };
+        self.worker.backend.with_announced(&mut |announced| {
+            if !announced.has_one_master() && !announced.suits(known) {
+                self.worker.shared.readings.lose_outdated(ClientKey::of(&self.conn.info));
+            }
+        });
     }
 
     /// Returns the caller identity for commands that the proxy sends on behalf of this client.

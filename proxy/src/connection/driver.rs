@@ -628,6 +628,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
 
     /// Ends the client's session, and returns its socket.
     fn close(&mut self) -> Option<BoxIo> {
+        self.ctx.leave_outdated_masters();
         self.ctx.stop_tracking();
         self.ctx.unsubscribe_all();
         self.ctx.conn.mark_disconnected();

@@ -172,7 +172,9 @@ fn knows_masters(ctx: &mut ClientContext, announced: &Announced, dependence: Dep
         *known = KnownMasters::Presumed(announced.masters().clone());
         return false;
     }
-    let is_right = announced.suits(&masters);
+    let may_replace_outdated = dependence == Dependence::Keys && repeats_commands(&ctx.conn.info);
+    let is_right =
+        !(may_replace_outdated && shared.readings.replaces_outdated(client)) && announced.suits(&masters);
     if is_right {
         *known = KnownMasters::Confirmed(masters);
     }

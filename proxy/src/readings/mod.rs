@@ -52,6 +52,8 @@ pub struct Reading {
     /// The number of fresh readings for which no connection to this proxy has come yet.
     unclaimed: u32,
     told_ms: i64,
+    /// True if a connection to this proxy has closed with outdated masters, and no other was refused in its place.
+    has_lost_outdated: bool,
 }
 
 impl Reading {
@@ -84,7 +86,7 @@ impl Tables {
     /// Records a reading unless a later one is known. Returns true if it names other masters than the one before.
     fn record(&mut self, client: ClientKey, masters: Masters, read_ms: i64) -> bool {
         let Some(known) = self.readings.get(client) else {
-            let reading = Reading { masters, read_ms, unclaimed: 1, told_ms: i64::MIN };
+            let reading = Reading { masters, read_ms, unclaimed: 1, told_ms: i64::MIN, has_lost_outdated: false };
             self.readings.insert(client, reading);
             return true;
         };
@@ -137,6 +139,18 @@ impl Readings {
         let reading =
             tables.readings.get(client).filter(|reading| reading.is_fresh(now_ms) && reading.unclaimed > 0);
         reading.map(|reading| reading.unclaimed -= 1).is_some()
+    }
+
+    /// Records that a connection with outdated masters has closed. Its process may open another, and still have those masters.
+    pub fn lose_outdated(&self, client: ClientKey) {
+        if let Some(reading) = self.tables.lock().readings.get(client) {
+            reading.has_lost_outdated = true;
+        }
+    }
+
+    /// Returns true once after [`Self::lose_outdated`], for the connection that may have replaced the closed one.
+    pub fn replaces_outdated(&self, client: ClientKey) -> bool {
+        self.tables.lock().readings.get(client).is_some_and(|it| std::mem::take(&mut it.has_lost_outdated))
     }
 
     pub fn forget(&self, client: ClientKey) {
