@@ -59,7 +59,7 @@ pub struct Sink {
     /// The id of the client connection that sent the command, even if `to` merges several replies. Commands
     /// of one connection for one group are executed in the order of submission. Commands of different
     /// connections may overtake each other: reads do not wait for other clients' writes to be durable.
-    pub origin: ClientId,
+    pub client: ClientId,
 }
 
 /// A receiver of replies: a client connection, or an object that merges the replies to a split command.

@@ -246,7 +246,7 @@ impl Driver {
             effects
                 .replies
                 .iter()
-                .for_each(|(to, _)| script_events.delayed(to.sink.origin, Delay::Unanswered));
+                .for_each(|(to, _)| script_events.delayed(to.sink.client, Delay::Unanswered));
         }
         // Invalidations follow the replies, because some replies contain the values from before the change.
         deliver(effects.replies.drain(..).map(|(to, result)| (to.sink, result)), flush, || {

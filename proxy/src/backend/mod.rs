@@ -47,7 +47,7 @@ const CROWDED_BYTES: usize = 96 << 10;
 
 impl Recipient for Sink {
     fn client(&self) -> ClientId {
-        self.origin
+        self.client
     }
 
     fn reply_in_part(&self, reply: Bytes) {

@@ -169,7 +169,7 @@ impl Client {
                 writer: 0,
                 announced: false,
             };
-            backend.submit(command, Sink { to: self.clone(), token, origin: 1 });
+            backend.submit(command, Sink { to: self.clone(), token, client: 1 });
         }
         while (self.answers.borrow().len() as u64) < count {
             self.flushed.notified().await;
@@ -462,7 +462,7 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
             writer: 0,
             announced: false,
         };
-        backend.submit(command, Sink { to: early.clone(), token: 0, origin: 2 });
+        backend.submit(command, Sink { to: early.clone(), token: 0, client: 2 });
         let mut default = acl::User::unrestricted();
         default.set_requirepass(b"hush");
         let default = topology::User { id: 1, rules: acl::latin1(&default.stored()) };

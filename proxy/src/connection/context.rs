@@ -252,7 +252,7 @@ impl ClientContext {
     /// Returns the caller identity for commands that the proxy sends on behalf of this client.
     pub fn caller(&self) -> Caller {
         let ClientSession { protocol, db, wire_flags: flags, writer, keyspace, promise, .. } = self.session;
-        Caller { origin: self.conn.info.id, protocol, db, flags, writer, keyspace, promise }
+        Caller { client: self.conn.info.id, protocol, db, flags, writer, keyspace, promise }
     }
 
     /// Returns the slots that this client's whole-database commands cover.

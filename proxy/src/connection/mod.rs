@@ -131,7 +131,7 @@ impl Connection {
 
     /// Returns the sink for the reply of `token`, or `None` if the connection is being dropped.
     pub fn sink(&self, token: u64) -> Option<Sink> {
-        Some(Sink { to: self.me.upgrade()?, token, origin: self.info.id })
+        Some(Sink { to: self.me.upgrade()?, token, client: self.info.id })
     }
 
     /// Reserves a place in the reply queue and returns its token.

@@ -63,7 +63,7 @@ impl AsyncContext {
         let caller = Caller { db, ..self.caller };
         match handler(spec) {
             Some(Handler::Async(_, run)) => run(self, AsyncCall { spec, caller, args }).await,
-            Some(_) => super::all_servers::execute(&self.worker, caller.origin, spec, args).await,
+            Some(_) => super::all_servers::execute(&self.worker, caller.client, spec, args).await,
             _ if spec.is_search() => self.search.execute(caller, spec.id.spec(), args).await,
             _ => self.on_all_keys(spec, caller, args).await,
         }

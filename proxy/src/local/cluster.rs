@@ -293,7 +293,7 @@ mod tests {
     async fn a_node_that_takes_the_place_of_another_meanwhile_is_not_empty() {
         let keyspace = crate::clients::Keyspace::Announced;
         let caller = Caller {
-            origin: 1,
+            client: 1,
             protocol: Protocol::Resp2,
             db: 0,
             flags: 0,

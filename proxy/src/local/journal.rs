@@ -47,7 +47,7 @@ impl Groups {
     /// Returns the way for a task of the proxy itself.
     pub fn of_proxy(worker: Rc<Worker>) -> Self {
         let caller = Caller {
-            origin: 0,
+            client: 0,
             protocol: Protocol::Resp2,
             db: 0,
             flags: 0,

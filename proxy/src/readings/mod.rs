@@ -86,7 +86,8 @@ impl Tables {
     /// Records a reading unless a later one is known. Returns true if it names other masters than the one before.
     fn record(&mut self, client: ClientKey, masters: Masters, read_ms: i64) -> bool {
         let Some(known) = self.readings.get(client) else {
-            let reading = Reading { masters, read_ms, unclaimed: 1, told_ms: i64::MIN, has_lost_outdated: false };
+            let reading =
+                Reading { masters, read_ms, unclaimed: 1, told_ms: i64::MIN, has_lost_outdated: false };
             self.readings.insert(client, reading);
             return true;
         };

@@ -56,10 +56,10 @@ impl Gather {
         Rc::new(Self { to, token, merge, protocol, missing, parts: RefCell::new(parts), seed, writes })
     }
 
-    /// Returns the sink of each part, in order, for commands of the client `origin`.
-    pub fn sinks(self: Rc<Self>, origin: u64) -> impl Iterator<Item = Sink> {
+    /// Returns the sink of each part, in order, for commands of this client.
+    pub fn sinks(self: Rc<Self>, client: u64) -> impl Iterator<Item = Sink> {
         let count = self.parts.borrow().len() as u64;
-        (0..count).map(move |token| Sink { to: self.clone(), token, origin })
+        (0..count).map(move |token| Sink { to: self.clone(), token, client })
     }
 
     fn merged(&self) -> Result<Bytes, RouteError> {

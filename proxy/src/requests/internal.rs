@@ -39,7 +39,7 @@ impl ReplyTarget for OneshotTarget {
 /// The client on whose behalf the proxy sends a command, with the session settings that go with the command.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller {
-    pub origin: u64,
+    pub client: u64,
     pub protocol: Protocol,
     pub db: u8,
     /// The `commands::wire` flags of the client's current command. Internal commands are sent without them.
@@ -82,7 +82,7 @@ pub async fn send_command(
     let slots = Some(&SlotSet::from_slots([slot]));
     backend.submit(
         Outgoing { slots, ..caller.outgoing(Target::Slot(slot), id.spec(), args) },
-        Sink { to, token: 0, origin: caller.origin },
+        Sink { to, token: 0, client: caller.client },
     );
     await_reply(reply).await
 }
@@ -116,7 +116,7 @@ pub fn send_request(
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
     let (to, reply) = oneshot_target();
-    submit_request(backend, request, flags, Sink { to, token: 0, origin: request.caller.origin });
+    submit_request(backend, request, flags, Sink { to, token: 0, client: request.caller.client });
     await_reply(reply)
 }
 
@@ -205,7 +205,7 @@ pub async fn broadcast_merged(
     }
     let positions = parts.iter().map(|_| Positions::new());
     let gather = Gather::new(to, 0, merge, caller.protocol, positions, 0, spec.is_write());
-    for (part, sink) in parts.iter().zip(gather.sinks(caller.origin)) {
+    for (part, sink) in parts.iter().zip(gather.sinks(caller.client)) {
         let args = part.args(args);
         let slots = Some(&part.slots);
         backend.submit(Outgoing { slots, ..caller.outgoing(Target::Group(part.group), spec, &args) }, sink);

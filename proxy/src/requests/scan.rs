@@ -248,7 +248,7 @@ mod tests {
             Rc::new(ScriptedBackend { answers: answers.to_vec().into(), requested: RefCell::default() });
         let caller = Caller {
             promise: None,
-            origin: 1,
+            client: 1,
             protocol: Protocol::Resp2,
             db: 0,
             flags: 0,

@@ -42,7 +42,7 @@ use topology::GroupId;
 
 /// The id of the proxy that published a message and the id that this proxy gave it, or else the message's ordinal.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Origin {
+pub struct MessageId {
     pub publisher: u64,
     pub id: u64,
 }
@@ -116,7 +116,14 @@ impl Hub {
     }
 
     /// Sends a message to all subscribers of its channel and returns the number of receiving clients.
-    pub fn publish(&self, group: GroupId, kind: Kind, channel: Bytes, payload: Bytes, origin: Origin) -> u64 {
+    pub fn publish(
+        &self,
+        group: GroupId,
+        kind: Kind,
+        channel: Bytes,
+        payload: Bytes,
+        from: MessageId,
+    ) -> u64 {
         let state = self.state.lock();
         let recipients = state.subscriptions.recipients(group, kind, &channel);
         for stream in &recipients.streams {
@@ -126,8 +133,8 @@ impl Hub {
                 kind: kind.into(),
                 channel: channel.clone(),
                 payload: payload.clone(),
-                publisher: origin.publisher,
-                id: origin.id,
+                publisher: from.publisher,
+                id: from.id,
             }));
         }
         recipients.receivers
@@ -146,8 +153,8 @@ impl Hub {
     pub fn with_sequencer(&self, work: impl FnOnce(&mut Sequencer, Instant, &mut Deliver<'_>)) -> bool {
         let mut sequencer = self.sequencer.lock();
         work(&mut sequencer, Instant::now(), &mut |group, ordinal, message| {
-            let origin = Origin { publisher: ordinal.sequence, id: ordinal.number };
-            self.publish(group, channel_kind(message.shard), message.channel, message.payload, origin);
+            let id = MessageId { publisher: ordinal.sequence, id: ordinal.number };
+            self.publish(group, channel_kind(message.shard), message.channel, message.payload, id);
         });
         sequencer.has_waiting()
     }
@@ -194,7 +201,7 @@ impl Hub {
                 Announcement::Message(ordinal, message) => self.publish_in_order(group, ordinal, *message),
                 Announcement::Event(event) if has_subscribers => {
                     for (channel, payload) in event.messages() {
-                        self.publish(group, Kind::Channel, channel, payload, Origin::default());
+                        self.publish(group, Kind::Channel, channel, payload, MessageId::default());
                     }
                 }
                 Announcement::Event(_) => {}
@@ -280,7 +287,7 @@ mod tests {
 
     fn publish(hub: &Hub, channel: &'static [u8], text: &'static [u8]) -> u64 {
         let (channel, text) = (Bytes::from_static(channel), Bytes::from_static(text));
-        hub.publish(GROUP, Kind::Channel, channel, text, Origin::default())
+        hub.publish(GROUP, Kind::Channel, channel, text, MessageId::default())
     }
 
     fn texts(outbox: &Outbox) -> Vec<Bytes> {
@@ -371,7 +378,7 @@ mod tests {
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         let long = Bytes::from(vec![b'x'; 100 << 20]);
         for payload in [Bytes::from_static(b"a"), long, Bytes::from_static(b"b")] {
-            hub.publish(GROUP, Kind::Channel, Bytes::from_static(b"news"), payload, Origin::default());
+            hub.publish(GROUP, Kind::Channel, Bytes::from_static(b"news"), payload, MessageId::default());
             first.push(event::Event::Answer(EventAnswer::default()));
         }
         let messages = std::iter::from_fn(|| Some(texts(&first)).filter(|texts| !texts.is_empty()));
@@ -385,7 +392,13 @@ mod tests {
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         let large = Bytes::from(vec![b'x'; 1 << 20]);
         let message = || {
-            hub.publish(GROUP, Kind::Channel, Bytes::from_static(b"news"), large.clone(), Origin::default())
+            hub.publish(
+                GROUP,
+                Kind::Channel,
+                Bytes::from_static(b"news"),
+                large.clone(),
+                MessageId::default(),
+            )
         };
         while !first.is_overrun() {
             message();

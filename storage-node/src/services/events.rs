@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use topology::{GroupId, notifications};
 
 use crate::{
-    events::{Hub, Kind, Origin, Outbox, Sequencer},
+    events::{Hub, Kind, MessageId, Outbox, Sequencer},
     group::Replica,
     replicas::Replicas,
     services::duplex::{Duplex, StreamHandler},
@@ -151,7 +151,7 @@ impl EventsHandler {
                         kind,
                         item.name,
                         payload,
-                        Origin { publisher, id: item.id },
+                        MessageId { publisher, id: item.id },
                     ),
                     Some(ordinal) => {
                         let receivers = self.hub.receivers(GroupId(group), kind, &item.name);

@@ -12,7 +12,7 @@ use proto::v1::{Batch, BatchReply, Refusal};
 use super::*;
 
 const SLOTS: u16 = 4;
-const ORIGINS: u64 = 3;
+const CLIENTS: u64 = 3;
 const STORES: [u64; 4] = [1, 2, 3, 4];
 /// The number of random steps in the run for one seed.
 const STEPS: usize = 3000;
@@ -102,9 +102,9 @@ fn parts(command: &wire::WireCommand<'_>) -> (u16, u64, u64) {
 
 /// Executes one command in the model. Its reply has its number and its place among all executions.
 fn execute(command: &wire::WireCommand<'_>, executed: &mut Executed) -> Vec<u8> {
-    let (slot, origin, number) = parts(command);
+    let (slot, client, number) = parts(command);
     if command.id == WRITE {
-        executed.writes.entry((slot, origin)).or_default().push(number);
+        executed.writes.entry((slot, client)).or_default().push(number);
     }
     executed.count += 1;
     [number, executed.count].map(u64::to_le_bytes).concat()
@@ -182,12 +182,12 @@ impl World {
     }
 
     fn submit(&mut self) {
-        let tag = Tag { origin: self.rng.next_u64() % ORIGINS + 1, number: self.next };
+        let tag = Tag { client: self.rng.next_u64() % CLIENTS + 1, number: self.next };
         self.next += 1;
         let at = self.pick(usize::from(SLOTS)) as u16;
         let write = self.pick(2) == 0;
         if write {
-            self.writes.entry((at, tag.origin)).or_default().push(tag.number);
+            self.writes.entry((at, tag.client)).or_default().push(tag.number);
         }
         self.expected.insert(tag, at);
         submit(&mut self.router, self.now_ms, at, tag, write);
@@ -398,7 +398,7 @@ fn run(seed: u64, faults: Faults) {
         world.places.iter().zip(world.places.iter().skip(1))
     {
         assert!(
-            (slots, tag.origin) != (next_slots, next.origin) || place < next_place,
+            (slots, tag.client) != (next_slots, next.client) || place < next_place,
             "{next:?} overtook {tag:?}"
         );
     }

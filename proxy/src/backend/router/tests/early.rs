@@ -17,8 +17,8 @@ fn early(batch: &Batch, commands: &[u32]) -> BatchReply {
 #[test]
 fn a_client_is_answered_early_unless_one_of_its_own_reads_waits() {
     let mut router = router();
-    for (number, origin) in (0..).zip([1, 2, 2, 3, 3]) {
-        submit(&mut router, 0, 0, Tag { origin, number }, false);
+    for (number, client) in (0..).zip([1, 2, 2, 3, 3]) {
+        submit(&mut router, 0, 0, Tag { client, number }, false);
     }
     let batch = router.collect(0, A).remove(0);
     router.reply(1, early(&batch, &[0, 2, 3, 4, 99]));
@@ -32,7 +32,7 @@ fn a_client_is_answered_early_unless_one_of_its_own_reads_waits() {
 fn reads_that_wait_for_a_commit_hold_up_no_further_batch() {
     let mut router = router();
     for number in 0..20 {
-        submit(&mut router, 0, 0, Tag { origin: number, number }, false);
+        submit(&mut router, 0, 0, Tag { client: number, number }, false);
         let batch = router.collect(0, A).pop().expect("the read is sent");
         router.reply(0, early(&batch, &[]));
     }

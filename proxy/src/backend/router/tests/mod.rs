@@ -25,13 +25,13 @@ use crate::{
 /// A test double for a reply sink, which identifies a command by client and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Tag {
-    origin: u64,
+    client: u64,
     number: u64,
 }
 
 impl Recipient for Tag {
     fn client(&self) -> ClientId {
-        self.origin
+        self.client
     }
 }
 
@@ -67,7 +67,7 @@ fn routes(version: u64, groups: &[(u64, &[u16], &[u64])]) -> Arc<Routes> {
 }
 
 fn submit(router: &mut BatchRouter<Tag>, now_ms: u64, at: u16, tag: Tag, write: bool) {
-    let args: [&[u8]; 3] = [&at.to_le_bytes(), &tag.origin.to_le_bytes(), &tag.number.to_le_bytes()];
+    let args: [&[u8]; 3] = [&at.to_le_bytes(), &tag.client.to_le_bytes(), &tag.number.to_le_bytes()];
     let id = if write { WRITE } else { READ };
     let command = Outgoing {
         promise: None,

@@ -22,7 +22,7 @@ struct Worker {
     sequencer: Sequencer<Tag>,
     now_ms: u64,
     /// The client that submits the next commands, their flags and their own promise.
-    origin: ClientId,
+    client: ClientId,
     flags: wire::Flags,
     promise: Option<AcrossGroups>,
     submitted: u64,
@@ -36,7 +36,7 @@ impl Worker {
             router,
             sequencer: Sequencer::default(),
             now_ms: 0,
-            origin: 1,
+            client: 1,
             flags: wire::FLAG_ANY_SLOTS,
             promise: None,
             submitted: 0,
@@ -82,7 +82,7 @@ impl Worker {
             promise: self.promise,
         };
         self.submitted += 1;
-        let tag = Tag { origin: self.origin, number: self.submitted };
+        let tag = Tag { client: self.client, number: self.submitted };
         self.sequencer.submit(&mut self.router, self.now_ms, &command, tag);
     }
 
@@ -251,12 +251,12 @@ fn reads_are_answered_once_they_are_confirmed_and_go_piece_by_piece_after_two_fa
 fn while_the_wait_queues_have_many_piped_commands_only_those_with_keys_of_several_groups_join_them() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     let (long, mut crowd) = (["b,a"; 64].join(","), Vec::new());
-    for (origin, keys) in [(2, &long[..]), (3, "b,a,b,a")] {
-        worker.origin = origin;
+    for (client, keys) in [(2, &long[..]), (3, "b,a,b,a")] {
+        worker.client = client;
         worker.submit(Id::Incr, keys);
         crowd.extend(worker.sends(&[&format!("1 queued: {keys}")]));
     }
-    worker.origin = 1;
+    worker.client = 1;
     worker.submit(Id::Del, "b,a,a b,b a,f,d,b,a");
     worker.exchange(&["1: b"], &[OK]);
     worker.exchange(&["2: a"], &[OK]);

@@ -11,7 +11,7 @@ pub(super) const A: StoreId = StoreId(1);
 pub(super) const B: StoreId = StoreId(2);
 
 pub(super) fn tag(number: u64) -> Tag {
-    Tag { origin: 1, number }
+    Tag { client: 1, number }
 }
 
 /// Returns a router for one group that serves slots 0 and 1 and has replicas on stores 1, 2 and 3.
@@ -70,8 +70,8 @@ fn queued_commands_are_sent_in_one_batch() {
 fn only_single_reads_share_a_batch_while_the_group_uses_its_disk() {
     let mut router = with_limits(Limits { disk_batches_in_flight_max: 3, ..Limits::default() });
     let mut sizes = |uses_disk| {
-        for (number, origin) in (0..).zip([1, 2, 3, 3, 4, 4, 5, 5]) {
-            submit(&mut router, 0, 0, Tag { origin, number }, false);
+        for (number, client) in (0..).zip([1, 2, 3, 3, 4, 4, 5, 5]) {
+            submit(&mut router, 0, 0, Tag { client, number }, false);
         }
         let batches = router.collect(0, A);
         batches.iter().for_each(|batch| router.reply(0, BatchReply { uses_disk, ..ok(batch) }));
@@ -144,7 +144,7 @@ fn tracked_keys_are_reported_with_the_reply_of_their_command() {
             writer: 0,
             announced: false,
         };
-        router.submit(0, &command, Tag { origin: number, number });
+        router.submit(0, &command, Tag { client: number, number });
     }
     let batch = router.collect(0, A).remove(0);
     let mut all = Vec::new();
@@ -283,9 +283,9 @@ fn batches_are_bounded_in_bytes() {
 #[test]
 fn reads_do_not_wait_for_other_clients_writes() {
     let mut router = router();
-    submit(&mut router, 0, 0, Tag { origin: 1, number: 0 }, true);
-    submit(&mut router, 0, 0, Tag { origin: 2, number: 1 }, false);
-    submit(&mut router, 0, 0, Tag { origin: 1, number: 2 }, false);
+    submit(&mut router, 0, 0, Tag { client: 1, number: 0 }, true);
+    submit(&mut router, 0, 0, Tag { client: 2, number: 1 }, false);
+    submit(&mut router, 0, 0, Tag { client: 1, number: 2 }, false);
     let batches = router.collect(0, A);
     let shape: Vec<_> = batches.iter().map(|b| (b.seq, commands_in(b))).collect();
     assert_eq!(
@@ -657,7 +657,7 @@ fn timed_out_commands_do_not_count_towards_the_limits() {
     }
     for number in 4..8 {
         submit(&mut router, 0, 0, tag(number), true);
-        submit(&mut router, 0, 1, Tag { origin: 2, number }, false);
+        submit(&mut router, 0, 1, Tag { client: 2, number }, false);
     }
     sent_batches.extend(router.collect(0, A));
     assert!(router.is_congested(true));

@@ -30,8 +30,8 @@ fn the_runs_that_wait_for_a_bundle_form_the_next() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
     let first = worker.sends(&SHARES);
-    for origin in [2, 3] {
-        worker.origin = origin;
+    for client in [2, 3] {
+        worker.client = client;
         worker.submit(Id::Incr, PIPELINE);
         worker.sends(&[]);
     }
@@ -49,7 +49,7 @@ fn a_bundle_without_a_reply_holds_the_next_back_only_for_a_while() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&SHARES);
-    worker.origin = 2;
+    worker.client = 2;
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&[]);
     worker.now_ms = DEADLINE_MS / 2;
@@ -97,7 +97,7 @@ fn refuse(worker: &mut Worker, batch: &Batch, refusal: Refusal) {
 fn a_share_is_withdrawn_once_one_of_its_clients_has_got_unknown() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
-    worker.origin = 2;
+    worker.client = 2;
     worker.now_ms = DEADLINE_MS / 2;
     worker.submit(Id::Incr, PIPELINE);
     for share in worker.sends(&["1 share: b,f,b,f", "2 share: a,d,a,d"]) {
@@ -127,7 +127,7 @@ fn a_home_without_a_leader_gets_no_further_bundle() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
     let shares = worker.sends(&SHARES);
-    worker.origin = 2;
+    worker.client = 2;
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&[]);
     refuse(&mut worker, &shares[0], Refusal::NotLeader);
@@ -144,7 +144,7 @@ fn a_shared_maxmemory_limits_the_bundles_in_flight() {
     }
     worker.submit(Id::Incr, PIPELINE);
     let shares = worker.sends(&SHARES);
-    worker.origin = 2;
+    worker.client = 2;
     worker.now_ms = DEADLINE_MS / 2;
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&[]);
@@ -158,7 +158,7 @@ fn beside_bundles_a_short_pipeline_goes_to_wait_queues_only_one_by_one() {
     let mut worker = bundling(FORMAT, 4);
     worker.submit(Id::Incr, PIPELINE);
     worker.sends(&SHARES);
-    worker.origin = 2;
+    worker.client = 2;
     worker.submit(Id::Incr, "b,f,a");
     worker.exchange(&["1: b,f"], &[DEFERRED]);
     for batch in ["1 queued: b", "1 queued: f", "2: a"] {
