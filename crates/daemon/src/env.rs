@@ -13,6 +13,7 @@ use crate::{
     host::{OsEntropy, SystemClock, Tcp},
     http::{Part, Parts, Readiness, Site},
     local::LocalNodes,
+    memory::Quota,
     security::{Options, Security},
     tls::Role,
 };
@@ -27,6 +28,8 @@ pub struct Env {
     pub local: LocalNodes,
     /// The metrics and the readiness of the roles that run in this process.
     pub parts: Parts,
+    /// The memory of the queues and tables of these roles.
+    pub quota: Quota,
     /// The certificate and secret for gRPC connections; none until [`Env::secured`] sets them.
     pub security: Security,
     /// The number of threads that a proxy or a storage node may use under load.
@@ -44,6 +47,7 @@ impl Env {
             net: Arc::new(Tcp),
             local: LocalNodes::default(),
             parts: Parts::default(),
+            quota: Quota::default(),
             security: Security::default(),
             cores: crate::cores::usable(),
             is_simulated: false,

@@ -37,6 +37,7 @@ impl Skew {
 pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
     Env {
         parts: Default::default(),
+        quota: Default::default(),
         cores: 1,
         is_simulated: true,
         clock: Arc::new(SimClock { skew, last: AtomicU64::new(0) }),

@@ -2,8 +2,15 @@
 //!
 //! The shares are those of a process that runs all parts. An option that sets one share leaves the others as they are.
 
+mod purpose;
+mod quota;
+
 use std::{fs, path::Path, sync::LazyLock};
 
+pub use self::{
+    purpose::Purpose,
+    quota::{Debit, Holder, Quota},
+};
 use crate::cgroups;
 
 const MIB: usize = 1 << 20;
@@ -34,8 +41,10 @@ pub struct Budget {
     pub request: usize,
     /// The requests and replies that wait for all clients together.
     pub clients: usize,
-    /// The commands or replies that wait between a proxy and a storage node.
+    /// The commands that wait in one worker of a proxy for storage nodes.
     pub queue: usize,
+    /// The budget without its reserve.
+    spare: usize,
 }
 
 impl Budget {
@@ -60,7 +69,13 @@ impl Budget {
             request: spare / 7,
             clients: spare / 4,
             queue: spare / 8,
+            spare,
         }
+    }
+
+    /// Returns the share of all queues or tables with this purpose.
+    pub fn share(&self, purpose: Purpose) -> usize {
+        self.spare / purpose.divisor()
     }
 }
 
