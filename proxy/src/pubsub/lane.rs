@@ -101,6 +101,7 @@ impl<W> Item<W> {
             Action::Query(_, question) => event_item::Action::Question(question.clone()),
         };
         EventItem {
+            is_renewal: self.has_subscribers() && self.waiter.is_none(),
             id: self.id,
             group: group.0,
             attempt,

@@ -25,6 +25,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::memory::Quota;
 use parking_lot::Mutex;
 use proto::v1::{
     Event, EventChanged, EventMessage, EventQuestion, EventTold, Ordinal, Publication, event,
@@ -54,7 +55,6 @@ pub enum Announcement {
     Message(Ordinal, Box<Publication>),
 }
 
-#[derive(Default)]
 struct State {
     subscriptions: Subscriptions,
     streams: BTreeMap<u64, Arc<Outbox>>,
@@ -63,8 +63,8 @@ struct State {
 
 /// The pub/sub broker of a storage node: holds the subscriptions of all groups that the node leads, and
 /// delivers messages.
-#[derive(Default)]
 pub struct Hub {
+    quota: Quota,
     /// The subscriptions and streams. The lock is held briefly and never across an await.
     state: Mutex<State>,
     /// The messages that wait for earlier ones. This lock is taken before that of `state`.
@@ -76,12 +76,23 @@ pub struct Hub {
 }
 
 impl Hub {
+    pub fn new(quota: Quota) -> Self {
+        let subscriptions = Subscriptions::new(quota.clone());
+        Self {
+            state: Mutex::new(State { subscriptions, streams: BTreeMap::new(), last_stream: 0 }),
+            sequencer: Mutex::new(Sequencer::new(&quota)),
+            in_use: Notify::new(),
+            broadcasts: false.into(),
+            quota,
+        }
+    }
+
     /// Registers a new proxy stream. Returns its id and the queue of events to send on it.
     pub fn join(&self) -> (u64, Arc<Outbox>) {
         let mut state = self.state.lock();
         state.last_stream += 1;
         let number = state.last_stream;
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Arc::new(Outbox::new(&self.quota));
         state.streams.insert(number, outbox.clone());
         (number, outbox)
     }
@@ -91,6 +102,11 @@ impl Hub {
         state.streams.remove(&stream);
         state.subscriptions.drop_stream(stream);
         self.broadcasts.store(state.subscriptions.has_prefixes(), Relaxed);
+    }
+
+    /// Returns true if the group lacks this topic, and the memory for further ones.
+    pub fn lacks_memory_for(&self, group: GroupId, kind: Kind, name: &[u8]) -> bool {
+        self.state.lock().subscriptions.lacks_memory_for(group, kind, name)
     }
 
     /// Sets the number of clients on the proxy stream `stream` that subscribe to a topic. Zero unsubscribes
@@ -301,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_message_reaches_each_stream_once_and_counts_every_client() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let ((one, first), (two, second)) = (hub.join(), hub.join());
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 2).unwrap();
         hub.subscribe(one, GROUP, Kind::Pattern, b"n*", 1).unwrap();
@@ -315,7 +331,7 @@ mod tests {
 
     #[test]
     fn an_unsubscribed_stream_gets_nothing_and_is_not_counted() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let (one, first) = hub.join();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 0).unwrap();
@@ -328,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_group_that_is_led_elsewhere_is_closed() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let ((one, first), (_, second)) = (hub.join(), hub.join());
         hub.subscribe(one, GROUP, Kind::Shard, b"news", 1).unwrap();
         hub.close(GROUP);
@@ -339,7 +355,7 @@ mod tests {
 
     #[test]
     fn changes_are_sent_once_per_prefix() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let ((one, first), (two, second)) = (hub.join(), hub.join());
         assert!(!hub.broadcasts());
         hub.subscribe(one, GROUP, Kind::Prefix, b"a:", 1).unwrap();
@@ -373,7 +389,7 @@ mod tests {
 
     #[test]
     fn a_long_message_does_not_end_the_stream() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let (one, first) = hub.join();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         let long = Bytes::from(vec![b'x'; 100 << 20]);
@@ -387,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_is_not_read_is_closed() {
-        let hub = Hub::default();
+        let hub = Hub::new(Quota::default());
         let (one, first) = hub.join();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         let large = Bytes::from(vec![b'x'; 1 << 20]);

@@ -5,14 +5,15 @@ use std::{
     task::{Context, Poll},
 };
 
+use daemon::memory::{Holder, Purpose, Quota};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use proto::v1::{Event, EventReply, event};
 
 use super::memory_bytes;
 
-/// The maximum number of queued bytes, not counting the largest event. Above it the proxy is assumed not to
-/// read, and its stream is closed.
+/// The maximum number of queued bytes, not counting the largest event. The proxy of a full queue is assumed
+/// not to read, and its stream is closed.
 const OUTBOX_BYTES_MAX: usize = 64 << 20;
 /// The approximate size of one gRPC message on the event stream, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -27,20 +28,27 @@ struct Queue {
 }
 
 /// A bounded queue of pub/sub events for one proxy stream.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Outbox {
     /// The queued events. The lock is held only to push or pop.
     queue: Mutex<Queue>,
+    /// The memory of the queue without its largest event, which changes only under the lock.
+    memory: Holder,
     waker: AtomicWaker,
 }
 
 impl Outbox {
+    pub fn new(quota: &Quota) -> Self {
+        let memory = quota.holder(Purpose::Events, OUTBOX_BYTES_MAX);
+        Self { queue: Mutex::default(), memory, waker: AtomicWaker::new() }
+    }
+
     pub fn push(&self, event: event::Event) {
         let mut queue = self.queue.lock();
         if queue.overrun {
             return;
         }
-        if queue.bytes > OUTBOX_BYTES_MAX + queue.longest {
+        if self.memory.is_full() {
             *queue = Queue { overrun: true, ..Queue::default() };
         } else {
             let bytes = memory_bytes(&event);
@@ -48,6 +56,7 @@ impl Outbox {
             queue.longest = queue.longest.max(bytes);
             queue.events.push_back(Event { event: Some(event) });
         }
+        self.memory.set(queue.bytes.saturating_sub(queue.longest));
         drop(queue);
         self.waker.wake();
     }
@@ -77,6 +86,7 @@ impl Outbox {
         if queue.events.is_empty() {
             queue.longest = 0;
         }
+        self.memory.set(queue.bytes.saturating_sub(queue.longest));
         if events.is_empty() { Poll::Pending } else { Poll::Ready(Some(EventReply { events })) }
     }
 }

@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use daemon::memory::{Holder, Purpose, Quota};
 use proto::v1::{Ordinal, Publication};
 use tokio::time::Instant;
 use topology::GroupId;
@@ -15,7 +16,7 @@ use topology::GroupId;
 const GAP_WAIT: Duration = Duration::from_secs(2);
 /// The time for which a new leader holds messages back, so that proxies can subscribe there first.
 const OPENING_WAIT: Duration = Duration::from_millis(500);
-/// The most bytes of waiting messages. Beyond it, they are delivered without further waiting.
+/// The most bytes of waiting messages. Those that do not fit are delivered without further waiting.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The number of sequences from which the idle ones are forgotten. Each leadership begins new sequences.
 const SEQUENCES_MAX: usize = 4096;
@@ -26,13 +27,13 @@ const IDLE_AFTER: Duration = Duration::from_secs(60);
 pub type Deliver<'a> = dyn FnMut(GroupId, Ordinal, Publication) + 'a;
 
 /// The messages that wait for earlier ones, and the progress of each sequence.
-#[derive(Default)]
 pub struct Sequencer {
     /// The sequences, by the group of their channels and their id.
     sequences: BTreeMap<(GroupId, u64), Sequence>,
     /// The time until which each group's messages are held back.
     opens_at: BTreeMap<GroupId, Instant>,
-    waiting_bytes: usize,
+    /// The memory of the waiting messages.
+    memory: Holder,
 }
 
 struct Sequence {
@@ -45,13 +46,18 @@ struct Sequence {
 }
 
 impl Sequencer {
+    pub fn new(quota: &Quota) -> Self {
+        let memory = quota.holder(Purpose::Events, WAITING_BYTES_MAX);
+        Self { sequences: BTreeMap::new(), opens_at: BTreeMap::new(), memory }
+    }
+
     /// Notes that this node has begun to lead `group`.
     pub fn open(&mut self, group: GroupId, now: Instant) {
         self.opens_at.insert(group, now + OPENING_WAIT);
     }
 
     pub fn has_waiting(&self) -> bool {
-        self.waiting_bytes > 0
+        self.memory.bytes() > 0
     }
 
     /// Accepts a message for a channel of `group`, and delivers the messages that are next.
@@ -75,7 +81,7 @@ impl Sequencer {
         if sequence.waiting.is_empty() {
             sequence.moved_at = now;
         }
-        self.waiting_bytes += memory_bytes(&message);
+        self.memory.grow(memory_bytes(&message));
         sequence.waiting.insert(ordinal.number, message);
         self.advance(key, now, deliver);
     }
@@ -95,12 +101,12 @@ impl Sequencer {
         let skips_gaps = now - sequence.moved_at >= GAP_WAIT;
         while let Some(first) = sequence.waiting.first_entry() {
             let is_due = is_open && (skips_gaps || *first.key() - 1 == sequence.delivered);
-            if !is_due && self.waiting_bytes <= WAITING_BYTES_MAX {
+            if !is_due && self.memory.fits(0) {
                 return;
             }
             let (number, message) = first.remove_entry();
             (sequence.delivered, sequence.moved_at) = (number, now);
-            self.waiting_bytes -= memory_bytes(&message);
+            self.memory.shrink(memory_bytes(&message));
             deliver(group, Ordinal { sequence: id, number }, message);
         }
     }
@@ -137,7 +143,7 @@ mod tests {
 
     #[test]
     fn messages_are_delivered_once_and_in_order() {
-        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        let (sequencer, now) = (&mut Sequencer::new(&Quota::default()), Instant::now());
         assert_eq!(delivered(sequencer, 1, &[3, 1, 3, 0], 1, now), [1]);
         assert_eq!(delivered(sequencer, 2, &[1], 1, now), [1], "another leader's messages do not wait");
         assert_eq!(delivered(sequencer, 1, &[2, 1, 4], 1, now), [2, 3, 4]);
@@ -146,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_missing_message_is_skipped_after_a_while_and_dropped_if_it_comes() {
-        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        let (sequencer, now) = (&mut Sequencer::new(&Quota::default()), Instant::now());
         assert_eq!(delivered(sequencer, 1, &[1], 1, now), [1]);
         let later = now + IDLE_AFTER;
         assert!(delivered(sequencer, 1, &[3, 5], 1, later).is_empty(), "the wait begins with the gap");
@@ -156,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_waits_for_subscriptions_but_keeps_little() {
-        let (sequencer, now) = (&mut Sequencer::default(), Instant::now());
+        let (sequencer, now) = (&mut Sequencer::new(&Quota::default()), Instant::now());
         sequencer.open(GROUP, now);
         assert_eq!(delivered(sequencer, 1, &[1, 2], WAITING_BYTES_MAX / 2, now), [1]);
         assert_eq!(delivered(sequencer, 1, &[], 1, now + OPENING_WAIT), [2]);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 pub use proto::v1::TopicKind as Kind;
 use topology::GroupId;
 
@@ -15,6 +16,8 @@ const TOPICS_MAX: usize = 1 << 20;
 /// The maximum total size of one group's topic names, in bytes. The limit is per group, so a new leader has
 /// room for all topics that the previous leader had.
 const NAMES_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
+/// The estimated memory, in bytes, that a topic takes in addition to its name.
+const TOPIC_BYTES: usize = 300;
 
 /// The maximum number of bytes of topic names that one request matches against a pattern. Matching may be
 /// slow and blocks all other subscribers and publishers.
@@ -35,7 +38,7 @@ type Streams = BTreeMap<u64, u64>;
 
 /// The subscribed topics of one group. Names are copied, because a slice would keep the entire request in
 /// memory.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Group {
     channels: BTreeMap<Bytes, Streams>,
     patterns: BTreeMap<Bytes, Streams>,
@@ -43,9 +46,27 @@ struct Group {
     prefixes: BTreeMap<Bytes, Streams>,
     /// The total size of all topic names, in bytes.
     names_bytes: usize,
+    memory: Holder,
 }
 
 impl Group {
+    fn new(quota: &Quota) -> Self {
+        Self {
+            channels: BTreeMap::new(),
+            patterns: BTreeMap::new(),
+            shards: BTreeMap::new(),
+            prefixes: BTreeMap::new(),
+            names_bytes: 0,
+            memory: quota.holder(Purpose::Subscriptions, usize::MAX),
+        }
+    }
+
+    /// Records the size of all names, after topics were added or removed.
+    fn set_names_bytes(&mut self, bytes: usize) {
+        self.names_bytes = bytes;
+        self.memory.set(bytes + self.len() * TOPIC_BYTES);
+    }
+
     fn of_kind(&self, kind: Kind) -> &BTreeMap<Bytes, Streams> {
         match kind {
             Kind::Channel => &self.channels,
@@ -95,10 +116,20 @@ impl Recipients {
 /// The subscriptions of all groups that this node leads.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
+    quota: Quota,
     groups: BTreeMap<GroupId, Group>,
 }
 
 impl Subscriptions {
+    pub fn new(quota: Quota) -> Self {
+        Self { quota, groups: BTreeMap::new() }
+    }
+
+    /// Returns true if the group lacks this topic, and the memory for further ones.
+    pub fn lacks_memory_for(&self, group: GroupId, kind: Kind, name: &[u8]) -> bool {
+        self.groups.get(&group).is_some_and(|it| it.memory.is_full() && !it.of_kind(kind).contains_key(name))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
@@ -127,14 +158,14 @@ impl Subscriptions {
             self.unsubscribe(stream, number, kind, name);
             return Ok(());
         }
-        let group = self.groups.entry(number).or_default();
+        let group = self.groups.entry(number).or_insert_with(|| Group::new(&self.quota));
         let has_room = group.has_room(name);
         let topics = group.topics(kind);
         if let Some(streams) = topics.get_mut(name) {
             streams.insert(stream, subscribers);
         } else if has_room {
             topics.insert(Bytes::copy_from_slice(name), Streams::from([(stream, subscribers)]));
-            group.names_bytes += name.len();
+            group.set_names_bytes(group.names_bytes + name.len());
         } else {
             if group.len() == 0 {
                 self.groups.remove(&number);
@@ -151,7 +182,7 @@ impl Subscriptions {
             streams.remove(&stream);
             if streams.is_empty() {
                 topics.remove(name);
-                group.names_bytes -= name.len();
+                group.set_names_bytes(group.names_bytes - name.len());
             }
         }
         if group.len() == 0 {
@@ -245,14 +276,14 @@ impl Subscriptions {
                     !streams.is_empty()
                 });
             }
-            group.names_bytes -= freed;
+            group.set_names_bytes(group.names_bytes - freed);
             group.len() > 0
         });
     }
 
     /// Removes all subscriptions of a group and returns the ids of the streams that had any.
     pub fn drop_group(&mut self, group: GroupId) -> BTreeSet<u64> {
-        let mut group = self.groups.remove(&group).unwrap_or_default();
+        let Some(mut group) = self.groups.remove(&group) else { return BTreeSet::new() };
         let streams = group.all().into_iter().flat_map(|topics| topics.values()).flat_map(|s| s.keys());
         streams.copied().collect()
     }
@@ -348,5 +379,25 @@ mod tests {
         assert_eq!(subscriptions.subscribe(1, GroupId(5), Kind::Shard, b"c", 1), Err(Full));
         subscriptions.subscribe(1, GroupId(5), Kind::Channel, &name(b'c'), 0).unwrap();
         subscriptions.subscribe(1, GroupId(5), Kind::Shard, b"c", 1).unwrap();
+    }
+
+    #[test]
+    fn the_topics_of_all_groups_have_one_share() {
+        let quota = Quota::of(&daemon::memory::Budget::of(0));
+        let mut subscriptions = Subscriptions::new(quota.clone());
+        let mut fill = |group| {
+            let names = (0u32..).map(u32::to_le_bytes);
+            let subscribes = |name: &[u8; 4]| {
+                !subscriptions.lacks_memory_for(group, Kind::Channel, name)
+                    && subscriptions.subscribe(1, group, Kind::Channel, name, 1).is_ok()
+            };
+            names.take_while(subscribes).count()
+        };
+        let [first, second] = [5, 6].map(|group| fill(GroupId(group)));
+        assert_eq!(first, quota.bytes_max(Purpose::Subscriptions).div_ceil(4 + TOPIC_BYTES));
+        assert_eq!(second, first.div_ceil(4));
+        assert!(!subscriptions.lacks_memory_for(GroupId(5), Kind::Channel, &[0; 4]), "the topic is known");
+        subscriptions.drop_stream(1);
+        assert_eq!(quota.bytes(Purpose::Subscriptions), 0);
     }
 }

@@ -76,7 +76,12 @@ impl Listeners {
             unused_meta_dirs: env.local.unused_meta_dirs.clone(),
             rewriting: Default::default(),
         });
-        let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
+        let local = LocalService {
+            replicas: state.replicas.clone(),
+            cluster,
+            quota: env.quota.clone(),
+            stopped: end.clone(),
+        };
         let local = env.local.add(&advertise, Arc::new(local));
         let server = tokio::spawn(serve(
             env.clone(),
@@ -116,7 +121,7 @@ async fn serve(
     let router = router
         .add_service(daemon::diagnostics::service(&env))
         .add_service(
-            DataServer::new(DataService::new(replicas.clone(), cluster.clone()))
+            DataServer::new(DataService::new(replicas.clone(), cluster.clone(), env.quota.clone()))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )

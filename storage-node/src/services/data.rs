@@ -10,6 +10,7 @@ use std::{
 use daemon::{
     grpc,
     local::{DataStream, LocalData},
+    memory::Quota,
 };
 
 use proto::{
@@ -31,11 +32,12 @@ use crate::{
 pub struct DataService {
     replicas: Replicas,
     cluster: OwnCluster,
+    quota: Quota,
 }
 
 impl DataService {
-    pub fn new(replicas: Replicas, cluster: OwnCluster) -> Self {
-        Self { replicas, cluster }
+    pub fn new(replicas: Replicas, cluster: OwnCluster, quota: Quota) -> Self {
+        Self { replicas, cluster, quota }
     }
 }
 
@@ -48,7 +50,7 @@ impl Data for DataService {
         request: Request<Streaming<DataRequest>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
         let caller = self.cluster.admit(&request)?;
-        let handler = DataHandler::new(&self.replicas, Thread::Node);
+        let handler = DataHandler::new(&self.replicas, &self.quota, Thread::Node);
         Ok(Response::new(Duplex::new(caller, request.into_inner(), handler)))
     }
 }
@@ -57,6 +59,7 @@ impl Data for DataService {
 pub struct LocalService {
     pub replicas: Replicas,
     pub cluster: OwnCluster,
+    pub quota: Quota,
     /// Cancelled when the node stops.
     pub stopped: CancellationToken,
 }
@@ -65,7 +68,7 @@ impl LocalData for LocalService {
     fn open(&self, caller: &Request<()>) -> Result<Box<dyn DataStream>, Status> {
         let caller = self.cluster.admit(caller)?;
         let stopped = Box::pin(self.stopped.clone().cancelled_owned());
-        let handler = DataHandler::new(&self.replicas, Thread::Proxy);
+        let handler = DataHandler::new(&self.replicas, &self.quota, Thread::Proxy);
         Ok(Box::new(LocalStream { caller, handler, stopped }))
     }
 }
@@ -98,8 +101,9 @@ pub struct DataHandler {
 }
 
 impl DataHandler {
-    fn new(replicas: &Replicas, thread: Thread) -> Self {
-        Self { replicas: replicas.clone(), queue: Arc::default(), thread, joiner: Joiner::default() }
+    fn new(replicas: &Replicas, quota: &Quota, thread: Thread) -> Self {
+        let queue = Arc::new(ReplyQueue::new(quota));
+        Self { replicas: replicas.clone(), queue, thread, joiner: Joiner::default() }
     }
 
     fn submit(&self, batches: Vec<Batch>) {
@@ -155,7 +159,7 @@ mod tests {
         let env = Env::real();
         let listener = env.net.bind("127.0.0.1:0").await.expect("bound");
         let addr = listener.local_addr().expect("address").to_string();
-        let service = DataService::new(Replicas::default(), OwnCluster::of("b"));
+        let service = DataService::new(Replicas::default(), OwnCluster::of("b"), env.quota.clone());
         let router = grpc::server().add_service(DataServer::new(service));
         tokio::spawn(grpc::serve(listener, router, std::future::pending()));
         let open = async |own: &str| {

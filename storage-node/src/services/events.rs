@@ -134,6 +134,12 @@ impl EventsHandler {
         let replica = self.check_accept(&item).inspect_err(|_| _ = self.refused.insert(group, attempt))?;
         let kind = item.kind();
         match item.action {
+            // The clients of a renewed subscription could not be told of a refusal.
+            Some(Action::Subscribers(1..))
+                if !item.is_renewal && self.hub.lacks_memory_for(GroupId(group), kind, &item.name) =>
+            {
+                Err(Refusal::Overloaded.into())
+            }
             Some(Action::Subscribers(count)) => {
                 let subscribed = self.hub.subscribe(self.number, GroupId(group), kind, &item.name, count);
                 subscribed.map(|()| Accepted::default()).map_err(|_full| Refusal::Overloaded.into())

@@ -48,7 +48,7 @@ impl Evaluator {
     }
 
     /// Lets a further attempt or the withdrawal of a booked share wait for the share's reply.
-    pub(super) fn attach_to_booking(&mut self, incoming: Incoming) {
+    pub(super) fn attach_to_booking(&mut self, mut incoming: Incoming) {
         if !self.has_joined() {
             // The next pass joins, which takes one commit.
             self.pending.loans().set_due(true);
@@ -56,6 +56,7 @@ impl Evaluator {
         }
         match self.pending.loans().lender().bookings.of_session(incoming.batch.session) {
             Some(booked) if booked.seq == incoming.batch.seq => {
+                incoming.charge(&self.shared.wait_queue_memory);
                 self.table.put(Wait::Verdict, incoming.batch.session, incoming);
             }
             _ => incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0),
@@ -85,6 +86,7 @@ impl Evaluator {
         self.shared.node.commit_delay.arrived(incoming.batch.follows.len() as u64, now);
         let (loans, effects) = self.pending.loans_and_effects();
         loans.book(incoming.batch.clone(), selection, effects, (self.time.now_ms(), now));
+        incoming.charge(&self.shared.wait_queue_memory);
         self.table.put(Wait::Verdict, incoming.batch.session, incoming);
     }
 
@@ -103,6 +105,7 @@ impl Evaluator {
         bytes > 0
             && self.allows_bundles()
             && memory_bytes >= booked_bytes as u64
+            && self.shared.wait_queue_memory.fits(bytes)
             && needed < self.shared.node.disk_space.bytes().min(self.executor.room.bytes)
             && self.pending.loans().lender().bookings.can_add(bundle)
             && !self.pending.loans().is_whole_group_wanted(Instant::now())

@@ -13,7 +13,6 @@ use super::Evaluator;
 use crate::group::{
     EntrySeq,
     move_record::MoveRecord,
-    observers::Watches,
     queues::{LoadAnswer, LoadRequest, LoadTarget, OpenLoans},
     slot_states::{self, SlotStates},
     view::{Cause, Rejection},
@@ -51,7 +50,7 @@ impl Evaluator {
         let is_news = self.executor.slot_states.all_serve() != all_served;
         if is_news && all_served {
             // Loaded keys notify nobody, so any key may change.
-            self.observers.watches = Watches::new(self.shared.node.entropy.next_u64());
+            self.observers.watches.forget(self.shared.node.entropy.next_u64());
             self.invalidate_everything();
         }
         let is_news = is_news || self.move_stage != moved;
@@ -156,7 +155,7 @@ impl Evaluator {
         }
         if !slots.is_subset(&before) {
             // A token from an earlier time with these slots has missed their changes since.
-            self.observers.watches = Watches::new(shared.node.entropy.next_u64());
+            self.observers.watches.forget(shared.node.entropy.next_u64());
         }
         if slots != before {
             self.pending.read_stamps().note_all();

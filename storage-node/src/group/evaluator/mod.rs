@@ -157,7 +157,7 @@ impl Evaluator {
             loan_messages: LoanMessages::default(),
             script_notices: ScriptNotices::default(),
             move_stage: Default::default(),
-            observers: Observers::new(shared.node.entropy.next_u64()),
+            observers: Observers::new(shared.node.entropy.next_u64(), &shared.node.quota),
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
             conversion: Conversion::default(),

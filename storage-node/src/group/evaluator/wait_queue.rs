@@ -122,12 +122,18 @@ impl Evaluator {
     }
 
     /// Puts a batch into the wait queue, or back after its attempt has missed keys.
-    pub(super) fn enter_wait_queue(&mut self, incoming: Incoming) {
+    pub(super) fn enter_wait_queue(&mut self, mut incoming: Incoming) {
         // As with a blocked batch, the sequence number is used up only by the execution.
         self.session_seqs.remove(incoming.batch.session);
         let loans = self.pending.loans();
         let is_fresh = incoming.mode.rules().is_fresh;
-        if is_fresh && loans.wait_queue().is_full() {
+        let memory = &self.shared.wait_queue_memory;
+        if is_fresh && self.table.get(Wait::Keys, incoming.batch.session).is_some() {
+            // A resent batch takes the place of its first attempt, and so needs no further room.
+            incoming.charge(memory);
+        } else if is_fresh
+            && (loans.wait_queue().is_full() || !incoming.try_charge(memory, |reserves| &reserves.wait_queue))
+        {
             loans.forget_misses();
             return incoming.refuse(Refusal::Overloaded, 0, 0);
         }

@@ -17,9 +17,8 @@ use super::{
 };
 use crate::group::execution::is_script;
 
-/// The most runs in the wait queue, and the most bytes of their commands.
+/// The most runs in the wait queue. Their batches count in the quota.
 const RUNS_MAX: usize = 100_000;
-const BYTES_MAX: usize = 256 << 20;
 
 /// The facts about a batch that its run needs.
 pub struct Queued {
@@ -58,13 +57,6 @@ impl Work {
             Self::Wake(head) => Identity::Wake(head.clone()),
         }
     }
-
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Batch(batch) => batch.commands.len(),
-            Self::Wake(head) => head.len(),
-        }
-    }
 }
 
 /// One run in the wait queue.
@@ -72,7 +64,6 @@ pub struct Run {
     /// The work; `None` while it is being executed.
     pub work: Option<Work>,
     identity: Identity,
-    bytes: usize,
     claims: BTreeSet<Bytes>,
     /// The claims that the run has dropped, while it stands aside.
     dropped: Option<BTreeSet<Bytes>>,
@@ -180,7 +171,6 @@ pub struct WaitQueue {
     /// The tickets of the runs that claim each key. No set is empty.
     claims: BTreeMap<Bytes, BTreeSet<Ticket>>,
     pub(super) changed: Changed,
-    bytes: usize,
 }
 
 impl WaitQueue {
@@ -193,18 +183,16 @@ impl WaitQueue {
     }
 
     pub fn is_full(&self) -> bool {
-        self.runs.len() >= RUNS_MAX || self.bytes >= BYTES_MAX
+        self.runs.len() >= RUNS_MAX
     }
 
     /// Adds work under the `new` ticket, unless the same work has a run, which then keeps its place. Returns the run's ticket.
     pub fn add(&mut self, work: Work, new: Ticket, now: Instant) -> Ticket {
         let identity = work.identity();
-        let bytes = work.bytes();
         let ticket = *self.by_identity.entry(identity.clone()).or_insert(new);
         let run = self.runs.entry(ticket).or_insert_with(|| Run {
             work: None,
             identity,
-            bytes: 0,
             claims: BTreeSet::new(),
             dropped: None,
             missing: Bytes::new(),
@@ -223,7 +211,6 @@ impl WaitQueue {
             is_wide: false,
             kept_time: None,
         });
-        self.bytes = self.bytes + bytes - std::mem::replace(&mut run.bytes, bytes);
         run.work = Some(work);
         ticket
     }
@@ -257,7 +244,6 @@ impl WaitQueue {
         self.drop_claims(ticket, |_| true);
         let run = self.runs.remove(&ticket)?;
         self.by_identity.remove(&run.identity);
-        self.bytes -= run.bytes;
         run.work
     }
 

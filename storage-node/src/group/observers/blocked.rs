@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 use proto::v1::Refusal;
 
 use crate::group::{
@@ -67,8 +68,9 @@ struct Queue {
 }
 
 /// All blocked commands of a group, indexed by key and by session.
-#[derive(Default)]
 pub struct Blocked {
+    /// The memory of the batches.
+    memory: Holder,
     next_position: Position,
     waiting: BTreeMap<Position, BlockedCommand>,
     by_head: HashMap<Bytes, Queue>,
@@ -79,6 +81,18 @@ pub struct Blocked {
 }
 
 impl Blocked {
+    pub fn new(quota: &Quota) -> Self {
+        Self {
+            memory: quota.holder(Purpose::Blocked, usize::MAX),
+            next_position: 0,
+            waiting: BTreeMap::new(),
+            by_head: HashMap::new(),
+            by_session: HashMap::new(),
+            by_claim_ms: BTreeSet::new(),
+            next_check: 0,
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -89,16 +103,18 @@ impl Blocked {
     }
 
     /// Lets a batch wait. A batch that is resent keeps its position.
-    pub fn add(&mut self, incoming: Incoming, reason: Reason, table: &mut Table) {
+    pub fn add(&mut self, mut incoming: Incoming, reason: Reason, table: &mut Table) {
         let (heads, claim_ms) = match reason {
             Reason::Key(heads) => (heads, None),
             Reason::Claim(heads, at_ms) => (heads, Some(at_ms)),
         };
         let session = incoming.batch.session;
+        let is_full = self.waiting.len() >= BLOCKED_MAX || self.memory.is_full();
+        incoming.charge(&self.memory);
         if self.has_session(session) {
             return table.put(Wait::Write, session, incoming);
         }
-        if self.waiting.len() >= BLOCKED_MAX {
+        if is_full {
             return incoming.refuse(Refusal::Overloaded, 0, 0);
         }
         let position = self.next_position;
@@ -211,8 +227,11 @@ impl Blocked {
     /// Refuses all blocked commands, so that their proxies send them again.
     pub fn refuse_all(&mut self, table: &mut Table) {
         table.refuse(&[Wait::Write], 0, 0);
-        // An execution may be serving commands by their positions.
-        *self = Self { next_position: self.next_position, ..Self::default() };
+        // An execution may be serving commands by their positions, so `next_position` stays.
+        self.waiting = BTreeMap::new();
+        self.by_head = HashMap::new();
+        self.by_session = HashMap::new();
+        self.by_claim_ms = BTreeSet::new();
     }
 
     /// Removes blocked commands whose stream is closed, checking a limited number in each call.
@@ -246,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_resent_command_keeps_its_position() {
-        let mut blocked = Blocked::default();
+        let mut blocked = Blocked::new(&Quota::default());
         let table = &mut Table::default();
         blocked.add(incoming(1, 10), heads(&["a", "b"]), table);
         blocked.add(incoming(2, 20), heads(&["a"]), table);
@@ -266,7 +285,7 @@ mod tests {
 
     #[test]
     fn commands_of_closed_streams_are_removed() {
-        let mut blocked = Blocked::default();
+        let mut blocked = Blocked::new(&Quota::default());
         let table = &mut Table::default();
         let (gone, here) = (incoming(1, 1), incoming(2, 2));
         let sink = gone.sink.clone();
@@ -285,7 +304,7 @@ mod tests {
 
     #[test]
     fn refused_commands_are_removed() {
-        let mut blocked = Blocked::default();
+        let mut blocked = Blocked::new(&Quota::default());
         let table = &mut Table::default();
         blocked.add(incoming(1, 1), heads(&["a"]), table);
         blocked.add(incoming(2, 2), heads(&["b"]), table);
@@ -293,5 +312,23 @@ mod tests {
         assert_eq!(blocked.len(), 1);
         blocked.refuse_all(table);
         assert!(blocked.is_empty() && table.all(&Wait::ALL).next().is_none());
+    }
+
+    #[test]
+    fn a_full_table_takes_only_resent_commands() {
+        let quota = Quota::of(&daemon::memory::Budget::of(512 << 20));
+        let mut blocked = Blocked::new(&quota);
+        let table = &mut Table::default();
+        let commands = Bytes::from(vec![0; quota.bytes_max(Purpose::Blocked)]);
+        let refusals = [1, 2, 1].map(|session| {
+            let mut incoming = incoming(session, 1);
+            incoming.batch.commands = commands.clone();
+            let sink = incoming.sink.clone();
+            blocked.add(incoming, heads(&["a"]), table);
+            sink.take().len()
+        });
+        assert_eq!(refusals, [0, 1, 0]);
+        blocked.refuse_all(table);
+        assert_eq!(quota.bytes(Purpose::Blocked), 0);
     }
 }

@@ -11,6 +11,7 @@ mod watches;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use daemon::memory::Quota;
 use topology::GroupId;
 
 pub use self::{
@@ -66,11 +67,11 @@ pub struct Observers {
 
 impl Observers {
     /// Creates empty tables. `generation` is passed to [`Watches::new`].
-    pub fn new(generation: u64) -> Self {
+    pub fn new(generation: u64, quota: &Quota) -> Self {
         Self {
-            watches: Watches::new(generation),
-            blocked: Blocked::default(),
-            tracking: Tracking::default(),
+            watches: Watches::new(generation, quota),
+            blocked: Blocked::new(quota),
+            tracking: Tracking::new(quota),
             awaited: Awaited::default(),
             ticks_without_lease: 0,
         }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 use datatypes::{database, key};
 use smallvec::SmallVec;
 use topology::{GroupId, namespace::name_of};
@@ -20,7 +21,7 @@ use topology::{GroupId, namespace::name_of};
 use super::{Changes, Notifications};
 use crate::group::queues::ReplyQueue;
 
-/// The most bytes of tracked keys per group. Beyond that, keys are evicted to make space for new ones.
+/// The most bytes of tracked keys per group. A full table evicts keys to make space for new ones.
 const BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// The estimated memory, in bytes, that a tracked key takes in addition to its name and its streams.
 const KEY_OVERHEAD_BYTES: usize = 96;
@@ -35,15 +36,19 @@ pub struct Invalidation {
 }
 
 /// The table of tracked keys, with the streams through which each was read.
-#[derive(Default)]
 pub struct Tracking {
     keys: BTreeMap<Bytes, Streams>,
-    bytes: usize,
+    memory: Holder,
     /// The key that was evicted last. Eviction continues after it in key order.
     evicted: Bytes,
 }
 
 impl Tracking {
+    pub fn new(quota: &Quota) -> Self {
+        let memory = quota.holder(Purpose::TrackedKeys, BYTES_MAX);
+        Self { keys: BTreeMap::new(), memory, evicted: Bytes::new() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -56,12 +61,13 @@ impl Tracking {
                 let before = streams.len();
                 streams.retain(|known| !known.is_closed());
                 streams.push(stream.clone());
-                self.bytes = self.bytes + weight(key, streams.len()) - weight(key, before);
+                self.memory.grow(weight(key, streams.len()));
+                self.memory.shrink(weight(key, before));
             }
             return;
         }
-        self.bytes += weight(key, 1);
-        while self.bytes > BYTES_MAX && self.evict(invalidations) {}
+        while !self.memory.fits(weight(key, 1)) && self.evict(invalidations) {}
+        self.memory.grow(weight(key, 1));
         self.keys.insert(Bytes::copy_from_slice(key), Streams::from_iter([stream.clone()]));
     }
 
@@ -78,7 +84,7 @@ impl Tracking {
     /// Removes a changed key from the table and creates an invalidation for each stream that has read it.
     pub fn changed(&mut self, key: &Bytes, writer: u64, invalidations: &mut Vec<Invalidation>) {
         let Some(streams) = self.keys.remove(key) else { return };
-        self.bytes -= weight(key, streams.len());
+        self.memory.shrink(weight(key, streams.len()));
         invalidations.extend(
             streams.into_iter().map(|stream| Invalidation { stream, key: Some((key.clone(), writer)) }),
         );
@@ -110,7 +116,8 @@ impl Tracking {
 
     /// Clears the table and creates an invalidation of all keys for each stream in it.
     pub fn invalidate_all(&mut self, invalidations: &mut Vec<Invalidation>) {
-        let streams = distinct(std::mem::take(self).keys.into_values().flatten());
+        self.memory.set(0);
+        let streams = distinct(std::mem::take(&mut self.keys).into_values().flatten());
         invalidations.extend(streams.into_iter().map(|stream| Invalidation { stream, key: None }));
     }
 }
@@ -174,7 +181,7 @@ mod tests {
 
     #[test]
     fn each_stream_gets_one_invalidation_for_a_key_it_read() {
-        let (mut tracking, mut notifications) = (Tracking::default(), Notifications::default());
+        let (mut tracking, mut notifications) = (Tracking::new(&Quota::default()), Notifications::default());
         let (one, two) = (Arc::<ReplyQueue>::default(), Arc::<ReplyQueue>::default());
         for stream in [&one, &one, &two] {
             tracking.track(b"a", stream, &mut notifications.invalidations);
@@ -190,24 +197,24 @@ mod tests {
 
     #[test]
     fn a_flush_invalidates_all_keys_at_once() {
-        let (mut tracking, mut notifications) = (Tracking::default(), Notifications::default());
+        let (mut tracking, mut notifications) = (Tracking::new(&Quota::default()), Notifications::default());
         let stream = Arc::<ReplyQueue>::default();
         tracking.track(b"a", &stream, &mut notifications.invalidations);
         tracking.track(b"b", &stream, &mut notifications.invalidations);
         tracking.invalidate(&Changes { flushed: true, ..Changes::default() }, 0, true, &mut notifications);
-        assert!(tracking.is_empty() && tracking.bytes == 0 && notifications.changed.flushed);
+        assert!(tracking.is_empty() && tracking.memory.bytes() == 0 && notifications.changed.flushed);
         send_invalidations(GroupId(5), notifications.invalidations);
         assert_eq!(stream.take_changes().iter().filter(|changed| changed.everything).count(), 1);
     }
 
     #[test]
     fn memory_is_bounded_and_evicted_keys_are_invalidated() {
-        let (mut tracking, mut invalidations) = (Tracking::default(), Vec::new());
+        let (mut tracking, mut invalidations) = (Tracking::new(&Quota::default()), Vec::new());
         let stream = Arc::<ReplyQueue>::default();
         let name = |n: u32| [&n.to_be_bytes()[..], &[b'x'; 1 << 14]].concat();
         for n in 0..100 {
             tracking.track(&name(n), &stream, &mut invalidations);
-            assert!(tracking.bytes <= BYTES_MAX);
+            assert!(tracking.memory.bytes() <= BYTES_MAX);
         }
         let left = tracking.keys.len();
         assert_eq!(invalidations.len() + left, 100);

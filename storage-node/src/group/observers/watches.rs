@@ -8,8 +8,9 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 
-/// The most bytes that watched keys may take. Beyond that, all watches are forgotten.
+/// The most bytes of one group's watched keys. Once the table is full, all watches are forgotten.
 const BYTES_MAX: usize = 16 << 20;
 /// The estimated memory, in bytes, that a watch takes in addition to its key.
 const KEY_BYTES: usize = 100;
@@ -30,13 +31,21 @@ pub struct Watches {
     generation: u64,
     changes: u64,
     keys: HashMap<Bytes, Watched>,
-    bytes: usize,
+    memory: Holder,
 }
 
 impl Watches {
     /// Creates an empty table. `generation` must differ from that of every other table of the group.
-    pub fn new(generation: u64) -> Self {
-        Self { generation, changes: 0, keys: HashMap::new(), bytes: 0 }
+    pub fn new(generation: u64, quota: &Quota) -> Self {
+        let memory = quota.holder(Purpose::WatchedKeys, BYTES_MAX);
+        Self { generation, changes: 0, keys: HashMap::new(), memory }
+    }
+
+    /// Forgets all watches. `generation` must be new, as in [`Self::new`].
+    pub fn forget(&mut self, generation: u64) {
+        self.generation = generation;
+        self.keys = HashMap::new();
+        self.memory.set(0);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -45,13 +54,13 @@ impl Watches {
 
     /// Starts watching a key and returns the token for its current version.
     pub fn watch(&mut self, head: Bytes, exists: bool) -> [u8; 16] {
-        if self.bytes >= BYTES_MAX {
-            *self = Self { changes: self.changes, ..Self::new(self.generation.wrapping_add(1)) };
+        if self.memory.is_full() {
+            self.forget(self.generation.wrapping_add(1));
         }
         let changes = self.changes;
         let bytes = KEY_BYTES + head.len();
         let watched = self.keys.entry(head).or_insert_with(|| {
-            self.bytes += bytes;
+            self.memory.grow(bytes);
             Watched { version: changes, existed: exists }
         });
         // An expired key that is not deleted yet can exist for one watcher and be missing for the next.
@@ -116,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_change_invalidates_every_token_of_its_key() {
-        let mut watches = Watches::new(7);
+        let mut watches = Watches::new(7, &Quota::default());
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let (first, other) = (watches.watch(a.clone(), true), watches.watch(b, true));
         assert!(watches.is_current(b"a", &first, true));
@@ -129,7 +138,7 @@ mod tests {
 
     #[test]
     fn expiry_of_a_key_that_was_missing_keeps_its_token() {
-        let mut watches = Watches::new(7);
+        let mut watches = Watches::new(7, &Quota::default());
         let token = watches.watch(Bytes::from_static(b"a"), false);
         watches.expired(b"a");
         assert!(watches.is_current(b"a", &token, false));
@@ -141,7 +150,7 @@ mod tests {
 
     #[test]
     fn existence_before_the_last_change_is_ignored() {
-        let mut watches = Watches::new(7);
+        let mut watches = Watches::new(7, &Quota::default());
         let a = Bytes::from_static(b"a");
         let first = watches.watch(a.clone(), true);
         watches.changed(b"a");
@@ -158,23 +167,23 @@ mod tests {
 
     #[test]
     fn too_many_keys_invalidate_all_tokens() {
-        let mut watches = Watches::new(7);
+        let mut watches = Watches::new(7, &Quota::default());
         let token = watches.watch(Bytes::from_static(b"a"), true);
         for key in 0..BYTES_MAX / KEY_BYTES {
             watches.watch(Bytes::from(key.to_le_bytes().to_vec()), true);
         }
         assert!(!watches.is_current(b"a", &token, true));
-        assert!(watches.bytes < BYTES_MAX / 2);
+        assert!(watches.memory.bytes() < BYTES_MAX / 2);
         for key in 0..40_u8 {
             watches.watch(Bytes::from(vec![key; 1 << 20]), true);
         }
-        assert!(watches.bytes <= BYTES_MAX + (1 << 20));
+        assert!(watches.memory.bytes() <= BYTES_MAX + (1 << 20));
     }
 
     #[test]
     fn tokens_of_another_leadership_are_invalid() {
-        let token = Watches::new(1).watch(Bytes::from_static(b"a"), true);
-        let mut watches = Watches::new(2);
+        let token = Watches::new(1, &Quota::default()).watch(Bytes::from_static(b"a"), true);
+        let mut watches = Watches::new(2, &Quota::default());
         watches.watch(Bytes::from_static(b"a"), true);
         assert!(!watches.is_current(b"a", &token, true));
         assert!(!watches.is_current(b"z", &token, true));

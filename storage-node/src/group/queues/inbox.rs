@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use commands::{Id, wire};
+use daemon::memory::{Debit, Holder, Purpose, Quota};
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::sync::Notify;
 
-use super::{Mode, ReplyQueue, Stopwatch};
+use super::{Mode, ReplyQueue, Stopwatch, replies::Reserves};
 use crate::group::EntrySeq;
 
-/// The bytes of commands that may wait for one evaluator. Further batches are refused as overload.
-const INBOX_BYTES_MAX: usize = 256 << 20;
+/// The most bytes of one group's batches in its inbox and on their way to execution. Further ones are refused as overload.
+const BYTES_MAX: usize = 512 << 20;
+/// The most bytes of an urgent batch that a full inbox takes.
+const URGENT_BYTES_MAX: usize = 1 << 10;
 
 /// A batch from a proxy, with the queue that its reply goes to.
 pub struct Incoming {
@@ -28,6 +31,8 @@ pub struct Incoming {
     /// The hashes of the reads that other threads have made for the batch.
     pub fetched: HashSet<u64>,
     pub stopwatch: Stopwatch,
+    /// The batch's memory in the quota; `None` before the batch is queued.
+    pub debit: Option<Debit>,
 }
 
 impl Incoming {
@@ -41,7 +46,28 @@ impl Incoming {
             ahead: Vec::new(),
             fetched: HashSet::default(),
             stopwatch: Stopwatch::start(),
+            debit: None,
         }
+    }
+
+    /// Counts the batch's memory for `holder`, and no longer for an earlier one.
+    pub fn charge(&mut self, holder: &Holder) {
+        self.debit = Some(holder.charge(size_of::<Self>() + self.batch.commands.len()));
+    }
+
+    /// Counts the batch for its `group`, or if that is full for a `reserve` of its stream. Returns false if both are full.
+    pub fn try_charge(&mut self, group: &Holder, reserve: fn(&Reserves) -> &Holder) -> bool {
+        if !group.is_full() {
+            self.charge(group);
+            return true;
+        }
+        let sink = self.sink.clone();
+        let reserve = reserve(&sink.reserves);
+        let has_room = !reserve.is_full();
+        if has_room {
+            self.charge(reserve);
+        }
+        has_room
     }
 
     /// Returns the reply of the command at this index, if it was executed ahead of the batch.
@@ -73,9 +99,10 @@ pub fn refused(id: u64, refusal: Refusal, leader_hint: u64, topology_version: u6
 
 /// The queue of batches that wait for an evaluator. The mutex is held for a push or a swap, never across an
 /// await.
-#[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
+    /// The memory of the queued batches, and of those that have left the queue and are not executed yet.
+    memory: Holder,
     ready: Notify,
 }
 
@@ -83,8 +110,6 @@ pub struct Inbox {
 #[derive(Default)]
 struct Queue {
     batches: Vec<Incoming>,
-    /// The total bytes of the queued batches' commands.
-    bytes: usize,
     /// The number of batches at the front of the queue that are known not to be urgent.
     checked: usize,
     /// True once the evaluator has ended.
@@ -92,18 +117,29 @@ struct Queue {
 }
 
 impl Inbox {
+    pub fn new(quota: &Quota) -> Self {
+        Self {
+            queue: Mutex::default(),
+            memory: quota.holder(Purpose::Batches, BYTES_MAX),
+            ready: Notify::new(),
+        }
+    }
+
     /// Queues a batch, or refuses it if the queue is full or closed.
-    pub fn push(&self, incoming: Incoming) {
+    pub fn push(&self, mut incoming: Incoming) {
         let mut queue = self.queue.lock();
         if queue.is_closed {
             drop(queue);
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
-        if queue.bytes > INBOX_BYTES_MAX {
-            drop(queue);
-            return incoming.refuse(Refusal::Overloaded, 0, 0);
+        if !incoming.try_charge(&self.memory, |reserves| &reserves.inbox) {
+            // The batches behind an endless script must not keep out the one that kills it.
+            if !incoming.is_urgent() || incoming.batch.commands.len() > URGENT_BYTES_MAX {
+                drop(queue);
+                return incoming.refuse(Refusal::Overloaded, 0, 0);
+            }
+            incoming.charge(&self.memory);
         }
-        queue.bytes += incoming.batch.commands.len();
         queue.batches.push(incoming);
         let first = queue.batches.len() == 1;
         drop(queue);
@@ -136,9 +172,8 @@ impl Inbox {
 
     /// Removes and returns the batches that must not wait behind a running script.
     pub fn take_urgent(&self) -> Vec<Incoming> {
-        let Queue { batches, bytes, checked, .. } = &mut *self.queue.lock();
+        let Queue { batches, checked, .. } = &mut *self.queue.lock();
         let urgent: Vec<_> = batches.extract_if(*checked.., |incoming| incoming.is_urgent()).collect();
-        *bytes -= urgent.iter().map(|incoming| incoming.batch.commands.len()).sum::<usize>();
         *checked = batches.len();
         urgent
     }
@@ -153,5 +188,45 @@ impl Inbox {
 pub fn add_sink(sinks: &mut Vec<Arc<ReplyQueue>>, sink: &Arc<ReplyQueue>) {
     if !sinks.iter().any(|known| Arc::ptr_eq(known, sink)) {
         sinks.push(sink.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use daemon::memory::Budget;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Pushes a batch with these commands, and returns true if the inbox has taken it.
+    fn takes(inbox: &Inbox, sink: &Arc<ReplyQueue>, commands: &bytes::Bytes) -> bool {
+        inbox.push(Incoming::new(Batch { commands: commands.clone(), ..Batch::default() }, sink.clone()));
+        sink.take().iter().inspect(|reply| assert_eq!(reply.refusal(), Refusal::Overloaded)).count() == 0
+    }
+
+    fn fill(inbox: &Inbox, sink: &Arc<ReplyQueue>, bytes: usize) -> usize {
+        let commands = vec![0; bytes].into();
+        (0..).take_while(|_| takes(inbox, sink, &commands)).count()
+    }
+
+    #[test]
+    fn the_inboxes_of_all_groups_have_one_share_in_which_no_group_or_stream_starves() {
+        let budget = Budget::of(512 * MIB);
+        let quota = Quota::of(&budget);
+        let inboxes = Vec::from_iter((0..24).map(|_| Inbox::new(&quota)));
+        let streams = Vec::from_iter((0..6).map(|_| Arc::new(ReplyQueue::new(&quota))));
+        assert!(inboxes.iter().all(|inbox| fill(inbox, &streams[0], MIB) > 0));
+        assert!(quota.bytes(Purpose::Batches) < 2 * budget.share(Purpose::Batches));
+        assert!(streams[1..].iter().all(|stream| fill(&inboxes[0], stream, budget.request) == 1));
+
+        let mut kill = Vec::new();
+        wire::put_command(&mut kill, Id::StopScript as u16, 0, 0, &[&b"script"[..]]);
+        assert!(takes(&inboxes[0], &streams[0], &kill.into()));
+
+        let taken = Vec::from_iter(inboxes.iter().map(Inbox::take));
+        assert_eq!(fill(&inboxes[0], &streams[0], MIB), 0, "batches count until they are executed");
+        drop(taken);
+        assert_eq!(quota.bytes(Purpose::Batches), 0);
     }
 }

@@ -5,6 +5,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use daemon::memory::{Holder, Purpose, Quota};
 use parking_lot::Mutex;
 use proto::v1::Publication;
 
@@ -12,18 +13,18 @@ use proto::v1::Publication;
 const BYTES_MAX: usize = 32 << 20;
 
 /// The queue of one group's messages for Redis replicas.
-#[derive(Default)]
 pub struct Messages {
     /// True while the evaluator takes messages.
     is_open: AtomicBool,
     /// The queue, which the streams of all proxies fill. The lock is never held across an await.
     waiting: Mutex<QueuedMessages>,
+    /// The memory of the queue, which changes only under its lock.
+    memory: Holder,
 }
 
 #[derive(Default)]
 struct QueuedMessages {
     messages: VecDeque<Publication>,
-    bytes: usize,
     /// True if a message was dropped since the queue was last emptied.
     has_dropped: bool,
 }
@@ -33,6 +34,11 @@ fn bytes_of(message: &Publication) -> usize {
 }
 
 impl Messages {
+    pub fn new(quota: &Quota) -> Self {
+        let memory = quota.holder(Purpose::ReplicaMessages, BYTES_MAX);
+        Self { is_open: false.into(), waiting: Mutex::default(), memory }
+    }
+
     #[inline]
     pub fn is_open(&self) -> bool {
         self.is_open.load(Relaxed)
@@ -42,28 +48,29 @@ impl Messages {
     #[inline]
     pub fn set_open(&self, is_open: bool) {
         if is_open != self.is_open() {
-            *self.waiting.lock() = QueuedMessages::default();
+            let mut waiting = self.waiting.lock();
+            *waiting = QueuedMessages::default();
+            self.memory.set(0);
             self.is_open.store(is_open, Relaxed);
         }
     }
 
     pub fn push(&self, message: Publication) {
         let mut waiting = self.waiting.lock();
-        if waiting.bytes + bytes_of(&message) <= BYTES_MAX {
-            waiting.bytes += bytes_of(&message);
+        if !self.memory.is_full() {
+            self.memory.grow(bytes_of(&message));
             waiting.messages.push_back(message);
         } else if !std::mem::replace(&mut waiting.has_dropped, true) {
-            tracing::warn!(
-                "Redis replicas miss published messages, because more than {BYTES_MAX} bytes wait for the log"
-            );
+            let bytes = self.memory.bytes();
+            tracing::warn!("Redis replicas miss published messages, because {bytes} bytes wait for the log");
         }
     }
 
     pub fn pop(&self) -> Option<Publication> {
         let mut waiting = self.waiting.lock();
         let message = waiting.messages.pop_front()?;
-        waiting.bytes -= bytes_of(&message);
-        waiting.has_dropped &= waiting.bytes > 0;
+        self.memory.shrink(bytes_of(&message));
+        waiting.has_dropped &= !waiting.messages.is_empty();
         Some(message)
     }
 }

@@ -12,14 +12,14 @@ use std::{
 
 use bytes::Bytes;
 use commands::wire;
-use daemon::memory::Budget;
+use daemon::memory::{Holder, Purpose, Quota};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use proto::v1::{BatchReply, Changed, DataReply, RunningScript};
 use tokio::time::Instant;
 use topology::GroupId;
 
-/// The bytes of invalidated keys that may be queued for one stream. Beyond that, all keys of their groups are
+/// The most bytes of invalidated keys that are queued for one stream. Once it is full, all keys of their groups are
 /// invalidated at once.
 const CHANGES_BYTES_MAX: usize = 16 << 20;
 /// The estimated memory, in bytes, that a queued invalidation takes in addition to its key.
@@ -30,14 +30,10 @@ const CHANGE_OVERHEAD_BYTES: usize = 48;
 const CHUNK_BYTES: usize = 1 << 20;
 /// The most batches per stream that are tracked as partly answered. A stream normally has far fewer.
 const UNFINISHED_MAX: usize = 4096;
-/// The bytes of replies that may be queued for one stream, unless the memory budget allows fewer.
+/// The most bytes of replies that may be queued for one stream.
 const REPLIES_BYTES_MAX: usize = 1 << 30;
 /// The time for which reads wait for a stream with too many queued replies, before they are refused.
 const BACKLOG_WAIT: Duration = Duration::from_secs(1);
-
-fn replies_bytes_max() -> usize {
-    REPLIES_BYTES_MAX.min(Budget::of_process().queue)
-}
 
 /// An invalidation that is sent only after the replies that were queued before it.
 struct QueuedInvalidation {
@@ -47,14 +43,13 @@ struct QueuedInvalidation {
 }
 
 /// The replies and notifications queued for one stream.
-#[derive(Default)]
 struct Queues {
     short: VecDeque<BatchReply>,
     /// Chunks of long replies, and parts of batches that are answered incrementally, in order.
     long: VecDeque<BatchReply>,
-    /// The total bytes of the short and long replies.
-    bytes: usize,
-    /// The time since which `bytes` exceeds its limit.
+    /// The memory of the short and long replies.
+    memory: Holder,
+    /// The time since which `memory` is full.
     backlogged_at: Option<Instant>,
     /// The numbers of short and long replies sent so far.
     sent: [u64; 2],
@@ -62,32 +57,64 @@ struct Queues {
     unfinished: Vec<u64>,
     /// Invalidations of keys that were read through this stream.
     changes: VecDeque<QueuedInvalidation>,
-    changes_bytes: usize,
+    changes_memory: Holder,
     running: Vec<RunningScript>,
+}
+
+/// The room of a stream for one batch in a full inbox and one in a full wait queue, so that other streams cannot keep it out.
+pub struct Reserves {
+    pub inbox: Holder,
+    pub wait_queue: Holder,
 }
 
 /// The outgoing queue of one stream, shared by all groups. The replies queued since the last message form the
 /// next one.
-#[derive(Default)]
 pub struct ReplyQueue {
     queues: Mutex<Queues>,
+    pub reserves: Reserves,
     waker: AtomicWaker,
     closed: AtomicBool,
 }
 
+/// The default stream belongs to no node, and so has a quota of its own.
+impl Default for ReplyQueue {
+    fn default() -> Self {
+        Self::new(&Quota::default())
+    }
+}
+
 impl ReplyQueue {
+    pub fn new(quota: &Quota) -> Self {
+        let queues = Queues {
+            short: VecDeque::new(),
+            long: VecDeque::new(),
+            memory: quota.holder(Purpose::Replies, REPLIES_BYTES_MAX),
+            backlogged_at: None,
+            sent: [0; 2],
+            unfinished: Vec::new(),
+            changes: VecDeque::new(),
+            changes_memory: quota.holder(Purpose::Invalidations, CHANGES_BYTES_MAX),
+            running: Vec::new(),
+        };
+        let reserves = Reserves {
+            inbox: quota.holder(Purpose::Batches, 0),
+            wait_queue: quota.holder(Purpose::WaitQueues, 0),
+        };
+        Self { queues: Mutex::new(queues), reserves, waker: AtomicWaker::new(), closed: false.into() }
+    }
+
     /// Returns the stream of a batch for which no proxy waits.
     pub fn closed() -> Arc<Self> {
         Arc::new(Self { closed: true.into(), ..Self::default() })
     }
 
     pub fn push(&self, reply: BatchReply) {
+        let mut queues = self.queues.lock();
         if self.is_closed() {
             return;
         }
-        let mut queues = self.queues.lock();
-        queues.bytes += reply.replies.len();
-        if queues.bytes > replies_bytes_max() {
+        queues.memory.grow(reply.replies.len());
+        if queues.memory.is_full() {
             queues.backlogged_at.get_or_insert_with(Instant::now);
         }
         let is_whole = reply.early.is_none();
@@ -120,11 +147,11 @@ impl ReplyQueue {
     /// Queues the invalidation of a key that was read through this stream. The client `writer` changed the
     /// key and is not notified; 0 excludes no client.
     pub fn invalidate_key(&self, group: GroupId, key: Bytes, writer: u64) {
+        let mut queues = self.queues.lock();
         if self.is_closed() {
             return;
         }
-        let mut queues = self.queues.lock();
-        queues.changes_bytes += change_weight(&key);
+        queues.changes_memory.grow(change_weight(&key));
         let after = queues.end();
         match queues.changes.back_mut() {
             Some(QueuedInvalidation { after: last, changed })
@@ -139,7 +166,7 @@ impl ReplyQueue {
                 queues.changes.push_back(QueuedInvalidation { after, changed });
             }
         }
-        if queues.changes_bytes > CHANGES_BYTES_MAX {
+        if !queues.changes_memory.fits(0) {
             queues.collapse_invalidations();
         }
         drop(queues);
@@ -154,9 +181,15 @@ impl ReplyQueue {
         }
     }
 
-    /// Marks the stream as ended. Later replies are dropped.
+    /// Marks the stream as ended, and drops its replies, because tracked keys may keep it for long. Later ones are dropped too.
     pub fn close(&self) {
+        let mut queues = self.queues.lock();
         self.closed.store(true, Ordering::Relaxed);
+        queues.short.clear();
+        queues.long.clear();
+        queues.changes.clear();
+        queues.memory.set(0);
+        queues.changes_memory.set(0);
     }
 
     pub fn is_closed(&self) -> bool {
@@ -166,7 +199,8 @@ impl ReplyQueue {
     #[cfg(test)]
     pub fn take(&self) -> Vec<BatchReply> {
         let mut queues = self.queues.lock();
-        (queues.bytes, queues.backlogged_at, queues.sent) = (0, None, queues.end());
+        queues.memory.set(0);
+        (queues.backlogged_at, queues.sent) = (None, queues.end());
         let Queues { short, long, .. } = &mut *queues;
         short.drain(..).chain(long.drain(..)).collect()
     }
@@ -174,7 +208,7 @@ impl ReplyQueue {
     #[cfg(test)]
     pub fn take_changes(&self) -> Vec<Changed> {
         let mut queues = self.queues.lock();
-        queues.changes_bytes = 0;
+        queues.changes_memory.set(0);
         queues.changes.drain(..).map(|queued| queued.changed).collect()
     }
 
@@ -230,8 +264,10 @@ impl Queues {
             taken.push(chunk);
             self.sent[1] += 1;
         }
-        self.bytes -= bytes;
-        self.backlogged_at.take_if(|_| self.bytes <= replies_bytes_max());
+        if !taken.is_empty() {
+            self.memory.shrink(bytes);
+            self.backlogged_at.take_if(|_| !self.memory.is_full());
+        }
         taken
     }
 
@@ -248,7 +284,7 @@ impl Queues {
             |queued: &mut QueuedInvalidation| queued.after[0] <= sent[0] && queued.after[1] <= sent[1];
         let mut taken = Vec::new();
         while let Some(QueuedInvalidation { changed, .. }) = self.changes.pop_front_if(is_due) {
-            self.changes_bytes -= changed.keys.iter().map(|key| change_weight(key)).sum::<usize>();
+            self.changes_memory.shrink(changed.keys.iter().map(|key| change_weight(key)).sum());
             taken.push(changed);
         }
         taken
@@ -270,7 +306,7 @@ impl Queues {
             changed.everything
         });
         groups.into_iter().for_each(|group| self.invalidate_group(GroupId(group)));
-        self.changes_bytes = 0;
+        self.changes_memory.set(0);
     }
 }
 
@@ -344,7 +380,7 @@ mod tests {
             assert_eq!(message.changes.len(), usize::from(!chunk.more));
         }
         assert_eq!((messages, &long[..]), (5, &whole[..]));
-        assert_eq!(queue.queues.lock().bytes, 0);
+        assert_eq!(queue.queues.lock().memory.bytes(), 0);
     }
 
     #[test]
@@ -363,7 +399,7 @@ mod tests {
         });
         let queued: Vec<_> = queued.enumerate().filter(|(_, keys)| !keys.is_empty()).collect();
         assert_eq!(queued, [(1, vec![Bytes::from("a")]), (3, vec![Bytes::from("b")])]);
-        assert_eq!(queue.queues.lock().changes_bytes, 0);
+        assert_eq!(queue.queues.lock().changes_memory.bytes(), 0);
     }
 
     #[test]
@@ -413,5 +449,19 @@ mod tests {
         queue.close();
         queue.invalidate_key(GroupId(1), large, 0);
         assert!(queue.take_changes().is_empty());
+    }
+
+    #[test]
+    fn a_stream_that_has_filled_the_share_leaves_the_others_their_parts_and_frees_it_when_it_ends() {
+        let quota = Quota::of(&daemon::memory::Budget::of(512 << 20));
+        let [slow, other] = [(); 2].map(|()| ReplyQueue::new(&quota));
+        slow.push(reply(1, &[quota.bytes_max(Purpose::Replies)]));
+        other.push(reply(2, &[CHUNK_BYTES]));
+        assert!(slow.is_backlogged() && !other.is_backlogged());
+        other.push(reply(3, &[quota.bytes_max(Purpose::Replies) / 4]));
+        assert!(other.is_backlogged());
+        slow.close();
+        next(&other);
+        assert!(!other.is_backlogged());
     }
 }

@@ -87,6 +87,7 @@ impl ReplicaConfig {
     fn node_services(&self) -> NodeServices {
         NodeServices {
             entropy: self.env.entropy.clone(),
+            quota: self.env.quota.clone(),
             health: self.registry.health().clone(),
             disk_space: self.disk_space.clone(),
             log_room: self.log.room(),

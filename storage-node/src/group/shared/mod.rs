@@ -11,7 +11,10 @@ mod status;
 
 use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU64};
 
-use daemon::env::Entropy;
+use daemon::{
+    env::Entropy,
+    memory::{Holder, Purpose, Quota},
+};
 use parking_lot::Mutex;
 use raft_rocks::{NodeHealth, log::LogRoom};
 use tokio::sync::{Notify, oneshot};
@@ -42,6 +45,9 @@ use crate::{
     engine::{Damage, Fetcher},
     events::Hub,
 };
+
+/// The most bytes of one group's runs and booked shares.
+const WAIT_QUEUE_BYTES_MAX: usize = 320 << 20;
 
 /// The counters of one replica.
 #[derive(Debug, Default)]
@@ -78,6 +84,7 @@ pub struct GroupStats {
 /// The services of the storage node that a replica uses.
 pub struct NodeServices {
     pub entropy: Arc<dyn Entropy>,
+    pub quota: Quota,
     /// The agreed time, and the disk status that other nodes have reported.
     pub health: NodeHealth,
     pub disk_space: Arc<DiskSpace>,
@@ -128,6 +135,8 @@ pub struct Shared {
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
+    /// The memory of the batches that wait for keys or a verdict.
+    pub(super) wait_queue_memory: Holder,
     /// The messages about loans that the evaluator has not read.
     pub(super) mailbox: Mailbox,
     /// The published messages that are not in the journal yet.
@@ -164,9 +173,10 @@ impl Shared {
             lending: Mutex::default(),
             place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
-            inbox: Inbox::default(),
-            mailbox: Mailbox::default(),
-            messages: Messages::default(),
+            inbox: Inbox::new(&node.quota),
+            wait_queue_memory: node.quota.holder(Purpose::WaitQueues, WAIT_QUEUE_BYTES_MAX),
+            mailbox: Mailbox::new(&node.quota),
+            messages: Messages::new(&node.quota),
             control,
             direct_reads: OnceLock::new(),
             started_ms: node.health.now_ms(),

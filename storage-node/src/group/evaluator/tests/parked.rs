@@ -16,7 +16,7 @@ fn conflict(first: (u64, &[Command<'_>]), second: (u64, &[Command<'_>])) -> bool
     let [first, second] = [first, second].map(|(session, commands)| {
         let batch =
             Batch { session, seq: session.min(1), commands: encoded(commands).into(), ..Batch::default() };
-        Footprint::of(&batch, &[], &Observers::new(1))
+        Footprint::of(&batch, &[], &Observers::new(1, &Default::default()))
     });
     assert_eq!(first.conflicts_with(&second), second.conflicts_with(&first));
     first.conflicts_with(&second)
