@@ -4,21 +4,24 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
 use commands::wire;
+use daemon::memory::{Debit, Holder, Purpose, Quota};
 use topology::{Slot, slot_of};
 
 /// The maximum number of keys that one client may watch.
 const KEYS_MAX: usize = 100_000;
 
-/// The maximum total size in bytes of the key names that one client may watch.
+/// The most bytes of the keys that one client watches.
 const KEYS_BYTES_MAX: usize = 64 << 20;
+/// The estimated memory, in bytes, that a watched key takes in addition to its name.
+const KEY_BYTES: usize = 128;
 
 /// The keys that a client watches, with their tokens.
 #[derive(Debug, Default)]
 pub struct WatchedKeys {
     /// The watch token of each (database, key). Watching a key again keeps its first token.
     keys: BTreeMap<(u8, Bytes), Bytes>,
-    /// The total size in bytes of the watched keys' names.
-    bytes: usize,
+    /// The memory of the keys; `None` before the first WATCH.
+    memory: Option<Holder>,
 }
 
 impl WatchedKeys {
@@ -26,15 +29,18 @@ impl WatchedKeys {
         self.keys.len()
     }
 
-    /// Returns true if `keys` can be watched without exceeding the limits.
-    pub fn has_room(&self, keys: &[&[u8]]) -> bool {
-        let bytes: usize = keys.iter().map(|key| key.len()).sum();
-        self.keys.len() + keys.len() <= KEYS_MAX && self.bytes + bytes <= KEYS_BYTES_MAX
+    /// Keeps room for `keys` while their tokens are fetched. Returns `None` if they would exceed a limit.
+    pub fn reserve(&mut self, keys: &[&[u8]], quota: &Quota) -> Option<Debit> {
+        let bytes = keys.iter().map(|key| KEY_BYTES + key.len()).sum();
+        let memory = self.memory.get_or_insert_with(|| quota.holder(Purpose::Transactions, KEYS_BYTES_MAX));
+        (self.keys.len() + keys.len() <= KEYS_MAX && memory.fits(bytes)).then(|| memory.charge(bytes))
     }
 
     pub fn add(&mut self, key: (u8, Bytes), token: Bytes) {
         if let Entry::Vacant(entry) = self.keys.entry(key) {
-            self.bytes += entry.key().1.len();
+            if let Some(memory) = &self.memory {
+                memory.grow(KEY_BYTES + entry.key().1.len());
+            }
             entry.insert(token);
         }
     }
@@ -55,18 +61,31 @@ impl WatchedKeys {
 
 #[cfg(test)]
 mod tests {
+    use daemon::memory::Budget;
+
     use super::*;
 
     #[test]
     fn watched_keys_are_bounded() {
         let (mut watched, many) = (WatchedKeys::default(), vec![&b""[..]; KEYS_MAX]);
-        assert!(watched.has_room(&many));
-        let long = Bytes::from(vec![b'x'; KEYS_BYTES_MAX - 1]);
+        let quota = Quota::of(&Budget::of(8 << 30));
+        assert!(watched.reserve(&many, &quota).is_some());
+        let long = Bytes::from(vec![b'x'; KEYS_BYTES_MAX - 2 * KEY_BYTES - 1]);
         // A key that is watched twice counts once towards the limit.
         for token in [b"1", b"2"] {
             watched.add((0, long.clone()), Bytes::from_static(token));
         }
-        assert!(watched.has_room(&[b"a"]) && !watched.has_room(&[b"ab"]));
-        assert!(!watched.has_room(&many));
+        assert!(watched.reserve(&[b"a"], &quota).is_some() && watched.reserve(&[b"ab"], &quota).is_none());
+        assert!(watched.reserve(&many, &quota).is_none());
+    }
+
+    #[test]
+    fn the_keys_of_all_clients_have_one_share() {
+        let quota = Quota::of(&Budget::of(512 << 20));
+        let long = vec![b'x'; quota.bytes_max(Purpose::Transactions) - KEY_BYTES];
+        let [mut first, mut second] = [(); 2].map(|()| WatchedKeys::default());
+        let reserved = first.reserve(&[&long], &quota);
+        assert!(reserved.is_some() && second.reserve(&[&long], &quota).is_none());
+        assert!(second.reserve(&[b"short"], &quota).is_some());
     }
 }

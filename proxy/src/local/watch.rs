@@ -29,9 +29,9 @@ pub fn watch(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if let Some(refusal) = refusal.or_else(|| namespaces::refusal(ctx, args, call.spec)) {
         return ctx.reject(&refusal);
     }
-    if !ctx.session.watched.has_room(args) {
+    let Some(reserved) = ctx.session.watched.reserve(args, &ctx.worker.shared.env.quota) else {
         return ctx.reply(&Reply::error("ERR too many keys are watched"));
-    }
+    };
     let db = ctx.session.db;
     let fetch = |key: &&[u8]| {
         let key = Bytes::copy_from_slice(key);
@@ -48,6 +48,7 @@ pub fn watch(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
                 Err(reply) => refusal = Some(reply),
             }
         }
+        drop(reserved);
         refusal.map_or(Ok(tokens), Err)
     };
     ctx.reply_after(call, work, |ctx, tokens| match tokens {

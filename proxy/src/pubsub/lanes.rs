@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Ordinal, Refusal};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
@@ -23,7 +24,7 @@ use crate::{
     transport::{Contact, Pending, hinted_leader},
 };
 
-/// The maximum number of bytes queued in all lanes together. Beyond it, new messages and subscriptions are
+/// The maximum number of bytes queued in all lanes together. Once they are full, new messages and subscriptions are
 /// refused.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The approximate maximum size of one request message on an event stream, in bytes.
@@ -61,8 +62,8 @@ pub struct Lanes<W> {
     /// The number of local subscribers of every topic that has any.
     topics: BTreeMap<Topic, u64>,
     last_id: u64,
-    /// The total weight of the items in all lanes, in bytes.
-    bytes: usize,
+    /// The total weight of the items in all lanes.
+    memory: Holder,
     deadline_ms: u64,
     effects: Effects<W>,
     /// True if the timer is running, so that `tick` will be called without a further request.
@@ -78,11 +79,18 @@ impl<W> Lanes<W> {
             contacts: BTreeMap::new(),
             topics: BTreeMap::new(),
             last_id: 0,
-            bytes: 0,
+            memory: Quota::default().holder(Purpose::Publishing, QUEUED_BYTES_MAX),
             deadline_ms,
             effects: Effects::default(),
             is_timer_running: false,
         }
+    }
+
+    /// Counts the lanes in the quota of their process.
+    pub fn count_in(&mut self, quota: &Quota) {
+        let earlier =
+            std::mem::replace(&mut self.memory, quota.holder(Purpose::Publishing, QUEUED_BYTES_MAX));
+        self.memory.set(earlier.bytes());
     }
 
     pub fn has_effects(&self) -> bool {
@@ -111,7 +119,7 @@ impl<W> Lanes<W> {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes > QUEUED_BYTES_MAX
+        self.memory.is_full()
     }
 
     /// Returns the groups whose leaders must know the topic's subscribers, or an error if its slot is not
@@ -208,7 +216,7 @@ impl<W> Lanes<W> {
             self.lanes.insert(group, Lane::new(routed, leader, self.last_id));
         }
         let Some(lane) = self.lanes.get_mut(&group) else { return };
-        self.bytes += item.weight();
+        self.memory.grow(item.weight());
         lane.push(item);
         self.effects.wake.extend(lane.ready_target(now_ms));
         self.effects.reset_timer |= !self.is_timer_running;
@@ -249,7 +257,7 @@ impl<W> Lanes<W> {
             Refusal::None | Refusal::Overloaded => {
                 let executed = answer.refusal() == Refusal::None;
                 let item = lane.answered(executed)?;
-                self.bytes = self.bytes.saturating_sub(item.weight());
+                self.memory.set(self.memory.bytes().saturating_sub(item.weight()));
                 let is_renewed = executed && item.waiter.is_none() && item.has_subscribers();
                 if let (true, Action::Query(..)) = (executed, &item.action) {
                     self.effects
@@ -292,7 +300,7 @@ impl<W> Lanes<W> {
         let Some(lane) = self.lanes.get_mut(&group) else { return };
         let before = lane.weight();
         lane.restart(now_ms, retry, &mut self.last_id);
-        self.bytes = (self.bytes + lane.weight()).saturating_sub(before);
+        self.memory.set((self.memory.bytes() + lane.weight()).saturating_sub(before));
         self.effects.wake.extend(lane.ready_target(now_ms));
         self.effects.reset_timer = true;
         self.is_timer_running = true;
@@ -373,7 +381,7 @@ impl<W> Lanes<W> {
         let Some(mut lane) = self.lanes.remove(&group) else { return };
         lane.window.mark_all_lost();
         for mut item in lane.window.take_all() {
-            self.bytes = self.bytes.saturating_sub(item.weight());
+            self.memory.set(self.memory.bytes().saturating_sub(item.weight()));
             if item.is_subscription() {
                 if let Some(waiter) = item.waiter.take() {
                     self.move_waiter(now_ms, &item.topic, waiter);
@@ -408,7 +416,7 @@ impl<W> Lanes<W> {
                 }
                 let forgotten = self.lanes.get_mut(&group).map(|lane| lane.forget(&topic));
                 let (waiters, dropped) = forgotten.unwrap_or_default();
-                self.bytes = self.bytes.saturating_sub(dropped);
+                self.memory.set(self.memory.bytes().saturating_sub(dropped));
                 waiting.extend(waiters.into_iter().map(|waiter| (topic.clone(), waiter)));
                 self.enqueue(now_ms, group, topic, Action::Subscribers(0), None);
             }
@@ -436,7 +444,7 @@ impl<W> Lanes<W> {
             moved.extend(lane.extract(has_moved));
         }
         for item in moved {
-            self.bytes = self.bytes.saturating_sub(item.weight());
+            self.memory.set(self.memory.bytes().saturating_sub(item.weight()));
             if item.waiter.is_some() {
                 self.route(now_ms, item);
             }
@@ -448,7 +456,7 @@ impl<W> Lanes<W> {
     pub fn tick(&mut self, now_ms: u64) {
         for lane in self.lanes.values_mut() {
             let dropped = lane.expire(now_ms, &mut self.effects.results);
-            self.bytes = self.bytes.saturating_sub(dropped);
+            self.memory.set(self.memory.bytes().saturating_sub(dropped));
             self.effects.wake.extend(lane.ready_target(now_ms));
         }
     }
@@ -465,6 +473,6 @@ impl<W> Lanes<W> {
     /// Returns the total weight of the queued items, in bytes.
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.memory.bytes()
     }
 }

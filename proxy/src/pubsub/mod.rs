@@ -39,7 +39,7 @@ use std::{
 
 use bytes::Bytes;
 use commands::glob;
-use daemon::env::Env;
+use daemon::{env::Env, memory::Quota};
 use parking_lot::{Mutex, MutexGuard};
 use proto::v1::{Event, EventChanged, EventReply, Ordinal, event};
 use tokio::sync::{Notify, oneshot};
@@ -131,6 +131,11 @@ impl Hub {
         self.state.get_mut().registry.held = held.clone();
         self.sentinel.get_mut().held = held.clone();
         self
+    }
+
+    /// Counts the requests that wait for leaders in the quota of the process.
+    pub fn count_in(&self, quota: &Quota) {
+        self.state.lock().lanes.count_in(quota);
     }
 
     /// Subscribes a client to `topics`. Returns its subscription count after each topic, and a receiver that

@@ -112,6 +112,8 @@ async fn run_until_stopped(
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     daemon::diagnostics::note_options(&env, &options);
     let shared = Arc::new(Shared { redis_dump: switches.redis_dump, ..Shared::new(&options, env.clone()) });
+    shared.pubsub.count_in(&env.quota);
+    shared.tracking.count_in(&env.quota);
     shared.connect_own.get_or_init(|| listener::connect_own);
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;

@@ -22,6 +22,7 @@ mod table;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
+use daemon::memory::Quota;
 use parking_lot::Mutex;
 use proto::v1::{Changed, EventChanged};
 use resp::{Protocol, Reply, encode};
@@ -56,7 +57,12 @@ pub struct Tracking {
 
 impl Tracking {
     pub fn new(clients: Arc<Clients>, settings: Arc<Settings>, pubsub: Arc<Hub>, uptime: Uptime) -> Self {
-        Self { table: Mutex::default(), clients, settings, pubsub, uptime }
+        Self { table: Mutex::new(Table::new(&Quota::default())), clients, settings, pubsub, uptime }
+    }
+
+    /// Counts the table in the quota of the process. It must be called before the first client is served.
+    pub fn count_in(&self, quota: &Quota) {
+        *self.table.lock() = Table::new(quota);
     }
 
     /// Turns tracking on for a client, or changes its options. With prefixes, returns a future that resolves

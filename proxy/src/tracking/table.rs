@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::memory::{Holder, Purpose, Quota};
 use smallvec::SmallVec;
 
 use crate::clients::Subscriber;
@@ -66,19 +67,29 @@ pub struct TableSizes {
 }
 
 /// The tracking clients, indexed by the keys that they have read and the prefixes that they follow.
-#[derive(Default)]
 pub struct Table {
     clients: BTreeMap<u64, ClientEntry>,
     /// The ids of the clients that have read each key, in ascending order.
     keys: BTreeMap<Bytes, SmallVec<u64, 2>>,
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     items: usize,
-    bytes: usize,
+    memory: Holder,
     /// The key that was evicted last; the next eviction continues after it.
     evicted: Bytes,
 }
 
 impl Table {
+    pub fn new(quota: &Quota) -> Self {
+        Self {
+            clients: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            prefixes: BTreeMap::new(),
+            items: 0,
+            memory: quota.holder(Purpose::ClientCaches, BYTES_MAX),
+            evicted: Bytes::new(),
+        }
+    }
+
     /// Adds a tracking client, or updates its options while keeping the keys that it has read.
     pub fn join(&mut self, member: TrackingClient, prefixes: &[Bytes]) {
         let id = member.subscriber.info.id;
@@ -124,7 +135,7 @@ impl Table {
         let key = match self.keys.get_key_value(key) {
             Some((known, _)) => known.clone(),
             None => {
-                self.bytes += key.len() + KEY_OVERHEAD_BYTES;
+                self.memory.grow(key.len() + KEY_OVERHEAD_BYTES);
                 Bytes::copy_from_slice(key)
             }
         };
@@ -133,7 +144,7 @@ impl Table {
         if let Err(at) = clients.binary_search(&client) {
             clients.insert(at, client);
             self.items += 1;
-            self.bytes += ITEM_BYTES;
+            self.memory.grow(ITEM_BYTES);
         }
         self.trim(keys_max)
     }
@@ -142,7 +153,7 @@ impl Table {
     /// invalidations.
     pub fn trim(&mut self, keys_max: usize) -> Vec<Invalidation> {
         let mut invalidations = Vec::new();
-        while keys_max > 0 && self.keys.len() > keys_max || self.bytes > BYTES_MAX {
+        while keys_max > 0 && self.keys.len() > keys_max || !self.memory.fits(0) {
             let after = (Excluded(self.evicted.clone()), Unbounded);
             let next = self.keys.range(after).next().or_else(|| self.keys.iter().next());
             let Some(key) = next.map(|(key, _)| key.clone()) else { break };
@@ -166,7 +177,7 @@ impl Table {
             }
             if !others.is_empty() {
                 self.items += others.len();
-                self.bytes += key.len() + KEY_OVERHEAD_BYTES + others.len() * ITEM_BYTES;
+                self.memory.grow(key.len() + KEY_OVERHEAD_BYTES + others.len() * ITEM_BYTES);
                 self.keys.insert(Bytes::copy_from_slice(key), others);
             }
         }
@@ -180,7 +191,7 @@ impl Table {
     fn take_key(&mut self, key: &Bytes) -> SmallVec<u64, 2> {
         let Some(clients) = self.keys.remove(key) else { return SmallVec::new() };
         self.items -= clients.len();
-        self.bytes -= key.len() + KEY_OVERHEAD_BYTES + clients.len() * ITEM_BYTES;
+        self.memory.shrink(key.len() + KEY_OVERHEAD_BYTES + clients.len() * ITEM_BYTES);
         clients
     }
 
@@ -221,11 +232,11 @@ impl Table {
             if let Ok(at) = clients.binary_search(&client) {
                 clients.remove(at);
                 self.items -= 1;
-                self.bytes -= ITEM_BYTES;
+                self.memory.shrink(ITEM_BYTES);
             }
             if clients.is_empty() {
                 self.keys.remove(&key);
-                self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+                self.memory.shrink(key.len() + KEY_OVERHEAD_BYTES);
             }
         }
     }
@@ -295,7 +306,7 @@ mod tests {
 
     #[test]
     fn readers_of_a_key_get_one_invalidation() {
-        let mut table = Table::default();
+        let mut table = Table::new(&Quota::default());
         (1..=3).for_each(|id| table.join(member(id, usize::from(id == 3)), &[]));
         read(&mut table, 1, &["a", "b", "a"]);
         read(&mut table, 2, &["a"]);
@@ -312,19 +323,19 @@ mod tests {
 
     #[test]
     fn noloop_suppresses_invalidations_of_own_changes() {
-        let mut table = Table::default();
+        let mut table = Table::new(&Quota::default());
         table.join(TrackingClient { writer: 7, ..member(1, 0) }, &[]);
         table.join(member(2, 0), &[]);
         read(&mut table, 1, &["a", "b"]);
         read(&mut table, 2, &["a"]);
         let invalidations = table.changed(0, &bytes(&["a", "b"]), &[7, 8]);
         assert_eq!(shown(invalidations), [(2, Some(bytes(&["a"]))), (1, Some(bytes(&["b"])))]);
-        assert_eq!((table.items, table.bytes), (0, 0));
+        assert_eq!((table.items, table.memory.bytes()), (0, 0));
     }
 
     #[test]
     fn lost_tracking_state_invalidates_the_whole_cache() {
-        let mut table = Table::default();
+        let mut table = Table::new(&Quota::default());
         (1..=3).for_each(|id| table.join(member(id, usize::from(id == 3)), &[]));
         read(&mut table, 1, &["a", "b"]);
         read(&mut table, 3, &["a"]);
@@ -338,7 +349,7 @@ mod tests {
     #[test]
     #[ignore = "full: fills the whole table"]
     fn evicted_keys_are_invalidated() {
-        let mut table = Table::default();
+        let mut table = Table::new(&Quota::default());
         table.join(member(1, 0), &[]);
         read(&mut table, 1, &["a", "b", "c"]);
         assert_eq!(shown(table.trim(2)), [(1, Some(bytes(&["a"])))]);
@@ -348,14 +359,14 @@ mod tests {
         let large = vec![b'x'; 100 << 20];
         let evicted: usize =
             (0..5).map(|n| table.record_read(1, &[&large[..], &[n]].concat(), 0).len()).sum();
-        assert!(evicted >= 3 && table.bytes <= BYTES_MAX);
+        assert!(evicted >= 3 && table.memory.bytes() <= BYTES_MAX);
         assert!(table.leave(1).is_empty());
-        assert_eq!((table.sizes(), table.bytes), (TableSizes::default(), 0));
+        assert_eq!((table.sizes(), table.memory.bytes()), (TableSizes::default(), 0));
     }
 
     #[test]
     fn prefix_changes_reach_their_followers() {
-        let mut table = Table::default();
+        let mut table = Table::new(&Quota::default());
         let broadcast = |id, writer| TrackingClient { broadcast: true, writer, ..member(id, 0) };
         table.join(broadcast(1, 0), &bytes(&["a:", "b:"]));
         table.join(broadcast(2, 7), &bytes(&["a:"]));
@@ -369,5 +380,14 @@ mod tests {
         assert_eq!(table.sizes(), TableSizes { clients: 3, keys: 0, items: 0, prefixes: 2 });
         assert_eq!(table.leave(1), bytes(&["b:"]));
         assert_eq!(table.leave(2), bytes(&["a:"]));
+    }
+
+    #[test]
+    fn a_small_budget_evicts_keys_sooner() {
+        let quota = Quota::of(&daemon::memory::Budget::of(512 << 20));
+        let mut table = Table::new(&quota);
+        table.join(member(1, 0), &[]);
+        let third = quota.bytes_max(Purpose::ClientCaches) / 3;
+        assert_eq!([1, 2, 3].map(|byte| table.record_read(1, &vec![byte; third], 0).len()), [0, 0, 1]);
     }
 }

@@ -1,8 +1,11 @@
 //! Runs a transaction: first the key commands as one unit, then the asynchronous commands, then the
 //! proxy-local ones.
 
+use std::cell::LazyCell;
+
 use bytes::Bytes;
 use commands::{CommandError, Id, wire};
+use daemon::memory::Purpose;
 use resp::Reply;
 use topology::GroupId;
 
@@ -20,7 +23,7 @@ use crate::{
 };
 
 /// The approximate limit in bytes on the replies of a transaction's proxy-local commands, which are all
-/// buffered. Commands beyond it get an error.
+/// buffered. Once the buffer is full, further commands get an error.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target: Option<Target>, call: Call) {
@@ -69,7 +72,10 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
         }
     });
     let mut queued = transaction.queued;
-    let context = has_async.then(|| AsyncContext::of(ctx, has_messages));
+    let context = has_async.then(|| {
+        let memory = ctx.worker.shared.env.quota.holder(Purpose::Transactions, REPLIES_BYTES_MAX);
+        (AsyncContext::of(ctx, has_messages), memory)
+    });
     let work = async move {
         let bytes = match answer {
             None => Ok(None),
@@ -86,15 +92,14 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
             (replies, _) => replies,
         };
         let mut async_replies = Vec::new();
-        if let (Ok(_), Some(context)) = (&replies, context) {
-            let mut bytes = 0;
+        if let (Ok(_), Some((context, memory))) = (&replies, context) {
             for queued in &queued {
                 if let Queued::Async { spec, db, args } = queued {
-                    let reply = match bytes < REPLIES_BYTES_MAX {
+                    let reply = match !memory.is_full() {
                         true => context.execute(spec, *db, &borrow_args(args)).await,
                         false => CommandError::TooMuchAtOnce.into(),
                     };
-                    bytes += reply.weight();
+                    memory.grow(reply.weight());
                     async_replies.push(reply);
                 }
             }
@@ -153,17 +158,17 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
     let is_slow = worker.recorder.is_slow(duration_us);
     let tracks_keys = worker.shared.stats.hot_keys.may_be_active();
     let mut all = Vec::with_capacity(queued.len());
-    let mut bytes = 0;
+    let memory = LazyCell::new(|| worker.shared.env.quota.holder(Purpose::Transactions, REPLIES_BYTES_MAX));
     for queued in queued {
         let (spec, args, reply) = match &queued {
             Queued::Async { spec, args, .. } => (*spec, borrow_args(args), async_replies.next()),
             Queued::Local { spec, args } => {
                 let args = borrow_args(args);
-                let reply = match bytes < REPLIES_BYTES_MAX {
+                let reply = match !memory.is_full() {
                     true => immediate(ctx, &args, spec),
                     false => CommandError::TooMuchAtOnce.into(),
                 };
-                bytes += reply.weight();
+                memory.grow(reply.weight());
                 (*spec, args, Some(reply))
             }
             Queued::Keyed(spec) => {
