@@ -55,7 +55,7 @@ impl Evaluator {
             }
             // Never refuse a batch that is partly answered, because the proxy would resend it from its first
             // command.
-            if incoming.done == 0 && incoming.sink.is_backlogged() {
+            if incoming.done == 0 && incoming.sink.is_backlogged() && !incoming.is_urgent() {
                 return incoming.refuse(Refusal::Overloaded, 0, 0);
             }
             return self.evaluate(state, incoming);

@@ -35,11 +35,11 @@ impl Evaluator {
     /// Takes new batches from the inbox and evaluates as many as the pending entry has space for.
     pub(super) async fn evaluate_backlog(&mut self) {
         if self.table.backlog.is_empty() && self.state().has_room() {
+            self.table.end_throttling();
             self.table.backlog.extend(self.shared.inbox.take());
         }
         // A message precedes the writes that its publisher has sent after the reply.
         self.journal_messages();
-        self.is_throttled = false;
         if self.state().may_execute()
             && (!self.table.backlog.is_empty() || self.parked.first_ready().is_some())
         {

@@ -103,8 +103,6 @@ pub struct Evaluator {
     time: GroupTime,
     table: Table,
     parked: Parked,
-    /// True if the next batch waits until its stream has taken earlier replies.
-    is_throttled: bool,
     suspended: Option<Suspended>,
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
@@ -144,7 +142,6 @@ impl Evaluator {
             time: GroupTime::new(0, Instant::now()),
             table: Table::default(),
             parked: Parked::default(),
-            is_throttled: false,
             suspended: None,
             long_command: None,
             session_seqs: SessionSeqs::default(),
@@ -244,7 +241,7 @@ impl Evaluator {
             () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => Event::Applied,
             () = may_propose, if rest.awaits_commit_delay => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
-            () = throttle(), if self.is_throttled => Event::Work,
+            () = throttle(), if rest.polls_streams => Event::Work,
             () = yield_between_slices(), if rest.only_yields => Event::Work,
         }
     }
@@ -264,7 +261,7 @@ impl Evaluator {
             has_backlog: !self.table.backlog.is_empty(),
             has_parked: !self.parked.is_empty(),
             has_partial_read: self.has_partial_read(),
-            is_throttled: self.is_throttled,
+            has_throttled: !self.table.throttled.is_empty(),
             has_effects: !self.pending.is_empty(),
             pending_bytes: self.pending.len(),
             entries_in_flight: self.proposals.len(),

@@ -24,7 +24,7 @@ use crate::{
     group::{
         execution::{Executed, Footprint},
         queues::{Incoming, Lap},
-        schedule::{Table, Wait},
+        schedule::Wait,
         store::state::GroupState,
     },
 };
@@ -93,18 +93,19 @@ impl Parked {
 }
 
 impl Evaluator {
-    /// Takes the next batch to execute, and parks those that have to wait.
+    /// Takes the next batch to execute, and sets those aside that have to wait for the disk or their streams.
     pub(super) fn next_batch(&mut self, state: &GroupState) -> Option<Incoming> {
         loop {
             let is_partial = self.has_partial_read();
             if !is_partial && let Some(at) = self.parked.first_ready() {
-                let number = self.parked.batches[at].number;
-                if self.must_throttle(|table| table.get(Wait::Disk, number)) {
-                    return None;
-                }
                 let mut batch = self.parked.batches.remove(at)?;
+                let number = batch.number;
                 let mut incoming =
                     self.table.take(Wait::Disk, number).expect("a parked batch is in the table");
+                if incoming.awaits_stream() {
+                    self.table.throttled.push_back(incoming);
+                    continue;
+                }
                 if let Some(fetch) = batch.fetch.take() {
                     if fetch.has_read_disk() {
                         self.parked.note_disk_read();
@@ -126,13 +127,14 @@ impl Evaluator {
                 self.parked.batches.insert(at, batch);
                 continue;
             }
-            if !is_partial && self.parked.batches.len() >= PARKED_MAX
-                || self.awaits_long_entry()
-                || self.must_throttle(|table| table.backlog.front())
-            {
+            if !is_partial && self.parked.batches.len() >= PARKED_MAX || self.awaits_long_entry() {
                 return None;
             }
             let mut incoming = self.table.backlog.pop_front()?;
+            if incoming.awaits_stream() {
+                self.table.throttled.push_back(incoming);
+                continue;
+            }
             let (fetch, are_warm) =
                 self.needs_dry_run(&incoming).then(|| self.fetch(state, &mut incoming)).flatten().unzip();
             // The rest of a partly executed batch has no earlier batch to wait for.
@@ -163,7 +165,9 @@ impl Evaluator {
     /// Executes the reads of a batch that miss nothing, and sends those replies that depend on no entry in flight.
     fn answer_ahead(&mut self, state: &GroupState, incoming: &mut Incoming, are_warm: &[bool]) {
         let batch = &incoming.batch;
-        if batch.seq > 0 || !batch.follows.is_empty() || incoming.sink.is_backlogged() {
+        // A read that has waited for its stream may be parked a second time.
+        let is_answered = !incoming.ahead.is_empty();
+        if batch.seq > 0 || !batch.follows.is_empty() || is_answered || incoming.sink.is_backlogged() {
             return;
         }
         // An empty reply makes the execution pass over a command.
@@ -191,13 +195,6 @@ impl Evaluator {
         let replies = replies.into();
         let stopwatch = Some(incoming.stopwatch);
         HeldReply { sink, id, replies, early, stopwatch, more: true, ..HeldReply::default() }.send();
-    }
-
-    /// Returns true, and remembers it, if the given read batch must wait until its stream has taken earlier replies.
-    fn must_throttle(&mut self, next: impl Fn(&Table) -> Option<&Incoming>) -> bool {
-        self.is_throttled =
-            next(&self.table).is_some_and(|next| next.batch.seq == 0 && next.sink.is_catching_up());
-        self.is_throttled
     }
 
     fn needs_dry_run(&mut self, incoming: &Incoming) -> bool {

@@ -101,7 +101,7 @@ impl Evaluator {
         self.held_answers.clear();
         self.table.backlog.extend(self.shared.inbox.take());
         // The bookings stay, and a suspended batch goes on.
-        self.table.refuse(&[Wait::Disk, Wait::Order, Wait::Keys, Wait::Verdict], 0, 0);
+        self.table.refuse(&[Wait::Disk, Wait::Order, Wait::Stream, Wait::Keys, Wait::Verdict], 0, 0);
         self.parked.clear();
         self.pending.loans().withdraw_all();
         self.shared.stats.runs_in_wait_queue.store(0, Relaxed);

@@ -254,7 +254,7 @@ impl Execution<'_> {
         let has_runs = !batch.follows.is_empty();
         let rules = self.incoming.mode.rules();
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
-        let is_backlogged = batch.seq == 0 && self.incoming.sink.is_backlogged();
+        let is_stalled = batch.seq == 0 && self.incoming.sink.is_stalled();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
             let Ok(command) = command else { break };
             if let Some(reply) = self.incoming.reply_ahead(done.commands as usize) {
@@ -312,7 +312,7 @@ impl Execution<'_> {
             let access = self.access(&command);
             self.pending.loans().set_access(access);
             let step = match interrupted.take() {
-                None if is_backlogged => Step::Done((Err(CommandError::TooMuchAtOnce), 0)),
+                None if is_stalled => Step::Done((Err(CommandError::TooMuchAtOnce), 0)),
                 None if has_runs && let Some(step) = self.step_instead(&command) => step,
                 None => self.run_one(batch.session, &command),
                 Some(saved) => self.resume_one(&command, saved),

@@ -81,6 +81,11 @@ impl Incoming {
         id.is_some_and(|id| [Id::StopScript as u16, Id::LibraryStats as u16].contains(&id))
     }
 
+    /// Returns true if the batch is a read that must wait until its stream has taken earlier replies.
+    pub fn awaits_stream(&self) -> bool {
+        self.batch.seq == 0 && self.sink.is_catching_up() && !self.is_urgent()
+    }
+
     /// Refuses a batch whose execution is discarded. The next leader executes a booked share even if it is not resent.
     pub fn abandon(self, leader_hint: u64) {
         let refusal = if self.batch.share.is_some() { Refusal::UnknownOutcome } else { Refusal::NotLeader };

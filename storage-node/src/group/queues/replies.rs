@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const UNFINISHED_MAX: usize = 4096;
 /// The most bytes of replies that may be queued for one stream.
 const REPLIES_BYTES_MAX: usize = 1 << 30;
-/// The time for which reads wait for a stream with too many queued replies, before they are refused.
+/// The time for which reads wait for a full stream that takes no message, before they are refused.
 const BACKLOG_WAIT: Duration = Duration::from_secs(1);
 
 /// An invalidation that is sent only after the replies that were queued before it.
@@ -49,7 +49,7 @@ struct Queues {
     long: VecDeque<BatchReply>,
     /// The memory of the short and long replies.
     memory: Holder,
-    /// The time since which `memory` is full.
+    /// The time since which `memory` is full and no reply has been sent.
     backlogged_at: Option<Instant>,
     /// The numbers of short and long replies sent so far.
     sent: [u64; 2],
@@ -128,12 +128,17 @@ impl ReplyQueue {
         self.waker.wake();
     }
 
-    /// Returns true if so many reply bytes are queued that reads for this stream should be refused.
+    /// Returns true if so many reply bytes are queued that no read for this stream should begin.
     pub fn is_backlogged(&self) -> bool {
         self.queues.lock().backlogged_at.is_some()
     }
 
-    /// Returns true if the stream has only just become backlogged, so that its reads should wait instead.
+    /// Returns true if the stream is backlogged and has taken no reply for so long that its reads should fail.
+    pub fn is_stalled(&self) -> bool {
+        self.queues.lock().backlogged_at.is_some_and(|at| at.elapsed() >= BACKLOG_WAIT)
+    }
+
+    /// Returns true if the stream is backlogged but not stalled, so that its reads should wait.
     pub fn is_catching_up(&self) -> bool {
         self.queues.lock().backlogged_at.is_some_and(|at| at.elapsed() < BACKLOG_WAIT) && !self.is_closed()
     }
@@ -266,7 +271,7 @@ impl Queues {
         }
         if !taken.is_empty() {
             self.memory.shrink(bytes);
-            self.backlogged_at.take_if(|_| !self.memory.is_full());
+            self.backlogged_at = self.memory.is_full().then(Instant::now);
         }
         taken
     }

@@ -58,8 +58,8 @@ pub struct State {
     pub has_parked: bool,
     /// True if the first batch of the backlog is a read that is partly answered.
     pub has_partial_read: bool,
-    /// True if the next batch waits until its stream has taken earlier replies.
-    pub is_throttled: bool,
+    /// True if a read waits until its stream has taken earlier replies.
+    pub has_throttled: bool,
     pub has_effects: bool,
     pub pending_bytes: usize,
     /// The number of entries that are sealed and not settled.
@@ -82,6 +82,8 @@ pub struct Rest {
     pub takes_loads: bool,
     /// True if the wait ends when the commit delay is over.
     pub awaits_commit_delay: bool,
+    /// True if the wait is short, because a throttled read could go on as soon as its stream has room.
+    pub polls_streams: bool,
     /// True if sliced work goes on as soon as the node's other tasks have run.
     pub only_yields: bool,
 }
@@ -140,7 +142,8 @@ impl State {
 
     #[inline]
     pub fn rest(&self) -> Rest {
-        let has_batches = self.has_backlog || self.has_parked || self.slice != Slice::None;
+        let has_batches =
+            self.has_backlog || self.has_parked || self.has_throttled || self.slice != Slice::None;
         let has_unproposed = self.has_effects && self.entries_in_flight == 0;
         Rest {
             is_lent: self.is_serving
@@ -151,8 +154,9 @@ impl State {
             takes_batches: !self.has_backlog && self.has_room(),
             takes_loads: self.has_room(),
             awaits_commit_delay: self.allows(Action::Propose),
+            polls_streams: self.has_throttled && self.has_room(),
             only_yields: self.slice == Slice::Ready
-                || self.has_partial_read && self.has_room() && !self.is_throttled
+                || self.has_partial_read && self.has_room()
                 || self.allows(Action::Index),
         }
     }
@@ -176,7 +180,7 @@ mod tests {
                 has_backlog: is_set(2) || is_set(3),
                 has_partial_read: is_set(3),
                 has_parked: is_set(4),
-                is_throttled: is_set(5),
+                has_throttled: is_set(5),
                 has_effects: pending_bytes > 0,
                 pending_bytes,
                 entries_in_flight: choice(2),
@@ -219,8 +223,9 @@ mod tests {
 
     #[test]
     fn a_lent_evaluator_has_no_work_that_only_its_own_task_would_notice() {
-        for rest in all_states().map(|state| state.rest()).filter(|rest| rest.is_lent) {
-            assert!(!rest.awaits_commit_delay && !rest.only_yields);
+        for state in all_states().filter(|state| state.rest().is_lent) {
+            let rest = state.rest();
+            assert!(!rest.awaits_commit_delay && !rest.only_yields && !rest.polls_streams);
         }
     }
 }

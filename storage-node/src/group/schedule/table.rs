@@ -21,6 +21,8 @@ pub enum Wait {
     Disk,
     /// The batch waits for those before it in the backlog, and has no number.
     Order,
+    /// The batch is a read whose stream has too many queued replies, and has no number.
+    Stream,
     /// The batch is a run in the wait queue. This and the following kinds are numbered by their sessions.
     Keys,
     /// The batch is a booked share.
@@ -30,24 +32,28 @@ pub enum Wait {
 }
 
 impl Wait {
-    pub const ALL: [Self; 6] = [Self::Slice, Self::Disk, Self::Order, Self::Keys, Self::Verdict, Self::Write];
+    pub const ALL: [Self; 7] =
+        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict, Self::Write];
     /// The batches that have not been admitted yet.
-    pub const UNADMITTED: [Self; 2] = [Self::Disk, Self::Order];
+    pub const UNADMITTED: [Self; 3] = [Self::Disk, Self::Order, Self::Stream];
     /// The batches that a long script holds up. A blocked command has no deadline.
-    pub const BEHIND_SCRIPT: [Self; 5] = [Self::Slice, Self::Disk, Self::Order, Self::Keys, Self::Verdict];
+    pub const BEHIND_SCRIPT: [Self; 6] =
+        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict];
 }
 
 #[derive(Default)]
 pub struct Table {
     /// The batches that wait for those before them, oldest first.
     pub backlog: VecDeque<Incoming>,
+    /// The reads that wait for their streams, oldest first. Any batch may pass them, because none is of their connections (ADR 65).
+    pub throttled: VecDeque<Incoming>,
     numbered: BTreeMap<(Wait, u64), Box<Incoming>>,
 }
 
 impl Table {
     /// Lets a batch wait. It takes the place of an earlier attempt with this number, which gets no reply.
     pub fn put(&mut self, wait: Wait, number: u64, incoming: Incoming) {
-        assert_ne!(wait, Wait::Order, "the backlog has no numbers");
+        assert!(!matches!(wait, Wait::Order | Wait::Stream), "these batches have no numbers");
         self.numbered.insert((wait, number), Box::new(incoming));
     }
 
@@ -59,11 +65,29 @@ impl Table {
         self.numbered.remove(&(wait, number)).map(|incoming| *incoming)
     }
 
+    /// Moves the reads that need not wait for their streams any longer to the backlog.
+    pub fn end_throttling(&mut self) {
+        for _ in 0..self.throttled.len() {
+            let Some(incoming) = self.throttled.pop_front() else { break };
+            let queue = if incoming.awaits_stream() { &mut self.throttled } else { &mut self.backlog };
+            queue.push_back(incoming);
+        }
+    }
+
+    /// Returns the batches without numbers that wait for this event.
+    fn queue(&self, wait: Wait) -> Option<&VecDeque<Incoming>> {
+        match wait {
+            Wait::Order => Some(&self.backlog),
+            Wait::Stream => Some(&self.throttled),
+            _ => None,
+        }
+    }
+
     /// Returns the batches that wait for one of these events.
     pub fn all<'a>(&'a self, waits: &'a [Wait]) -> impl Iterator<Item = &'a Incoming> {
         waits.iter().flat_map(|&wait| {
             let numbered = self.numbered.range((wait, 0)..=(wait, u64::MAX)).map(|(_, incoming)| &**incoming);
-            numbered.chain(self.backlog.iter().take_while(move |_| wait == Wait::Order))
+            numbered.chain(self.queue(wait).into_iter().flatten())
         })
     }
 
@@ -76,9 +100,12 @@ impl Table {
     pub fn refuse(&mut self, waits: &[Wait], leader_hint: u64, topology_version: u64) {
         for &wait in waits {
             let numbered = self.numbered.extract_if((wait, 0)..=(wait, u64::MAX), |_, _| true);
-            let backlog =
-                if wait == Wait::Order { std::mem::take(&mut self.backlog) } else { VecDeque::new() };
-            for incoming in numbered.map(|(_, incoming)| *incoming).chain(backlog) {
+            let queue = match wait {
+                Wait::Order => std::mem::take(&mut self.backlog),
+                Wait::Stream => std::mem::take(&mut self.throttled),
+                _ => VecDeque::new(),
+            };
+            for incoming in numbered.map(|(_, incoming)| *incoming).chain(queue) {
                 match wait {
                     Wait::Slice => incoming.abandon(leader_hint),
                     // The next leader executes a booked share even if it is not resent.
@@ -97,13 +124,14 @@ mod tests {
     use super::*;
 
     /// Returns a table with one batch for each kind of wait, and their streams.
-    fn full() -> (Table, [Arc<ReplyQueue>; 6]) {
+    fn full() -> (Table, [Arc<ReplyQueue>; 7]) {
         let mut table = Table::default();
         let sinks = Wait::ALL.map(|wait| {
             let incoming = Incoming::new(Batch::default(), Arc::default());
             let sink = incoming.sink.clone();
             match wait {
                 Wait::Order => table.backlog.push_back(incoming),
+                Wait::Stream => table.throttled.push_back(incoming),
                 _ => table.put(wait, 0, incoming),
             }
             sink
@@ -133,8 +161,8 @@ mod tests {
         }
         let mut notified = Vec::new();
         table.add_sinks(&Wait::BEHIND_SCRIPT, &mut notified);
-        assert_eq!(notified.len(), 4);
+        assert_eq!(notified.len(), 5);
         table.refuse(&Wait::ALL, 0, 0);
-        assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 0, 0, 0], 3));
+        assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 1, 0, 0, 0], 3));
     }
 }

@@ -15,6 +15,7 @@ mod moves;
 mod parked;
 mod search;
 mod sessions;
+mod streams;
 mod time;
 mod transactions;
 
