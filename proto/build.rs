@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
         .boxed(".miraft.v1.Batch.share")
+        .btree_map(".miraft.v1.GroupWaits")
         .btree_map(".miraft.v1.Figures");
     // These messages are plain figures, and appear as they are in the JSON of the console.
     for name in [

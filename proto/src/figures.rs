@@ -100,6 +100,8 @@ impl Figures {
             throttled_us: combine(self.throttled_us, other.throttled_us),
             run_queue_us: combine(self.run_queue_us, other.run_queue_us),
             time_slices: combine(self.time_slices, other.time_slices),
+            buffers: self.buffers.clone(),
+            longest_waits: self.longest_waits.clone(),
             ..*self
         }
     }

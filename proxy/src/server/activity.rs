@@ -3,7 +3,11 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use commands::{flags::flag, table};
-use daemon::meta_client::{MetaClient, Reporter};
+use daemon::{
+    memory::Buffers,
+    meta_client::{MetaClient, Reporter},
+    tls::Role,
+};
 use proto::v1::{ActivityReport, ClientSet, Figures, Latencies, activity_report::Node};
 use topology::ProxyId;
 
@@ -104,6 +108,7 @@ fn totals(shared: &Shared) -> Figures {
         latencies: Some(latencies),
         clients: clients.len() as u64,
         thread_percent: shared.threads.highest_percent().into(),
+        buffers: Buffers(shared.env.quota.clone(), Role::Proxy).uses(),
         ..Figures::default()
     }
 }

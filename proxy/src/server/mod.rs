@@ -163,6 +163,8 @@ async fn run_until_stopped(
     let readiness = Readiness::default();
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProxyMetrics::new(shared.clone())));
+    registry
+        .register_collector(Box::new(daemon::memory::Buffers(env.quota.clone(), daemon::tls::Role::Proxy)));
     let shown = env.show(daemon::tls::Role::Proxy, registry, &readiness);
     if let Some(addr) = &options.http_listen {
         let site = Site::of(&shown).with_pages(console::pages(&env, &meta));

@@ -2,8 +2,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use daemon::meta_client::{self, MetaClient};
-use proto::v1::{ActivityReport, Figures, HotKey, IndexActivity, StoreHealth, activity_report::Node};
+use daemon::{
+    memory::Buffers,
+    meta_client::{self, MetaClient},
+    tls::Role,
+};
+use proto::v1::{
+    ActivityReport, Figures, GroupWaits, HotKey, IndexActivity, StoreHealth, activity_report::Node,
+};
 
 use super::{report::Reporter, setup::NodeState, surveys::Surveys};
 use crate::group::GroupStats;
@@ -32,9 +38,9 @@ pub async fn report(node: Reporter, state: NodeState, meta: MetaClient) {
                 surveys: surveys.take(number.is_multiple_of(REPEAT_SURVEYS_EVERY)),
                 ..ActivityReport::default()
             };
-            surveys.set_watched(
-                reporter.send(report, Figures { disk_free_bytes, write_delay_us, ..totals(&state) }).await,
-            );
+            let buffers = Buffers(node.config.env.quota.clone(), Role::Storage).uses();
+            let figures = Figures { disk_free_bytes, write_delay_us, buffers, ..totals(&state) };
+            surveys.set_watched(reporter.send(report, figures).await);
         }
     };
     tokio::join!(reporting, surveys.run(&state.replicas));
@@ -48,6 +54,21 @@ fn most_lent(state: &NodeState) -> Vec<HotKey> {
     keys.sort_by(|one, other| other.rate.total_cmp(&one.rate));
     keys.truncate(LENT_KEYS_MAX);
     keys
+}
+
+/// Returns the waits of the group in which a batch has waited longest.
+fn longest_waits(state: &NodeState) -> Option<GroupWaits> {
+    let replicas = state.replicas.all();
+    let all = replicas.iter().map(|replica| (replica.shared().group, replica.shared().waits()));
+    let (group, waits) =
+        all.filter(|(_, waits)| !waits.longest.is_zero()).max_by_key(|(_, waits)| waits.longest)?;
+    let batches =
+        waits.by_name().filter(|(_, count)| *count > 0).map(|(name, count)| (name.to_owned(), count));
+    Some(GroupWaits {
+        group: group.0,
+        batches: batches.collect(),
+        longest_ms: waits.longest.as_millis() as u64,
+    })
 }
 
 fn indexes(state: &NodeState) -> Vec<IndexActivity> {
@@ -96,6 +117,7 @@ fn totals(state: &NodeState) -> Figures {
         line_runs: sum(|stats| &stats.wait_queue_runs),
         line_us: sum(|stats| &stats.wait_queue_us),
         disk_wait_us: sum(|stats| &stats.disk_wait_us),
+        longest_waits: longest_waits(state),
         ..Figures::default()
     }
 }

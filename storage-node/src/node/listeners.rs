@@ -56,8 +56,8 @@ impl Listeners {
         let listener = listener.map_err(|error| bind_error("listen", &options.listen, &error))?;
         let rpc = listener.local_addr()?;
         let advertise = daemon::env::advertised(&options.advertise, rpc)?;
-        let shown =
-            env.show(Role::Storage, super::metrics::registry(state, options.data_dir.clone()), readiness);
+        let metrics = super::metrics::registry(state, options.data_dir.clone(), env.quota.clone());
+        let shown = env.show(Role::Storage, metrics, readiness);
         let http = match &options.http_listen {
             Some(addr) => {
                 let site = Site::of(&shown).with_pages(console::pages(env, meta));

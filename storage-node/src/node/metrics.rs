@@ -6,6 +6,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use daemon::{
+    memory::{Buffers, Quota},
+    tls::Role,
+};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
@@ -16,8 +20,9 @@ use prometheus_client::{
 use super::{disk, index_metrics::Indexes, setup::NodeState};
 use crate::{backup::Backups, group::Replica, replicas::Replicas};
 
-pub fn registry(state: &NodeState, data_dir: PathBuf) -> Registry {
+pub fn registry(state: &NodeState, data_dir: PathBuf, quota: Quota) -> Registry {
     let mut registry = Registry::default();
+    registry.register_collector(Box::new(Buffers(quota, Role::Storage)));
     registry.register_collector(Box::new(Groups(state.replicas.clone())));
     registry.register_collector(Box::new(Indexes(state.replicas.clone())));
     registry.register_collector(Box::new(Machine { state: state.clone(), data_dir }));
@@ -232,6 +237,16 @@ impl Collector for Groups {
                     MetricType::Counter => ConstCounter::new(value).encode(sample)?,
                     _ => ConstGauge::new(value).encode(sample)?,
                 }
+            }
+        }
+        let name = "miraft_storage_group_waiting_batches";
+        let help = "Batches that wait at the leader, by what they wait for";
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for shared in replicas.iter().map(|replica| replica.shared()) {
+            let group = shared.group.to_string();
+            for (wait, count) in shared.waits().by_name() {
+                let labels = [("group", group.as_str()), ("wait", wait)];
+                ConstGauge::new(count).encode(metric.encode_family(&labels)?)?;
             }
         }
         Ok(())

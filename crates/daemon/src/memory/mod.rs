@@ -2,12 +2,14 @@
 //!
 //! The shares are those of a process that runs all parts. An option that sets one share leaves the others as they are.
 
+mod figures;
 mod purpose;
 mod quota;
 
 use std::{fs, path::Path, sync::LazyLock};
 
 pub use self::{
+    figures::Buffers,
     purpose::Purpose,
     quota::{Debit, Holder, Quota},
 };

@@ -18,6 +18,7 @@ mod outages;
 mod processor;
 mod production;
 mod proxies;
+mod queues;
 mod regions;
 mod restore;
 #[cfg(test)]
@@ -76,6 +77,8 @@ const CHECKS: &[Check] = &[
     check("compaction", "no compaction is known to hold writes back", slowness::compaction),
     check("cold-reads", "no server is known to read much from its disk", slowness::cold_reads),
     check("groups-waits", "no command is known to wait long for other groups", slowness::loan_waits),
+    check("leaders-queues", "no batch is known to wait long at a leader", queues::waits),
+    check("buffers", "no queue or table is known to be full", queues::buffers),
     check("pauses", "no pause of clients is known", slowness::pauses),
     check("proxies-load", "no proxy's thread is known to be nearly full", slowness::proxy_threads),
     check("leaders-load", "no leader's thread is nearly full", moves::load),

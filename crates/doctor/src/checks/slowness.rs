@@ -36,7 +36,7 @@ pub(super) fn recent(seen: &Collected) -> Result<&Recent, Unknown> {
 }
 
 /// Runs a check on the figures of each storage node, whose name it gets too.
-fn of_stores(seen: &Collected, check: impl Fn(String, &Figures) -> Option<Fault>) -> CheckResult {
+pub(super) fn of_stores(seen: &Collected, check: impl Fn(String, &Figures) -> Option<Fault>) -> CheckResult {
     let state = seen.state()?;
     Ok(recent(seen)?
         .stores

@@ -7,8 +7,8 @@ mod process;
 mod traffic;
 
 use std::{
-    collections::BTreeSet,
-    fmt::Write as _,
+    collections::{BTreeMap, BTreeSet},
+    fmt::{Display, Write as _},
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -296,6 +296,8 @@ struct GroupStats {
     databases: Vec<KeyCount>,
     /// The used, free and total bytes of the leader's disk that has the least room.
     disk: Option<[u64; 3]>,
+    /// The numbers of batches that wait at the leaders, by the event for which they wait.
+    waits: BTreeMap<String, u64>,
 }
 
 /// The number of keys in a database, and how many of them have a TTL.
@@ -334,6 +336,9 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
         sum.hits += hits;
         sum.misses += misses;
         sum.disk = sum.disk.into_iter().chain(disk(&answer)).min_by_key(|&[_, free, _]| free);
+        for (name, count) in waits(&answer) {
+            *sum.waits.entry(name).or_default() += count;
+        }
         sum.used_bytes += number(USED_BYTES_AT).unwrap_or(0);
         for (db, [keys_at, expires_at, ttl_at]) in (0..).map(positions_of).enumerate() {
             let (Some(keys), Some(expires)) = (number(keys_at), number(expires_at)) else { break };
@@ -384,6 +389,19 @@ fn disk(answer: &Reply) -> Option<[u64; 3]> {
     Some([number(nested, 0)?, number(nested, 1)?, number(nested, 2)?])
 }
 
+/// Returns a leader's waiting batches by the event for which they wait, which come before its disk. An older leader names none.
+fn waits(answer: &Reply) -> Vec<(String, u64)> {
+    let Reply::Array(numbers) = answer else { return Vec::new() };
+    let Some(Reply::Array(items)) = numbers.iter().nth_back(2) else { return Vec::new() };
+    let wait = |pair: &[Reply; 2]| match pair {
+        [Reply::Bulk(name), Reply::Int(count)] => {
+            Some((name.escape_ascii().to_string(), u64::try_from(*count).ok()?))
+        }
+        _ => None,
+    };
+    items.as_chunks().0.iter().filter_map(wait).collect()
+}
+
 fn leader_counters(answer: &Reply) -> Option<LeaderCounters> {
     Some([
         number(answer, 1)?,
@@ -427,6 +445,11 @@ type Fields = Vec<(String, String)>;
 
 fn fields<const N: usize>(pairs: [(&str, String); N]) -> Fields {
     pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Returns the value of a field that has several numbers, such as `disk=1,keys=2`.
+fn numbers<N: Display, V: Display>(pairs: impl IntoIterator<Item = (N, V)>) -> String {
+    Vec::from_iter(pairs.into_iter().map(|(name, value)| format!("{name}={value}"))).join(",")
 }
 
 fn zeros(names: &[&str]) -> Fields {

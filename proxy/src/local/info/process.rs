@@ -9,7 +9,9 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use super::{GroupStats, InfoContext, fields, setting, zeros};
+use daemon::memory::Purpose;
+
+use super::{GroupStats, InfoContext, fields, numbers, setting, zeros};
 use crate::{
     stats::memory::{process_memory, read_proc_bytes},
     worker::Worker,
@@ -132,6 +134,11 @@ pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Field
         ("maxmemory_policy", settings.maxmemory_policy.name().to_owned()),
         ("mem_clients_normal", clients.iter().map(|client| client.memory_bytes()).sum::<usize>().to_string()),
         ("mem_allocator", "jemalloc".to_owned()),
+        ("miraft_buffer_bytes", numbers(Purpose::ALL.map(|it| (it.name(), shared.env.quota.bytes(it))))),
+        (
+            "miraft_buffer_share_bytes",
+            numbers(Purpose::ALL.map(|it| (it.name(), shared.env.quota.bytes_max(it)))),
+        ),
     ]));
     shown.extend([&SCRIPTS[..], &BUFFERS, &IDLE].into_iter().flat_map(zeros));
     let overheads = ["allocator_frag", "allocator_rss", "rss_overhead", "mem_fragmentation"];

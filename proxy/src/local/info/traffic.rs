@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use super::{Fields, GroupStats, fields, zeros};
+use super::{Fields, GroupStats, fields, numbers, zeros};
 use crate::{
     clients::ClientInfo,
     pubsub::Kind,
@@ -146,6 +146,7 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
             ("evicted_keys", stats.evicted_keys.to_string()),
             ("keyspace_hits", stats.hits.to_string()),
             ("keyspace_misses", stats.misses.to_string()),
+            ("miraft_waiting_batches", numbers(&stats.waits)),
         ]));
     }
     shown

@@ -15,6 +15,7 @@ impl Evaluator {
         // RocksDB writes its memtables without notice.
         self.shared.status.publish(&self.shared.state.lock());
         self.follow_leadership();
+        *self.shared.stats.waits.lock() = self.table.waits();
         if !self.is_serving() {
             self.serve_if_caught_up();
             return;

@@ -22,6 +22,7 @@ impl Execution<'_> {
     /// - the mean time to live in each of these, in milliseconds;
     /// - used bytes and evicted keys;
     /// - the keys, the expiring keys and the mean time to live of each further database;
+    /// - a nested array with the name of each kind of wait and its number of batches;
     /// - a nested array with the used, free and total bytes of the leader's disk;
     /// - last, a nested array with the expired fields, and the hashes with expiring fields in each database.
     pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Evaluated {
@@ -32,6 +33,10 @@ impl Execution<'_> {
         let [expired, evicted, fields] = [&stats.expired_keys, &stats.evicted_keys, &stats.expired_fields]
             .map(|keys| keys.load(Ordering::Relaxed));
         let DiskUsage { used: on_disk, free, total } = *self.shared.node.disk_space.usage.lock();
+        let waits = self.shared.waits().by_name();
+        let waits =
+            waits.flat_map(|(name, count)| [Reply::Bulk(name.into()), Reply::Int(count.cast_signed())]);
+        let waits = Reply::Array(waits.collect());
         let mut of_fields = vec![fields];
         let (counters, seen) = self.pending.read(self.state, |view| {
             let scripts = scripts::stored_count(view)?;
@@ -55,7 +60,7 @@ impl Execution<'_> {
             let int = |number: &u64| Reply::Int(number.cast_signed());
             let nested = [&[on_disk, free, total][..], &of_fields]
                 .map(|numbers| Reply::Array(numbers.iter().map(int).collect()));
-            Reply::Array(numbers.iter().map(int).chain(nested).collect())
+            Reply::Array(numbers.iter().map(int).chain([waits]).chain(nested).collect())
         };
         (counters.map(shown).map_err(CommandError::Store), seen)
     }

@@ -1,6 +1,6 @@
 //! The queue of batches that wait for a group's evaluator.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use commands::{Id, wire};
 use daemon::memory::{Debit, Holder, Purpose, Quota};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::sync::Notify;
 
-use super::{Mode, ReplyQueue, Stopwatch, replies::Reserves};
+use super::{Lap, Mode, ReplyQueue, Stopwatch, replies::Reserves};
 use crate::group::EntrySeq;
 
 /// The most bytes of one group's batches in its inbox and on their way to execution. Further ones are refused as overload.
@@ -68,6 +68,12 @@ impl Incoming {
             self.charge(reserve);
         }
         has_room
+    }
+
+    /// Returns the time since the batch has arrived, or has last gone on.
+    pub fn waited(&self) -> Duration {
+        let mut copy = self.stopwatch;
+        copy.lap(Lap::Queue).0
     }
 
     /// Returns the reply of the command at this index, if it was executed ahead of the batch.
@@ -162,6 +168,12 @@ impl Inbox {
 
     pub fn is_empty(&self) -> bool {
         self.queue.lock().batches.is_empty()
+    }
+
+    /// Returns the number of queued batches, and the time for which the oldest has waited.
+    pub fn waits(&self) -> (usize, Duration) {
+        let batches = &self.queue.lock().batches;
+        (batches.len(), batches.first().map(Incoming::waited).unwrap_or_default())
     }
 
     pub fn take(&self) -> Vec<Incoming> {

@@ -4,4 +4,4 @@ mod next;
 mod table;
 
 pub use next::{Action, ENTRY_BYTES_MAX, Rest, Slice, State};
-pub use table::{Table, Wait};
+pub use table::{Table, Wait, Waits};

@@ -6,11 +6,12 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use proto::v1::Refusal;
 
-use crate::group::queues::{Incoming, ReplyQueue, add_sink};
+use crate::group::queues::{Inbox, Incoming, ReplyQueue, add_sink};
 
 /// The event for which a batch waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +40,42 @@ impl Wait {
     /// The batches that a long script holds up. A blocked command has no deadline.
     pub const BEHIND_SCRIPT: [Self; 6] =
         [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict];
+
+    /// Returns the name that operators see.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Slice => "slice",
+            Self::Disk => "disk",
+            Self::Order => "order",
+            Self::Stream => "stream",
+            Self::Keys => "keys",
+            Self::Verdict => "verdict",
+            Self::Write => "write",
+        }
+    }
+}
+
+/// The batches that wait at a leader at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Waits {
+    counts: [usize; Wait::ALL.len()],
+    /// The longest wait of a batch that is not a blocked command.
+    pub longest: Duration,
+}
+
+impl Waits {
+    /// Adds the batches of an inbox, which wait for those before them.
+    pub fn with_inbox(mut self, inbox: &Inbox) -> Self {
+        let (count, longest) = inbox.waits();
+        self.counts[Wait::Order as usize] += count;
+        self.longest = self.longest.max(longest);
+        self
+    }
+
+    /// Returns the name of each kind of wait, with its number of batches.
+    pub fn by_name(self) -> impl Iterator<Item = (&'static str, u64)> {
+        Wait::ALL.into_iter().map(move |wait| (wait.name(), self.counts[wait as usize] as u64))
+    }
 }
 
 #[derive(Default)]
@@ -89,6 +126,21 @@ impl Table {
             let numbered = self.numbered.range((wait, 0)..=(wait, u64::MAX)).map(|(_, incoming)| &**incoming);
             numbered.chain(self.queue(wait).into_iter().flatten())
         })
+    }
+
+    /// Counts the batches. It does not visit the blocked commands, of which an idle group may have many.
+    pub fn waits(&self) -> Waits {
+        let mut waits = Waits::default();
+        let mut blocked = self.numbered.len() + self.backlog.len() + self.throttled.len();
+        for wait in Wait::BEHIND_SCRIPT {
+            for incoming in self.all(&[wait]) {
+                waits.counts[wait as usize] += 1;
+                waits.longest = waits.longest.max(incoming.waited());
+                blocked -= 1;
+            }
+        }
+        waits.counts[Wait::Write as usize] = blocked;
+        waits
     }
 
     /// Adds the streams of the batches that wait for one of these events to `sinks`, without duplicates.
@@ -164,5 +216,18 @@ mod tests {
         assert_eq!(notified.len(), 5);
         table.refuse(&Wait::ALL, 0, 0);
         assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 1, 0, 0, 0], 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_are_counted_by_their_waits_and_a_blocked_command_is_never_late() {
+        let (mut table, _) = full();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        let inbox = Inbox::new(&Default::default());
+        inbox.push(Incoming::new(Batch::default(), Arc::default()));
+        let waits = table.waits().with_inbox(&inbox);
+        assert!(waits.by_name().all(|(name, count)| count == if name == "order" { 2 } else { 1 }));
+        assert_eq!(waits.longest, Duration::from_secs(3));
+        table.refuse(&Wait::BEHIND_SCRIPT, 0, 0);
+        assert_eq!(table.waits().longest, Duration::ZERO);
     }
 }

@@ -35,6 +35,7 @@ use super::{
     loans::Tally,
     move_record::MoveRecord,
     queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Mailbox, Messages, Post, Request},
+    schedule::Waits,
     store::{
         memory::Portion,
         record_cache::RecordCache,
@@ -77,6 +78,8 @@ pub struct GroupStats {
     pub bundled_commands: AtomicU64,
     /// The search indexes that differed from their keys.
     pub rebuilt_indexes: AtomicU64,
+    /// The batches in the leader's table at its last tick.
+    pub(super) waits: Mutex<Waits>,
     /// The number of long queries of each index, and the sum of their times in microseconds.
     pub long_queries: Mutex<std::collections::BTreeMap<u32, (u64, u64)>>,
 }
@@ -247,6 +250,12 @@ impl Shared {
                 Err(refusal) => Some(Err(refusal)),
             }
         }
+    }
+
+    /// Returns the batches that wait in the inbox now, and those that waited in the table at the last tick.
+    pub fn waits(&self) -> Waits {
+        let in_table = *self.stats.waits.lock();
+        in_table.with_inbox(&self.inbox)
     }
 
     /// Returns the time that the nodes agree on, in Unix milliseconds.
