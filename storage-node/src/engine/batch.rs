@@ -67,14 +67,16 @@ impl WriteBatch<'_> {
     /// Writes the batch to the memtable. It is durable after the next [`flush`](GroupDb::flush).
     ///
     /// A long batch is flushed at once if it exceeds the memory of all memtables, or other databases have used that up. RocksDB
-    /// would keep it until the next write to this database.
+    /// would keep it until the next write to this database. Any batch waits for its flush once the others have twice that memory,
+    /// because RocksDB would let each database fill all its memtables.
     pub fn write(self) -> Result<(), EngineError> {
         let Self { db, raw, read } = self;
         read?;
         let bytes = raw.size_in_bytes();
-        let is_oversized = db.memtables.as_ref().filter(|_| bytes >= LONG_BYTES).is_some_and(|all| {
+        let is_oversized = db.memtables.as_ref().is_some_and(|all| {
+            let bytes_max = all.get_buffer_size().saturating_mul(if bytes >= LONG_BYTES { 1 } else { 2 });
             let of_others = all.get_usage().saturating_sub(db.memtable_bytes() as usize);
-            bytes.max(of_others) > all.get_buffer_size()
+            bytes.max(of_others) > bytes_max
         });
         let mut options = WriteOptions::default();
         options.disable_wal(true);

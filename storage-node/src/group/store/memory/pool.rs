@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 /// The smallest portion of a group, in bytes, however many groups the node has.
-const PORTION_MIN: usize = 1 << 20;
+const PORTION_MIN: usize = 256 << 10;
 
 /// The memory that a node allows for one purpose, divided equally among its groups.
 #[derive(Debug)]
