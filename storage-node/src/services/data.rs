@@ -7,6 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use bytes::Bytes;
 use daemon::{
     grpc,
     local::{DataStream, LocalData},
@@ -27,6 +28,9 @@ use crate::{
     replicas::Replicas,
     services::duplex::{Duplex, StreamHandler},
 };
+
+/// The bytes from which on a message makes its stream's buffer long.
+const LONG_MESSAGE_BYTES: usize = 256 << 10;
 
 /// The gRPC service that passes batches of commands from proxies to the replicas of this node.
 pub struct DataService {
@@ -98,12 +102,14 @@ pub struct DataHandler {
     queue: Arc<ReplyQueue>,
     thread: Thread,
     joiner: Joiner,
+    /// True once a long message has come. The gRPC buffer from which batches are cut then keeps that size.
+    has_long_buffer: bool,
 }
 
 impl DataHandler {
     fn new(replicas: &Replicas, quota: &Quota, thread: Thread) -> Self {
         let queue = Arc::new(ReplyQueue::new(quota));
-        Self { replicas: replicas.clone(), queue, thread, joiner: Joiner::default() }
+        Self { replicas: replicas.clone(), queue, thread, joiner: Joiner::default(), has_long_buffer: false }
     }
 
     fn submit(&self, batches: Vec<Batch>) {
@@ -125,7 +131,17 @@ impl StreamHandler for DataHandler {
     type Request = DataRequest;
     type Reply = DataReply;
 
-    fn handle(&mut self, message: DataRequest) -> Result<(), Status> {
+    fn handle(&mut self, mut message: DataRequest) -> Result<(), Status> {
+        let bytes: usize = message.batches.iter().map(|batch| batch.commands.len()).sum();
+        self.has_long_buffer |= bytes + message.piece.len() >= LONG_MESSAGE_BYTES;
+        if self.has_long_buffer {
+            // A batch that waits would keep the whole buffer in memory, of which the quota counts only its own part.
+            for Batch { commands, follows, audited_keys, .. } in &mut message.batches {
+                for field in [commands, follows, audited_keys] {
+                    *field = Bytes::copy_from_slice(field);
+                }
+            }
+        }
         let batches = self.joiner.join_batches(message, grpc::MESSAGE_BYTES_MAX);
         self.submit(
             batches.map_err(|_| Status::invalid_argument("the pieces of a batch do not have its length"))?,

@@ -7,6 +7,8 @@ use crate::tls::Role;
 pub enum Purpose {
     /// The batches that wait for their turn, the disk or their stream.
     Batches,
+    /// The log entries that leaders are filling or have proposed.
+    Entries,
     /// The runs that wait for keys, and the booked shares of bundles.
     WaitQueues,
     Blocked,
@@ -33,10 +35,11 @@ pub enum Purpose {
 
 impl Purpose {
     /// Lists all purposes in the order of their discriminants.
-    pub const ALL: [Self; 14] = {
+    pub const ALL: [Self; 15] = {
         use Purpose::*;
         [
             Batches,
+            Entries,
             WaitQueues,
             Blocked,
             Replies,
@@ -57,6 +60,7 @@ impl Purpose {
     const fn row(self) -> (&'static str, Role, usize) {
         match self {
             Self::Batches => ("batches", Role::Storage, 8),
+            Self::Entries => ("entries", Role::Storage, 16),
             Self::WaitQueues => ("wait_queues", Role::Storage, 16),
             Self::Blocked => ("blocked", Role::Storage, 32),
             Self::Replies => ("replies", Role::Storage, 8),

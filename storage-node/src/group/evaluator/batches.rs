@@ -19,8 +19,28 @@ use crate::group::{
 
 /// The time of execution from which on a command is named as the cause of other batches' waiting.
 const LONG: Duration = Duration::from_millis(5);
+/// The unit in which entries are counted, so that short ones change no counter that groups share.
+const ENTRY_UNIT_BYTES: usize = 64 << 10;
 
 impl Evaluator {
+    /// Records the memory of the group's entries in the quota.
+    pub(super) fn count_entries(&self) {
+        let bytes =
+            (self.pending.len() + self.proposals.bytes() as usize) / ENTRY_UNIT_BYTES * ENTRY_UNIT_BYTES;
+        if bytes != self.entries_memory.bytes() {
+            self.entries_memory.set(bytes);
+        }
+    }
+
+    /// Returns true if the next batch writes, and must wait until the group's entries are settled because the entries of all
+    /// groups have used up their share.
+    pub(super) fn awaits_entry_memory(&self) -> bool {
+        self.table.backlog.front().is_some_and(|next| next.batch.seq > 0) && {
+            self.count_entries();
+            self.entries_memory.is_full()
+        }
+    }
+
     /// Returns true if the next batch is long, and so is the entry in flight. Its entry could only wait, and take memory.
     pub(super) fn awaits_long_entry(&self) -> bool {
         let is_long = |next: &Incoming| next.batch.seq > 0 && next.batch.commands.len() >= ENTRY_BYTES_MAX;

@@ -1,6 +1,6 @@
 //! The deletions that no command asks for: the leader expires and evicts keys through the log.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use datatypes::{StoreError, expiry::Round};
 use planted::Bug;
@@ -96,7 +96,7 @@ impl Evaluator {
         state: &GroupState,
         work: impl FnOnce(Execution<'_>) -> T,
     ) -> T {
-        let result = work(self.execution(state, &Incoming::new(Batch::default(), Arc::default())));
+        let result = work(self.execution(state, &Incoming::new(Batch::default(), self.no_stream.clone())));
         self.hold_served();
         result
     }

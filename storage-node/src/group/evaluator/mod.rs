@@ -43,6 +43,7 @@ mod wait_queue;
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
+use daemon::memory::{Holder, Purpose};
 use proto::v1::Refusal;
 use raft_rocks::{CommittedLeaderId, Raft};
 use tokio::time::{Instant, Sleep};
@@ -72,7 +73,7 @@ use super::{
     loans::Loans,
     machine::StateMachine,
     observers::Observers,
-    queues::{LongCommand, Request},
+    queues::{LongCommand, ReplyQueue, Request},
     schedule::{Action, Rest, Slice, State, Table, Wait},
     shared::{Phase, Shared},
     view::{EntryHeader, Pending},
@@ -111,6 +112,10 @@ pub struct Evaluator {
     executor: Executor,
     pending: Pending,
     proposals: Proposals,
+    /// The memory of the pending entry and of those in flight.
+    entries_memory: Holder,
+    /// The stream of the work that belongs to no batch.
+    no_stream: Arc<ReplyQueue>,
     /// The hold of an export, during which the pending entry is not proposed.
     hold: Option<Hold>,
     /// The answers to loads that wait for their entries, oldest first.
@@ -149,6 +154,8 @@ impl Evaluator {
             executor: Executor::new(shared.clone(), raft.clone()),
             pending,
             proposals: Proposals::default(),
+            entries_memory: shared.node.quota.holder(Purpose::Entries, usize::MAX),
+            no_stream: Arc::default(),
             hold: None,
             held_answers: VecDeque::new(),
             loan_messages: LoanMessages::default(),
@@ -295,6 +302,7 @@ impl Evaluator {
             }
             last = Some(action);
         }
+        self.count_entries();
         assert_eq!(
             self.suspended.is_some(),
             self.table.get(Wait::Slice, 0).is_some(),

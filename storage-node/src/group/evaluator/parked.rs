@@ -127,7 +127,10 @@ impl Evaluator {
                 self.parked.batches.insert(at, batch);
                 continue;
             }
-            if !is_partial && self.parked.batches.len() >= PARKED_MAX || self.awaits_long_entry() {
+            if !is_partial && self.parked.batches.len() >= PARKED_MAX
+                || self.awaits_long_entry()
+                || self.awaits_entry_memory()
+            {
                 return None;
             }
             let mut incoming = self.table.backlog.pop_front()?;

@@ -110,6 +110,8 @@ impl Blocked {
         };
         let session = incoming.batch.session;
         let is_full = self.waiting.len() >= BLOCKED_MAX || self.memory.is_full();
+        // A slice would keep the whole message in memory, for as long as the command is blocked.
+        incoming.batch.commands = Bytes::copy_from_slice(&incoming.batch.commands);
         incoming.charge(&self.memory);
         if self.has_session(session) {
             return table.put(Wait::Write, session, incoming);

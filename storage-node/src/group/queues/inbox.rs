@@ -14,8 +14,9 @@ use crate::group::EntrySeq;
 
 /// The most bytes of one group's batches in its inbox and on their way to execution. Further ones are refused as overload.
 const BYTES_MAX: usize = 512 << 20;
-/// The most bytes of an urgent batch that a full inbox takes.
-const URGENT_BYTES_MAX: usize = 1 << 10;
+/// The most bytes of a short batch, and of all short ones that a full inbox takes.
+const SHORT_BYTES_MAX: usize = 1 << 10;
+const ALL_SHORT_BYTES_MAX: usize = 16 << 20;
 
 /// A batch from a proxy, with the queue that its reply goes to.
 pub struct Incoming {
@@ -114,6 +115,8 @@ pub struct Inbox {
     queue: Mutex<Queue>,
     /// The memory of the queued batches, and of those that have left the queue and are not executed yet.
     memory: Holder,
+    /// The room for short batches while `memory` is full. A blocking command would fail if it were refused.
+    short_memory: Holder,
     ready: Notify,
 }
 
@@ -132,6 +135,7 @@ impl Inbox {
         Self {
             queue: Mutex::default(),
             memory: quota.holder(Purpose::Batches, BYTES_MAX),
+            short_memory: quota.holder(Purpose::Batches, ALL_SHORT_BYTES_MAX),
             ready: Notify::new(),
         }
     }
@@ -145,11 +149,12 @@ impl Inbox {
         }
         if !incoming.try_charge(&self.memory, |reserves| &reserves.inbox) {
             // The batches behind an endless script must not keep out the one that kills it.
-            if !incoming.is_urgent() || incoming.batch.commands.len() > URGENT_BYTES_MAX {
+            let is_short = incoming.batch.commands.len() <= SHORT_BYTES_MAX;
+            if !is_short || self.short_memory.is_full() && !incoming.is_urgent() {
                 drop(queue);
                 return incoming.refuse(Refusal::Overloaded, 0, 0);
             }
-            incoming.charge(&self.memory);
+            incoming.charge(&self.short_memory);
         }
         queue.batches.push(incoming);
         let first = queue.batches.len() == 1;
@@ -237,6 +242,7 @@ mod tests {
         assert!(quota.bytes(Purpose::Batches) < 2 * budget.share(Purpose::Batches));
         assert!(streams[1..].iter().all(|stream| fill(&inboxes[0], stream, budget.request) == 1));
 
+        assert!(fill(&inboxes[0], &streams[0], SHORT_BYTES_MAX) > 100);
         let mut kill = Vec::new();
         wire::put_command(&mut kill, Id::StopScript as u16, 0, 0, &[&b"script"[..]]);
         assert!(takes(&inboxes[0], &streams[0], &kill.into()));

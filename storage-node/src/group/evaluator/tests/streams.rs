@@ -1,4 +1,4 @@
-//! Tests reads whose stream has too many queued replies: they wait, and hold back no other batch.
+//! Tests batches that wait for memory: reads whose stream has too many queued replies, and writes while other groups have long entries.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use daemon::memory::{Budget, Purpose, Quota};
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::time::{Duration, sleep};
 
-use super::{Command, Leader, encoded, message, text};
+use super::{Command, Leader, encoded, message, reply, text};
 use crate::group::{Incoming, ReplyQueue};
 
 /// The id of the batches that the tests send.
@@ -77,5 +77,26 @@ async fn a_read_waits_while_its_stream_takes_replies_and_is_refused_once_it_take
             }
         }
         assert_eq!(parts(&slow).await[0].refusal(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_group_writes_one_batch_at_a_time_while_others_have_all_memory_for_entries() {
+    let leader = Leader::start().await;
+    let quota = &leader.config.env.quota;
+    // So many holders make this group's part shorter than one of its batches.
+    let others = quota.bytes_max(Purpose::Entries) / (64 << 10);
+    let others = Vec::from_iter((0..others).map(|_| quota.holder(Purpose::Entries, usize::MAX)));
+    let value = "x".repeat(128 << 10);
+    leader.write(9, Id::Set, &["k", "v"]).await;
+    for (first, held_bytes, expected) in [(1, 0, 1), (4, quota.bytes_max(Purpose::Entries), 3)] {
+        others[0].set(held_bytes);
+        let applied = || leader.replica.summary().applied_index.unwrap();
+        let before = applied();
+        let set = |session: u64| leader.send(session, 1, &[(Id::Set, 0, &[&session.to_string(), &value])]);
+        for stream in [first, first + 1, first + 2].map(set) {
+            assert_eq!(text(reply(&stream).await), "+OK\r\n");
+        }
+        assert_eq!(applied() - before, expected);
     }
 }
