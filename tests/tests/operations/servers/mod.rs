@@ -11,6 +11,7 @@ mod conversion;
 mod damage;
 mod directories;
 mod erase;
+mod full_queues;
 mod greedy;
 mod growth;
 mod identities;
