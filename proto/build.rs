@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
         .boxed(".miraft.v1.Batch.share")
+        .boxed(".miraft.v1.Batch.demands")
         .btree_map(".miraft.v1.GroupWaits")
         .btree_map(".miraft.v1.Figures");
     // These messages are plain figures, and appear as they are in the JSON of the console.
@@ -41,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "Breakdown",
         "NamedFigure",
         "ClientSet",
+        "UserSample",
         "BackupList",
         "ListedCopy",
         "RestorableRange",

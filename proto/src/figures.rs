@@ -1,10 +1,13 @@
 //! The arithmetic of the figures that processes report: histograms, differences and sums.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::{BTreeMap, BTreeSet},
+};
 
 use bytes::Bytes;
 
-use crate::v1::{Figures, KeyName, KeySurvey, Latencies};
+use crate::v1::{Figures, KeyName, KeySurvey, Latencies, UserFigures};
 
 /// Each power of two is divided into 2^`PARTS_BITS` buckets, so a percentile is at most a quarter too high.
 const PARTS_BITS: u32 = 2;
@@ -76,6 +79,10 @@ impl Figures {
                 .map(|name| (name.clone(), combine(count(own, name), count(other, name))));
             all.filter(|(_, count)| *count > 0).take(NAMES_MAX).collect()
         };
+        let of_user = |of: &Self, name| of.by_user.get(name).copied().unwrap_or_default();
+        let users = BTreeSet::from_iter(self.by_user.keys().chain(other.by_user.keys()))
+            .into_iter()
+            .map(|name| (name.clone(), of_user(self, name).combined(&of_user(other, name), combine)));
         Self {
             by_command: by_name(&self.by_command, &other.by_command),
             by_error: by_name(&self.by_error, &other.by_error),
@@ -100,10 +107,45 @@ impl Figures {
             throttled_us: combine(self.throttled_us, other.throttled_us),
             run_queue_us: combine(self.run_queue_us, other.run_queue_us),
             time_slices: combine(self.time_slices, other.time_slices),
+            by_user: UserFigures::busiest(users).into_iter().collect(),
+            long_scripts: self.long_scripts.clone(),
             buffers: self.buffers.clone(),
             longest_waits: self.longest_waits.clone(),
             ..*self
         }
+    }
+}
+
+impl UserFigures {
+    /// The most users that a report, a list or the metrics name.
+    pub const USERS_MAX: usize = 100;
+
+    /// Returns what was counted after `earlier`. The clients are those of `self`.
+    pub fn since(&self, earlier: &Self) -> Self {
+        self.combined(earlier, u64::saturating_sub)
+    }
+
+    /// Returns the counts of both together. The clients are those of `self`.
+    pub fn plus(&self, earlier: &Self) -> Self {
+        self.combined(earlier, u64::saturating_add)
+    }
+
+    fn combined(&self, other: &Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            commands: combine(self.commands, other.commands),
+            leader_us: combine(self.leader_us, other.leader_us),
+            input_bytes: combine(self.input_bytes, other.input_bytes),
+            output_bytes: combine(self.output_bytes, other.output_bytes),
+            clients: self.clients,
+        }
+    }
+
+    /// Returns the users that have taken most of the leaders' time, the busiest first, and none without clients and traffic.
+    pub fn busiest<N>(users: impl IntoIterator<Item = (N, Self)>) -> Vec<(N, Self)> {
+        let mut users = Vec::from_iter(users.into_iter().filter(|(_, figures)| *figures != Self::default()));
+        users.sort_by_key(|(_, figures)| Reverse((figures.leader_us, figures.commands, figures.clients)));
+        users.truncate(Self::USERS_MAX);
+        users
     }
 }
 

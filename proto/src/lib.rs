@@ -6,6 +6,7 @@ mod import;
 mod own_cluster;
 pub mod pieces;
 mod regions;
+pub mod work;
 
 pub use import::IMPORT_STALLED_AFTER_MS;
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};

@@ -114,12 +114,15 @@ impl DataHandler {
 
     fn submit(&self, batches: Vec<Batch>) {
         for batch in batches {
-            let incoming = Incoming::new(batch, self.queue.clone());
+            let mut incoming = Incoming::new(batch, self.queue.clone());
             let Some(replica) = self.replicas.get(GroupId(incoming.batch.group)) else {
                 incoming.refuse(Refusal::UnknownGroup, 0, 0);
                 continue;
             };
             replica.report_unreachable(incoming.batch.unreachable_leader);
+            if let Some(demands) = incoming.batch.demands.take() {
+                replica.shared().limit_work(*demands, &self.queue);
+            }
             if let Some(declined) = replica.shared().read_directly(incoming, self.thread) {
                 replica.submit(declined);
             }

@@ -8,7 +8,7 @@ use proto::v1::Refusal;
 use tonic::Status;
 use topology::SlotSet;
 
-use super::{Evaluator, Role};
+use super::{Evaluator, Leadership};
 use crate::group::{
     EntrySeq,
     assignment::{Desired, Facts},
@@ -20,14 +20,14 @@ use crate::group::{
 impl Evaluator {
     /// Makes the next commands use the newest facts, and adds those to the pending entry unless the log has them.
     pub(super) fn follow_facts(&mut self) {
-        let Role::Serving(leader, used) = &self.role else { return };
+        let Leadership::Serving(leader, used) = &self.leadership else { return };
         let known = self.shared.meta.facts();
         let Some(facts) = &*known else { return };
         let is_newest = |other: &Arc<Facts>| Arc::ptr_eq(other, facts);
         if is_newest(used) && self.logged_facts.as_ref().is_some_and(is_newest) || !self.state().has_room() {
             return;
         }
-        self.role = Role::Serving(*leader, facts.clone());
+        self.leadership = Leadership::Serving(*leader, facts.clone());
         let logged = self.logged_facts.as_deref();
         if !logged.is_some_and(|logged| logged.stand_for(facts)) {
             // The last room of the logs is for reads and deletions.

@@ -90,7 +90,7 @@ impl Evaluator {
         while self.pending.len() < ENTRY_BYTES_MAX && self.suspended.is_none() && !self.has_marks() {
             let Some(incoming) = self.next_batch(&state) else { break };
             self.admit(&state, incoming);
-            if self.has_partial_read() {
+            if self.has_partial_read() || self.progress.is_round_over() {
                 break;
             }
         }
@@ -99,7 +99,7 @@ impl Evaluator {
 
     /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
-        incoming.stopwatch.lap(Lap::Queue);
+        let (_, begun_at) = incoming.stopwatch.lap(Lap::Queue);
         if incoming.batch.seq == 0 && wire::first_id(&incoming.batch.commands) == Some(Id::SearchLong as u16)
         {
             return self.hand_to_reader(state, incoming);
@@ -119,7 +119,9 @@ impl Evaluator {
         // Sealing would give the changes a stamp before the release says which one they must follow.
         start.follows_effects &= !self.is_held() || self.pending.journal().head.change_stream_bytes == 0;
         let may_skip_log = batch.seq > 0 && rules.is_fresh && self.may_skip_log(state, batch);
-        match self.execution(state, &incoming).run() {
+        let executed = self.execution(state, &incoming).run();
+        self.progress.executed(begun_at.elapsed(), executed.advances());
+        match executed {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
             executed => {
                 let may_skip_log =
@@ -136,7 +138,7 @@ impl Evaluator {
     ) -> Execution<'a> {
         assert!(self.is_serving(), "only a leader that has caught up executes commands");
         assert!(self.suspended.is_none(), "no command runs between the slices of another batch");
-        let rules = (self.assignment.in_force(&state.applied), &**self.role.facts());
+        let rules = (self.assignment.in_force(&state.applied), &**self.leadership.facts());
         self.executor.begin(
             incoming,
             state,
@@ -305,7 +307,7 @@ impl Evaluator {
             let committed = state.sessions.get(session).map_or(0, |session| session.last_seq);
             self.session_seqs.forget_if_committed(session, committed);
         }
-        let version = state.applied.slots_version.max(self.role.facts().version);
+        let version = state.applied.slots_version.max(self.leadership.facts().version);
         let refusal = if seq > 0 { self.as_leader(refusal) } else { refusal };
         incoming.sink.push(refused(id, refusal, 0, version));
     }

@@ -67,7 +67,7 @@ impl Evaluator {
     pub(super) fn book(&mut self, state: &GroupState, mut incoming: Incoming) {
         let share = incoming.batch.share.as_deref().expect("the batch is a share");
         let &Share { bundle, home, .. } = share;
-        let knows_home = self.role.facts().directory.groups.iter().any(|(group, _)| group.0 == home);
+        let knows_home = self.leadership.facts().directory.groups.iter().any(|(group, _)| group.0 == home);
         let is_taken = knows_home
             && !self.pending.loans().has_stuck_booking(GroupId(home), Instant::now())
             && self.takes_share(bundle, incoming.batch.commands.len());
@@ -135,7 +135,7 @@ impl Evaluator {
         let now = Instant::now();
         let (loans, effects) = self.pending.loans_and_effects();
         if repeats {
-            loans.repeat_bundles(&self.role.facts().directory, effects);
+            loans.repeat_bundles(&self.leadership.facts().directory, effects);
         }
         loans.send_reports(now);
         // An open verdict would end the hold.

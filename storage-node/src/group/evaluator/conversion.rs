@@ -42,11 +42,11 @@ impl Evaluator {
     /// Returns true if the pass is unfinished and may go on.
     pub(super) fn is_converting(&self) -> bool {
         self.conversion.cursor.as_deref() != Some(END)
-            && self.role.facts().format.allows(Feature::SortedPages)
+            && self.leadership.facts().format.allows(Feature::SortedPages)
             && self.executor.slot_states.all_serve()
             && !self.pending.is_read_only()
             && self.pending.hidden_slots().is_none()
-            && !self.role.facts().has_moves
+            && !self.leadership.facts().has_moves
             && !self.shared.node.disk_space.is_used_up()
     }
 

@@ -7,7 +7,7 @@
 
 use tokio::{sync::oneshot, time::timeout_at};
 
-use super::{Evaluator, Role};
+use super::{Evaluator, Leadership};
 use crate::group::queues::{HoldRequest, Release};
 
 /// A hold that the evaluator has accepted.
@@ -69,7 +69,8 @@ impl Evaluator {
         let was_held = self.is_held();
         self.hold = None;
         self.pending.loans().resume_wait_queue();
-        let (Some(Release { stamp, confirm }), &Role::Serving(leader, _)) = (release, &self.role) else {
+        let (Some(Release { stamp, confirm }), &Leadership::Serving(leader, _)) = (release, &self.leadership)
+        else {
             return;
         };
         self.pending.journal().raise(stamp);

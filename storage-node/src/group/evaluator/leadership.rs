@@ -10,7 +10,7 @@ use proto::v1::Refusal;
 use raft_rocks::Raft;
 use tokio::time::Instant;
 
-use super::{Evaluator, Role, time::GroupTime};
+use super::{Evaluator, Leadership, time::GroupTime};
 use crate::{
     group::{
         assignment::Facts,
@@ -31,7 +31,7 @@ use crate::{
 /// The interval at which a leader that waits for its quorum looks at its lease.
 const LEASE_POLL: Duration = Duration::from_millis(10);
 
-impl Role {
+impl Leadership {
     /// Returns the facts by which a serving leader works.
     pub(super) fn facts(&self) -> &Arc<Facts> {
         let Self::Serving(_, facts) = self else {
@@ -52,7 +52,7 @@ impl Evaluator {
     pub(super) fn step_down(&mut self) {
         let refusal = Refusal::UnknownOutcome;
         let hint = leader_hint(&self.shared, &self.raft);
-        self.suspended.take().inspect(|suspended| suspended.notify(self.shared.group, true));
+        self.suspended.take().inspect(|suspended| suspended.notify(self.shared.group, None));
         self.proposals.refuse_held(hint);
         self.table.refuse(&Wait::BEHIND_SCRIPT, hint, 0);
         self.shared.stats.runs_in_wait_queue.store(0, Relaxed);
@@ -68,17 +68,18 @@ impl Evaluator {
         *self = Self::new(self.shared.clone(), self.raft.clone(), self.machine.clone());
     }
 
-    /// Updates the evaluator's role to match Raft's view of who leads.
+    /// Updates the leadership to match Raft's view of who leads.
     pub(super) fn follow_leadership(&mut self) {
         let leader = raft_rocks::leads_as(&self.raft);
-        match (&self.role, leader) {
-            (Role::Serving(current, _) | Role::CatchingUp(current), Some(new)) if *current == new => {}
+        match (&self.leadership, leader) {
+            (Leadership::Serving(current, _) | Leadership::CatchingUp(current), Some(new))
+                if *current == new => {}
             (_, new) => {
-                if !matches!(self.role, Role::Follower) {
+                if !matches!(self.leadership, Leadership::Follower) {
                     self.step_down();
                 }
                 if let Some(new) = new {
-                    self.role = Role::CatchingUp(new);
+                    self.leadership = Leadership::CatchingUp(new);
                     self.serve_if_caught_up();
                 }
             }
@@ -87,7 +88,7 @@ impl Evaluator {
 
     /// Starts serving if this replica was elected, has applied the first entry of its term, and knows the facts.
     pub(super) fn serve_if_caught_up(&mut self) {
-        let Role::CatchingUp(leader) = &self.role else { return };
+        let Leadership::CatchingUp(leader) = &self.leadership else { return };
         let shared = self.shared.clone();
         let state = shared.state.lock();
         if state.applied.log_id.is_some_and(|id| id.committed_leader_id() == leader) {
@@ -115,7 +116,7 @@ impl Evaluator {
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
-            self.role = Role::Serving(leader, facts);
+            self.leadership = Leadership::Serving(leader, facts);
             self.logged_facts = logged.map(Arc::new);
             self.follow_move(record);
             shared.node.health.record_logged_time(state.applied.time_ms);
@@ -153,10 +154,10 @@ impl Evaluator {
     async fn confirm(&mut self) -> bool {
         let raft = &self.raft;
         let confirm = async { raft.get_read_linearizer(raft_rocks::quorum_read(raft).await).await };
-        let role = &self.role;
+        let leadership = &self.leadership;
         let shared = &self.shared;
         let renewal = async {
-            while !role.holds_lease(shared, raft) {
+            while !leadership.holds_lease(shared, raft) {
                 tokio::time::sleep(LEASE_POLL).await;
             }
         };
@@ -183,6 +184,6 @@ impl Evaluator {
     }
 
     pub(super) fn holds_lease(&self) -> bool {
-        self.role.holds_lease(&self.shared, &self.raft)
+        self.leadership.holds_lease(&self.shared, &self.raft)
     }
 }

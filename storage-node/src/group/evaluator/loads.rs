@@ -76,7 +76,7 @@ impl Evaluator {
     /// Prepares for writes that belong to no batch. The replies of the previous batch do not count against them.
     pub(super) fn begin_own_writes(&mut self) {
         self.pending.effects().begin_batch();
-        self.pending.follow_cluster(self.role.facts().for_views());
+        self.pending.follow_cluster(self.leadership.facts().for_views());
     }
 
     /// Adds the writes of a step to the pending entry, and follows what it has changed. A step that fails changes nothing.
@@ -89,7 +89,7 @@ impl Evaluator {
         self.begin_own_writes();
         let search = self.pending.replace_separation(None);
         self.executor.forget_stored_scripts();
-        let facts = self.role.facts().clone();
+        let facts = self.leadership.facts().clone();
         let state = shared.state.lock();
         let before = self.assignment.in_force(&state.applied).slots.clone();
         let loans = self.pending.loans();

@@ -103,7 +103,7 @@ impl Evaluator {
     ) {
         let from = GroupId(from);
         let now = Instant::now();
-        let facts = self.role.facts().clone();
+        let facts = self.leadership.facts().clone();
         let is_timely = time_ms <= self.shared.clock_ms() + AHEAD_MAX_MS;
         let hands_over =
             matches!(body, Some(Body::Lend(_) | Body::GiveBack(_) | Body::Report(_) | Body::Verdicts(_)));
@@ -205,7 +205,7 @@ impl Evaluator {
         let has_room = self.has_room_to_lend();
         // The group of slot 0 loads for as long as any other does. So its request is the import's, which changes indexes.
         let is_loading = self.pending.import_phase() == ImportPhase::ImportLoading;
-        let importer = || self.role.facts().directory.owner(topology::slot_of(b""));
+        let importer = || self.leadership.facts().directory.owner(topology::slot_of(b""));
         let lends_all = !is_loading || self.pending.loans().lender().is_wanted_only_by(group, importer());
         let all_serve = self.executor.slot_states.all_serve();
         let in_force = self.assignment.in_force(&state.applied);
@@ -235,7 +235,7 @@ impl Evaluator {
         let times = (self.time.now_ms(), Instant::now());
         let (loans, effects) = self.pending.loans_and_effects();
         let is_blocked_on = |head: &[u8]| self.observers.blocked.is_blocked_on(head);
-        for (home, body) in loans.repeat(&self.role.facts().directory, is_blocked_on, effects, times) {
+        for (home, body) in loans.repeat(&self.leadership.facts().directory, is_blocked_on, effects, times) {
             self.receive(state, LoanMessage { from: home.0, time_ms: 0, stamp: 0, body: Some(body) });
         }
     }
@@ -243,7 +243,7 @@ impl Evaluator {
     /// Adds the returns of changed keys to the pending entry, which is about to be sealed.
     pub(super) fn store_returns(&mut self) {
         let (loans, effects) = self.pending.loans_and_effects();
-        if loans.store_returns(&self.role.facts().directory, effects) {
+        if loans.store_returns(&self.leadership.facts().directory, effects) {
             self.send_loan_messages();
         }
     }

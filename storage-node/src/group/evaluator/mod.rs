@@ -28,6 +28,7 @@ mod loads;
 mod loan_messages;
 mod notifications;
 mod parked;
+mod progress;
 mod proposals;
 mod readers;
 mod room;
@@ -74,7 +75,7 @@ use super::{
     machine::StateMachine,
     observers::Observers,
     queues::{LongCommand, ReplyQueue, Request},
-    schedule::{Action, Rest, Slice, State, Table, Wait},
+    schedule::{Action, Progress, Rest, Slice, State, Table, Wait},
     shared::{Phase, Shared},
     view::{EntryHeader, Pending},
 };
@@ -83,7 +84,7 @@ use super::{
 const TICK: Duration = Duration::from_millis(100);
 
 /// The leadership phase of this replica.
-enum Role {
+enum Leadership {
     Follower,
     /// The replica was elected, but has not applied the first entry of its term yet, or knows no facts.
     CatchingUp(CommittedLeaderId),
@@ -97,12 +98,13 @@ pub struct Evaluator {
     shared: Arc<Shared>,
     raft: Raft<StateMachine>,
     machine: StateMachine,
-    role: Role,
+    leadership: Leadership,
     serving_since: Instant,
     /// The facts at the end of the log.
     logged_facts: Option<Arc<Facts>>,
     time: GroupTime,
     table: Table,
+    progress: Progress,
     parked: Parked,
     suspended: Option<Suspended>,
     /// The command that has recently held the group for the longest time.
@@ -141,11 +143,12 @@ impl Evaluator {
         pending.loans().limit(shared.settings.command_bytes as usize, shared.settings.script_limit);
         pending.indexing_mut().planted = shared.settings.planted;
         Self {
-            role: Role::Follower,
+            leadership: Leadership::Follower,
             serving_since: Instant::now(),
             logged_facts: None,
             time: GroupTime::new(0, Instant::now()),
             table: Table::default(),
+            progress: Progress::new(Instant::now()),
             parked: Parked::default(),
             suspended: None,
             long_command: None,
@@ -183,15 +186,22 @@ impl Evaluator {
         let _guard = ExitGuard { shared: self.shared.clone(), stop };
         let cell = EvaluatorCell::of(&self.shared);
         loop {
+            let pause = self.progress.end_round();
+            if let Some(time) = pause {
+                self.pause(time).await;
+            }
             let rest = self.state().rest();
             let event;
-            if rest.is_lent {
+            if pause.is_some() {
+                // The long round may have left work undone.
+                event = sources.next(rest, async { Event::Work }).await;
+            } else if rest.is_lent {
                 let mut proposal = self.proposals.take_first();
                 let outcome = async { Event::Proposal(proposal.as_mut().await) };
                 (self, event) = cell.lend(self, sources.next(rest, outcome)).await;
                 self.proposals.put_first(proposal);
             } else {
-                event = sources.next(rest, self.progress(rest, delay_timer.as_mut())).await;
+                event = sources.next(rest, self.own_event(rest, delay_timer.as_mut())).await;
             }
             match event {
                 Event::Stop => return self.step_down(),
@@ -231,7 +241,7 @@ impl Evaluator {
     }
 
     /// Resolves when the work in progress can go on.
-    async fn progress(&mut self, rest: Rest, mut delay_timer: Pin<&mut Sleep>) -> Event {
+    async fn own_event(&mut self, rest: Rest, mut delay_timer: Pin<&mut Sleep>) -> Event {
         let lingers_until = self.lingers_until();
         let commit_delay = &self.shared.node.commit_delay;
         let may_propose = async {
@@ -245,7 +255,7 @@ impl Evaluator {
             biased;
             outcome = self.proposals.first_outcome(), if !self.is_held() => Event::Proposal(outcome),
             release = hold::ended(&mut self.hold) => Event::HoldEnded(release),
-            () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => Event::Applied,
+            () = self.shared.applied.notified(), if matches!(self.leadership, Leadership::CatchingUp(_)) => Event::Applied,
             () = may_propose, if rest.awaits_commit_delay => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
             () = throttle(), if rest.polls_streams => Event::Work,
@@ -275,12 +285,12 @@ impl Evaluator {
             is_indexing: self.is_indexing(),
             has_marks: self.has_marks(),
             is_expiry_overdue: self.expiry.is_overdue(&self.pending),
-            has_maxmemory: matches!(&self.role, Role::Serving(_, facts) if facts.settings.maxmemory > 0),
+            has_maxmemory: matches!(&self.leadership, Leadership::Serving(_, facts) if facts.settings.maxmemory > 0),
         }
     }
 
     fn is_serving(&self) -> bool {
-        matches!(self.role, Role::Serving(..))
+        matches!(self.leadership, Leadership::Serving(..))
     }
 
     /// Sends the answers that are due, and makes one round through the actions.
@@ -308,6 +318,7 @@ impl Evaluator {
             self.table.get(Wait::Slice, 0).is_some(),
             "a suspended batch is in the table"
         );
+        self.announce_progress();
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });
     }
 
@@ -317,7 +328,7 @@ impl Evaluator {
         if !is_due {
             return;
         }
-        if !self.proposals.is_lone() {
+        if !self.proposals.is_lone() && !self.progress.is_round_over() {
             // Yield first, so that batches about to arrive join this entry and replies are sent before the
             // disk gets busy.
             tokio::task::yield_now().await;
@@ -332,7 +343,7 @@ impl Evaluator {
 
     /// Proposes the pending entry, if it has effects and no entry is in flight.
     fn propose(&mut self) {
-        let Role::Serving(leader, _) = self.role else { return };
+        let Leadership::Serving(leader, _) = self.leadership else { return };
         if self.state().allows(Action::Propose) {
             self.store_returns();
             let header = self.next_header(leader);
@@ -363,6 +374,7 @@ impl Evaluator {
         let now = Instant::now();
         self.shared.node.commit_delay.answered(entry.commands, proposed_at, now);
         self.shared.node.post.commit.record(now - proposed_at);
+        self.note_commit(&entry, now - proposed_at, now);
         entry.held.iter().for_each(|reply| self.session_seqs.forget_if_committed(reply.session, reply.seq));
         self.send_settled(entry);
         self.on_assignment_settled(entry_seq);

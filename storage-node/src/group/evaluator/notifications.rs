@@ -109,7 +109,8 @@ impl Evaluator {
     /// Invalidates all tracked keys once the lease has been missing for several ticks. A leader that is cut
     /// off would otherwise never report the changes that a new leader makes.
     pub(super) fn stop_stale_tracking(&mut self) {
-        let is_stale = self.observers.is_tracking_stale(|| self.role.holds_lease(&self.shared, &self.raft));
+        let is_stale =
+            self.observers.is_tracking_stale(|| self.leadership.holds_lease(&self.shared, &self.raft));
         if is_stale {
             self.stop_tracking();
         }

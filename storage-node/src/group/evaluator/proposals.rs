@@ -109,7 +109,7 @@ pub struct InFlight {
     pub entry_seq: EntrySeq,
     /// The future that proposes the entry. It is polled only once all earlier entries are settled.
     proposal: BoxFuture<'static, Outcome>,
-    bytes: u64,
+    pub bytes: u64,
     /// The number of commands in the entry's write batches.
     pub commands: u64,
     pub written: Written,
@@ -310,7 +310,7 @@ impl Proposals {
     }
 
     /// Returns the held replies of each entry in flight, and then those of the pending entry.
-    fn all_held(&mut self) -> impl Iterator<Item = &mut Vec<HeldReply>> {
+    pub fn all_held(&mut self) -> impl Iterator<Item = &mut Vec<HeldReply>> {
         let in_flight = self.in_flight.iter_mut().map(|entry| &mut entry.held);
         in_flight.chain(std::iter::once(&mut self.held))
     }

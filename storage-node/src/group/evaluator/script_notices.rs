@@ -43,7 +43,7 @@ impl Evaluator {
             return;
         }
         self.script_notices.sent_at = Some(Instant::now());
-        let lenders = self.pending.loans().lenders(&self.role.facts().directory);
+        let lenders = self.pending.loans().lenders(&self.leadership.facts().directory);
         let lenders = lenders.into_iter().map(|group| group.0).collect();
         self.send_to_all(&LoanScript {
             ran_ms: ran.as_millis() as u64,
@@ -61,7 +61,7 @@ impl Evaluator {
     }
 
     fn send_to_all(&mut self, script: &LoanScript) {
-        for (group, _) in &self.role.facts().directory.groups {
+        for (group, _) in &self.leadership.facts().directory.groups {
             if *group != self.shared.group {
                 self.pending.loans().send(*group, Body::Script(script.clone()));
             }
@@ -73,7 +73,7 @@ impl Evaluator {
         let silent = self.shared.node.post.silent(now);
         self.pending.loans().wait_for_script(
             (home, lenders),
-            (&self.role.facts().directory, &silent[..]),
+            (&self.leadership.facts().directory, &silent[..]),
             now,
         )
     }
@@ -90,16 +90,17 @@ impl Evaluator {
             self.script_notices.sinks.retain(|sink| !sink.is_closed());
             let shares = self.pending.loans().lender().bookings.waiting().filter(|(of, _)| *of == home);
             let shares = Vec::from_iter(shares.map(|(_, share)| (Wait::Verdict, share.session)));
-            let runs =
-                self.wait_for_script(home, &script.lenders).into_iter().map(|session| (Wait::Keys, session));
+            let sessions = self.wait_for_script(home, &script.lenders);
+            let runs = sessions.iter().map(|&session| (Wait::Keys, session));
             for incoming in
                 shares.into_iter().chain(runs).filter_map(|(wait, session)| self.table.get(wait, session))
             {
                 add_sink(&mut sinks, &incoming.sink);
                 add_sink(&mut self.script_notices.sinks, &incoming.sink);
             }
+            self.refuse_runs_behind_script(sessions, Duration::from_millis(ran_ms), function);
         }
-        let running = RunningScript { group: self.shared.group.0, ran_ms, function, over };
-        sinks.iter().for_each(|sink| sink.push_running(running));
+        let running = RunningScript { group: self.shared.group.0, ran_ms, function, over, own: None };
+        sinks.iter().for_each(|sink| sink.push_running(running.clone()));
     }
 }

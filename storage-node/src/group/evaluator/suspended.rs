@@ -2,7 +2,7 @@
 //!
 //! Until the batch ends, the group evaluates no other batch and proposes only the effects collected before
 //! it. The node's other tasks run between slices. Proxies whose batches wait behind a script are notified
-//! that it is running, and may kill it.
+//! that it is running, and may kill it. So are those that probe the leader, and batches are refused once their clients are due BUSY.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -10,16 +10,16 @@ use commands::{
     Id,
     wire::{self, FLAG_RESP3},
 };
-use proto::v1::{BatchReply, Refusal, RunningScript};
+use proto::v1::{BatchReply, OwnScript, Refusal, RunningScript};
 use resp::{Protocol, Reply};
 use tokio::time::{Duration, Instant};
 use topology::GroupId;
 
-use super::{Evaluator, Role};
+use super::{Evaluator, Leadership};
 use crate::group::{
     EntrySeq,
     execution::{Executed, SuspendedBatch, scripts::Scripts},
-    queues::{Incoming, ReplyQueue},
+    queues::{Incoming, ReplyQueue, add_sink},
     schedule::Wait,
     view::BatchStart,
 };
@@ -63,16 +63,21 @@ impl Suspended {
         self.lost_tracking = true;
     }
 
-    /// Notifies the waiting streams that the batch's script is still running, or is `over`.
-    pub fn notify(&self, group: GroupId, over: bool) {
+    /// Notifies the waiting streams that the script of the batch `running` goes on, or without a batch that it is over.
+    pub fn notify(&self, group: GroupId, running: Option<&Incoming>) {
         let Some(script) = self.batch.script() else { return };
-        let running = RunningScript {
-            group: group.0,
-            ran_ms: script.ran().as_millis() as u64,
-            function: script.is_function,
-            over,
-        };
-        self.sinks.iter().for_each(|sink| sink.push_running(running));
+        for sink in &self.sinks {
+            let own = running.filter(|incoming| Arc::ptr_eq(&incoming.sink, sink)).map(|incoming| {
+                OwnScript { batch: incoming.batch.id, command: self.batch.command(), name: script.name() }
+            });
+            sink.push_running(RunningScript {
+                group: group.0,
+                ran_ms: script.ran().as_millis() as u64,
+                function: script.is_function,
+                over: running.is_none(),
+                own,
+            });
+        }
     }
 
     /// Answers SCRIPT KILL, FUNCTION KILL or FUNCTION STATS for the running script.
@@ -107,7 +112,7 @@ pub(super) async fn yield_between_slices() {
 impl Evaluator {
     /// Suspends a batch, and proposes the effects collected before it as an entry of their own.
     pub(super) fn suspend(&mut self, incoming: Incoming, mut batch: SuspendedBatch, start: &BatchStart) {
-        if let Role::Serving(leader, _) = self.role
+        if let Leadership::Serving(leader, _) = self.leadership
             && start.follows_effects
         {
             let header = self.next_header(leader);
@@ -124,7 +129,7 @@ impl Evaluator {
     pub(super) async fn resume(&mut self) {
         let Some(mut suspended) = self.suspended.take() else { return };
         if suspended.batch.script().is_some() {
-            self.answer_urgent(&suspended);
+            self.answer_urgent(&mut suspended);
             self.notify_running(&mut suspended);
         }
         if self.pending.awaits_records() && !self.receive_records() {
@@ -138,7 +143,9 @@ impl Evaluator {
             self.pending.loans().note_script_delay(HELD_UP_FOR);
         }
         let shared = self.shared.clone();
+        let begun_at = Instant::now();
         let mut executed = self.execution(&shared.state.lock(), &incoming).resume(batch);
+        self.progress.executed(begun_at.elapsed(), executed.advances());
         if let Executed::Suspended(batch) = executed {
             if let Some(script) = batch.script() {
                 self.announce_script(script.ran(), script.is_function);
@@ -152,8 +159,13 @@ impl Evaluator {
         {
             *reads = None;
         }
-        let over = RunningScript { group: shared.group.0, function: is_function, over: true, ran_ms: 0 };
-        sinks.iter().for_each(|sink| sink.push_running(over));
+        let over = RunningScript {
+            group: shared.group.0,
+            function: is_function,
+            over: true,
+            ..RunningScript::default()
+        };
+        sinks.iter().for_each(|sink| sink.push_running(over.clone()));
         self.announce_end_of_script();
         // The lease may have expired while the batch was suspended.
         if incoming.batch.seq == 0 && !self.leads_now().await {
@@ -167,11 +179,14 @@ impl Evaluator {
     }
 
     /// Answers the queued SCRIPT KILL, FUNCTION KILL and FUNCTION STATS commands while a script is running.
-    fn answer_urgent(&mut self, suspended: &Suspended) {
+    fn answer_urgent(&mut self, suspended: &mut Suspended) {
         let urgent: VecDeque<Incoming>;
         (urgent, self.table.backlog) = self.table.backlog.drain(..).partition(Incoming::is_urgent);
-        let incoming = urgent.into_iter().chain(self.shared.inbox.take_urgent());
-        incoming.for_each(|incoming| suspended.answer(&incoming, self.executor.scripts()));
+        for incoming in urgent.into_iter().chain(self.shared.inbox.take_urgent()) {
+            suspended.answer(&incoming, self.executor.scripts());
+            // Every proxy probes the leader with such a command, and so hears of the script.
+            add_sink(&mut suspended.sinks, &incoming.sink);
+        }
     }
 
     /// Asks the proxy to repeat a kill while a script is between two attempts, and returns true in that case. Such a script is
@@ -187,7 +202,7 @@ impl Evaluator {
         postpones
     }
 
-    fn notify_running(&self, suspended: &mut Suspended) {
+    fn notify_running(&mut self, suspended: &mut Suspended) {
         let now = Instant::now();
         if now < suspended.notify_at {
             return;
@@ -196,7 +211,33 @@ impl Evaluator {
         let sinks = &mut suspended.sinks;
         sinks.retain(|sink| !sink.is_closed());
         self.table.add_sinks(&Wait::BEHIND_SCRIPT, sinks);
-        self.shared.inbox.add_sinks(sinks);
-        suspended.notify(self.shared.group, false);
+        self.shared.inbox.each(|incoming| add_sink(sinks, &incoming.sink));
+        suspended.notify(self.shared.group, self.table.get(Wait::Slice, 0));
+        if let Some(script) = suspended.batch.script() {
+            self.refuse_behind_script(script.ran(), script.is_function);
+        }
+    }
+
+    /// Refuses the batches whose clients are due BUSY, oldest first.
+    fn refuse_behind_script(&mut self, ran: Duration, is_function: bool) {
+        let busy: VecDeque<Incoming>;
+        (busy, self.table.backlog) = self.table.backlog.drain(..).partition(|it| it.gets_busy(ran));
+        for incoming in busy.into_iter().chain(self.shared.inbox.take_busy(ran)) {
+            incoming.refuse_as_busy(is_function);
+        }
+        let runs = Vec::from_iter(self.table.all(&[Wait::Keys]).map(|run| run.batch.session));
+        self.refuse_runs_behind_script(runs, ran, is_function);
+    }
+
+    /// Refuses the runs of these sessions whose clients are due BUSY.
+    pub(super) fn refuse_runs_behind_script(&mut self, sessions: Vec<u64>, ran: Duration, is_function: bool) {
+        for session in sessions {
+            if self.table.get(Wait::Keys, session).is_some_and(|run| run.gets_busy(ran))
+                && let Some(run) = self.table.take(Wait::Keys, session)
+            {
+                self.pending.loans().withdraw(session);
+                run.refuse_as_busy(is_function);
+            }
+        }
     }
 }

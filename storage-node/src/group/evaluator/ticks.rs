@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use super::{Evaluator, Role, TICK};
+use super::{Evaluator, Leadership, TICK};
 use crate::group::schedule::Wait;
 
 /// The tick interval of an idle evaluator, which only checks that it has not missed a change of leadership.
@@ -66,9 +66,11 @@ impl Evaluator {
 
     /// Returns the time until the next tick.
     pub(super) fn tick_interval(&self) -> Duration {
-        match self.role {
-            Role::Follower => IDLE_TICK,
-            Role::Serving(..) if self.is_at_rest() && self.observers.is_empty() && !self.is_converting() => {
+        match self.leadership {
+            Leadership::Follower => IDLE_TICK,
+            Leadership::Serving(..)
+                if self.is_at_rest() && self.observers.is_empty() && !self.is_converting() =>
+            {
                 let quiet_ms = self.expiry.quiet_for_ms(&self.pending, self.time.now_ms());
                 quiet_ms.map_or(TICK, |ms| Duration::from_millis(ms).min(IDLE_TICK))
             }
@@ -87,7 +89,7 @@ impl Evaluator {
     /// Returns true if the lease is not merely late, as it often is with distant followers or between the long commands
     /// of a transaction.
     fn has_lost_quorum(&self) -> bool {
-        let Role::Serving(leader, _) = &self.role else { return true };
+        let Leadership::Serving(leader, _) = &self.leadership else { return true };
         let is_late = self.suspended.as_ref().is_some_and(|batch| !batch.runs_script())
             || raft_rocks::holds_lease(&self.raft, leader, 2 * self.shared.settings.lease);
         !is_late || self.shared.status.has_handed_over(leader.term)

@@ -48,7 +48,7 @@ impl Evaluator {
         // Bundles come second, because a stream of them could fill every entry.
         is_complete &= self.suspended.is_none() && self.advance_bundles(&state, repeats);
         if self.suspended.is_none() {
-            self.pending.loans().borrow(&self.role.facts().directory, Instant::now());
+            self.pending.loans().borrow(&self.leadership.facts().directory, Instant::now());
             self.lend(&state, repeats);
             let last_room = self.executor.room.is_last.then_some(self.executor.room.bytes);
             self.pending.loans().send_statuses(last_room, Instant::now());
@@ -63,7 +63,7 @@ impl Evaluator {
     /// Tries the runs that are due, oldest first. Returns false if it has had to stop before the last one.
     fn execute_wait_queue(&mut self, state: &GroupState) -> bool {
         let now = Instant::now();
-        let facts = self.role.facts().clone();
+        let facts = self.leadership.facts().clone();
         let silent = self.shared.node.post.silent(now);
         let bytes_max = self.shared.settings.command_bytes;
         let mut last = None;
@@ -72,7 +72,8 @@ impl Evaluator {
         let mut may_read = self.pending.loans().home().bytes() as u64 <= bytes_max;
         let mut is_first = true;
         while let Some(ticket) = self.pending.loans().next_run(last) {
-            if self.suspended.is_some() || self.pending.effects().len_with(0) >= ENTRY_BYTES_MAX {
+            let is_full = self.pending.effects().len_with(0) >= ENTRY_BYTES_MAX;
+            if self.suspended.is_some() || is_full || self.progress.is_round_over() {
                 return false;
             }
             last = Some(ticket);
@@ -140,7 +141,7 @@ impl Evaluator {
         if is_fresh && incoming.batch.seq > 0 {
             self.shared.node.commit_delay.arrived(incoming.batch.follows.len() as u64, Instant::now());
         }
-        loans.enter(&incoming.batch, &self.role.facts().directory, self.time.now_ms(), Instant::now());
+        loans.enter(&incoming.batch, &self.leadership.facts().directory, self.time.now_ms(), Instant::now());
         self.table.put(Wait::Keys, incoming.batch.session, incoming);
     }
 

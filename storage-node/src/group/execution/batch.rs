@@ -8,7 +8,10 @@ use commands::{
     wire::{self, Outcome, WireCommand},
 };
 use planted::Bug;
-use proto::v1::{Aside, CallCount, MemoryUse, Refusal};
+use proto::{
+    v1::{Aside, CallCount, CommandTime, MemoryUse, Refusal},
+    work::NAMED_US,
+};
 use resp::Reply;
 use tokio::time::Instant;
 
@@ -78,6 +81,17 @@ pub enum Executed {
     Suspended(Box<SuspendedBatch>),
 }
 
+impl Executed {
+    /// Returns true if commands have ended in this time slice, and no script is left running.
+    pub fn advances(&self) -> bool {
+        match self {
+            Self::Done { .. } => true,
+            Self::Suspended(batch) => batch.script().is_none(),
+            Self::Waits(_) | Self::Missed | Self::Refused(_) => false,
+        }
+    }
+}
+
 /// The replies of the commands of a batch that have been executed so far.
 #[derive(Default)]
 struct Progress {
@@ -87,6 +101,8 @@ struct Progress {
     commands: u64,
     /// The index of the command that ran when the last time slice ended.
     slowest: Option<u64>,
+    /// The time that the current command has taken in earlier time slices.
+    ran: Duration,
     /// True if the rest of the current run is deferred.
     is_deferred: bool,
     /// The number of commands, and the bytes of their replies, before the last one that is not a joined part.
@@ -165,6 +181,11 @@ impl SuspendedBatch {
         if let Some(script) = self.interrupted.as_mut().and_then(Interrupted::script_mut) {
             script.view.shift(by);
         }
+    }
+
+    /// Returns the index of the command that is executed next, or was interrupted.
+    pub fn command(&self) -> u64 {
+        self.progress.commands
     }
 
     /// Returns the script in which the batch is suspended, if there is one.
@@ -251,6 +272,7 @@ impl Execution<'_> {
         let mut more = false;
         let begun = done.commands;
         let begun_at = Instant::now();
+        let mut ended_at = begun_at;
         let has_runs = !batch.follows.is_empty();
         let rules = self.incoming.mode.rules();
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
@@ -275,7 +297,7 @@ impl Execution<'_> {
             done.is_deferred = false;
             let is_joined = command.flags & wire::FLAG_JOINED != 0 && done.commands > begun;
             let is_over =
-                interrupted.is_none() && done.commands > begun && !is_joined && begun_at.elapsed() >= SLICE;
+                interrupted.is_none() && done.commands > begun && !is_joined && ended_at - begun_at >= SLICE;
             if batch.seq == 0 && (is_over || done.replies.len() >= SLICE_BYTES && !is_joined) {
                 if !rules.answers_in_parts {
                     done.defer();
@@ -318,6 +340,8 @@ impl Execution<'_> {
                 Some(saved) => self.resume_one(&command, saved),
             };
             let ended = self.conclude(&command, step);
+            let started_at = std::mem::replace(&mut ended_at, Instant::now());
+            let ran = std::mem::take(&mut done.ran) + (ended_at - started_at);
             let has_missed = self.pending.loans().has_missed();
             if has_missed && done.before_parts.0 == 0 {
                 self.look_ahead(&batch.commands, done.commands as usize + 1, Instant::now() + VOID_MAX);
@@ -345,8 +369,12 @@ impl Execution<'_> {
             let (result, seen) = match ended {
                 Ended::With(result, seen) => (result, seen),
                 Ended::Waits(reason) => return Executed::Waits(reason),
-                Ended::Interrupted(saved) => return self.suspend(done, Some(*saved)),
+                Ended::Interrupted(saved) => return self.suspend(Progress { ran, ..done }, Some(*saved)),
             };
+            if ran >= Duration::from_micros(NAMED_US.into()) {
+                let execution_us = ran.as_micros().try_into().unwrap_or(u32::MAX);
+                self.side_effects.times.push(CommandTime { command: done.commands as u32, execution_us });
+            }
             self.kept_time = None;
             self.publish_script_messages();
             self.tracking.end_command();

@@ -168,6 +168,11 @@ impl Loans {
         self.held_up_until = self.held_up_until.max(Some(Instant::now() + time));
     }
 
+    /// Notes that long commands have kept the leader from its wait queue.
+    pub fn note_long_round(&mut self) {
+        self.advanced_before = Some(Ticket::OLDEST);
+    }
+
     /// Returns true if all keys of the group are lent, or a long script has just held it up.
     #[inline]
     pub fn is_held_up(&mut self) -> bool {

@@ -194,6 +194,8 @@ pub struct Loans {
     is_overtaken: bool,
     /// The number of runs that have left the wait queue since it was last taken, and the sum of their times there.
     ended: (u64, Duration),
+    /// The ticket after which runs have waited for work that has ended since the last whole pass. Their deadlines begin anew.
+    advanced_before: Option<Ticket>,
     /// The time until which no run that writes is executed.
     wait_queue_paused_until: Option<Instant>,
     /// The time until which a long script, here or in another group, counts as holding up the group.

@@ -98,6 +98,7 @@ impl Loans {
     /// the last one, and the sum of their times there.
     pub fn end_pass(&mut self, is_complete: bool) -> (u64, Duration) {
         self.is_due = !is_complete;
+        self.advanced_before.take_if(|_| is_complete);
         std::mem::take(&mut self.ended)
     }
 

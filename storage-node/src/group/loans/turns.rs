@@ -277,6 +277,10 @@ impl Loans {
             self.wait_queue.come_back(ticket);
             self.wait_queue.run_mut(ticket).note_progress(now);
         }
+        if silent.is_empty() && self.advanced_before.is_some_and(|ended| ended < ticket) {
+            let run = self.wait_queue.run_mut(ticket);
+            run.extend_deadline(run.time_after_progress, now);
+        }
         let run = self.wait_queue.run(ticket);
         let writes = run.batch().is_none_or(|batch| batch.writes);
         let is_paused =
@@ -354,9 +358,12 @@ impl Loans {
 
     /// Ends the attempt of a run, which leaves the wait queue unless its work was put back.
     pub fn end_turn(&mut self) {
-        if let Some(RunTurn { ticket, .. }) = self.turn.take()
+        if let Some(RunTurn { ticket, failure, .. }) = self.turn.take()
             && self.wait_queue.run(ticket).work.is_none()
         {
+            if failure.is_none() {
+                self.advanced_before = Some(self.advanced_before.map_or(ticket, |ended| ended.min(ticket)));
+            }
             self.ended = (self.ended.0 + 1, self.ended.1 + self.wait_queue.run(ticket).entered_at.elapsed());
             self.wait_queue.remove(ticket);
         }

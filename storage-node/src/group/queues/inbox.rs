@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use proto::v1::{Batch, BatchReply, Refusal};
 use tokio::sync::Notify;
 
-use super::{Lap, Mode, ReplyQueue, Stopwatch, replies::Reserves};
+use super::{Mode, ReplyQueue, Stopwatch, replies::Reserves};
 use crate::group::EntrySeq;
 
 /// The most bytes of one group's batches in its inbox and on their way to execution. Further ones are refused as overload.
@@ -73,8 +73,18 @@ impl Incoming {
 
     /// Returns the time since the batch has arrived, or has last gone on.
     pub fn waited(&self) -> Duration {
-        let mut copy = self.stopwatch;
-        copy.lap(Lap::Queue).0
+        self.stopwatch.running_lap()
+    }
+
+    /// Returns true if the batch is refused instead of waiting any longer for a script that `ran` for this time.
+    pub fn gets_busy(&self, ran: Duration) -> bool {
+        let limit_ms = self.batch.busy_after_ms;
+        limit_ms > 0 && ran >= Duration::from_millis(limit_ms) && self.done == 0
+    }
+
+    /// Refuses the batch, because a script or a function keeps its group busy.
+    pub fn refuse_as_busy(self, is_function: bool) {
+        self.refuse(if is_function { Refusal::BusyFunction } else { Refusal::BusyScript }, 0, 0);
     }
 
     /// Returns the reply of the command at this index, if it was executed ahead of the batch.
@@ -200,9 +210,16 @@ impl Inbox {
         urgent
     }
 
-    /// Adds the stream of each queued batch to `sinks`, without duplicates.
-    pub fn add_sinks(&self, sinks: &mut Vec<Arc<ReplyQueue>>) {
-        self.queue.lock().batches.iter().for_each(|incoming| add_sink(sinks, &incoming.sink));
+    /// Removes and returns the batches that have waited long enough for a script that `ran` for this time.
+    pub fn take_busy(&self, ran: Duration) -> Vec<Incoming> {
+        let Queue { batches, checked, .. } = &mut *self.queue.lock();
+        *checked = 0;
+        batches.extract_if(.., |incoming| incoming.gets_busy(ran)).collect()
+    }
+
+    /// Calls `visit` with each queued batch.
+    pub fn each(&self, visit: impl FnMut(&Incoming)) {
+        self.queue.lock().batches.iter().for_each(visit);
     }
 }
 

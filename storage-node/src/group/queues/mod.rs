@@ -11,6 +11,7 @@ mod stopwatch;
 
 pub use control::{Control, HoldRequest, LoadAnswer, LoadRequest, LoadTarget, OpenLoans, Release, Request};
 pub use inbox::{Inbox, Incoming, add_sink, refused};
+pub use latency::Latency;
 pub use messages::Messages;
 pub use mode::Mode;
 pub use post::{Destination, Mailbox, Post};

@@ -1,7 +1,7 @@
 //! The queue of replies and invalidations that wait to be sent on one stream to a proxy.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -15,7 +15,7 @@ use commands::wire;
 use daemon::memory::{Holder, Purpose, Quota};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use proto::v1::{BatchReply, Changed, DataReply, RunningScript};
+use proto::v1::{BatchReply, Changed, DataReply, RunningScript, WaitingBatch, WorkLimit};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -59,6 +59,10 @@ struct Queues {
     changes: VecDeque<QueuedInvalidation>,
     changes_memory: Holder,
     running: Vec<RunningScript>,
+    /// The group of each batch that is reported as waiting, by the batch's id.
+    waiting: BTreeMap<u64, GroupId>,
+    /// The newest limits of each group.
+    work_limits: BTreeMap<GroupId, Vec<WorkLimit>>,
 }
 
 /// The room of a stream for one batch in a full inbox and one in a full wait queue, so that other streams cannot keep it out.
@@ -95,6 +99,8 @@ impl ReplyQueue {
             changes: VecDeque::new(),
             changes_memory: quota.holder(Purpose::Invalidations, CHANGES_BYTES_MAX),
             running: Vec::new(),
+            waiting: BTreeMap::new(),
+            work_limits: BTreeMap::new(),
         };
         let reserves = Reserves {
             inbox: quota.holder(Purpose::Batches, 0),
@@ -146,6 +152,17 @@ impl ReplyQueue {
     /// Queues a notification that a long script is running, or has ended.
     pub fn push_running(&self, running: RunningScript) {
         self.queues.lock().running.push(running);
+        self.waker.wake();
+    }
+
+    /// Queues a notification that the batch `id` waits at a leader that advances.
+    pub fn push_waiting(&self, group: GroupId, id: u64) {
+        self.queues.lock().waiting.insert(id, group);
+        self.waker.wake();
+    }
+
+    pub fn push_work_limits(&self, group: GroupId, limits: Vec<WorkLimit>) {
+        self.queues.lock().work_limits.insert(group, limits);
         self.waker.wake();
     }
 
@@ -224,10 +241,14 @@ impl ReplyQueue {
         let replies = queues.take_replies();
         let changes = queues.take_changes();
         let running = std::mem::take(&mut queues.running);
-        match replies.is_empty() && changes.is_empty() && running.is_empty() {
-            true => Poll::Pending,
-            false => Poll::Ready(DataReply { replies, changes, running }),
+        let mut message = DataReply { replies, changes, running, ..DataReply::default() };
+        while let Some((id, group)) = queues.waiting.pop_first() {
+            message.waiting.push(WaitingBatch { group: group.0, id });
         }
+        while let Some((_, limits)) = queues.work_limits.pop_first() {
+            message.work_limits.extend(limits);
+        }
+        if message == DataReply::default() { Poll::Pending } else { Poll::Ready(message) }
     }
 }
 

@@ -61,6 +61,16 @@ impl Stopwatch {
         (took, now)
     }
 
+    /// Returns the time since the last lap.
+    pub fn running_lap(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    /// Returns the time since the batch has arrived.
+    pub fn total(&self) -> Duration {
+        self.running_lap() + Duration::from_micros(self.laps_us.map(u64::from).iter().sum())
+    }
+
     /// Names a long command as a cause of the wait, unless it has ended long ago or a longer one is named.
     pub fn blame(&mut self, command: LongCommand, is_own: bool) {
         let is_longest = self.blocker.is_none_or(|(known, _)| known.held < command.held);

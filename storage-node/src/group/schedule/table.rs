@@ -40,6 +40,8 @@ impl Wait {
     /// The batches that a long script holds up. A blocked command has no deadline.
     pub const BEHIND_SCRIPT: [Self; 6] =
         [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict];
+    /// The batches that the leader answers by itself as long as it advances. A share also needs the verdict of its home.
+    pub const AT_LEADER: [Self; 5] = [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys];
 
     /// Returns the name that operators see.
     pub fn name(self) -> &'static str {

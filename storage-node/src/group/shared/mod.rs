@@ -16,6 +16,7 @@ use daemon::{
     memory::{Holder, Purpose, Quota},
 };
 use parking_lot::Mutex;
+use proto::v1::{Demands, WorkLimit};
 use raft_rocks::{NodeHealth, log::LogRoom};
 use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, ReplicaId};
@@ -34,8 +35,11 @@ use super::{
     assignment::MetaLink,
     loans::Tally,
     move_record::MoveRecord,
-    queues::{Control, Inbox, Incoming, LoadRequest, LoadTarget, Mailbox, Messages, Post, Request},
-    schedule::Waits,
+    queues::{
+        Control, Inbox, Incoming, Latency, LoadRequest, LoadTarget, Mailbox, Messages, Post, ReplyQueue,
+        Request,
+    },
+    schedule::{Waits, WorkLimits},
     store::{
         memory::Portion,
         record_cache::RecordCache,
@@ -138,6 +142,10 @@ pub struct Shared {
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
+    /// The reports of the proxies about their busy users. Each stream's task takes the lock briefly.
+    work_limits: Mutex<WorkLimits>,
+    /// The time of the commits that no load has delayed.
+    pub(super) unloaded_commit: Latency,
     /// The memory of the batches that wait for keys or a verdict.
     pub(super) wait_queue_memory: Holder,
     /// The messages about loans that the evaluator has not read.
@@ -177,6 +185,8 @@ impl Shared {
             place: Arc::new(Place::new(node.workers.clone())),
             applied: Notify::new(),
             inbox: Inbox::new(&node.quota),
+            work_limits: Mutex::default(),
+            unloaded_commit: Latency::default(),
             wait_queue_memory: node.quota.holder(Purpose::WaitQueues, WAIT_QUEUE_BYTES_MAX),
             mailbox: Mailbox::new(&node.quota),
             messages: Messages::new(&node.quota),
@@ -256,6 +266,14 @@ impl Shared {
     pub fn waits(&self) -> Waits {
         let in_table = *self.stats.waits.lock();
         in_table.with_inbox(&self.inbox)
+    }
+
+    /// Answers a proxy worker's report with the limits of its users.
+    pub fn limit_work(&self, demands: Demands, stream: &ReplyQueue) {
+        let now = tokio::time::Instant::now();
+        let limits = self.work_limits.lock().answer(demands, self.unloaded_commit.usual(), now);
+        let limit = |(user, work_us)| WorkLimit { group: self.group.0, user, work_us };
+        stream.push_work_limits(self.group, limits.into_iter().map(limit).collect());
     }
 
     /// Returns the time that the nodes agree on, in Unix milliseconds.

@@ -13,6 +13,7 @@ mod loads;
 mod loans;
 mod moves;
 mod parked;
+mod progress;
 mod search;
 mod sessions;
 mod streams;

@@ -124,6 +124,11 @@ impl Paused {
         self.ticket.inspect(|lua| lua.deadline.ran()).unwrap_or_default()
     }
 
+    /// Returns the script's SHA1 digest, or the function's name.
+    pub fn name(&self) -> String {
+        self.ticket.inspect(|lua| lua.run.name().to_owned()).unwrap_or_default()
+    }
+
     fn shown(&self) -> Reply {
         let shown = |lua: &Lua| {
             functions::running_script(lua.run.name(), &self.words, lua.deadline.ran().as_millis() as u64)
