@@ -60,6 +60,14 @@ pub struct Sink {
     /// of one connection for one group are executed in the order of submission. Commands of different
     /// connections may overtake each other: reads do not wait for other clients' writes to be durable.
     pub client: ClientId,
+    /// The time that leaders have spent on the command, in nanoseconds.
+    pub execution_ns: u64,
+}
+
+impl Sink {
+    pub fn new(to: Rc<dyn ReplyTarget>, token: u64, client: ClientId) -> Self {
+        Self { to, token, client, execution_ns: 0 }
+    }
 }
 
 /// A receiver of replies: a client connection, or an object that merges the replies to a split command.
@@ -86,6 +94,11 @@ pub trait ReplyTarget {
     /// `commands::wire` encoding, so that it can be entered into SLOWLOG.
     fn report_slow(&self, _token: u64, _command: &[u8]) {}
 
+    /// Returns true if a command gets BUSY instead of waiting for a long script. One step of a longer exchange does not.
+    fn takes_busy(&self) -> bool {
+        false
+    }
+
     /// Writes the replies that are ready to the client.
     fn flush(self: Rc<Self>);
 }
@@ -99,6 +112,11 @@ pub trait Submit {
     /// Returns the group that serves `slot` in the newest topology that this worker knows. The slots of a move count as a
     /// group of their own, to which commands can be sent like to any other.
     fn group_of(&self, slot: Slot) -> Option<GroupId>;
+
+    /// Returns the group that stores a slot, even while that is moving. `slot` is called only if there are several groups.
+    fn storing_group(&self, slot: &dyn Fn() -> Slot) -> Option<GroupId> {
+        self.group_of(slot())
+    }
 
     /// Returns every group that serves slots or is about to, ordered by first slot. Empty while no topology is known.
     fn groups(&self) -> Vec<GroupId>;
@@ -247,8 +265,13 @@ pub trait ScriptEvents {
     /// Reports an administrative call or a write in a script that `client` ran.
     fn audited(&self, _client: ClientId, _call: &proto::v1::AuditedCall) {}
 
-    /// Reports that a long script is blocking a group, or has just ended.
-    fn script_running(&self, script: &RunningScript);
+    /// Reports that a long script is blocking a group, or has just ended. `sender` is its client, if that is of this worker.
+    fn script_running(&self, script: &RunningScript, sender: Option<ClientId>);
+
+    /// Returns the time for which a script may run before waiting commands get BUSY, in milliseconds; 0 if they never do.
+    fn busy_after_ms(&self) -> u64 {
+        0
+    }
 
     /// Reports that ACL rules denied a call in a script that `client` ran.
     fn denied(&self, client: ClientId, call: &DeniedCall);
@@ -272,7 +295,7 @@ pub trait ScriptEvents {
 impl ScriptEvents for () {
     fn side_effects(&self, _: Aside) {}
 
-    fn script_running(&self, _: &RunningScript) {}
+    fn script_running(&self, _: &RunningScript, _: Option<ClientId>) {}
 
     fn denied(&self, _: ClientId, _: &DeniedCall) {}
 }

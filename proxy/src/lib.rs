@@ -15,6 +15,7 @@
 //! - `transport`: leader tracking, backoff and streams to storage nodes.
 //! - `export`: freezes all groups at one instant and joins their keys into one RDB file.
 //! - `backend_api`: the traits through which the client half uses the backend.
+//! - `gates`: admits commands by the time that they cost a leader, fairly among connections.
 //! - `backend`: batches, sends and retries commands.
 //! - `stats`: counters, histograms, the slow log and latency events.
 //! - `users`: the ACL users, a connection's login, and the ACL log.
@@ -47,6 +48,7 @@ mod connection;
 mod cursors;
 mod export;
 mod forward;
+mod gates;
 mod inspection;
 mod local;
 mod options;

@@ -198,7 +198,7 @@ daemon::server_options! {
         /// arrive.
         #[advanced]
         pub pipeline_depth: usize = 4096,
-        /// Maximum time that a command waits for the leader of its group, in milliseconds.
+        /// Maximum time that a command waits without any progress at the leader of its group, in milliseconds.
         #[advanced]
         pub deadline_ms: u64 = 10_000,
         /// Minimum number of commands in ordered pipelines over several groups from which a worker sends them

@@ -39,7 +39,7 @@ use crate::{
 
 const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 500 };
 /// The time a client waits for its blocking command to be cancelled before it is told that the outcome is
-/// unknown. Extended while the group runs a script.
+/// unknown. Extended while the group is working.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 1000 } else { 10_000 });
 /// The time after which an attempt without an answer is known to have been blocked at its beginning. A leader that had
 /// served it would have answered by then, or its stream would have failed a keepalive.
@@ -307,12 +307,13 @@ async fn keep_current(unserved_at: &mut Instant) -> Infallible {
     }
 }
 
-/// Sleeps for `CANCEL_TIMEOUT`, and again for as long as the command's group runs a script.
+/// Sleeps for `CANCEL_TIMEOUT`, and again for as long as the command's group is working.
 async fn cancel_timeout(driver: Rc<Driver>, owner: Owner) {
     loop {
         sleep(CANCEL_TIMEOUT).await;
-        let runs_script = |group| driver.router.borrow().runs_script(driver.clock.now_ms(), group);
-        if !owner.group(&driver).is_some_and(runs_script) {
+        let span_ms = CANCEL_TIMEOUT.as_millis() as u64 / 2;
+        let is_working = |group| driver.router.borrow().is_working(driver.clock.now_ms(), group, span_ms);
+        if !owner.group(&driver).is_some_and(is_working) {
             return;
         }
     }

@@ -151,11 +151,13 @@ impl Driver {
 
     /// Builds the next message for `store` from the batches that are ready, or returns `None` if none is.
     pub fn collect(&self, store: StoreId) -> Option<DataRequest> {
+        self.router.borrow_mut().busy_after_ms = self.hooks.script_events.busy_after_ms();
         let mut batches = self.router.borrow_mut().collect(self.clock.now_ms(), store);
         let mut one_shots = self.one_shots.borrow_mut();
         for batch in batches.iter_mut().filter(|batch| batch.seq > 0) {
             batch.finished_sessions = one_shots.take_finished_sessions(GroupId(batch.group));
         }
+        self.hooks.gates.attach_demands(&mut batches);
         batches.extend(one_shots.collect(store));
         if batches.is_empty() {
             return None;
@@ -186,13 +188,22 @@ impl Driver {
             let mut router = self.router.borrow_mut();
             let mut one_shots = self.one_shots.borrow_mut();
             for running in &message.running {
-                self.hooks.script_events.script_running(running);
+                let sender = running.own.as_ref().and_then(|script| router.sender_of(script));
+                self.hooks.script_events.script_running(running, sender);
                 router.script_running(now_ms, GroupId(running.group));
+            }
+            for waiting in message.waiting {
+                router.batch_waits(now_ms, waiting);
             }
             for reply in message.replies.into_iter().filter_map(|reply| one_shots.reply(reply)) {
                 router.reply(now_ms, reply);
             }
+            for running in &message.running {
+                router.busy_after_ms = self.hooks.script_events.busy_after_ms();
+                router.fail_behind_script(now_ms, running);
+            }
         }
+        message.work_limits.into_iter().for_each(|limit| self.hooks.gates.set_limit(limit));
         self.replies_arrived_at.set(Some(now));
         self.apply_effects_with(true, message.changes);
         self.replies_arrived_at.set(None);
@@ -218,7 +229,7 @@ impl Driver {
     /// Carries out the router's pending effects, and reports the cache invalidations (`changes`) that arrived
     /// with the replies.
     fn apply_effects_with(self: &Rc<Self>, flush: bool, changes: Vec<Changed>) {
-        let Hooks { tracking, script_events, .. } = &self.hooks;
+        let Hooks { gates, tracking, script_events, .. } = &self.hooks;
         let mut effects = self.spare_effects.take();
         {
             let (mut router, mut sequencer) = (self.router.borrow_mut(), self.sequencer.borrow_mut());
@@ -248,8 +259,12 @@ impl Driver {
                 .iter()
                 .for_each(|(to, _)| script_events.delayed(to.sink.client, Delay::Unanswered));
         }
+        let replies = effects.replies.drain(..).map(|(Numbered { sink, .. }, result)| {
+            gates.executed(sink.client, sink.execution_ns);
+            (sink, result)
+        });
         // Invalidations follow the replies, because some replies contain the values from before the change.
-        deliver(effects.replies.drain(..).map(|(to, result)| (to.sink, result)), flush, || {
+        deliver(replies, flush, || {
             if let Some(tracking) = tracking {
                 effects.untracked_clients.drain(..).for_each(|client| tracking.read_untracked(client));
                 changes.into_iter().for_each(|changed| tracking.keys_changed(changed));
@@ -329,6 +344,7 @@ impl Driver {
             }
             self.router.borrow_mut().tick(self.clock.now_ms());
             self.sequencer.borrow_mut().wake_stalled();
+            self.hooks.gates.tick(self.clock.recent_ms());
             self.apply_effects(true);
         }
     }

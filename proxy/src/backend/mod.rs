@@ -38,6 +38,7 @@ use crate::{
         BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
         TrackingEvents,
     },
+    gates::Gates,
     routing::{Allowances, Announced, Topologies},
     transport::Contacts,
 };
@@ -61,11 +62,20 @@ impl Recipient for Sink {
     fn report_slow(&self, command: &[u8]) {
         self.to.report_slow(self.token, command);
     }
+
+    fn add_execution(&mut self, ns: u64) {
+        self.execution_ns += ns;
+    }
+
+    fn takes_busy(&self) -> bool {
+        self.to.takes_busy()
+    }
 }
 
 /// The callbacks through which a backend reaches the rest of the proxy.
 pub struct Hooks {
     pub allowances: Arc<Allowances>,
+    pub gates: Rc<Gates>,
     /// Returns the size limits of the compact encoding of collections, which are sent with each batch; empty
     /// if they are the defaults.
     pub encoding_limits: Box<dyn Fn() -> Vec<i64>>,
@@ -130,6 +140,14 @@ impl Submit for Backend {
 
     fn group_of(&self, slot: Slot) -> Option<GroupId> {
         self.driver.router.borrow().routes().route_of(slot)
+    }
+
+    fn storing_group(&self, slot: &dyn Fn() -> Slot) -> Option<GroupId> {
+        let router = self.driver.router.borrow();
+        match router.routes().groups() {
+            [only] => Some(only.id),
+            _ => router.routes().group_of(slot()),
+        }
     }
 
     fn groups(&self) -> Vec<GroupId> {

@@ -169,7 +169,7 @@ impl Client {
                 writer: 0,
                 announced: false,
             };
-            backend.submit(command, Sink { to: self.clone(), token, client: 1 });
+            backend.submit(command, Sink::new(self.clone(), token, 1));
         }
         while (self.answers.borrow().len() as u64) < count {
             self.flushed.notified().await;
@@ -195,6 +195,7 @@ fn backend_with(
 ) -> (Backend, tokio::sync::watch::Sender<Topology>) {
     let (writer, receiver) = tokio::sync::watch::channel(topology(state));
     let hooks = Hooks {
+        gates: Rc::default(),
         allowances: Arc::default(),
         encoding_limits: Box::new(Vec::new),
         tracking,
@@ -441,6 +442,7 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
         let script_events = Rc::new(script_reports::ScriptReports { shared: shared.clone(), number: 0 });
         let (topologies, limits) = (Topologies::new(reader), Limits::default());
         let hooks = Hooks {
+            gates: Rc::default(),
             allowances: Arc::default(),
             encoding_limits: Box::new(Vec::new),
             tracking: None,
@@ -462,7 +464,7 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
             writer: 0,
             announced: false,
         };
-        backend.submit(command, Sink { to: early.clone(), token: 0, client: 2 });
+        backend.submit(command, Sink::new(early.clone(), 0, 2));
         let mut default = acl::User::unrestricted();
         default.set_requirepass(b"hush");
         let default = topology::User { id: 1, rules: acl::latin1(&default.stored()) };

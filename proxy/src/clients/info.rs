@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use proto::v1::UserFigures;
 use topology::AcrossGroups;
 
 use super::{
@@ -98,6 +99,10 @@ pub struct Traffic {
     /// The number of commands that the client's scripts have called.
     pub script_calls: AtomicU64,
     pub reads: AtomicU64,
+    /// The time that leaders have spent on the client's commands, in nanoseconds.
+    pub leader_ns: AtomicU64,
+    /// The part of this traffic that counts for a user already.
+    pub(super) counted: Mutex<UserFigures>,
 }
 
 /// The fill levels of a client's buffers and queues.

@@ -13,6 +13,7 @@ mod refusals;
 mod registry;
 pub mod subscriber;
 mod tracking_status;
+mod usage;
 
 pub use self::{
     activity::UnblockReason,

@@ -17,6 +17,7 @@ use super::{
     monitor::{Monitor, Monitors},
     pause::Pause,
     refusals::RefusalLog,
+    usage::Usage,
 };
 
 /// The mask for the random first client id: a multiple of 2^32 below 2^52, so that JavaScript clients can
@@ -33,6 +34,7 @@ pub struct Clients {
     pub monitors: Monitors,
     pub pause: Pause,
     pub refusals: RefusalLog,
+    pub usage: Usage,
 }
 
 impl Clients {
@@ -48,6 +50,7 @@ impl Clients {
             monitors: Monitors::default(),
             pause: Pause::default(),
             refusals: RefusalLog::default(),
+            usage: Usage::default(),
         }
     }
 
@@ -69,7 +72,10 @@ impl Clients {
 
     /// Removes a client and frees its place. Must be called exactly once for each admitted client.
     pub fn remove(&self, id: u64) {
-        self.by_id.lock().remove(&id);
+        let client = self.by_id.lock().remove(&id);
+        if let Some(client) = client {
+            self.usage.count(&client);
+        }
         self.count.fetch_sub(1, Relaxed);
     }
 

@@ -57,6 +57,9 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
     if let Some(execution) = forward::await_topology(ctx, spec, args) {
         return execution;
     }
+    if !ctx.pass_gate(spec, args, no_writes.is_some() || ctx.session.has_flush_moment) {
+        return Execution::Held;
+    }
     if let Some(refusal) = forward::parts::refusal(ctx, spec, args) {
         refuse(ctx, Some(spec), &refusal);
         ctx.session.command_ended(None);

@@ -18,6 +18,7 @@ use crate::{
     auditing,
     backend_api::Sink,
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
+    gates::Pass,
     readings::ClientKey,
     requests::{internal::Caller, scope::Scope},
     stats::{error_of, hot_keys::Sample, slowlog::Log},
@@ -48,6 +49,10 @@ pub struct ClientContext {
     progress: Cell<Progress>,
     /// The keys of the current command for HOTKEYS, until it has a place in the reply queue.
     sample: Cell<Option<Box<Sample>>>,
+    /// The work of the current command at its gate, until it has a place in the reply queue.
+    pub(super) pass: Cell<Option<Pass>>,
+    /// The bytes of the current request and of all that was read behind it.
+    pub(super) unread_bytes: usize,
     /// The sizes in bytes of the current request, and of its immediate reply.
     pub request_bytes: usize,
     reply_bytes: usize,
@@ -64,6 +69,8 @@ impl ClientContext {
             last_command: None,
             progress: Cell::default(),
             sample: Cell::default(),
+            pass: Cell::default(),
+            unread_bytes: 0,
             request_bytes: 0,
             reply_bytes: 0,
             is_lone_request: false,
@@ -170,7 +177,7 @@ impl ClientContext {
     }
 
     fn reserve(&self, call: Call, silent: bool) -> u64 {
-        let token = self.conn.reserve(call, silent);
+        let token = self.conn.reserve(call, silent, self.pass.take());
         if let Some(sample) = self.sample.take() {
             self.conn.output.borrow_mut().save_sample(token, sample);
         }

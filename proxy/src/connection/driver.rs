@@ -56,6 +56,8 @@ pub enum Execution {
     /// CLIENT PAUSE holds the request back; retry it at `until_ms`, in milliseconds since the process
     /// started.
     Paused { until_ms: u64 },
+    /// The request waits at its gate; retry it once the connection's flow is no longer held.
+    Held,
 }
 
 /// The way in which a client's bytes travel.
@@ -173,7 +175,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         self.asked_in = asked_in;
         self.update_waker(cx);
         self.slice = TimeSlice::default();
-        match self.run(cx) {
+        let ran = self.run(cx);
+        self.ctx.conn.flow.end_grant();
+        match ran {
             Ok(()) => Poll::Pending,
             Err(Closed) => Poll::Ready(None),
         }
@@ -312,7 +316,8 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Returns true if no command may be executed now. The task is woken when that changes.
     fn must_wait(&mut self, cx: &mut Context<'_>) -> bool {
         let conn = &self.ctx.conn;
-        if self.ctx.session.closing || self.eof && !self.has_backlog || conn.is_busy() || self.is_full() {
+        let has_ended = self.ctx.session.closing || self.eof && !self.has_backlog;
+        if has_ended || conn.is_busy() || conn.flow.is_held() || self.is_full() {
             return true;
         }
         if let Some(pause) = &mut self.pause {
@@ -492,9 +497,14 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     self.long_request.end();
                     self.ctx.request_bytes = consumed;
                     self.ctx.is_lone_request = consumed == buf.len();
-                    if let Execution::Paused { until_ms } = self.execute_request(&buf[at..], started_us) {
-                        self.pause_until(until_ms);
-                        break;
+                    self.ctx.unread_bytes = buf.len() - at;
+                    match self.execute_request(&buf[at..], started_us) {
+                        Execution::Done => {}
+                        Execution::Held => break,
+                        Execution::Paused { until_ms } => {
+                            self.pause_until(until_ms);
+                            break;
+                        }
                     }
                     count += u64::from(!self.decoder.is_empty());
                     Counters::add(&self.ctx.conn.info.traffic.commands, u64::from(!self.decoder.is_empty()));
@@ -533,7 +543,11 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     /// Executes the request that the decoder found at the front of `buf`.
     fn execute_request(&mut self, buf: &[u8], started_us: u64) -> Execution {
         let argv: ArgVec<'_> = self.decoder.args(buf).collect();
-        if argv.is_empty() { Execution::Done } else { (self.execute)(&mut self.ctx, &argv, started_us) }
+        let execution =
+            if argv.is_empty() { Execution::Done } else { (self.execute)(&mut self.ctx, &argv, started_us) };
+        // A command that was answered at once is no work for a leader.
+        self.ctx.pass.take();
+        execution
     }
 
     fn pause_until(&mut self, until_ms: u64) {

@@ -14,7 +14,7 @@ use tokio::{
 use crate::clients::Clients;
 
 /// The length in bytes from which a request needs a permit.
-const LONG_BYTES: usize = 1 << 20;
+pub(super) const LONG_BYTES: usize = 1 << 20;
 /// The time that a permit has at first, and that it gains for each [`LONG_BYTES`] that arrive.
 const PERMIT: Duration = Duration::from_secs(1);
 /// The most time that a permit has left, which is how long a sender that falls silent keeps others waiting.

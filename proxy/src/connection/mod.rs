@@ -16,6 +16,7 @@
 mod context;
 mod deferred;
 mod driver;
+mod gating;
 mod input;
 mod long_request;
 mod noted;
@@ -59,6 +60,7 @@ use crate::{
     authorization,
     backend_api::{ReplyTarget, RouteError, Sink},
     clients::{CLIENT, ClientInfo, Subscriber},
+    gates::{Flow, Pass},
     requests::args::client_args,
     settings::Number,
     stats::{Counters, error_in, slowlog::Log},
@@ -78,6 +80,7 @@ const SHORT_REPLY_BYTES: usize = 16 << 10;
 pub struct Connection {
     pub worker: Rc<Worker>,
     pub info: Arc<ClientInfo>,
+    flow: Rc<Flow>,
     output: RefCell<Output>,
     deferred: RefCell<DeferredActions>,
     noted: noted::NotedCommands,
@@ -114,6 +117,7 @@ enum Background {
 impl Connection {
     pub fn new(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) -> Rc<Self> {
         Rc::new_cyclic(|me| Self {
+            flow: worker.gates.open(info.id),
             worker,
             info,
             output: RefCell::default(),
@@ -131,12 +135,12 @@ impl Connection {
 
     /// Returns the sink for the reply of `token`, or `None` if the connection is being dropped.
     pub fn sink(&self, token: u64) -> Option<Sink> {
-        Some(Sink { to: self.me.upgrade()?, token, client: self.info.id })
+        Some(Sink::new(self.me.upgrade()?, token, self.info.id))
     }
 
     /// Reserves a place in the reply queue and returns its token.
-    fn reserve(&self, call: Call, silent: bool) -> u64 {
-        let token = self.output.borrow_mut().reserve(call, silent);
+    fn reserve(&self, call: Call, silent: bool, pass: Option<Pass>) -> u64 {
+        let token = self.output.borrow_mut().reserve(call, silent, pass);
         self.keep_noted(token);
         token
     }
@@ -337,11 +341,16 @@ impl Connection {
     /// Records a completed command in the statistics and, if it was slow, in the slow log.
     fn record_completed(
         &self,
-        Completed { call, args, sample }: Completed,
+        Completed { call, args, sample, pass }: Completed,
         reply_bytes: usize,
         error: Option<&[u8]>,
     ) {
         let duration_us = self.worker.now_us().saturating_sub(call.started_us);
+        let execution_ns = self.flow.answered();
+        Counters::add(&self.info.traffic.leader_ns, execution_ns);
+        if let Some(pass) = pass {
+            pass.end(&self.flow, execution_ns, reply_bytes, duration_us);
+        }
         self.worker.recorder.executed(call.spec, duration_us, error);
         if let Some(sample) = sample {
             self.worker.recorder.record_keys(&sample, duration_us, reply_bytes);
@@ -405,6 +414,12 @@ impl Connection {
     }
 }
 
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.worker.gates.close(self.info.id);
+    }
+}
+
 impl ReplyTarget for Connection {
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool {
         let bytes = result.unwrap_or_else(error_reply);
@@ -443,6 +458,10 @@ impl ReplyTarget for Connection {
         if let Some(Ok(command)) = wire::commands(command).next() {
             self.save_args(token, &client_args(&command));
         }
+    }
+
+    fn takes_busy(&self) -> bool {
+        true
     }
 
     fn flush(self: Rc<Self>) {

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     clients::Frame,
+    gates::Pass,
     stats::{hot_keys::Sample, slowlog::SavedArgs},
     worker::Call,
 };
@@ -53,6 +54,7 @@ struct PendingReply {
     /// The command's arguments, kept in case it enters the slow log.
     args: Option<SavedArgs>,
     sample: Option<Box<Sample>>,
+    pass: Option<Pass>,
     /// True if CLIENT REPLY suppresses this reply.
     silent: bool,
     /// True if push messages must not overtake this reply.
@@ -77,6 +79,7 @@ pub struct Completed {
     pub args: Option<SavedArgs>,
     /// The keys of the command, while HOTKEYS tracks them.
     pub sample: Option<Box<Sample>>,
+    pub pass: Option<Pass>,
 }
 
 /// The ordered reply queue of a connection and the bytes that are ready to be written.
@@ -127,6 +130,12 @@ impl Output {
         self.first
     }
 
+    /// Returns the time at which the oldest unanswered command was read, in microseconds since the process started.
+    pub fn oldest_started_us(&self) -> Option<u64> {
+        let Entry::Pending(oldest) = self.queue.front()? else { return None };
+        Some(oldest.call.started_us)
+    }
+
     /// Returns the number of reply and message bytes not yet written to the socket.
     pub fn bytes(&self) -> usize {
         self.pieces.unwritten_bytes() + self.buffer.len() - self.written + self.held + self.held_messages
@@ -159,11 +168,12 @@ impl Output {
     }
 
     /// Reserves the next place in the queue for a reply that arrives later, and returns its token.
-    pub fn reserve(&mut self, call: Call, silent: bool) -> u64 {
+    pub fn reserve(&mut self, call: Call, silent: bool, pass: Option<Pass>) -> u64 {
         self.queue.push_back(Entry::Pending(PendingReply {
             call,
             args: None,
             sample: None,
+            pass,
             silent,
             holds_messages: false,
         }));
@@ -296,8 +306,12 @@ impl Output {
     /// closed.
     pub fn complete(&mut self, token: u64, bytes: Bytes) -> Option<Completed> {
         let pending = self.pending(token)?;
-        let completed =
-            Completed { call: pending.call, args: pending.args.take(), sample: pending.sample.take() };
+        let completed = Completed {
+            call: pending.call,
+            args: pending.args.take(),
+            sample: pending.sample.take(),
+            pass: pending.pass.take(),
+        };
         let bytes = if pending.silent { Bytes::new() } else { bytes };
         self.window.record(bytes.len());
         if token > self.first {
@@ -432,7 +446,7 @@ mod tests {
     }
 
     fn open(output: &mut Output) -> u64 {
-        output.reserve(call(), false)
+        output.reserve(call(), false, None)
     }
 
     #[test]
@@ -441,7 +455,7 @@ mod tests {
         output.push(&Reply::Int(0), Protocol::Resp2);
         let (a, b) = (open(&mut output), open(&mut output));
         output.push(&Reply::Int(3), Protocol::Resp2);
-        let d = output.reserve(call(), true);
+        let d = output.reserve(call(), true, None);
         let e = open(&mut output);
         for (token, text) in [(e, ":5\r\n"), (b, ":2\r\n"), (d, ":4\r\n"), (a, ":1\r\n")] {
             assert!(output.complete(token, Bytes::from_static(text.as_bytes())).is_some());

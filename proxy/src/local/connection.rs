@@ -84,6 +84,7 @@ fn authenticate(ctx: &mut ClientContext, user: &[u8], password: &[u8], command: 
         );
         return Err(Reply::error("WRONGPASS invalid username-password pair or user is disabled."));
     }
+    shared.clients.usage.count(info);
     info.login.set_account(ctx.session.access.account().clone());
     info.login.set_unverified(is_unverified);
     ctx.update_promise();

@@ -135,6 +135,8 @@ pub struct Lane<W> {
     pub queued_counts: BTreeMap<Topic, u64>,
     /// The subscriber count that a leader last acknowledged for each topic.
     acknowledged_counts: BTreeMap<Topic, u64>,
+    /// The deadline that the last awaited answer has given all items.
+    pub renewed_deadline_ms: u64,
 }
 
 impl<W> Lane<W> {
@@ -147,6 +149,7 @@ impl<W> Lane<W> {
             group: group.id,
             leader,
             window: Window::default(),
+            renewed_deadline_ms: 0,
             attempt,
             queued_counts: BTreeMap::new(),
             acknowledged_counts: BTreeMap::new(),
@@ -221,7 +224,7 @@ impl<W> Lane<W> {
     pub fn expire(&mut self, now_ms: u64, results: &mut Vec<(W, Outcome)>) -> usize {
         let before = results.len();
         for item in self.window.iter_mut() {
-            if item.deadline_ms > now_ms {
+            if item.deadline_ms.max(self.renewed_deadline_ms) > now_ms {
                 if item.drop_on_restart || item.waiter.is_none() {
                     continue;
                 }
@@ -272,7 +275,11 @@ impl<W> Lane<W> {
     /// times out, whichever comes first.
     pub fn next_timer_ms(&self, now_ms: u64) -> Option<u64> {
         let is_delayed = self.window.has_unsent() && self.leader.is_backing_off(now_ms);
-        let deadline_ms = self.window.iter().find(|item| item.waiter.is_some()).map(|item| item.deadline_ms);
+        let deadline_ms = self
+            .window
+            .iter()
+            .find(|item| item.waiter.is_some())
+            .map(|item| item.deadline_ms.max(self.renewed_deadline_ms));
         is_delayed.then(|| self.leader.not_before_ms()).into_iter().chain(deadline_ms).min()
     }
 }

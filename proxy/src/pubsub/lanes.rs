@@ -257,6 +257,9 @@ impl<W> Lanes<W> {
             Refusal::None | Refusal::Overloaded => {
                 let executed = answer.refusal() == Refusal::None;
                 let item = lane.answered(executed)?;
+                if item.waiter.is_some() {
+                    lane.renewed_deadline_ms = now_ms + self.deadline_ms;
+                }
                 self.memory.set(self.memory.bytes().saturating_sub(item.weight()));
                 let is_renewed = executed && item.waiter.is_none() && item.has_subscribers();
                 if let (true, Action::Query(..)) = (executed, &item.action) {

@@ -59,7 +59,7 @@ impl Gather {
     /// Returns the sink of each part, in order, for commands of this client.
     pub fn sinks(self: Rc<Self>, client: u64) -> impl Iterator<Item = Sink> {
         let count = self.parts.borrow().len() as u64;
-        (0..count).map(move |token| Sink { to: self.clone(), token, client })
+        (0..count).map(move |token| Sink::new(self.clone(), token, client))
     }
 
     fn merged(&self) -> Result<Bytes, RouteError> {
@@ -114,6 +114,10 @@ impl ReplyTarget for Gather {
 
     fn reply_in_part(&self, reply: Bytes) {
         self.parts.borrow_mut().push(Part { reply, ..Part::default() });
+    }
+
+    fn takes_busy(&self) -> bool {
+        !self.writes && self.to.takes_busy()
     }
 
     fn flush(self: Rc<Self>) {

@@ -82,7 +82,7 @@ pub async fn send_command(
     let slots = Some(&SlotSet::from_slots([slot]));
     backend.submit(
         Outgoing { slots, ..caller.outgoing(Target::Slot(slot), id.spec(), args) },
-        Sink { to, token: 0, client: caller.client },
+        Sink::new(to, 0, caller.client),
     );
     await_reply(reply).await
 }
@@ -116,7 +116,7 @@ pub fn send_request(
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
     let (to, reply) = oneshot_target();
-    submit_request(backend, request, flags, Sink { to, token: 0, client: request.caller.client });
+    submit_request(backend, request, flags, Sink::new(to, 0, request.caller.client));
     await_reply(reply)
 }
 

@@ -126,6 +126,10 @@ impl<F: Fn() + 'static> ReplyTarget for NoScriptWatcher<F> {
         self.to.reply(token, result)
     }
 
+    fn takes_busy(&self) -> bool {
+        self.to.takes_busy()
+    }
+
     fn flush(self: Rc<Self>) {
         self.to.clone().flush();
     }

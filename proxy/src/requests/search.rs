@@ -193,7 +193,7 @@ impl Searcher {
         for part in parts {
             let request =
                 Request::new(self.caller, Target::Group(part.group), Id::SearchPart.spec(), args.to_vec());
-            let sink = Sink { to: replies.clone(), token: 0, client: self.caller.client };
+            let sink = Sink::new(replies.clone(), 0, self.caller.client);
             let flags = self.caller.flags & wire::FLAG_IMPORT;
             submit_request(&*self.backend, &Request { slots: Some(part.slots), ..request }, flags, sink);
         }

@@ -23,6 +23,9 @@ pub enum RouteError {
         "BUSY The leader is busy with a long command: try again later, and find that command with SLOWLOG GET"
     )]
     Busy,
+    /// A script or function has run for `busy-reply-threshold`. The command was not executed.
+    #[error("{}", String::from_utf8_lossy(&commands::CommandError::Busy { function: *is_function }.text()))]
+    Script { is_function: bool },
     /// The leader cannot log anything. The command was not executed.
     #[error("{}", String::from_utf8_lossy(&commands::CommandError::DiskFull.text()))]
     DiskFull,

@@ -35,6 +35,10 @@ pub async fn report(shared: Arc<Shared>, meta: MetaClient, id: ProxyId) {
     }
 }
 
+pub(super) fn printable(name: &[u8]) -> String {
+    name[..name.len().min(NAME_BYTES_MAX)].escape_ascii().to_string()
+}
+
 /// Returns the largest sets of similar connections.
 fn clients(shared: &Shared, id: &ProxyId) -> Vec<ClientSet> {
     let mut sets = BTreeMap::new();
@@ -54,8 +58,7 @@ fn clients(shared: &Shared, id: &ProxyId) -> Vec<ClientSet> {
     sets.into_iter()
         .take(CLIENT_SETS_MAX)
         .map(|((host, names), (connections, (idle_s, command)))| {
-            let [user, name, library, version] =
-                names.map(|name| name[..name.len().min(NAME_BYTES_MAX)].escape_ascii().to_string());
+            let [user, name, library, version] = names.map(|name| printable(&name));
             let library = format!("{library} {version}").trim().to_owned();
             ClientSet {
                 proxy_id: id.to_string(),
@@ -99,6 +102,13 @@ fn totals(shared: &Shared) -> Figures {
             .map(|(spec, total)| (spec.full_name.to_owned(), total.calls - total.failed))
             .collect(),
         by_error: errors.by_own_code(),
+        by_user: shared
+            .clients
+            .by_user()
+            .into_iter()
+            .map(|(name, figures)| (printable(&name), figures))
+            .collect(),
+        long_scripts: shared.busy_scripts.of_own_clients(now_ms),
         commands,
         cluster_listener: shared.stats.total(|counters| &counters.cluster_listener_commands),
         piped: commands.saturating_sub(shared.stats.total(|counters| &counters.pipelines)),

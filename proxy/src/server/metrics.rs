@@ -15,9 +15,10 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
-use proto::v1::wait::Cause;
+use proto::v1::{UserFigures, wait::Cause};
 
 use crate::{
+    routing::digest,
     stats::{Counters, Total},
     worker::Shared,
 };
@@ -69,6 +70,27 @@ const OF_COMMANDS: [OfCommand; 4] = [
     }),
 ];
 
+type OfUser = (&'static str, &'static str, fn(&UserFigures) -> f64);
+
+/// The counters that are labelled by user.
+const OF_USERS: [OfUser; 4] = [
+    ("miraft_proxy_user_commands", "Commands received from a user", |user| user.commands as f64),
+    ("miraft_proxy_user_leader_seconds", "Time that leaders have spent on a user's commands", |user| {
+        user.leader_us as f64 / 1e6
+    }),
+    ("miraft_proxy_user_input_bytes", "Bytes received from a user", |user| user.input_bytes as f64),
+    ("miraft_proxy_user_output_bytes", "Bytes sent to a user", |user| user.output_bytes as f64),
+];
+
+/// Returns the label of a user: its name if that is a short word, and otherwise a digest. Metrics need no login, and a name such
+/// as a mail address is a person's.
+fn user_label(name: &[u8]) -> String {
+    const WORD_BYTES_MAX: usize = 64;
+    let is_word = name.len() <= WORD_BYTES_MAX
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.: ".contains(byte));
+    if is_word { name.escape_ascii().to_string() } else { format!("#{:016x}", digest([name])) }
+}
+
 /// The exponents of the latency buckets: their limits double from 2^6 µs to 2^24 µs (17 s).
 const BUCKET_EXPONENTS: RangeInclusive<u32> = 6..=24;
 
@@ -86,6 +108,25 @@ impl ProxyMetrics {
         let mut metric = encoder.encode_descriptor("miraft_proxy_errors", help, None, MetricType::Counter)?;
         for (code, count) in self.0.stats.errors().by_own_code() {
             ConstCounter::new(count).encode(metric.encode_family(&[("code", code)])?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_users(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let users = self.0.clients.by_user().into_iter();
+        let users =
+            UserFigures::busiest(users.map(|(name, figures)| ([("user", user_label(&name))], figures)));
+        for (name, help, read) in OF_USERS {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (labels, figures) in &users {
+                ConstCounter::new(read(figures)).encode(metric.encode_family(labels)?)?;
+            }
+        }
+        let help = "Clients of a user that are connected now";
+        let mut metric =
+            encoder.encode_descriptor("miraft_proxy_user_clients", help, None, MetricType::Gauge)?;
+        for (labels, figures) in &users {
+            ConstGauge::new(figures.clients.cast_signed()).encode(metric.encode_family(labels)?)?;
         }
         Ok(())
     }
@@ -131,6 +172,7 @@ impl Collector for ProxyMetrics {
         self.encode_commands(&mut encoder)?;
         self.encode_latencies(&mut encoder)?;
         self.encode_waits(&mut encoder)?;
+        self.encode_users(&mut encoder)?;
         for (name, help, counter) in COUNTERS {
             let metric = ConstCounter::new(self.0.stats.total(counter));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;

@@ -51,6 +51,7 @@ use crate::{
         health::{self, Health},
         identity,
     },
+    gates::Gates,
     local::sentinel,
     options::{Options, PortTls},
     pubsub,
@@ -296,7 +297,9 @@ impl WorkerSetup {
         let env = self.shared.env.clone();
         let caches = Rc::new(TrackingObserver { tracking: self.shared.tracking.clone(), worker: number });
         let encoding_limits = self.shared.settings.encoding_limits.clone();
+        let gates = Rc::new(Gates::new(env.entropy.next_u64()));
         let hooks = Hooks {
+            gates: gates.clone(),
             allowances: self.shared.allowances.clone(),
             encoding_limits: Box::new(move || encoding_limits.numbers()),
             tracking: Some(caches),
@@ -311,7 +314,7 @@ impl WorkerSetup {
         }
         spawn_local(backend.clone().follow(self.shared.contacts.clone()));
         let cluster = Cluster::new(env, topologies, health, &self.identity, self.meta.clone());
-        let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
+        let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), gates, cluster, number);
         let congested = worker.clone();
         spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
         let balanced = worker.clone();

@@ -6,15 +6,17 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use commands::Spec;
 use proto::v1::{
-    Aside, AuditedCall, CalledCommand, CalledError, DeniedCall, Publication, RunningScript, ShownCall,
-    denied_call,
+    Aside, AuditedCall, CalledCommand, CalledError, DeniedCall, LongScript, Publication, RunningScript,
+    ShownCall, denied_call,
 };
 
+use super::activity::printable;
 use crate::{
     auditing, authorization,
     backend_api::{Delay, RunCounts, ScriptEvents},
     clients::monitor,
     pubsub::{Kind, Topic},
+    settings::Number,
     stats::Counters,
     users::{Context, Reason},
     worker::Shared,
@@ -83,7 +85,8 @@ impl ScriptEvents for ScriptReports {
 
     fn side_effects(&self, aside: Aside) {
         // The parts that belong to one client are reported separately.
-        let Aside { published, called, errors, shown, denied: _, call_counts: _, audited: _ } = aside;
+        let Aside { published, called, errors, shown, denied: _, call_counts: _, audited: _, times: _ } =
+            aside;
         self.show(&shown);
         published.into_iter().for_each(|message| self.publish(message));
         let stats = self.shared.stats.commands(self.number);
@@ -98,8 +101,21 @@ impl ScriptEvents for ScriptReports {
         }
     }
 
-    fn script_running(&self, script: &RunningScript) {
-        self.shared.busy_scripts.record(self.shared.now_ms(), script);
+    fn script_running(&self, script: &RunningScript, sender: Option<u64>) {
+        let sender = sender.and_then(|client| self.shared.clients.get(client));
+        let own = script.own.as_ref().map(|own| LongScript {
+            group: script.group,
+            name: printable(own.name.as_bytes()),
+            is_function: script.function,
+            ran_ms: script.ran_ms,
+            user: sender.as_ref().map(|client| printable(&client.login.account().name)).unwrap_or_default(),
+            client: sender.as_ref().map(|client| client.peer.to_string()).unwrap_or_default(),
+        });
+        self.shared.busy_scripts.record(self.shared.now_ms(), script, own);
+    }
+
+    fn busy_after_ms(&self) -> u64 {
+        self.shared.settings.number(Number::BusyReplyMs).try_into().unwrap_or(0)
     }
 
     fn delayed(&self, client: u64, delay: Delay) {

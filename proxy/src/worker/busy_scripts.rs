@@ -8,7 +8,7 @@ use std::{
 
 use commands::CommandError;
 use parking_lot::Mutex;
-use proto::v1::RunningScript;
+use proto::v1::{LongScript, RunningScript};
 use topology::GroupId;
 
 /// The time in milliseconds after which a script is forgotten if its storage node stops repeating the report.
@@ -19,6 +19,8 @@ struct Script {
     since_ms: u64,
     reported_ms: u64,
     is_function: bool,
+    /// The script's name and sender, if a client of this process has sent it.
+    own: Option<LongScript>,
 }
 
 /// The long-running scripts known to this process, at most one per group.
@@ -32,7 +34,7 @@ pub struct BusyScripts {
 
 impl BusyScripts {
     /// Records a storage node's report that a script is running or has finished.
-    pub fn record(&self, now_ms: u64, report: &RunningScript) {
+    pub fn record(&self, now_ms: u64, report: &RunningScript, own: Option<LongScript>) {
         let mut scripts = self.scripts.lock();
         let group = GroupId(report.group);
         if report.over {
@@ -40,9 +42,19 @@ impl BusyScripts {
         } else {
             let since_ms = now_ms.saturating_sub(report.ran_ms);
             let is_function = report.function;
-            scripts.insert(group, Script { since_ms, reported_ms: now_ms, is_function });
+            // The other workers hear of the script without its sender.
+            let is_same = |known: &Script| known.since_ms.abs_diff(since_ms) < REPORT_TTL_MS;
+            let own = own.or_else(|| scripts.remove(&group).filter(is_same)?.own);
+            scripts.insert(group, Script { since_ms, reported_ms: now_ms, is_function, own });
         }
         self.any.store(!scripts.is_empty(), Relaxed);
+    }
+
+    /// Returns the running scripts that clients of this process have sent.
+    pub fn of_own_clients(&self, now_ms: u64) -> Vec<LongScript> {
+        let scripts = self.scripts.lock();
+        let running = scripts.values().filter(|script| now_ms < script.reported_ms + REPORT_TTL_MS);
+        running.filter_map(|script| script.own.clone()).collect()
     }
 
     pub fn any(&self) -> bool {
@@ -71,7 +83,7 @@ mod tests {
     use super::*;
 
     fn report(group: u64, ran_ms: u64, over: bool) -> RunningScript {
-        RunningScript { group, ran_ms, function: group == 2, over }
+        RunningScript { group, ran_ms, function: group == 2, over, own: None }
     }
 
     #[test]
@@ -81,12 +93,12 @@ mod tests {
             let refusal = busy.busy_error(now_ms, 100, |group| group == GroupId(of));
             refusal.map(|error| matches!(error, CommandError::Busy { function: true }))
         };
-        busy.record(1000, &report(1, 50, false));
+        busy.record(1000, &report(1, 50, false), None);
         assert_eq!((busy.any(), refused(1049, 1), refused(1050, 1)), (true, None, Some(false)));
         assert_eq!(refused(1050, 2), None, "another group");
-        busy.record(1100, &report(2, 100, false));
+        busy.record(1100, &report(2, 100, false), None);
         assert_eq!(refused(1100, 2), Some(true));
-        busy.record(1110, &report(1, 160, true));
+        busy.record(1110, &report(1, 160, true), None);
         assert_eq!((refused(1110, 1), busy.any()), (None, true));
         assert_eq!((refused(1100 + REPORT_TTL_MS, 2), busy.any()), (None, false), "nobody tells any more");
     }

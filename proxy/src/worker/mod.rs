@@ -20,7 +20,7 @@ pub use self::{
     threads::{Arrival, Departures, Threads},
 };
 use crate::{
-    backend_api::Submit, clients::ClientInfo, cluster::Cluster, pubsub::Publications,
+    backend_api::Submit, clients::ClientInfo, cluster::Cluster, gates::Gates, pubsub::Publications,
     requests::script_cache::ScriptCache, users::Access,
 };
 
@@ -30,6 +30,7 @@ pub struct Worker {
     /// The index of this worker in the process.
     pub number: usize,
     pub backend: Rc<dyn Submit>,
+    pub gates: Rc<Gates>,
     pub cluster: Cluster,
     /// The messages published on this worker whose delivery has not been confirmed yet.
     pub publications: Rc<Publications>,
@@ -42,12 +43,19 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(shared: Arc<Shared>, backend: Rc<dyn Submit>, cluster: Cluster, number: usize) -> Rc<Self> {
+    pub fn new(
+        shared: Arc<Shared>,
+        backend: Rc<dyn Submit>,
+        gates: Rc<Gates>,
+        cluster: Cluster,
+        number: usize,
+    ) -> Rc<Self> {
         Rc::new(Self {
             recorder: Recorder::new(shared.clone(), number),
             shared,
             number,
             backend,
+            gates,
             cluster,
             publications: Rc::default(),
             scripts: ScriptCache::default(),
@@ -68,6 +76,7 @@ impl Worker {
     pub fn initial_access(&self, info: &ClientInfo) -> Access {
         let is_unverified = self.cluster.is_cut_off();
         let access = Access::new(&self.shared.users);
+        self.shared.clients.usage.count(info);
         info.login.set_account(access.account().clone());
         // A client that still has to log in has no login that could be unverified.
         info.login.set_unverified(is_unverified && !access.needs_login());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use commands::wire;
 use topology::AcrossGroups;
 
-use super::{BatchId, Recipient, Seq};
+use super::{BatchId, Recipient, Replies, Seq};
 use crate::{
     backend_api::{ClientId, Outgoing, RouteError, Target},
     transport::Pending,
@@ -179,6 +179,34 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         self.has_outdated = true;
     }
 
+    /// Returns the recipient of each command that still needs a reply.
+    pub fn recipients(&self) -> impl Iterator<Item = &S> {
+        self.entries.iter().flat_map(|entry| &entry.sink)
+    }
+
+    /// Gives `error` to the commands that `fails` selects, and returns the others. None may have been executed.
+    pub fn fail_where(
+        self,
+        fails: impl Fn(&Entry<S>) -> bool,
+        error: &RouteError,
+        replies: &mut Replies<S>,
+    ) -> OpenBatch<S>
+    where
+        S: Recipient,
+    {
+        let mut rest = OpenBatch::default();
+        self.each(|mut entry, bytes| {
+            if fails(&entry) {
+                let sink = entry.sink.take();
+                sink.iter().for_each(|sink| sink.report_slow(bytes));
+                replies.extend(sink.map(|sink| (sink, Err(error.clone()))));
+            } else if entry.sink.is_some() {
+                rest.push(entry, &Payload::Encoded(bytes));
+            }
+        });
+        rest
+    }
+
     /// Consumes the batch, calling `visit` with each command's entry and encoding, in order.
     pub fn each(mut self, mut visit: impl FnMut(Entry<S>, &[u8])) {
         for (at, entry) in std::mem::take(&mut self.entries).into_iter().enumerate() {
@@ -262,6 +290,8 @@ pub(super) struct ClosedBatch<S> {
     pub attempt: Attempt,
     /// The time, in milliseconds, at which the batch was first sent.
     pub first_sent_ms: Option<u64>,
+    /// True if the commands that are left in the batch wait for a script, however long that runs.
+    pub outwaits_script: bool,
 }
 
 impl<S: Recipient> ClosedBatch<S> {
@@ -272,6 +302,7 @@ impl<S: Recipient> ClosedBatch<S> {
             withdrawal: Withdrawal::None,
             attempt: Attempt::default(),
             first_sent_ms: None,
+            outwaits_script: false,
         }
     }
 

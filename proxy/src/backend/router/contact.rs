@@ -26,9 +26,14 @@ impl<S: Recipient> BatchRouter<S> {
         self.by_group.get(&group).is_some_and(|&at| self.queues[at].is_cut_off)
     }
 
-    /// Returns true if `group` has answered a command within `span_ms`, or recently reported a running script.
+    /// Returns true if `group` has answered a command within `span_ms`, or [is working](Self::is_working).
     pub fn has_heard(&self, now_ms: u64, group: GroupId, span_ms: u64) -> bool {
         let mut activities = self.queues_to(group).into_iter().map(|at| &self.queues[at].activity);
-        activities.any(|heard| heard.replied_within(now_ms, span_ms) || heard.runs_script(now_ms))
+        activities.any(|heard| heard.replied_within(now_ms, span_ms) || heard.is_working(now_ms, span_ms))
+    }
+
+    /// Returns true if `group` has reported a waiting batch within `span_ms`, or recently a running script.
+    pub fn is_working(&self, now_ms: u64, group: GroupId, span_ms: u64) -> bool {
+        self.by_group.get(&group).is_some_and(|&at| self.queues[at].activity.is_working(now_ms, span_ms))
     }
 }

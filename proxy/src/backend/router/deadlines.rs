@@ -1,4 +1,4 @@
-//! Fails the commands whose deadline has passed.
+//! Fails the commands whose deadline has passed. The router does not call this while their queue advances (ADR 109).
 //!
 //! A command that was certainly not executed is removed from its batch, and its client gets a timeout error.
 //! A command that may have been executed stays in its batch, which must be resent unchanged, but its client
@@ -8,7 +8,7 @@
 
 use super::{
     BatchRouter, Recipient, Replies, UNROUTED,
-    batch::{ClosedBatch, ClosedCommands, Commands, Entry, OpenBatch, Payload},
+    batch::{ClosedBatch, ClosedCommands, Commands, Entry, OpenBatch},
 };
 use crate::{backend_api::ClientId, routing::RouteError, transport::Pending};
 
@@ -113,17 +113,7 @@ fn take_expired<S: Recipient, B: AsRef<[u8]>>(
     now_ms: u64,
     replies: &mut Replies<S>,
 ) -> OpenBatch<S> {
-    let mut rest = OpenBatch::default();
-    commands.each(|mut entry, bytes| {
-        if entry.deadline_ms <= now_ms {
-            let sink = entry.sink.take();
-            sink.iter().for_each(|sink| sink.report_slow(bytes));
-            replies.extend(sink.map(|sink| (sink, Err(RouteError::Timeout))));
-        } else if entry.sink.is_some() {
-            rest.push(entry, &Payload::Encoded(bytes));
-        }
-    });
-    rest
+    commands.fail_where(|entry| entry.deadline_ms <= now_ms, &RouteError::Timeout, replies)
 }
 
 fn earliest_deadline<S>(commands: &ClosedCommands<S>) -> u64 {

@@ -15,6 +15,7 @@
 mod activity;
 mod backlog;
 mod batch;
+mod busy;
 mod carriers;
 mod contact;
 mod deadlines;
@@ -34,7 +35,7 @@ use std::{
 
 use bytes::Bytes;
 use commands::Random;
-use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
+use proto::v1::{Aside, Batch, DeniedCall, LeaderHint, WaitingBatch};
 use smallvec::SmallVec;
 use topology::{AcrossGroups, GroupId, StoreId};
 
@@ -43,7 +44,7 @@ use self::{
     batch::{Entry, Payload},
     carriers::Carriers,
     placement::Held,
-    queue::{MessageBuilder, Queue},
+    queue::{MessageBuilder, Queue, queue_of},
     shares::Shares,
 };
 pub use self::{
@@ -84,6 +85,14 @@ pub trait Recipient {
 
     /// Reports that the command was slow, just before its reply is delivered. `command` is its wire encoding.
     fn report_slow(&self, _command: &[u8]) {}
+
+    /// Adds to the time that leaders have spent on the command.
+    fn add_execution(&mut self, _ns: u64) {}
+
+    /// Returns true if the command gets BUSY instead of waiting for a long script.
+    fn takes_busy(&self) -> bool {
+        true
+    }
 }
 
 /// The actions that the router's caller must carry out after an event.
@@ -156,6 +165,8 @@ pub struct BatchRouter<S> {
     has_released: bool,
     /// The time until which a group counts as held up by long scripts or loans of all its keys.
     held_up_until_ms: u64,
+    /// The time for which a script may run before waiting commands get BUSY; 0 if they never do.
+    pub busy_after_ms: u64,
     /// The number of batches sent so far, including resent ones.
     batch_count: u64,
     /// The total weight, in bytes, of all commands that are queued or in flight.
@@ -185,6 +196,7 @@ impl<S: Recipient> BatchRouter<S> {
             unmarked: Vec::new(),
             has_released: false,
             held_up_until_ms: 0,
+            busy_after_ms: 0,
             batch_count: 0,
             queued_bytes: 0,
             effects: Effects::default(),
@@ -277,6 +289,7 @@ impl<S: Recipient> BatchRouter<S> {
             now_ms,
             routes: &self.routes,
             limits: &self.limits,
+            busy_after_ms: self.busy_after_ms,
             batch_count: &mut self.batch_count,
             queue: 0,
             batches: Vec::new(),
@@ -329,6 +342,16 @@ impl<S: Recipient> BatchRouter<S> {
             .collect()
     }
 
+    /// Handles a leader's notice that a batch waits there while the group advances. It may be a one-shot batch.
+    pub fn batch_waits(&mut self, now_ms: u64, WaitingBatch { group, id }: WaitingBatch) {
+        if let Some(&at) = self.by_group.get(&GroupId(group)) {
+            self.queues[at].activity.noticed(now_ms);
+        }
+        if let Some(queue) = self.queues.get_mut(queue_of(id)).filter(|queue| queue.position(id).is_some()) {
+            queue.activity.advanced(now_ms, self.limits.deadline_ms);
+        }
+    }
+
     /// Records that `group` is running a long script, which suspends the deadlines of its commands.
     pub fn script_running(&mut self, now_ms: u64, group: GroupId) {
         for at in self.queues_to(group) {
@@ -337,7 +360,7 @@ impl<S: Recipient> BatchRouter<S> {
     }
 
     /// Returns true if `group` recently reported a running script.
-    pub fn runs_script(&self, now_ms: u64, group: GroupId) -> bool {
+    fn runs_script(&self, now_ms: u64, group: GroupId) -> bool {
         self.by_group.get(&group).is_some_and(|&at| self.queues[at].activity.runs_script(now_ms))
     }
 
@@ -353,7 +376,7 @@ impl<S: Recipient> BatchRouter<S> {
             if queue.is_idle() {
                 continue;
             }
-            if !queue.activity.runs_script(now_ms) {
+            if now_ms >= queue.activity.deadline_min_ms() {
                 queue.abandon_stale(now_ms, self.limits.deadline_ms, &mut self.rng);
                 self.expire(now_ms, at);
             }

@@ -198,6 +198,7 @@ impl<S: Recipient> BatchRouter<S> {
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         let must_turn = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
+        let deadline_ms = queue.activity.deadline_min_ms();
         let batches = queue.take_all();
         if must_turn {
             self.switch_group(at);
@@ -211,8 +212,17 @@ impl<S: Recipient> BatchRouter<S> {
                 } else if entry.mark != Mark::None {
                     // The sequencer plans the command again.
                     self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(RouteError::Scattered))));
-                } else if entry.sink.is_some() {
-                    self.dispatch(now_ms, Entry { is_outdated: false, ..entry }, &Payload::Encoded(bytes));
+                } else if let Some(sink) = &entry.sink {
+                    // A later deadline hides the time that the command has waited.
+                    if self.is_slow(now_ms, entry.deadline_ms) {
+                        sink.report_slow(bytes);
+                    }
+                    let entry = Entry {
+                        is_outdated: false,
+                        deadline_ms: deadline_ms.max(entry.deadline_ms),
+                        ..entry
+                    };
+                    self.dispatch(now_ms, entry, &Payload::Encoded(bytes));
                 }
             });
         }

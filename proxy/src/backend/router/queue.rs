@@ -185,7 +185,7 @@ impl<S: Recipient> Queue<S> {
     pub fn learn_from(&mut self, other: &Self) {
         (self.leader, self.leader_term) = (other.leader.clone(), other.leader_term);
         (self.is_cut_off, self.is_busy) = (other.is_cut_off, other.is_busy);
-        self.activity = other.activity.clone();
+        self.activity = other.activity.without_progress();
     }
 
     /// Makes an idle carrier send nowhere. The `own` queue of its group, if that is idle, turns to the leader that has answered.
@@ -370,7 +370,10 @@ impl<S: Recipient> Queue<S> {
         let is_shared_read = self.uses_disk && batch.seq == 0 && batch.commands.entries.len() > 1;
         let are_independent = is_shared_read && !batch.commands.singles().contains(&false);
         let margin_ms = message.limits.deadline_ms / WAIT_QUEUE_MARGIN_DIVISOR;
-        let wait_ms = batch.commands.deadline_min_ms.saturating_sub(message.now_ms + margin_ms).max(1);
+        let deadline_ms = batch.commands.deadline_min_ms.max(self.activity.deadline_min_ms());
+        let wait_ms = deadline_ms.saturating_sub(message.now_ms + margin_ms).max(1);
+        let takes_busy =
+            !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.share.is_none();
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,
@@ -387,6 +390,7 @@ impl<S: Recipient> Queue<S> {
             follows,
             takes_early_replies: true,
             are_independent,
+            busy_after_ms: if takes_busy { message.busy_after_ms } else { 0 },
             share: self.share.clone(),
             queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
@@ -491,6 +495,7 @@ pub(super) struct MessageBuilder<'a> {
     pub now_ms: u64,
     pub routes: &'a Routes,
     pub limits: &'a Limits,
+    pub busy_after_ms: u64,
     /// The router's count of the batches that it has sent, from which their ids are derived.
     pub batch_count: &'a mut u64,
     /// The index of the queue whose batches are being added.

@@ -6,7 +6,10 @@ use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use commands::wire;
 use foldhash::HashSet;
-use proto::v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal};
+use proto::{
+    v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal},
+    work::NAMED_US,
+};
 
 use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
 use crate::{backend_api::Delay, routing::RouteError};
@@ -39,6 +42,8 @@ impl<S: Recipient> BatchRouter<S> {
             // The next leader could execute the earlier batch anew, and so after this one.
             queue.resend_to_be_logged(now_ms, position, &mut self.rng);
             self.effects.reset_timer = true;
+        } else if let refusal @ (Refusal::BusyScript | Refusal::BusyFunction) = reply.refusal() {
+            self.refused_as_busy(at, position, refusal == Refusal::BusyFunction);
         } else if reply.refusal != i32::from(Refusal::None) {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;
@@ -55,6 +60,10 @@ impl<S: Recipient> BatchRouter<S> {
             }
         } else if queue.accept_reply(now_ms, position, reply.replies.is_empty()) {
             queue.uses_disk = reply.uses_disk;
+            // Later reads are also answered while a write is stuck.
+            if position == 0 {
+                queue.activity.advanced(now_ms, self.limits.deadline_ms);
+            }
             self.executed(now_ms, at, position, reply);
         }
         self.advance(now_ms, at);
@@ -76,6 +85,7 @@ impl<S: Recipient> BatchRouter<S> {
             let to = if more { all.min(from + count(&replies)) } else { all };
             attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
         }
+        add_executions(&mut commands, from, aside.as_ref(), times.map_or(0, |times| times.execution_us));
         self.report_side_effects(&commands, aside);
         if self.is_slow(now_ms, commands.deadline_min_ms) {
             let led_for_us = self.led_for_us(now_ms, at);
@@ -111,6 +121,7 @@ impl<S: Recipient> BatchRouter<S> {
         let batch = &mut self.queues[at].unanswered[position];
         batch.attempt.awaits_commit = !more;
         let mut commands = std::mem::take(&mut batch.commands);
+        add_executions(&mut commands, 0, aside.as_ref(), 0);
         self.report_side_effects(&commands, aside);
         let (mut ready, mut rest) = (vec![None; commands.entries.len()], &replies[..]);
         for index in early.unwrap_or_default().commands {
@@ -241,6 +252,27 @@ impl<S: Recipient> BatchRouter<S> {
             if let Some(sink) = entry.sink.as_ref().filter(|_| self.is_slow(now_ms, entry.deadline_ms)) {
                 sink.report_slow(commands.encoded(at));
             }
+        }
+    }
+}
+
+/// Divides the time of a batch's execution among its commands from index `from` on. Those that the leader has not named get
+/// equal parts of the rest.
+fn add_executions<S: Recipient>(
+    commands: &mut ClosedCommands<S>,
+    from: usize,
+    aside: Option<&Aside>,
+    execution_us: u32,
+) {
+    let mut named = aside.iter().flat_map(|aside| &aside.times).peekable();
+    let named_us: u64 = named.clone().map(|time| u64::from(time.execution_us)).sum();
+    let others = commands.entries.len().saturating_sub(named.clone().count()).max(1) as u64;
+    let other_ns =
+        (u64::from(execution_us).saturating_sub(named_us) * 1000 / others).min(u64::from(NAMED_US) * 1000);
+    for (at, entry) in commands.entries.iter_mut().enumerate().skip(from) {
+        let own = named.next_if(|time| time.command as usize == at);
+        if let Some(sink) = &mut entry.sink {
+            sink.add_execution(own.map_or(other_ns, |time| u64::from(time.execution_us) * 1000));
         }
     }
 }

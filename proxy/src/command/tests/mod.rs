@@ -67,7 +67,7 @@ impl Fixture {
         let (topologies, health) = (Topologies::new(reader), shared.health.clone());
         let cluster = Cluster::new(Env::real(), topologies, health, &identity(7000), meta);
         shared.users.install_initial(initial_users(None, &[], &shared.settings).unwrap());
-        let worker = Worker::new(shared, backend.clone(), cluster, 0);
+        let worker = Worker::new(shared, backend.clone(), Rc::default(), cluster, 0);
         Self { worker, backend, topology: writer }
     }
 

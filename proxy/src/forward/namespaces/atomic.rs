@@ -44,7 +44,7 @@ impl Parts {
         let home = Target::Slot(ctx.worker.backend.home_slot(&self.slots).unwrap_or(self.slots[0]));
         let args = [&b""[..], &self.commands];
         let transaction = Outgoing { write: true, ..outgoing(ctx, home, &args, Id::Transaction.spec(), 0) };
-        let sink = Sink { to: Rc::new(Unpack(self.sinks)), token: 0, client: ctx.conn.info.id };
+        let sink = Sink::new(Rc::new(Unpack(self.sinks)), 0, ctx.conn.info.id);
         ctx.worker.backend.submit(transaction, sink);
     }
 }

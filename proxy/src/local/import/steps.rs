@@ -43,7 +43,7 @@ fn submit(groups: &Groups, target: Target, commands: Vec<u8>, sink: Sink) {
 }
 
 fn reserve(ctx: &ClientContext, call: Call) -> Sink {
-    Sink { to: ctx.conn.clone(), token: ctx.reserve_reply(call), client: ctx.conn.info.id }
+    Sink::new(ctx.conn.clone(), ctx.reserve_reply(call), ctx.conn.info.id)
 }
 
 /// Executes a step at one instant in the group of slot 0, which borrows the keys that it lacks.
@@ -79,7 +79,7 @@ pub fn load(
         wire::put_command(part, command.id, command.flags, command.db, &command.args);
         indexes.push(index);
     }
-    let Sink { to, token, client } = reserve(ctx, call);
+    let Sink { to, token, client, .. } = reserve(ctx, call);
     let gather =
         Gather::new(to, token, Merge::AllOk, Protocol::Resp2, ids.iter().map(|_| Positions::new()), 0, false);
     for ((group, (commands, indexes)), sink) in ids.into_iter().zip(parts).zip(gather.sinks(client)) {

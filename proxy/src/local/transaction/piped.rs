@@ -35,7 +35,7 @@ pub(super) fn send(
 ) {
     let token = ctx.reserve_reply(exec);
     let to = Rc::new(Piped { conn: ctx.conn.clone(), specs, commands, exec });
-    submit_request(&*ctx.worker.backend, request, 0, Sink { to, token, client: ctx.conn.info.id });
+    submit_request(&*ctx.worker.backend, request, 0, Sink::new(to, token, ctx.conn.info.id));
 }
 
 impl ReplyTarget for Piped {
@@ -54,6 +54,10 @@ impl ReplyTarget for Piped {
             );
         }
         self.conn.reply(token, result)
+    }
+
+    fn takes_busy(&self) -> bool {
+        true
     }
 
     fn flush(self: Rc<Self>) {

@@ -36,7 +36,7 @@ impl<S: Recipient> Queue<S> {
             self.start_recovery(now_ms, rng);
         }
         match refusal {
-            Refusal::None | Refusal::Overloaded => {}
+            Refusal::None | Refusal::Overloaded | Refusal::BusyScript | Refusal::BusyFunction => {}
             Refusal::NotLeader | Refusal::UnknownGroup | Refusal::UnknownOutcome => {
                 if is_first_failure {
                     let hint = hinted_leader(reply.leader_hint);
@@ -56,6 +56,7 @@ impl<S: Recipient> Queue<S> {
                 // Neither this batch nor those after it were executed, so they are withdrawn. They are
                 // rerouted after a delay even without a new topology: a slot may be closed only briefly.
                 self.leader.skip_first_delay();
+                self.activity.refused(now_ms);
                 if matches!(self.reroute, None | Some(Reroute::SlotsMoved)) {
                     let version = Version(reply.topology_version.max(routes.version.0 + 1));
                     let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng.next_u64());

@@ -179,6 +179,7 @@ fn send_run<S: Recipient>(
         });
     }
     client.in_flight = run.len();
+    client.sent_at_ms = now_ms;
 }
 
 impl<S: Recipient> Planner<'_, S> {

@@ -28,6 +28,10 @@ use super::{
 };
 use crate::backend_api::{ClientId, Outgoing, RouteError, RunCounts};
 
+/// The divisor of the deadline that gives the wait of a run after which its next step gets a new deadline. Shorter waits do not,
+/// so that a command which groups keep sending back fails in the end.
+const LONG_WAIT_DIVISOR: u64 = 8;
+
 /// The recipient of a reply from the router.
 #[derive(Debug)]
 pub struct Numbered<S> {
@@ -53,6 +57,14 @@ impl<S: Recipient> Recipient for Numbered<S> {
 
     fn report_slow(&self, command: &[u8]) {
         self.sink.report_slow(command);
+    }
+
+    fn add_execution(&mut self, ns: u64) {
+        self.sink.add_execution(ns);
+    }
+
+    fn takes_busy(&self) -> bool {
+        self.sink.takes_busy()
     }
 }
 
@@ -83,6 +95,8 @@ struct Client<S> {
     bundling: Bundling,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
     answered_at_ms: u64,
+    /// The time since which the router has had commands of the client.
+    sent_at_ms: u64,
     /// The groups of the runs that are in flight, or were last. Their long scripts hold up the client's other commands.
     last_groups: SmallVec<GroupId, 4>,
     is_due: bool,
@@ -104,6 +118,7 @@ impl<S> Default for Client<S> {
             lone_end: 0,
             bundling: Bundling::default(),
             answered_at_ms: 0,
+            sent_at_ms: 0,
             last_groups: SmallVec::new(),
             is_due: false,
         }
@@ -252,6 +267,11 @@ impl<S: Recipient> Sequencer<S> {
                 return Some((sink, result));
             }
         };
+        // The run has waited in a queue that advanced, and now needs a further step.
+        let has_waited = now_ms >= client.sent_at_ms + router.limits.deadline_ms / LONG_WAIT_DIVISOR;
+        if has_waited && (result.is_ok() || !is_bundled) {
+            client.answered_at_ms = now_ms;
+        }
         command.end_part(is_part_done);
         command.entry.sink = Some(sink);
         // A wait queue defers the first command of a run only if the run borrows too much.

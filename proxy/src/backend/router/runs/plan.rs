@@ -450,6 +450,9 @@ impl<S: Recipient> Planner<'_, S> {
         let group = self.router.queues[queue].group;
         client.last_groups.retain(|other| client.in_flight > 0 && *other != group);
         client.last_groups.push(group);
+        if client.in_flight == 0 {
+            client.sent_at_ms = self.now_ms;
+        }
         client.in_flight += run.len();
     }
 }

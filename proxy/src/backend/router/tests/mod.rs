@@ -1,9 +1,11 @@
 //! Tests of the router against scripted replies, and against a model of the storage nodes with random
 //! failures.
 
+mod busy;
 mod chaos;
 mod contact;
 mod early;
+mod progress;
 mod runs;
 mod scripted;
 mod unlogged;

@@ -171,6 +171,17 @@ fn the_commands_of_a_run_that_a_wait_queue_defers_as_a_whole_go_to_their_own_gro
 }
 
 #[test]
+fn a_command_that_has_waited_in_a_long_queue_still_goes_to_the_wait_queue() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Incr, "a");
+    let batches = worker.sends(&["2: a"]);
+    worker.now_ms = 5 * DEADLINE_MS;
+    worker.answer(&batches[0], &[DEFERRED]);
+    assert!(worker.exchange(&["2 queued: a"], &[OK])[0].queue_wait_ms > DEADLINE_MS / 2);
+    worker.has_answered_all();
+}
+
+#[test]
 fn a_command_that_has_waited_behind_a_script_still_goes_to_the_wait_queue() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Incr, "a");

@@ -30,7 +30,7 @@ pub(super) fn ok(batch: &Batch) -> BatchReply {
     BatchReply { id: batch.id, replies, ..BatchReply::default() }
 }
 
-fn refusal(batch: &Batch, refusal: Refusal) -> BatchReply {
+pub(super) fn refusal(batch: &Batch, refusal: Refusal) -> BatchReply {
     BatchReply { id: batch.id, refusal: refusal.into(), ..BatchReply::default() }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn numbers(answers: &[Answer]) -> Vec<(u64, bool)> {
     answers.iter().map(|(tag, result)| (tag.number, result.is_ok())).collect()
 }
 
-fn commands_in(batch: &Batch) -> usize {
+pub(super) fn commands_in(batch: &Batch) -> usize {
     wire::commands(&batch.commands).count()
 }
 
