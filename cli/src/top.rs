@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::{
     Admin, AdminError,
-    activity::{Cluster, Event, Keys, Sample, SlowCommand},
+    activity::{Cluster, Event, Keys, Sample, SlowCommand, UserSample},
     names::{self, amount, bytes},
 };
 use console::{Term, truncate_str};
@@ -36,6 +36,7 @@ pub(crate) struct Args {
 struct Report {
     #[serde(flatten)]
     cluster: Cluster,
+    users: Vec<UserSample>,
     keys: Keys,
     slow: Vec<SlowCommand>,
     events: Vec<Event>,
@@ -76,6 +77,7 @@ impl Report {
         let (seen, all) = (admin.observe(false).await?, &|_, _: Option<&[u8]>| true);
         Ok(Self {
             cluster: seen.cluster(),
+            users: seen.users().to_vec(),
             keys: seen.keys(all),
             slow: seen.slow(all),
             events: seen.events(),
@@ -87,6 +89,7 @@ impl Report {
         let sections = [
             self.heading(),
             self.processes(),
+            self.busiest_users(rows.div_ceil(2)),
             self.key_lists(rows),
             self.slow_commands(rows.div_ceil(2)),
             self.last_events(rows.div_ceil(2)),
@@ -138,6 +141,21 @@ impl Report {
                     Cell::of(process.disk.map(|disk| bytes(disk.used_bytes)).unwrap_or_default()),
                 ]);
             }
+        }
+        table.render()
+    }
+
+    fn busiest_users(&self, rows: usize) -> String {
+        let mut table = Table::new(["USER", "CLIENTS", "COMMANDS/S", "LEADER TIME", "IN/S", "OUT/S"]);
+        for user in self.users.iter().take(rows) {
+            table.row([
+                Cell::of(truncate_str(&user.user, NAME_WIDTH / 2, "...")),
+                Cell::of(user.clients),
+                Cell::of(amount(user.commands_per_s)),
+                Cell::of(format!("{:.0} %", user.leader_percent)),
+                Cell::of(bytes(user.input_bytes_per_s as u64)),
+                Cell::of(bytes(user.output_bytes_per_s as u64)),
+            ]);
         }
         table.render()
     }

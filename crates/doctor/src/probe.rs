@@ -29,6 +29,8 @@ pub(crate) enum ProbeResult {
     AuthRequired(String),
     /// A Redis server refused PING with this error, because it cannot serve.
     Refuses(String),
+    /// A Redis server refused PING, because a script keeps it busy.
+    Busy,
     /// A proxy that accepts only TLS could not be asked, for this reason.
     TlsRequired(String),
     /// A proxy has a certificate that clients refuse, for this reason.
@@ -121,6 +123,7 @@ async fn ask_over(
         Reply::Error(text) if ["CLUSTERDOWN", "LOADING"].iter().any(|code| text.starts_with(code)) => {
             return Ok(ProbeResult::Refuses(text));
         }
+        Reply::Error(text) if text.starts_with("BUSY ") => return Ok(ProbeResult::Busy),
         Reply::Error(text) => return Ok(ProbeResult::AuthRequired(text)),
         Reply::Foreign(line) if line.starts_with("HTTP/") => return Ok(ProbeResult::Http),
         Reply::Text(line) | Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
@@ -130,6 +133,7 @@ async fn ask_over(
         Reply::Error(text) if text.starts_with("NOPERM") || text.starts_with("ERR unknown command") => {
             return Ok(ProbeResult::AuthRequired(text));
         }
+        Reply::Error(text) if text.starts_with("BUSY ") => return Ok(ProbeResult::Busy),
         Reply::Error(_) => return Ok(ProbeResult::Plain),
         Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use admin::{
-    activity::{BackupList, ClientSet, Cluster, Event, History, Keys, Observation, SlowCommand},
+    activity::{BackupList, ClientSet, Cluster, Event, History, Keys, Observation, SlowCommand, UserSample},
     moves::MoveRow,
     names,
     rows::groups::GroupRow,
@@ -182,6 +182,7 @@ struct BrowsePage<'a> {
 #[template(path = "clients.html")]
 struct ClientsPage<'a> {
     frame: Frame,
+    users: &'a [UserSample],
     proxies: BTreeMap<String, Vec<&'a ClientSet>>,
 }
 
@@ -275,7 +276,10 @@ impl Facts {
             }
             View::Browse => BrowsePage { frame, page: &self.browsed }.render(),
             View::Audit => AuditPage { frame, page: &self.searched }.render(),
-            View::Clients => ClientsPage { frame, proxies: self.observation.clients() }.render(),
+            View::Clients => {
+                ClientsPage { frame, users: self.observation.users(), proxies: self.observation.clients() }
+                    .render()
+            }
             View::Keys => KeysPage { frame, keys: self.keys() }.render(),
             View::Slow => {
                 let newest = self.slow();
@@ -307,7 +311,7 @@ impl Facts {
             View::Charts => json!({ "histories": observation.histories(), "events": observation.events() }),
             View::Browse => json!(self.browsed),
             View::Audit => json!(self.searched.found),
-            View::Clients => json!({ "clients": observation.clients() }),
+            View::Clients => json!({ "users": observation.users(), "clients": observation.clients() }),
             View::Keys => json!(self.keys()),
             View::Slow => json!({ "slow": self.slow() }),
             View::Backups => {

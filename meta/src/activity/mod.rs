@@ -8,6 +8,7 @@ mod events;
 mod history;
 mod keys;
 mod slow;
+mod users;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -252,6 +253,7 @@ impl Activity {
             slow: self.slow.all(),
             clients: self.up().flat_map(|(_, reports)| reports.clients.clone()).collect(),
             indexes: self.up().flat_map(|(_, reports)| reports.indexes.clone()).collect(),
+            users: users::busiest(self.up().map(|(_, reports)| reports.present())),
             survey: Some(keys::joined(of_groups)),
             ..ClusterActivity::default()
         }

@@ -9,7 +9,10 @@ mod slow;
 use std::collections::BTreeMap;
 
 use daemon::{grpc, meta_client::MetaChannel};
-pub use proto::v1::{BackupList, Breakdown, ClientSet, Figures, History, Latencies, NamedFigure, Sample};
+pub use proto::v1::{
+    BackupList, Breakdown, ClientSet, Figures, History, Latencies, LongScript, NamedFigure, Sample,
+    UserSample,
+};
 use proto::v1::{ClusterActivity, GetActivityRequest, activity_client::ActivityClient, node_sample::Node};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -198,6 +201,11 @@ impl Observation {
             .live_proxies()
             .map(|(id, proxy)| (crate::names::address(proxy), of(id)))
             .collect()
+    }
+
+    /// Returns the busiest users, by their leaders' time.
+    pub fn users(&self) -> &[UserSample] {
+        &self.activity.users
     }
 
     pub fn keys(&self, may_read: MayRead<'_>) -> Keys {

@@ -61,8 +61,8 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
                 "give that proxy a valid certificate that lists its announced host (miraft certs --hosts)";
             return Some(fault.because("clients that verify certificates cannot connect").next(next));
         }
-        // The check `proxies-serve` reports this.
-        ProbeResult::Refuses(_) => return None,
+        // The checks `proxies-serve` and `scripts` report these.
+        ProbeResult::Refuses(_) | ProbeResult::Busy => return None,
         ProbeResult::Node(replies) => {
             let expected = expected_ids(seen, probe)?;
             if expected.contains(&replies.my_id) {

@@ -23,6 +23,7 @@ mod regions;
 mod restore;
 #[cfg(test)]
 mod sample;
+mod scripts;
 mod slots;
 mod slowness;
 mod stores;
@@ -71,6 +72,7 @@ const CHECKS: &[Check] = &[
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),
     check("storage-clones", "no clone of a storage node is known", stores::clones),
     check("storage-draining", "every drain can complete", stores::draining),
+    check("scripts", "no script is known to run for long", scripts::running),
     check("disks", "disks have free space", machines::disks),
     check("processor", "no server is known to lack processor time", processor::starved),
     check("disks-sync", "no disk is known to be slow", slowness::syncs),

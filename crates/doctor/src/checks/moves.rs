@@ -29,7 +29,7 @@ pub(super) fn load(seen: &Collected) -> CheckResult {
             "see what `miraft cluster grow --dry-run` would do; add servers first if each has a replica",
         ))
     };
-    Ok(state.groups.keys().filter_map(fault).collect())
+    Ok(state.groups.keys().filter(|id| !super::scripts::keeps_busy(seen, **id)).filter_map(fault).collect())
 }
 
 /// Finds the slots on which meta and a group's log disagree, as after `miraft recover` has set one back.
