@@ -190,9 +190,8 @@ async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
     let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "6000")], ..Setup::default() };
     let Some(machines) = Machines::start(setup).await else { return };
     let mut sender = connect(1).await.unwrap();
-    send_all(&mut sender, ["a", "b"].map(|key| format!("SET {key} {}", key.repeat(3000)))).await;
-    let slow = encode(["LCS", "a", "b", "LEN"]).repeat(5000);
-    sender.write(&[encode(["MULTI"]), slow, encode(["EXEC"])].concat()).await.unwrap();
+    send_all(&mut sender, (0..5000).map(|member| format!("ZADD set 1 {member}"))).await;
+    sender.write(&encode([vec!["ZUNION", "50000"], vec!["set"; 50_000]].concat())).await.unwrap();
     let refusal = async |host: u8| {
         let refused = async || {
             Some(ask(host, "EXISTS other").await).filter(|reply| reply != "0").ok_or("it is answered")

@@ -20,6 +20,7 @@ mod lost_changes;
 mod moves;
 mod one_redis;
 mod other_users;
+mod overload;
 mod parts;
 mod password_files;
 mod placement;

@@ -1,0 +1,204 @@
+//! Tests that a busy cluster is slow but gives no error, that it is fair, and that it shows who keeps it busy.
+
+use std::{cell::Cell, convert::Infallible, time::Instant};
+
+use futures::future::join_all;
+use miraft_tests::{
+    cluster::metrics::http_get,
+    hosts::Hosts,
+    resp::{Connection, encode, play, run, send_all},
+    wait,
+};
+
+use super::support::{TIMEOUT, ask, until_doctor_says};
+
+/// A script that takes about a tenth of a millisecond.
+const WORK: [&str; 4] = ["EVAL", "for i = 1, 100 do redis.call('INCR', KEYS[1]) end", "1", "count"];
+const DEADLINE_MS: u128 = 4000;
+
+async fn start(count: u8, variables: &[(&str, &str)]) -> Hosts {
+    let mut hosts = Hosts::new(count);
+    for host in 1..=count {
+        let mut command = hosts.server(host);
+        command
+            .envs(variables.iter().copied())
+            .args(["--http-listen", &format!("{}:8080", hosts.address(host))]);
+        hosts.spawn(host, command);
+    }
+    for host in 1..=count {
+        hosts.wait_for_vote(host).await;
+    }
+    hosts
+}
+
+/// Creates a user that may do everything, and returns a connection of it to each of these hosts.
+async fn log_in(hosts: &Hosts, user: &str, at: impl IntoIterator<Item = u8>) -> Vec<Connection> {
+    play(&mut hosts.client(1).await, &format!("ACL SETUSER {user} on >secret ~* &* +@all => OK")).await;
+    let mut clients = Vec::new();
+    for host in at {
+        let mut client = hosts.client(host).await;
+        play(&mut client, &format!("AUTH {user} secret => OK")).await;
+        clients.push(client);
+    }
+    clients
+}
+
+/// Keeps a pipeline of scripts under way on each connection, and counts their replies.
+async fn work(clients: Vec<Connection>, depth: usize, done: &Cell<usize>) -> Infallible {
+    let pipeline = vec![encode(WORK); depth];
+    let repeat = async |mut client: Connection| loop {
+        let replies = client.pipeline(&pipeline).await.unwrap();
+        assert_eq!(replies.iter().find_map(|reply| reply.error()), None);
+        done.update(|done| done + depth);
+    };
+    join_all(clients.into_iter().map(repeat)).await.pop().unwrap()
+}
+
+// covers: R16
+#[tokio::test]
+async fn commands_that_queue_for_longer_than_the_deadline_get_their_replies() {
+    for groups in ["1", "3"] {
+        let deadline_ms = DEADLINE_MS.to_string();
+        let hosts =
+            start(3, &[("MIRAFT_PROXY_DEADLINE_MS", &deadline_ms), ("MIRAFT_META_GROUPS", groups)]).await;
+        let mut clients = join_all([1, 2, 3].map(|host| hosts.client(host))).await;
+        send_all(&mut clients[0], ["a", "b"].map(|key| format!("SET {{k}}{key} {}", key.repeat(3000)))).await;
+        let compare = encode(["LCS", "{k}a", "{k}b", "LEN"]);
+        let mut shortest_us = u128::MAX;
+        for _ in 0..10 {
+            let begun = Instant::now();
+            clients[0].pipeline(std::slice::from_ref(&compare)).await.unwrap();
+            shortest_us = shortest_us.min(begun.elapsed().as_micros());
+        }
+        // Each transaction takes the leader at least most of a deadline, and all arrive at once.
+        let mut commands = vec![encode(["MULTI"]), encode(["INCR", "{k}n"])];
+        commands.extend(vec![compare; (DEADLINE_MS * 800 / shortest_us) as usize]);
+        commands.extend([
+            encode(["EXEC"]),
+            encode(["MSET", "{k}x", "1", "b", "1", "c", "1"]),
+            encode(["GET", "{k}n"]),
+        ]);
+        for replies in join_all(clients.iter_mut().map(|client| client.pipeline(&commands))).await {
+            let replies = replies.unwrap();
+            assert_eq!(replies.iter().find_map(|reply| reply.error()), None, "{}", hosts.logs());
+        }
+        assert_eq!(run(&mut clients[1], "GET {k}n").await, "3");
+    }
+}
+
+// covers: R16
+#[tokio::test]
+async fn a_light_client_passes_full_pipelines() {
+    let hosts = start(1, &[]).await;
+    let clients = log_in(&hosts, "app", [1; 400]).await;
+    let mut light = log_in(&hosts, "app", [1]).await.remove(0);
+    let done = Cell::new(0);
+    let passing = async {
+        wait::until_true("all pipelines are full", TIMEOUT, async || done.get() > 40_000).await;
+        let mut waits = Vec::new();
+        let mut count = async || light.run("INCRBY count 0").await.unwrap().int().unwrap() / 100;
+        let mut last = count().await;
+        for _ in 0..21 {
+            let earlier = std::mem::replace(&mut last, count().await);
+            waits.push(last - earlier);
+        }
+        waits.sort_unstable();
+        waits[waits.len() / 2]
+    };
+    let scripts_ahead = tokio::select! {
+        never = work(clients, 50, &done) => match never {},
+        median = passing => median,
+    };
+    assert!(scripts_ahead < 4000, "{scripts_ahead} of 20,000 scripts went ahead of each command");
+}
+
+// covers: R16
+#[tokio::test]
+async fn a_user_with_few_connections_gets_its_part_at_another_server_and_is_shown() {
+    let hosts = start(3, &[]).await;
+    let many = log_in(&hosts, "many", [1; 300]).await;
+    let few = log_in(&hosts, "few@example.com", [2; 3]).await;
+    let [by_many, by_few] = [(); 2].map(|()| Cell::new(0));
+    let watching = async {
+        wait::until_true("both are at full speed", TIMEOUT, async || by_many.get() > 30_000).await;
+        by_many.set(0);
+        by_few.set(0);
+        wait::until_true("they have gone on", TIMEOUT, async || by_many.get() > 30_000).await;
+        assert!(by_few.get() > by_many.get() / 5, "{by_few:?} beside {by_many:?}");
+    };
+    tokio::select! {
+        never = work(many, 50, &by_many) => match never {},
+        never = work(few, 50, &by_few) => match never {},
+        () = watching => {}
+    }
+    // The connections have gone, and their traffic still counts.
+    for (host, label) in [(1, "\"many\"}"), (2, "\"#")] {
+        let metrics = http_get(&format!("{}:8080", hosts.address(host)), "/metrics").await.unwrap();
+        let start = format!("miraft_proxy_user_leader_seconds_total{{user={label}");
+        let line = metrics.lines().find(|line| line.starts_with(&start)).expect(&metrics);
+        assert!(line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() > 0.1, "{line}");
+        assert!(!metrics.contains("example.com"));
+    }
+    let mut clients = log_in(&hosts, "many", [1, 3]).await;
+    wait::until("`miraft top` shows the busiest user", TIMEOUT, async || {
+        clients[0].pipeline(&vec![encode(WORK); 1000]).await.unwrap();
+        let users = &ask(&hosts, 1, "top")?["users"];
+        let is_shown = users[0]["user"] == "many" && users[0]["clients"] == 2;
+        if is_shown && users[0]["leader_percent"].as_f64() > Some(0.0) {
+            Ok(())
+        } else {
+            Err(users.to_string())
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn thousands_of_users_give_a_bounded_number_of_metrics() {
+    let hosts = Hosts::new(1);
+    let file = hosts.dir().join("users.acl");
+    std::fs::write(
+        &file,
+        String::from_iter((0..2000).map(|number| format!("user u{number} on nopass ~* +@all\n"))),
+    )
+    .unwrap();
+    let hosts = [hosts, start(1, &[("MIRAFT_PROXY_ACLFILE", file.to_str().unwrap())]).await];
+    let mut client = hosts[1].client(1).await;
+    send_all(&mut client, (0..2000).flat_map(|number| [format!("AUTH u{number} x"), "GET k".to_owned()]))
+        .await;
+    let metrics = http_get(&format!("{}:8080", hosts[1].address(1)), "/metrics").await.unwrap();
+    assert_eq!(metrics.matches("miraft_proxy_user_commands_total{").count(), 100);
+}
+
+// covers: R16
+#[tokio::test]
+async fn commands_that_wait_for_an_endless_script_get_busy_at_every_server_and_the_doctor_names_it() {
+    for groups in ["1", "3"] {
+        let hosts = start(3, &[("MIRAFT_META_GROUPS", groups)]).await;
+        let mut sender = log_in(&hosts, "team", [1]).await.remove(0);
+        let mut others = join_all([1, 1, 2, 2, 3].map(|host| hosts.client(host))).await;
+        play(&mut others[0], "CONFIG SET busy-reply-threshold 3000 => OK").await;
+        let script = "while true do end";
+        sender.write(&[encode(["EVAL", script, "1", "k"]), encode(["INCR", "k"])].concat()).await.unwrap();
+        wait::until_true("the script runs", TIMEOUT, async || {
+            run(&mut others[0], "FUNCTION STATS").await.contains(script)
+        })
+        .await;
+        let commands = ["GET k", "INCR k", "INCR k", "MSET k 9 a 9 b 9"];
+        for reply in
+            join_all(others.iter_mut().zip(commands).map(|(client, command)| run(client, command))).await
+        {
+            assert!(reply.starts_with("-BUSY Redis is busy running a script"), "{reply}");
+        }
+        // This server has sent the group nothing.
+        wait::until_true("PING is refused", TIMEOUT, async || {
+            run(&mut others[4], "PING").await.starts_with("-BUSY")
+        })
+        .await;
+        let digest = "694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7";
+        until_doctor_says(&hosts, 2, &[digest, "of the user team at", "SCRIPT KILL"]).await;
+        assert_eq!(run(&mut others[4], "SCRIPT KILL").await, "OK");
+        assert!(sender.read().await.unwrap().to_string().starts_with("-ERR Script killed"));
+        assert_eq!(sender.read().await.unwrap().int(), Some(1), "no command that got BUSY was executed");
+    }
+}
