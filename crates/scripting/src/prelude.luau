@@ -139,10 +139,26 @@ function globals.pcall(...)
 	return caught(pcall(...))
 end
 
+-- Returns the results of a protected call. Every caught error passes through `explain`, which notes a lack of memory.
+local function noted(done, ...)
+	if not done then
+		explain((...))
+	end
+	return done, ...
+end
+
+local function raised_again(done, ...)
+	if done then
+		return ...
+	end
+	error((...), 0)
+end
+
+-- The handler may lack memory too, before or after it has seen the error.
 function globals.xpcall(f, handler)
-	return xpcall(f, function(failure)
-		return handler(explain(failure))
-	end)
+	return noted(xpcall(f, function(failure)
+		return raised_again(noted(pcall(handler, explain(failure))))
+	end))
 end
 
 local null = lib.cjson.null
@@ -252,6 +268,24 @@ function strings.dump(f)
 		bad_argument(1, "dump", "function", f)
 	end
 	return "\27Lua"
+end
+
+-- Luau's positions have 32 bits, and Lua 5.1's have 64. Compiled code calls these functions only for a position outside the text.
+local POSITION_MAX = 2 ^ 31 - 1
+
+local function is_far(position)
+	return (tonumber(position) or 0) > POSITION_MAX
+end
+
+for _, name in { "sub", "byte" } do
+	local cut = string[name]
+	strings[name] = function(...)
+		local text, first, last = ...
+		if is_far(first) or is_far(last) then
+			return cut(text, is_far(first) and POSITION_MAX - 1 or first, is_far(last) and POSITION_MAX - 1 or last)
+		end
+		return cut(...)
+	end
 end
 
 -- Luau's plain search and its matching of a set (`[...]*`) take time proportional to the product of both
@@ -425,14 +459,10 @@ local function is_suspended_by_vm(co, done, ...)
 end
 
 local function unmarked(done, ...)
-	if not done then
-		-- Every caught error passes through `explain`, which notes a lack of memory.
-		explain((...))
-	end
 	if done and select("#", ...) > 0 and rawequal((...), MARK) then
 		return done, select(2, ...)
 	end
-	return done, ...
+	return noted(done, ...)
 end
 
 local function resume_until_yield(co, ...)

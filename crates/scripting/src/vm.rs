@@ -141,7 +141,7 @@ pub struct Coroutine {
 
 impl Vm {
     pub fn new(vm_kind: VmKind, limits: &Limits) -> Result<Self> {
-        compile::set_depth();
+        compile::configure();
         let libraries = StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         lua.set_memory_limit(limits.memory_bytes)?;

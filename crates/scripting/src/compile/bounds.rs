@@ -70,11 +70,15 @@ thread_local! {
 /// The payload with which a compiler at its limit is unwound.
 struct Exhausted;
 
-/// Sets the compiler's greatest depth. Must be called before a VM is created.
-pub fn set_depth() {
+/// Sets the compiler's global options, such as its greatest depth. Must be called before a VM is created.
+pub fn configure() {
     static SET: Once = Once::new();
-    // SAFETY: only the parser reads the value, and every thread passes here before it parses.
-    SET.call_once(|| unsafe { RECURSION_LIMIT = DEPTH_MAX as c_int });
+    SET.call_once(|| {
+        // SAFETY: only the parser reads the value, and every thread passes here before it parses.
+        unsafe { RECURSION_LIMIT = DEPTH_MAX as c_int };
+        // Without this flag, a table that a metamethod changes is taken for a constant.
+        let _a_later_luau_needs_none = mlua::Lua::set_fflag("LuauCompileTableFoldFix", true);
+    });
 }
 
 /// Runs the compiler, or returns `None` as soon as it would exceed `memory`.

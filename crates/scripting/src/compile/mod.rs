@@ -11,7 +11,7 @@ use mlua::{
     chunk::{ChunkMode, Compiler},
 };
 
-pub use self::bounds::{CompilerMemory, STACK_BYTES, set_depth};
+pub use self::bounds::{CompilerMemory, STACK_BYTES, configure};
 use crate::dialect;
 
 /// The maximum size of Lua source code in bytes.
