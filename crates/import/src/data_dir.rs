@@ -51,17 +51,25 @@ pub(crate) fn choose(dir: &Path) -> anyhow::Result<FileSet> {
     Ok(FileSet { choice: Some(format!("taking {}, {reason}", set.path.display())), ..set })
 }
 
+impl FileSet {
+    /// Returns true if this RDB file has a snapshot from after the last write to the append-only data `log`.
+    pub fn is_saved_after(&self, log: &Self) -> bool {
+        let log_ms = modified_ms(&log.files);
+        // A copy can give a file a later time, so the time that the dump states counts too.
+        modified_ms(&self.files) > log_ms && stated_ms(self).is_some_and(|ms| ms > log_ms + FILE_CLOCK_LAG_MS)
+    }
+}
+
+fn stated_ms(dump: &FileSet) -> Option<u64> {
+    let input = Input::open(&dump.path, &std::env::temp_dir()).ok()?;
+    Some(source::saved_s(&input)?.saturating_mul(1000))
+}
+
 /// Returns the one to import of an RDB file and append-only data, with the reason.
 fn later(dump: FileSet, log: FileSet) -> (FileSet, String) {
-    let dump_ms = modified_ms(&dump.files);
-    let log_ms = modified_ms(&log.files);
-    // A copy can give a file a later time, so the time that the dump states counts too.
-    let stated_s =
-        Input::open(&dump.path, &std::env::temp_dir()).ok().and_then(|input| source::saved_s(&input));
-    let stated_ms = stated_s.map(|stated_s| stated_s.saturating_mul(1000));
-    let saved = time(stated_ms.unwrap_or(dump_ms));
-    let written = time(log_ms);
-    if dump_ms > log_ms && stated_ms.is_some_and(|stated_ms| stated_ms > log_ms + FILE_CLOCK_LAG_MS) {
+    let saved = time(stated_ms(&dump).unwrap_or_else(|| modified_ms(&dump.files)));
+    let written = time(modified_ms(&log.files));
+    if dump.is_saved_after(&log) {
         let other = log.path.display();
         let reason = format!("which was saved at {saved}, after the last write to {other} at {written}");
         return (dump, reason);

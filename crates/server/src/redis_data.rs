@@ -237,8 +237,7 @@ impl RedisData {
         })?;
         ensure!(
             evicted.is_some() && to.evicted_keys()? == evicted,
-            "the keys of {path} need more than `maxmemory` here, so some would be evicted: raise that and start the server again, \
-             or move the file away to begin empty"
+            "the keys of {path} need more than `maxmemory` here, so some would be evicted: raise that and start the server again"
         );
         ensure!(
             versions(set) == *before,

@@ -27,6 +27,8 @@ pub(crate) struct RedisFiles {
     manifest: PathBuf,
     /// The append-only file of an older Redis.
     log: PathBuf,
+    /// The places in the working directory at which a Redis without `dir` has its files.
+    in_working_dir: Vec<PathBuf>,
     /// The value of `appendonly`, if it is given.
     is_append_only: Option<bool>,
     /// The value of `aof-load-truncated`.
@@ -52,10 +54,15 @@ impl RedisSettings {
             None => options.data_dir.clone(),
         };
         let log = last("appendfilename").unwrap_or_else(|| "appendonly.aof".to_owned());
-        let log_dir = dir.join(last("appenddirname").as_deref().unwrap_or("appendonlydir"));
+        let log_dir = last("appenddirname").unwrap_or_else(|| "appendonlydir".to_owned());
+        let dump = last("dbfilename").unwrap_or_else(|| "dump.rdb".to_owned());
+        let names = [&dump, &log, &log_dir].into_iter().filter(|_| last("dir").is_none() && !is_dir_assumed);
+        let in_working_dir = names.map(|name| Path::new(".").join(name)).collect();
+        let log_dir = dir.join(log_dir);
         RedisFiles {
             is_dir_assumed,
-            dump: dir.join(last("dbfilename").as_deref().unwrap_or("dump.rdb")),
+            in_working_dir,
+            dump: dir.join(dump),
             manifest: log_dir.join(format!("{log}.manifest")),
             log: dir.join(log),
             log_dir,
@@ -114,6 +121,8 @@ impl RedisFiles {
             .filter(|path| !FileSet::of_file(path).is_ok_and(|set| set.files.iter().all(|it| is_empty(it))));
         let others = self.others()?;
         let chosen = match (self.is_append_only, dump, log) {
+            // The log has not been written since `CONFIG SET appendonly no`, or else the two are equal.
+            (Some(true), Some(dump), Some(log)) if is_saved_after(dump, log) => dump,
             (Some(true), _, Some(log)) => log,
             (Some(false), Some(dump), Some(log)) if self.is_log_newer(log) => bail!(
                 "{} was changed after {}, so it may have later writes of Redis: add `--appendonly yes` to load it, or move it away \
@@ -141,7 +150,10 @@ impl RedisFiles {
                 (Some(other), None) => {
                     bail!(passed_over(other, "name it in `dbfilename` or `appendfilename`"))
                 }
-                (None, None) => return Ok(None),
+                (None, None) => match self.in_working_dir.iter().find(|path| size(path) > 0) {
+                    Some(path) => bail!(passed_over(path, "add `--dir .`")),
+                    None => return Ok(None),
+                },
             },
         };
         FileSet::of_file(chosen).map(Some)
@@ -177,6 +189,10 @@ impl RedisFiles {
         paths.sort_by_key(|path| (!path.is_dir(), path.clone()));
         Ok(paths)
     }
+}
+
+fn is_saved_after(dump: &Path, log: &Path) -> bool {
+    FileSet::of_file(dump).is_ok_and(|dump| FileSet::of_file(log).is_ok_and(|log| dump.is_saved_after(&log)))
 }
 
 fn passed_over(path: &Path, remedy: &str) -> String {

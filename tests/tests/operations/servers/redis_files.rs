@@ -180,6 +180,18 @@ async fn the_settings_choose_between_the_dump_and_the_append_only_files() {
 }
 
 #[tokio::test]
+async fn a_dump_from_after_the_end_of_the_append_only_files_is_taken() {
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("--appendonly yes --appendfsync always").await;
+    play(&mut old, "INCR n => 1\nCONFIG SET appendonly no => OK\nINCR n => 2\nSAVE => OK").await;
+    drop(redis);
+    for file in names(&place.dir.join("appendonlydir")) {
+        fs::File::open(file).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    }
+    play(&mut place.start("--appendonly yes").await, "GET n => 2").await;
+}
+
+#[tokio::test]
 async fn files_that_would_be_passed_over_or_loaded_in_part_stop_the_start() {
     let mut place = Place::new();
     let (redis, mut old) = place.redis("").await;
@@ -189,6 +201,10 @@ async fn files_that_would_be_passed_over_or_loaded_in_part_stop_the_start() {
     place.assert_refused("--cluster-enabled yes", "one node of Redis").await;
     let joined = said(place.hosts.server(1).arg("--check-config").output().unwrap());
     assert!(joined.contains("only a server without `join`"), "{joined}");
+    for flags in [&["--standalone"][..], &["--port", &place.port, "--data-dir", "new"]] {
+        let beside = said(server(flags).arg("--check-config").current_dir(&place.dir).output().unwrap());
+        assert!(beside.contains("./dump.rdb: add `--dir .`"), "{beside}");
+    }
 
     let dump = place.dir.join("dump.rdb");
     let whole = fs::read(&dump).unwrap();
