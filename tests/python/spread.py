@@ -5,7 +5,6 @@ test has spread.
 """
 
 import sys
-import time
 
 import redis
 
@@ -36,7 +35,7 @@ def main() -> None:
     for _ in range(2):
         for client in (plain, pooled):
             assert sorted(client.scan_iter(count=10)) == sorted(client.keys()) == KEYS
-            assert client.dbsize() == len(KEYS)
+            assert client.dbsize() == client.eval("return #redis.call('KEYS', '*')", 0) == len(KEYS)
     assert is_refused(redis.Redis(HOST, 6379, socket_timeout=TIMEOUT_S))
 
     scan = pooled.scan_iter(count=10)
@@ -51,10 +50,14 @@ def main() -> None:
     fresh.nodes_manager.initialize()
     assert reconnected.dbsize(target_nodes=reconnected.PRIMARIES) == len(KEYS)
 
-    deadline = time.monotonic() + TIMEOUT_S
-    while len(busy.get_primaries()) != 3:
-        assert time.monotonic() < deadline, "commands on keys do not make the client read the slots"
-        assert all(busy.get(key) == b"value" for key in KEYS)
+    # The first key of another master makes this client read the slots. After MOVED it would know only that master.
+    one_master = busy.get_primaries()
+    for key in KEYS:
+        assert busy.get(key) == b"value"
+        if busy.get_primaries() != one_master:
+            break
+    assert len(busy.get_primaries()) == 3
+    assert busy.dbsize(target_nodes=busy.PRIMARIES) == len(KEYS)
 
     assert flushing.flushall()
     assert redis.Redis(HOST, 6380, socket_timeout=TIMEOUT_S).dbsize() == 0

@@ -25,6 +25,12 @@ pub fn is_about_events(name: &[u8]) -> bool {
     name.starts_with(b"__key") || name.starts_with(b"__subkey")
 }
 
+/// Returns true if a pattern can match the channel of a keyspace notification, as `*:set` does.
+pub fn may_match_events(pattern: &[u8]) -> bool {
+    let start = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+    start.len() < pattern.len() && CHANNELS.iter().any(|(_, prefix)| prefix.as_bytes().starts_with(start))
+}
+
 /// Returns the key that a keyspace notification refers to, or `None` if the message is not one.
 pub fn key_of<'a>(channel: &'a [u8], payload: &'a [u8]) -> Option<&'a [u8]> {
     let (kind, place) =

@@ -84,8 +84,9 @@ fn dispatch(ctx: &mut ClientContext, argv: &[&[u8]], call: Call) {
         ctx.show_request_to_monitors(call.spec, ctx.session.db, argv);
     }
     let args = &argv[1..];
-    forward::redirect::notice_outdated_map(ctx, args, call.spec);
+    let refusal = forward::redirect::notice_outdated_map(ctx, args, call.spec);
     ctx.run_handler(call, args, |ctx| match call.spec.kind {
+        _ if let Some(refusal) = &refusal => ctx.reply(refusal),
         Kind::Read(_) if call.spec.id == Id::Xread && cursor::names_stream(call.spec, args) => {
             local::read_changes(ctx, args, call)
         }

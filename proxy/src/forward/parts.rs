@@ -11,7 +11,10 @@ use tokio::{
     task::spawn_local,
     time::{sleep, timeout},
 };
-use topology::{Feature, notifications::is_about_events};
+use topology::{
+    Feature,
+    notifications::{is_about_events, may_match_events},
+};
 
 use super::cluster_signs::{self, repeats_commands};
 use crate::{
@@ -46,12 +49,35 @@ fn covers_own_slots(spec: &Spec) -> bool {
     spec.is_database_wide() && !spec.is_search()
 }
 
+fn is_script(spec: &Spec) -> bool {
+    matches!(spec.kind, Kind::Group { command: GroupCommand::Script(_), .. })
+}
+
+/// Returns true if a subscription is for keyspace notifications, or gets some. One that will get them once they are turned on
+/// is recorded, so that it can be closed then.
+fn depends_on_events(ctx: &ClientContext, spec: &Spec, names: &[&[u8]]) -> bool {
+    if names.iter().any(|name| is_about_events(name)) {
+        return true;
+    }
+    if spec.id != Id::Psubscribe || !names.iter().any(|name| may_match_events(name)) {
+        return false;
+    }
+    let are_on = ctx.worker.cluster.routes().state.notifications.announces();
+    if !are_on {
+        ctx.conn.info.event_masters.lock().get_or_insert_with(|| match &ctx.session.known_masters {
+            KnownMasters::Confirmed(masters) => masters.clone(),
+            _ => Masters::default(),
+        });
+    }
+    are_on
+}
+
 fn dependence(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<Dependence> {
     let session = &ctx.session;
     let is_divided = session.keyspace == Keyspace::Announced;
     let depends = match spec.id {
         Id::Subscribe | Id::Psubscribe => {
-            return args.iter().any(|name| is_about_events(name)).then_some(Dependence::Events);
+            return depends_on_events(ctx, spec, args).then_some(Dependence::Events);
         }
         Id::Sync | Id::Psync => {
             let is_export = session.sync.rdb_only || spec.id == Id::Sync && !session.sync.reads_end_mark;
@@ -64,9 +90,7 @@ fn dependence(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<Depend
         Id::Scan if session.transaction.is_none() => commands::args::cursor(args[0]).is_ok_and(|cursor| {
             ctx.worker.shared.readings.layout_of_cursor(ClientKey::of(&ctx.conn.info), cursor).is_none()
         }),
-        _ if matches!(spec.kind, Kind::Group { command: GroupCommand::Script(_), .. }) => {
-            return is_divided.then_some(Dependence::Script);
-        }
+        _ if is_script(spec) => return is_divided.then_some(Dependence::Script),
         _ => covers_own_slots(spec),
     };
     depends.then_some(Dependence::Keys)
@@ -80,7 +104,7 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
         return None;
     }
     if ctx.session.keyspace == Keyspace::Announced
-        && covers_own_slots(spec)
+        && (covers_own_slots(spec) || is_script(spec))
         && expects_all_keys(ctx, spec, args)
     {
         ctx.session.keyspace = Keyspace::Whole;
@@ -118,7 +142,7 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
 
 /// Returns true if a repeating library still takes this proxy for the one master, or goes on with a SCAN of that time.
 ///
-/// A refusal would not reach its program: it would read the slots, and repeat DBSIZE or KEYS at one master alone.
+/// A refusal would not reach its program: it would read the slots, and repeat DBSIZE, KEYS or a script at one master alone.
 fn expects_all_keys(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> bool {
     let session = &ctx.session;
     let worker = &ctx.worker;
@@ -282,12 +306,13 @@ impl ScanStep {
     }
 }
 
-/// Closes each subscriber of keyspace notifications as soon as the masters change so that it would miss some, or get them twice.
+/// Closes each subscriber of keyspace notifications as soon as it would miss some, or get them twice.
 pub async fn close_outdated_subscribers(shared: Arc<Shared>, mut topologies: Topologies) {
     let mut version = topologies.newest().routes.version;
     while topologies.changed().await {
         let routes = topologies.newest().routes;
-        if std::mem::replace(&mut version, routes.version) == version {
+        let is_same = std::mem::replace(&mut version, routes.version) == version;
+        if is_same || !routes.state.notifications.announces() {
             continue;
         }
         for client in shared.clients.all() {

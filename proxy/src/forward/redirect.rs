@@ -11,38 +11,56 @@ use commands::{CommandError, Kind, Spec, flags::flag};
 use resp::Reply;
 use topology::{Slot, slot_of};
 
+use super::cluster_signs::repeats_commands;
 use crate::{
     clients::{Keyspace, ListenerKind},
-    connection::{ClientContext, Connection},
+    connection::{ClientContext, ClusterSigns, Connection, KnownMasters},
     options::Moved,
     routing::{Announced, Relation},
 };
+
+const OUTDATED_MAP: &str = "CLUSTERDOWN This key is at another master: read the slots again with CLUSTER SLOTS, or use \
+    the plain listener";
 
 /// Begins to redirect a client with an outdated map while slots are announced near their keys. The map may be older than the
 /// connection if that belongs to a library. Tools such as `redis-cli` name none, and are served.
 ///
 /// Only a lone command begins it, because not every library follows MOVED in a pipeline or a transaction. It then goes on, or
 /// a command that is already on its way would overtake the redirected one.
+///
+/// Returns an error to send instead of the first MOVED if the client may lack a master. redis-py takes a redirection to an
+/// announced replica for a failover, and would then take that proxy for the only master.
 #[inline]
-pub fn notice_outdated_map(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) {
+pub fn notice_outdated_map(ctx: &mut ClientContext, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     let ClientContext { session, conn, .. } = ctx;
     if session.keyspace == Keyspace::Whole {
-        return;
+        return None;
     }
     let is_in_transaction = session.transaction.is_some() || session.watched.slots().next().is_some();
     let is_lone = ctx.is_lone_request && !conn.has_pending_replies() && !is_in_transaction;
     if !is_lone || session.is_silent() || matches!(spec.kind, Kind::Local) {
-        return;
+        return None;
     }
+    let mut refusal = None;
     conn.worker.backend.with_announced(&mut |announced| {
         if announced.is_near_keys()
             && let Ok(Some(slot)) = spec.slot(args)
             && matches!(announced.master(slot), Some((Relation::Other, _)))
             && (session.has_seen_one_master || !conn.info.names.lock().lib_name.is_empty())
+            && !conn.info.flags.redirected.swap(true, Relaxed)
+            && repeats_commands(&conn.info)
         {
-            conn.info.flags.redirected.store(true, Relaxed);
+            let (KnownMasters::Presumed(known) | KnownMasters::Confirmed(known)) = &session.known_masters
+            else {
+                return;
+            };
+            if !announced.suits(known) || session.cluster_signs != ClusterSigns::Enough {
+                session.known_masters = KnownMasters::Presumed(announced.masters().clone());
+                refusal = Some(Reply::error(OUTDATED_MAP));
+            }
         }
     });
+    refusal
 }
 
 /// Returns true if the client gets MOVED for the slots of other masters.

@@ -79,10 +79,16 @@ async fn a_client_that_has_not_read_the_slots_gets_no_part_of_the_keys() {
     let mut sibling = open(&hosts, 2, "cluster").await;
     expect(&mut queued, &[("MULTI", "OK"), ("SCAN 0", "QUEUED")]).await;
     expect(&mut subscriber, &[("PSUBSCRIBE __key*__:*", "psubscribe")]).await;
+    let mut listener = open(&hosts, 2, "plain").await;
+    expect(&mut listener, &[("PSUBSCRIBE *:set", "psubscribe")]).await;
     let cursor = old.run("SCAN 0 COUNT 5").await.unwrap().items()[0].text();
     announce(&hosts, "all-masters", 3).await;
 
+    expect(&mut open(&hosts, 3, "plain").await, &[("PSUBSCRIBE *", "psubscribe")]).await;
+    expect(&mut old, &[("CONFIG SET notify-keyspace-events Ex", "OK")]).await;
     subscriber.closed().await.unwrap();
+    listener.closed().await.unwrap();
+    expect(&mut open(&hosts, 3, "plain").await, &[("PSUBSCRIBE news.*", "psubscribe")]).await;
     expect(&mut queued, &[("EXEC", "EXECABORT")]).await;
     expect(&mut old, &[(&format!("SCAN {cursor}"), "ERR The slots were reassigned")]).await;
     let script = "EVAL redis.call('SET',KEYS[1],1)return(redis.call('KEYS','*')) 1 written";
@@ -96,6 +102,8 @@ async fn a_client_that_has_not_read_the_slots_gets_no_part_of_the_keys() {
             "FLUSHDB",
             "SYNC",
             "SUBSCRIBE __keyevent@0__:del",
+            "PSUBSCRIBE *",
+            "PSUBSCRIBE _?keyevent*",
             script,
         ] {
             expect(&mut plain, &[(command, UNREAD)]).await;
