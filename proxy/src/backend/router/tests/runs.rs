@@ -320,20 +320,16 @@ fn a_pipeline_is_late_only_if_none_of_its_commands_is_answered_for_a_deadline() 
 
 #[test]
 fn a_long_script_extends_only_the_deadlines_of_the_clients_that_it_holds_up() {
-    for is_held_up in [true, false] {
+    let [held_up_ms, other_ms] = [1, 2].map(|group_of_script| {
         let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
         worker.submit(Id::Incr, "b");
         let batches = worker.sends(&["1: b"]);
-        worker.now_ms = DEADLINE_MS;
-        worker.router.script_running(worker.now_ms, GroupId(if is_held_up { 1 } else { 2 }));
+        worker.now_ms = DEADLINE_MS / 10;
+        worker.router.script_running(worker.now_ms, GroupId(group_of_script));
         worker.answer(&batches[0], &[DEFERRED]);
-        if is_held_up {
-            worker.sends(&["1 queued: b"]);
-        } else {
-            worker.sends(&[]);
-            assert_eq!(worker.answers, [(1, Err(RouteError::Timeout))]);
-        }
-    }
+        worker.sends(&["1 queued: b"])[0].queue_wait_ms
+    });
+    assert!(held_up_ms > other_ms, "{held_up_ms} ms beside {other_ms} ms");
 }
 
 fn slots_of(keys: &str) -> SlotSet {

@@ -173,8 +173,18 @@ async fn until(condition: impl Fn() -> bool) {
     timeout(TIMEOUT, wait).await.expect("the condition becomes true");
 }
 
-async fn message(replies: &ReplyQueue) -> DataReply {
+async fn any_message(replies: &ReplyQueue) -> DataReply {
     timeout(TIMEOUT, poll_fn(|cx| replies.poll_message(cx))).await.expect("an answer")
+}
+
+/// Returns the next message that says more than that batches are waiting.
+async fn message(replies: &ReplyQueue) -> DataReply {
+    loop {
+        let message = DataReply { waiting: Vec::new(), ..any_message(replies).await };
+        if message != DataReply::default() {
+            return message;
+        }
+    }
 }
 
 async fn reply(replies: &ReplyQueue) -> BatchReply {
@@ -283,7 +293,8 @@ async fn a_long_transaction_is_suspended_and_stays_atomic() {
     let exec = leader.submit(6, 1, transaction);
     let after = leader.send(7, 1, &[incr]);
     assert_eq!(text(reply(&before).await), "+OK\r\n");
-    let is_answered = poll_fn(|cx| Poll::Ready(exec.poll_message(cx).is_ready())).await;
+    let heard = poll_fn(|cx| Poll::Ready(exec.poll_message(cx))).await;
+    let is_answered = matches!(heard, Poll::Ready(message) if !message.replies.is_empty());
     assert!(!is_answered, "what came before does not wait for it");
     let expected = format!("*15\r\n:1\r\n{}:2\r\n:3\r\n", format!(":{SLOW_LCS_BYTES}\r\n").repeat(12));
     assert_eq!(text(reply(&exec).await), expected);

@@ -22,10 +22,10 @@ async fn a_batch_behind_long_commands_hears_that_the_leader_advances() {
     let leader = Leader::start_in_real_time(Options::default()).await;
     leader.write(4, Id::Set, &["long", &"ab".repeat(SLOW_LCS_BYTES / 2)]).await;
     let slow: Command<'_> = (Id::Lcs, 0, &["long", "long", "LEN"]);
-    let _busy = leader.send(5, 1, &[slow; 100_000]);
+    let _busy = leader.send(5, 1, &vec![slow; 100_000]);
     let waiting = leader.send_with_threshold(6, 1, (Id::Incr, 0, &["n"]));
     for _ in 0..2 {
-        let notice = message(&waiting).await;
+        let notice = any_message(&waiting).await;
         assert_eq!((notice.replies.len(), notice.waiting[0].id), (0, 9));
     }
 }

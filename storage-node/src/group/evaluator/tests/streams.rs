@@ -93,7 +93,8 @@ async fn a_group_writes_one_batch_at_a_time_while_others_have_all_memory_for_ent
         others[0].set(held_bytes);
         let applied = || leader.replica.summary().applied_index.unwrap();
         let before = applied();
-        for stream in [0, 1, 2].map(|at| leader.send(first + at, 1, &[(Id::Set, 0, &["k", &value])])) {
+        let set = |session: u64| leader.send(session, 1, &[(Id::Set, 0, &[&session.to_string(), &value])]);
+        for stream in [first, first + 1, first + 2].map(set) {
             assert_eq!(text(reply(&stream).await), "+OK\r\n");
         }
         assert_eq!(applied() - before, expected);
