@@ -75,7 +75,7 @@ enum Command {
     Recover(recover::Args),
     /// Move the data of Redis, Valkey or KeyDB into a cluster: from a running server, or from its files.
     Import(import::Args),
-    /// Keep a copy of a cluster in another region, and let it take over.
+    /// Keep a standby of a cluster in another region, and let it take over.
     #[command(subcommand)]
     Standby(import::standby::Command),
     /// Make a certificate authority and the certificates for a cluster with TLS.

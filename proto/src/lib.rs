@@ -10,7 +10,7 @@ pub mod work;
 
 pub use import::IMPORT_STALLED_AFTER_MS;
 pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};
-pub use regions::{Parting, STANDBY_USER_PREFIX, standby_user};
+pub use regions::{ORIGIN_USER_PREFIX, Parting, STANDBY_USER_PREFIX, is_link_user, standby_user};
 
 #[allow(clippy::all, rust_2018_idioms, missing_docs)]
 pub mod v1 {

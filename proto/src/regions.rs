@@ -4,6 +4,8 @@ use crate::v1::{MarkerRequest, MarkerState, Region, RegionRoute, region::Relatio
 
 /// The beginning of the name of the user with which a standby logs in at its origin.
 pub const STANDBY_USER_PREFIX: &str = "miraft-standby-";
+/// The beginning of the name of the user with which a Redis follows the cluster after a cut-over.
+pub const ORIGIN_USER_PREFIX: &str = "miraft-origin-";
 /// The time without a sign after which an origin misses its standby.
 const MISSED_AFTER_MS: u64 = 10_000;
 /// The name of the note with the [`Parting`]. The marker does not store it.
@@ -13,6 +15,11 @@ const PARTING: &str = "parting";
 pub fn standby_user(cluster_id: &str) -> String {
     let id = String::from_iter(cluster_id.chars().filter(char::is_ascii_alphanumeric).take(12));
     format!("{STANDBY_USER_PREFIX}{id}")
+}
+
+/// Returns true if this user exists only for the link of a standby or of a Redis. No ACL file has a say about it.
+pub fn is_link_user(name: &[u8]) -> bool {
+    [STANDBY_USER_PREFIX, ORIGIN_USER_PREFIX].iter().any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// The ways in which a standby ends.

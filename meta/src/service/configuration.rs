@@ -119,7 +119,9 @@ impl Edits {
         let stored = &baseline.state.users;
         let mut rules = BTreeMap::new();
         let in_force = |name: &String| User::from_state(&stored.by_name.get(name)?.rules);
-        for (name, before) in baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name)) {
+        let is_configurable = |name: &String| !proto::is_link_user(name.as_bytes());
+        let gone = baseline.before.users.iter().filter(|(name, _)| !now.contains_key(*name));
+        for (name, before) in gone.filter(|(name, _)| is_configurable(name)) {
             let Some(user) = in_force(name).filter(|user| !is_implied(name, user)) else {
                 continue;
             };
@@ -133,7 +135,7 @@ impl Edits {
                 }
             });
         }
-        for (name, configured) in now {
+        for (name, configured) in now.into_iter().filter(|(name, _)| is_configurable(name)) {
             let unwritten = (name.as_bytes() == DEFAULT).then(|| checksums(&User::unrestricted()));
             let before = baseline.before.users.get(&name).copied().or(unwritten);
             let sums = checksums(&configured);

@@ -181,7 +181,7 @@ fn warn_of_other_users(shared: &Shared, users: &Users) {
                     .by_name
                     .keys()
                     .filter(|name| name.as_bytes() != DEFAULT && !listed.contains(*name))
-                    .filter(|name| !name.starts_with(STANDBY_USER_PREFIX))
+                    .filter(|name| !proto::is_link_user(name.as_bytes()))
                     .cloned(),
             );
             ("`aclfile`", "apply it with ACL LOAD, or overwrite it with ACL SAVE")

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use ::import::live::standby::USER_PREFIX;
 use acl::{Channels, DEFAULT, User};
 use bytes::Bytes;
 use commands::{CommandError, Spec};
@@ -205,11 +204,12 @@ pub fn load(ctx: &mut ClientContext, call: Call) {
     ctx.reply_after(call, unless_standby(markers(ctx), work), finish_edit);
 }
 
-/// Returns the edit that leaves only these users, and those with which standbys log in.
+/// Returns the edit that leaves only these users, and those of links.
 fn replace_all(table: &UserTable, users: &BTreeMap<Vec<u8>, User>) -> UserEdit {
-    let of_standbys = table.accounts().filter(|account| account.name.starts_with(USER_PREFIX.as_bytes()));
-    let kept = of_standbys.map(|account| (account.name.clone(), Some(account.user.clone())));
-    let users = users.iter().map(|(name, user)| (Bytes::copy_from_slice(name), Some(user.clone())));
+    let of_links = table.accounts().filter(|account| proto::is_link_user(&account.name));
+    let kept = of_links.map(|account| (account.name.clone(), Some(account.user.clone())));
+    let users = users.iter().filter(|(name, _)| !proto::is_link_user(name));
+    let users = users.map(|(name, user)| (Bytes::copy_from_slice(name), Some(user.clone())));
     UserEdit { users: users.chain(kept).collect(), replace_all: true }
 }
 
@@ -225,7 +225,8 @@ pub fn save(ctx: &mut ClientContext, call: Call) {
             return reply;
         }
         let table = shared.users.table();
-        let text = match acl::file::saved(table.accounts().map(|account| (&account.name[..], &account.user))) {
+        let accounts = table.accounts().filter(|account| !proto::is_link_user(&account.name));
+        let text = match acl::file::saved(accounts.map(|account| (&account.name[..], &account.user))) {
             Ok(text) => text,
             Err(name) => {
                 return Reply::error(format!(

@@ -110,6 +110,7 @@ async fn page(groups: &Groups, conn: &Rc<Connection>, mut read: StandbyRead) -> 
         users: users(worker, read.users_revision),
         settings: settings(worker),
         is_importing: state.is_importing && !state.is_fenced,
+        lacks_spool: worker.shared.settings.imports.spool_dir.is_none(),
     };
     Ok(Reply::Array([Reply::Bulk(page.encode_to_vec().into())].into_iter().chain(pieces).collect()))
 }

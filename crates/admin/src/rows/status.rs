@@ -155,8 +155,8 @@ impl Summary {
         match &self.standby {
             Some(standby) => format!("standby of {}", standby.origin),
             None if has("successor") => format!("fenced by {}", urls("successor")),
-            None if has("standby") => format!("origin of {}", urls("standby")),
-            None => "primary, without a standby".to_owned(),
+            None if has("standby") => format!("origin of the standby {}", urls("standby")),
+            None => "takes writes, without a standby".to_owned(),
         }
     }
 

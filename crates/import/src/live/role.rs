@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The beginning of the name of the origin's user in the cluster.
-pub const ORIGIN_USER: &str = "miraft-origin-";
+pub const ORIGIN_USER: &str = proto::ORIGIN_USER_PREFIX;
 /// The master of a Redis replica that only has to refuse writes. No server can have this port.
 pub(super) const NOBODY: [&str; 2] = ["127.0.0.1", "0"];
 pub(super) const NO_ONE: [&str; 2] = ["NO", "ONE"];
@@ -114,7 +114,11 @@ impl Sides<'_> {
         let detour = if new_id { Some(NO_ONE) } else { self.own_user().await?.is_none().then_some(NOBODY) };
         let link = self.link();
         let words = [&["CONFIG".into(), "SET".into()], &login.parameters[..]].concat();
-        link.call(&words).await.context("the origin cannot log in at the cluster")?;
+        let needs_tls = login.parameters.windows(2).any(|pair| pair == ["tls-replication", "yes"]);
+        link.call(&words).await.context(match needs_tls {
+            true => "the origin cannot reach the cluster with TLS: set its `tls-cert-file`, `tls-key-file` and `tls-ca-cert-file`",
+            false => "the origin cannot log in at the cluster",
+        })?;
         let masters = Vec::from_iter(
             detour.into_iter().chain([[host_of(&back_to), back_to.rsplit(':').next().unwrap_or_default()]]),
         );

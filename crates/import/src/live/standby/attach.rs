@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The beginning of the name of the user with which a standby logs in at its origin.
-pub const USER_PREFIX: &str = proto::STANDBY_USER_PREFIX;
+pub(super) const USER_PREFIX: &str = proto::STANDBY_USER_PREFIX;
 /// The longest wait for the origin to hear of a new standby.
 const GREETING_PATIENCE: Duration = Duration::from_secs(5);
 /// The rights of that user, which can read everything and change nothing.
@@ -171,6 +171,12 @@ impl Attachment {
         );
         check_only_standby(origin, &own.cluster_id).await?;
         if status.notes.standby_of != theirs.cluster_id {
+            ensure!(
+                !theirs.lacks_spool,
+                "{} could not ask whether its standby has been promoted, because it connects to no other server: set \
+                 `spool_dir` on each server there",
+                route.url
+            );
             let mut standbys = cluster.standbys().await?;
             standbys.retain(|standby| standby.cluster_id != theirs.cluster_id);
             if let Some(url) = standbys.first().map(Region::url) {

@@ -139,7 +139,7 @@ impl<'a> Feed<'a> {
     }
 
     fn login_advice(&self) -> &'static str {
-        let is_own = self.user().starts_with(super::USER_PREFIX);
+        let is_own = self.user().starts_with(super::attach::USER_PREFIX);
         if is_own { "; if that user was deleted, repeat `miraft standby follow URL`" } else { "" }
     }
 

@@ -24,7 +24,7 @@ use proto::v1::ImportPlan;
 
 pub(super) use self::copy::run;
 pub use self::{
-    attach::{Attachment, Route, USER_PREFIX, has_same_users, yield_to_earlier},
+    attach::{Attachment, Route, has_same_users, yield_to_earlier},
     feed::{client_of, probe},
     line::Line,
     promote::{detach, origin_answers, promote},

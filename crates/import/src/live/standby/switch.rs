@@ -14,7 +14,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use daemon::env::Env;
 use proto::v1::{
     ImportPhase::{ImportFollowing, NoImport},
-    ImportReport, MarkerRequest, StandbyRead,
+    ImportReport, MarkerRequest, Region, StandbyRead,
     marker_request::Step,
     region::Relation,
 };
@@ -117,11 +117,17 @@ pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> 
     }
 }
 
-/// Fails if the origin has lost the writes to a third cluster, so that it has none to hand over.
+/// Fails if the origin has lost the writes to a third cluster, so that it has none to hand over, or still has to fence one.
 async fn check_unfenced(origin: &mut Cluster, standby_id: &str) -> anyhow::Result<()> {
     let regions = origin.regions().await?;
-    let mut successors = regions.iter().filter(|region| region.relation() == Relation::Successor);
-    match successors.find(|region| region.cluster_id != standby_id) {
+    let third = |relation| regions.iter().find(|it| it.relation() == relation && it.cluster_id != standby_id);
+    if let Some(url) = third(Relation::EarlierOrigin).map(Region::url) {
+        bail!(
+            "only the origin knows that {url} is not fenced yet, and may return and take writes: start that cluster, or if it \
+             is gone for good, run `miraft standby forget {url}` at the origin"
+        );
+    }
+    match third(Relation::Successor) {
         None => Ok(()),
         Some(third) => bail!(
             "the origin's other standby {0} has been promoted, and takes the writes: follow that one with \

@@ -33,6 +33,8 @@ async fn an_unfit_cluster_is_refused_and_nothing_changes() {
     );
     let unspooled = format!("standby {} --to {}", follow(&east), without_spool.plain(1));
     assert_refused(said(command(&unspooled)).await, "`spool_dir`");
+    let of_unspooled = format!("follow redis://{}", without_spool.plain(1));
+    assert_refused(west.standby(&of_unspooled).await, "set `spool_dir`");
     for step in ["switch", "promote --yes", "status"] {
         assert_refused(west.standby(step).await, "is no standby");
     }
@@ -74,7 +76,9 @@ async fn a_standby_is_steered_only_by_administrators_and_not_cut_off_unasked() {
     assert!(ask(&west.hosts, 1, "cluster reset-password").unwrap_err().contains("reset the password there"));
 
     // A new file of users keeps the user of the standby.
-    play(&mut at_east, "ACL LOAD => OK\nSET after 1 => OK").await;
+    play(&mut at_east, "ACL SETUSER miraft-origin-1 => OK\nACL SAVE => OK\nACL LOAD => OK").await;
+    assert!(!std::fs::read_to_string(&file).unwrap().contains("miraft-"));
+    play(&mut at_east, "ACL DELUSER miraft-origin-1 => 1\nSET after 1 => OK").await;
     west.until_reply(1, "GET after", "1").await;
     let users = at_east.run("ACL USERS").await.unwrap();
     let user = users.items().iter().map(|it| it.text()).find(|it| it.starts_with("miraft-standby-")).unwrap();

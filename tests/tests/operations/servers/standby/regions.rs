@@ -123,7 +123,7 @@ async fn the_console_names_the_role_and_who_has_changed_it() {
     west.standby("switch").await.unwrap();
     play(&mut west.hosts.client(1).await, "FLUSHALL => OK").await;
     let events = ["default at 127.", "has switched the writes to this cluster", "has run FLUSHALL"];
-    until_console_shows(&west, &[&events[..], &["origin of redis://"]].concat()).await;
+    until_console_shows(&west, &[&events[..], &["origin of the standby redis://"]].concat()).await;
     until_console_shows(&east, &["has switched the writes to the standby"]).await;
     west.kill_all();
     until_console_shows(&east, &["Needs attention"]).await;
@@ -335,8 +335,9 @@ async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
     east.start_all();
     east.hosts.client(1).await;
     east.follow(&west).await;
+    assert!(east.standby("switch").await.unwrap_err().contains("is not fenced yet"));
+    west.standby(&format!("forget {} --yes", east.url())).await.unwrap();
     east.standby("switch").await.unwrap();
-    west.standby("forget --yes").await.unwrap();
     play(&mut east.hosts.client(1).await, "INCR order => 2").await;
     west.until_reply(1, "GET order", "2").await;
     until_healthy(&west.hosts, 1).await;
