@@ -27,7 +27,7 @@ def main() -> None:
     for key in KEYS:
         pooled.set(key, "value")
     assert len(pooled.get_primaries()) == 1, "the cluster does not begin with one master"
-    assert plain.dbsize() == flushing.dbsize() == len(KEYS)
+    assert plain.dbsize() == flushing.dbsize() == reconnected.dbsize() == len(KEYS)
     print("ready", flush=True)
     sys.stdin.readline()
 
