@@ -81,9 +81,21 @@ impl MarkerState {
         has_had_data && self.note("lacks_origin").is_empty()
     }
 
+    /// Returns the clusters that this one keeps fenced.
+    pub fn earlier_origins(&self) -> impl Iterator<Item = &Region> {
+        self.regions.iter().filter(|region| region.relation().is_earlier_origin())
+    }
+
     /// Returns the promoted standby that has fenced this cluster.
     pub fn successor(&self) -> Option<&Region> {
         self.regions.iter().find(|region| region.relation() == Relation::Successor)
+    }
+}
+
+impl Relation {
+    /// Returns true if the other cluster has lost the writes to this one, whether or not it has confirmed that.
+    pub fn is_earlier_origin(self) -> bool {
+        matches!(self, Self::EarlierOrigin | Self::FencedOrigin)
     }
 }
 

@@ -109,6 +109,16 @@ pub(super) async fn forget(args: &ForgetArgs) -> anyhow::Result<Outcome> {
     let mut regions = cluster.regions().await?;
     regions.retain(|region| region.relation() != Relation::Forgotten);
     let origin = status.is_standby().then_some(&*status.notes.origin);
+    if let Some(origin) = origin {
+        let is_inherited = |region: &Region| region.relation().is_earlier_origin();
+        if let Some(url) = args.url.as_deref().filter(|url| *url != origin) {
+            ensure!(
+                !regions.iter().any(|region| is_inherited(region) && region.url() == url),
+                "nothing has changed, because a standby fences what its origin fences: run this command at {origin}"
+            );
+        }
+        regions.retain(|region| !is_inherited(region));
+    }
     let known = BTreeSet::from_iter(origin.into_iter().chain(regions.iter().map(Region::url)));
     let known = Vec::from_iter(known);
     let list = || names::list(known.iter().map(|&url| url.to_owned()));

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A greeting counts only if its sender has logged in as the user that `miraft standby follow` made for these two clusters.
+//!   One that has inherited such a login can only fence with it, in the name of the standby for which it was made.
 //! - A greeting counts only if no switch has changed the receiver since the sender looked at its own state.
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use prost::Message as _;
 use proto::{
     standby_user,
     v1::{
-        Greeting, MarkerRequest, MarkerState, Region, RegionChange, RegionRoute, StandbyPage,
+        EarlierOrigins, Greeting, MarkerRequest, MarkerState, Region, RegionChange, RegionRoute, StandbyPage,
         marker_request::Step, region::Relation, region_change::Change,
     },
 };
@@ -53,7 +54,7 @@ pub(super) fn others(marker: &MarkerState) -> impl Iterator<Item = Region> {
 /// Returns the greeting for another cluster, which has the way to this one unless that cluster has followed it.
 pub(super) fn greeting_for(worker: &Worker, marker: &MarkerState, other: &Region) -> Greeting {
     let relation = other.relation();
-    let is_callable = matches!(relation, Relation::Origin | Relation::EarlierOrigin | Relation::FencedOrigin);
+    let is_callable = relation == Relation::Origin || relation.is_earlier_origin();
     Greeting {
         sender_id: own_id(worker),
         receiver_id: other.cluster_id.clone(),
@@ -63,6 +64,7 @@ pub(super) fn greeting_for(worker: &Worker, marker: &MarkerState, other: &Region
         unseen_ms: other.unseen_ms,
         follows: relation == Relation::Origin && Status::from(marker.clone()).problem().is_none(),
         route: other.route.clone().filter(|_| is_callable).map(|route| way_back(worker, route)),
+        earlier_origins: None,
     }
 }
 
@@ -76,13 +78,28 @@ fn way_back(worker: &Worker, route: RegionRoute) -> RegionRoute {
     RegionRoute { url, servers, ..route }
 }
 
+/// Returns the standby in whose name an unknown cluster fences this one with the login of `user`.
+fn predecessor<'a>(marker: &'a MarkerState, user: &[u8], greeting: &Greeting) -> Option<&'a Region> {
+    let is_heir = greeting.relation().is_earlier_origin()
+        && others(marker).all(|known| known.cluster_id != greeting.sender_id);
+    marker.regions.iter().find(|region| {
+        is_heir
+            && matches!(region.relation(), Relation::Standby | Relation::Successor | Relation::Forgotten)
+            && region.route.as_ref().is_some_and(|route| route.user.as_bytes() == user)
+    })
+}
+
 /// Answers the greeting of a client that is logged in as `user`.
 pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Outcome {
     let own = own_id(&groups.worker);
-    let sender = greeting.sender_id.clone();
     if greeting.receiver_id != own {
         return Err(Reply::error("ERR this is another cluster"));
     }
+    let marker = read(groups).await?;
+    if let Some(standby) = predecessor(&marker, &user, &greeting) {
+        greeting.sender_id.clone_from(&standby.cluster_id);
+    }
+    let sender = greeting.sender_id.clone();
     if ![&sender, &own].into_iter().any(|id| standby_user(id) == user) {
         return Err(Reply::error("NOPERM only the user of a standby may speak for that standby"));
     }
@@ -93,9 +110,9 @@ pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Out
         }
         route.user = String::from_utf8_lossy(&user).into();
     }
-    let marker = read(groups).await?;
     let mut other = Region { cluster_id: sender, ..Region::default() };
     let claims_origin = greeting.route.is_some();
+    let is_standby = greeting.relation() == Relation::Origin;
     let marker = match greeting.receiver_attempt {
         // With a second group or a namespace, the operator has given the standby up.
         _ if claims_origin && standbys::group(groups).is_err() => {
@@ -107,9 +124,9 @@ pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Out
     };
     let known = others(&marker).find(|known| known.cluster_id == other.cluster_id);
     let other = known.filter(|_| other.relation() == Relation::Unrelated).unwrap_or(other);
-    let page = StandbyPage {
-        greeting: Some(greeting_for(&groups.worker, &marker, &other)),
-        ..StandbyPage::default()
-    };
+    let earlier_origins = (other.relation() == Relation::Standby && is_standby)
+        .then(|| EarlierOrigins { regions: marker.earlier_origins().cloned().collect() });
+    let greeting = Greeting { earlier_origins, ..greeting_for(&groups.worker, &marker, &other) };
+    let page = StandbyPage { greeting: Some(greeting), ..StandbyPage::default() };
     Ok(Reply::Array(vec![Reply::Bulk(page.encode_to_vec().into())]))
 }

@@ -1,15 +1,15 @@
 //! Keeps this cluster in touch with those in other regions (ADR 103).
 //!
 //! ```text
-//! a standby            greets its origin, which so remembers it
-//! a promoted cluster   greets its earlier origin, which so is fenced
+//! a standby            greets its origin, which so remembers it, and names its earlier origins in the answer
+//! a promoted cluster   greets its earlier origins, which so are fenced; its standby does that too
 //! an origin            greets a standby after its own start, and while that is silent
 //! any cluster          says farewell to one that it has forgotten, and deletes the user of their link
 //! ```
 //!
 //! Every proxy does all of it, because each step may be repeated. Only one with `spool_dir` connects to another cluster.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::{BTreeMap, BTreeSet}, rc::Rc, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -117,6 +117,10 @@ pub(super) async fn fence_before_promotion(groups: &Groups, request: &MarkerRequ
     }
 }
 
+fn ids<'a>(regions: impl IntoIterator<Item = &'a Region>) -> BTreeSet<String> {
+    regions.into_iter().map(|region| region.cluster_id.clone()).collect()
+}
+
 fn failure(reply: Reply) -> anyhow::Error {
     match reply {
         Reply::Error(text) => anyhow!("{}", String::from_utf8_lossy(&text)),
@@ -186,6 +190,10 @@ impl Caller {
                     // The stored route is known to work.
                     let heard = Change::Greeting(Greeting { route: None, ..answer });
                     change(&self.groups, marker.attempt, heard).await.map_err(failure)?;
+                } else if let Some(earlier) = answer.earlier_origins
+                    && ids(marker.earlier_origins()) != ids(&earlier.regions)
+                {
+                    change(&self.groups, marker.attempt, Change::Inherit(earlier)).await.map_err(failure)?;
                 }
                 return Ok(theirs);
             }
@@ -229,12 +237,12 @@ impl Caller {
         if marker.origin().is_none() {
             let worker = &self.groups.worker;
             // A link that was made anew in the other direction has left the user of the earlier one.
-            let ids = [&self.cluster_id, &worker.cluster.routes().state.cluster_id]
+            let users = [&self.cluster_id, &worker.cluster.routes().state.cluster_id]
                 .map(|id| proto::standby_user(id));
             let others = || marker.regions.iter().filter(|region| region.cluster_id != self.cluster_id);
             let is_unused =
                 |name: &String| others().flat_map(|region| &region.route).all(|route| route.user != *name);
-            let names = ids.into_iter().filter(is_unused).chain([other.route.unwrap_or_default().user]);
+            let names = users.into_iter().chain([other.route.unwrap_or_default().user]).filter(is_unused);
             let names = Vec::from_iter(names.map(Bytes::from));
             let delete = |table: &UserTable| {
                 let present = names.iter().filter(|name| table.get(name).is_some());

@@ -44,11 +44,11 @@ impl Execution<'_> {
         };
         let sender = if let Change::Greeting(greeting) = change { Some(&*greeting.sender_id) } else { None };
         // A standby's marker alone decides its relation to the origin.
-        let counts = sender.is_none_or(|sender| {
-            attempt == marker.attempt && marker.origin().is_none_or(|origin| origin.cluster_id != sender)
-        });
+        let is_from_origin = marker.origin().is_some_and(|origin| Some(&*origin.cluster_id) == sender);
+        let is_news = matches!(change, Change::Greeting(_) | Change::Inherit(_));
+        let counts = !is_news || attempt == marker.attempt && !is_from_origin;
         let mut regions = known.clone();
-        if counts && let Err(refusal) = regions.change(change, time_ms) {
+        if counts && let Err(refusal) = regions.change(change, &marker) {
             return (Ok(Reply::error(refusal)), view.discard());
         }
         // The slots that are leaving would escape the fence.

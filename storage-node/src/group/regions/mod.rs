@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The entry that promotes a standby also stores its earlier origin.
+//! - A standby has the earlier origins of its origin, so a chain of promotions forgets none.
 //! - The group refuses writes while it has a successor. Only an operator ends that, by forgetting or following it.
 //! - The records do not move with slots. So a fenced group gives none away, and one with an earlier origin keeps its last.
 
@@ -56,9 +57,7 @@ impl Regions {
 
     /// Returns the URL of an earlier origin that the cluster keeps calling.
     pub fn earlier_origin(&self) -> Option<&str> {
-        let is_called =
-            |record: &&Record| matches!(record.relation, Relation::EarlierOrigin | Relation::FencedOrigin);
-        self.0.iter().find(is_called).map(|record| &*record.route.url)
+        self.0.iter().find(|record| record.relation.is_earlier_origin()).map(|record| &*record.route.url)
     }
 
     fn standbys(&self) -> impl Iterator<Item = &Record> {
@@ -89,17 +88,22 @@ impl Regions {
                 Parting::Promoted | Parting::Detached => Relation::Forgotten,
             };
             // A fence was meant for the data that the copy of this origin has replaced.
-            let is_outdated =
-                |record: &Record| record.relation == Relation::Successor && before.has_had_copy();
+            let is_outdated = |record: &Record| match record.relation {
+                Relation::Successor => before.has_had_copy(),
+                // A cluster that leaves its origin leaves the fences to that one.
+                other => other.is_earlier_origin() && parting == Parting::Detached && before.has_had_copy(),
+            };
             self.0.retain(|record| record.cluster_id != cluster_id && !is_outdated(record));
             let route = route.unwrap_or_default();
             self.0.push(Record { cluster_id, relation, route, seen_ms: after.time_ms });
         }
     }
 
-    pub fn change(&mut self, change: &Change, time_ms: u64) -> Result<(), &'static str> {
+    pub fn change(&mut self, change: &Change, marker: &MarkerState) -> Result<(), &'static str> {
         match change {
-            Change::Greeting(greeting) => return self.hear(greeting, time_ms),
+            Change::Greeting(greeting) => return self.hear(greeting, marker.time_ms),
+            Change::Inherit(theirs) if marker.origin().is_some() => return self.inherit(&theirs.regions, marker),
+            Change::Inherit(_) => {}
             Change::Forget(id) => {
                 for record in self.0.iter_mut().filter(|record| record.cluster_id == *id) {
                     record.relation = Relation::Forgotten;
@@ -113,19 +117,36 @@ impl Regions {
         Ok(())
     }
 
+    /// Takes over the earlier origins of a standby's origin. Its own records give way once it has that origin's data.
+    fn inherit(&mut self, theirs: &[Region], marker: &MarkerState) -> Result<(), &'static str> {
+        let theirs = || theirs.iter().filter(|region| region.relation().is_earlier_origin());
+        if marker.has_had_copy() {
+            let is_named = |record: &Record| theirs().any(|region| region.cluster_id == record.cluster_id);
+            self.0.retain(|record| record.relation.is_earlier_origin() == is_named(record));
+        }
+        for region in theirs() {
+            if self.0.iter().all(|record| record.cluster_id != region.cluster_id) {
+                let Region { cluster_id, route, unseen_ms, .. } = region.clone();
+                let seen_ms = marker.time_ms.saturating_sub(unseen_ms);
+                self.add(Record { cluster_id, relation: region.relation(), route: route.unwrap_or_default(), seen_ms })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, record: Record) -> Result<(), &'static str> {
+        if self.0.len() >= RECORDS_MAX {
+            return Err(TOO_MANY);
+        }
+        self.0.push(record);
+        Ok(())
+    }
+
     fn hear(&mut self, greeting: &Greeting, time_ms: u64) -> Result<(), &'static str> {
         let Some(record) = self.0.iter_mut().find(|record| record.cluster_id == greeting.sender_id) else {
             let relation = after_greeting(Relation::Unrelated, greeting.relation());
             if let Some(route) = greeting.route.clone().filter(|_| relation != Relation::Unrelated) {
-                if self.0.len() >= RECORDS_MAX {
-                    return Err(TOO_MANY);
-                }
-                self.0.push(Record {
-                    cluster_id: greeting.sender_id.clone(),
-                    relation,
-                    route,
-                    seen_ms: time_ms,
-                });
+                self.add(Record { cluster_id: greeting.sender_id.clone(), relation, route, seen_ms: time_ms })?;
             }
             return Ok(());
         };
@@ -158,6 +179,10 @@ impl Regions {
 mod tests {
     use super::*;
 
+    pub(super) fn at(time_ms: u64) -> MarkerState {
+        MarkerState { time_ms, ..MarkerState::default() }
+    }
+
     pub(super) fn greeting(theirs: Relation) -> Change {
         let route =
             RegionRoute { url: "redis://west:1".into(), servers: vec!["a:1".into()], ..Default::default() };
@@ -175,17 +200,17 @@ mod tests {
     fn no_greeting_ends_a_fence_or_a_parting() {
         let all = || (0_i32..).map_while(|number| Relation::try_from(number).ok());
         let mut regions = Regions::default();
-        regions.change(&greeting(Relation::Origin), 1).unwrap();
+        regions.change(&greeting(Relation::Origin), &at(1)).unwrap();
         assert!(!regions.is_fenced());
-        regions.change(&greeting(Relation::EarlierOrigin), 2).unwrap();
+        regions.change(&greeting(Relation::EarlierOrigin), &at(2)).unwrap();
         for theirs in all() {
-            regions.change(&greeting(theirs), 3).unwrap();
-            regions.change(&Change::Remove("west".into()), 3).unwrap();
+            regions.change(&greeting(theirs), &at(3)).unwrap();
+            regions.change(&Change::Remove("west".into()), &at(3)).unwrap();
             assert!(regions.is_fenced(), "{theirs:?}");
         }
-        regions.change(&Change::Forget("west".into()), 4).unwrap();
+        regions.change(&Change::Forget("west".into()), &at(4)).unwrap();
         for theirs in all() {
-            regions.change(&greeting(theirs), 5).unwrap();
+            regions.change(&greeting(theirs), &at(5)).unwrap();
             assert_eq!(regions.state(5)[0].relation(), Relation::Forgotten, "{theirs:?}");
         }
     }
@@ -210,6 +235,41 @@ mod tests {
                 relation,
                 "{phase:?} {note} {parting:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_standby_has_the_earlier_origins_of_its_origin() {
+        let inherit = |ids: &[&str]| {
+            let relation = Relation::EarlierOrigin.into();
+            let regions = ids.iter().map(|&id| Region { cluster_id: id.into(), relation, ..Region::default() });
+            Change::Inherit(proto::v1::EarlierOrigins { regions: regions.collect() })
+        };
+        let standby = |phase: ImportPhase| {
+            MarkerState { phase: phase.into(), notes: [("standby_of".to_owned(), "south".into())].into(), ..at(1) }
+        };
+        let shown = |regions: &Regions| {
+            Vec::from_iter(regions.0.iter().map(|it| format!("{} {:?}", it.cluster_id, it.relation))).join(", ")
+        };
+        let mut regions = Regions::default();
+        regions.change(&greeting(Relation::EarlierOrigin), &at(1)).unwrap();
+        for (theirs, marker, expected) in [
+            (&["east"][..], at(1), "west Successor"),
+            (&["east", "west"], standby(ImportPhase::ImportLoading), "west Successor, east EarlierOrigin"),
+            (&[], standby(ImportPhase::ImportLoading), "west Successor, east EarlierOrigin"),
+            (&["west"], standby(ImportPhase::ImportFollowing), "west EarlierOrigin"),
+        ] {
+            regions.change(&inherit(theirs), &marker).unwrap();
+            assert_eq!(shown(&regions), expected);
+        }
+        for (parting, expected) in [
+            (Parting::Promoted, "west EarlierOrigin, south EarlierOrigin"),
+            (Parting::Switched, "west EarlierOrigin, south Standby"),
+            (Parting::Detached, "south Forgotten"),
+        ] {
+            let mut regions = regions.clone();
+            regions.follow_marker(&standby(ImportPhase::ImportFollowing), &at(2), parting);
+            assert_eq!(shown(&regions), expected);
         }
     }
 }

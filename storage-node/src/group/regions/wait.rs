@@ -81,12 +81,12 @@ fn is_needed(regions: &Regions, logged_ms: u64, began_ms: Option<u64>, started_m
 mod tests {
     use proto::v1::region::Relation;
 
-    use super::{super::tests::greeting, *};
+    use super::{super::tests::{at, greeting}, *};
 
     #[test]
     fn a_start_or_an_outage_begins_a_wait_and_an_election_does_not() {
         let mut regions = Regions::default();
-        regions.change(&greeting(Relation::Origin), 100_000).unwrap();
+        regions.change(&greeting(Relation::Origin), &at(100_000)).unwrap();
         for (case, logged_ms, began_ms, started_ms, now_ms, waits) in [
             ("an election", 101_000, None, 0, 103_000, false),
             ("an election long after the standby's death", 200_000, Some(150_000), 0, 900_000, false),

@@ -53,6 +53,7 @@ pub async fn switch(
         let notes = back.notes(&own, status.notes.user.clone(), status.notes.password.clone())?;
         let prepare = async {
             check_unfenced(origin, &own.cluster_id).await?;
+            await_earlier_origins(standby, origin).await?;
             settings::check_clock(standby, origin).await?;
             catch_up(standby, origin, APPROACH).await?;
             origin.probe(&notes).await.context("the origin could not follow the standby (see --back-to)")
@@ -117,23 +118,31 @@ pub async fn confirm_switched(cluster: &mut Cluster, other: Option<Cluster>) -> 
     }
 }
 
-/// Fails if the origin has lost the writes to a third cluster, so that it has none to hand over, or still has to fence one.
+/// Fails if the origin has lost the writes to a third cluster, so that it has none to hand over.
 async fn check_unfenced(origin: &mut Cluster, standby_id: &str) -> anyhow::Result<()> {
     let regions = origin.regions().await?;
-    let third = |relation| regions.iter().find(|it| it.relation() == relation && it.cluster_id != standby_id);
-    if let Some(url) = third(Relation::EarlierOrigin).map(Region::url) {
-        bail!(
-            "only the origin knows that {url} is not fenced yet, and may return and take writes: start that cluster, or if it \
-             is gone for good, run `miraft standby forget {url}` at the origin"
-        );
-    }
-    match third(Relation::Successor) {
+    match regions.iter().find(|it| it.relation() == Relation::Successor && it.cluster_id != standby_id) {
         None => Ok(()),
         Some(third) => bail!(
             "the origin's other standby {0} has been promoted, and takes the writes: follow that one with \
              `miraft standby follow {0} --replace`",
             third.url()
         ),
+    }
+}
+
+/// Waits until the standby knows all clusters that the origin keeps fenced, because afterwards it decides which they are.
+async fn await_earlier_origins(standby: &mut Cluster, origin: &mut Cluster) -> anyhow::Result<()> {
+    let deadline = Instant::now() + CONTACT;
+    loop {
+        let (own, mut unknown) = tokio::try_join!(standby.regions(), origin.regions())?;
+        unknown.retain(|it| it.relation().is_earlier_origin() && own.iter().all(|own| own.cluster_id != it.cluster_id));
+        let Some(url) = unknown.first().map(Region::url) else { return Ok(()) };
+        ensure!(
+            Instant::now() < deadline,
+            "the standby has not heard yet that {url} must stay fenced: see `miraft standby status` at both clusters"
+        );
+        sleep(RETRY_PAUSE).await;
     }
 }
 

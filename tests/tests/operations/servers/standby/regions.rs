@@ -326,6 +326,51 @@ async fn no_move_of_slots_makes_a_promoted_cluster_forget_its_origin() {
     play(&mut west.hosts.client(1).await, "INCR order => 2").await;
 }
 
+/// Returns a lost origin, its promoted standby, and the standby of that one.
+async fn chain() -> (Region, Region, Region) {
+    let ((mut east, west), north) = tokio::join!(pair(vec![calls_nobody()], Vec::new()), Region::start(1));
+    east.kill_all();
+    west.standby("promote --yes").await.unwrap();
+    north.follow(&west).await;
+    (east, west, north)
+}
+
+// covers: R15
+#[tokio::test]
+async fn a_second_promotion_fences_both_earlier_origins() {
+    let (mut east, mut west, north) = chain().await;
+    west.kill_all();
+    let promoted = north.standby("promote --yes").await.unwrap();
+    assert_eq!(promoted.matches("is not fenced yet").count(), 2, "{promoted}");
+    play(&mut north.hosts.client(1).await, "INCR order => 2").await;
+    start_until_fenced(&mut east).await;
+    start_until_fenced(&mut west).await;
+    until_status(&north, &format!("the earlier origin {} is fenced", east.url())).await;
+
+    // All three have called the first origin through one link, and so one command lets it go.
+    east.standby("forget --yes").await.unwrap();
+    east.until_reply(1, "ACL USERS", "[default]").await;
+    play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+}
+
+// covers: R15
+#[tokio::test]
+async fn a_switch_hands_an_unfenced_origin_on() {
+    let (mut east, mut west, north) = chain().await;
+    north.standby("switch").await.unwrap();
+    west.kill_all();
+    start_until_fenced(&mut east).await;
+
+    east.kill_all();
+    east.variables.clear();
+    start_until_fenced(&mut east).await;
+    north.standby(&format!("forget {} --yes", west.url())).await.unwrap();
+    east.standby(&format!("follow {} --replace --yes", north.url())).await.unwrap();
+    east.standby("switch").await.unwrap();
+    play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+    north.until_reply(1, "GET order", "2").await;
+}
+
 #[tokio::test]
 async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
     let (mut east, west) = pair(Vec::new(), Vec::new()).await;
@@ -335,8 +380,11 @@ async fn a_lost_origin_is_forgotten_before_the_new_one_at_its_address() {
     east.start_all();
     east.hosts.client(1).await;
     east.follow(&west).await;
-    assert!(east.standby("switch").await.unwrap_err().contains("is not fenced yet"));
-    west.standby(&format!("forget {} --yes", east.url())).await.unwrap();
+    until_status(&east, "is not fenced yet").await;
+    let forget = format!("forget {} --yes", east.url());
+    assert_refused(east.standby(&forget).await, &format!("run this command at {}", west.url()));
+    west.standby(&forget).await.unwrap();
+    until_healthy(&east.hosts, 1).await;
     east.standby("switch").await.unwrap();
     play(&mut east.hosts.client(1).await, "INCR order => 2").await;
     west.until_reply(1, "GET order", "2").await;
