@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("miraft_descriptor.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let mut builder = tonic_prost_build::configure()
         .bytes(".")
-        .boxed(".miraft.v1.Batch.share")
+        .boxed(".miraft.v1.Batch.leg")
         .boxed(".miraft.v1.Batch.demands")
         .btree_map(".miraft.v1.GroupWaits")
         .btree_map(".miraft.v1.Figures");

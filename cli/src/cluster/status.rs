@@ -201,7 +201,7 @@ fn proxies_text(proxies: &Proxies) -> String {
         proxies.live,
         proxies.total,
         names::count(proxies.masters, "master"),
-        names::count(proxies.replicas, "replica")
+        names::count(proxies.replicas, "announced replica")
     );
     if proxies.realms > 1 {
         text += &format!(", in {} sets that do not know each other", proxies.realms);

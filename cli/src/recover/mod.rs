@@ -4,7 +4,7 @@
 //! Running meta nodes are asked only whether a group still works without these replicas. Such a group is left
 //! alone, because the recovered one would replace it with older data.
 
-mod copies;
+mod replicas;
 mod new_meta;
 mod rebuild;
 
@@ -21,7 +21,7 @@ use serde::Serialize;
 use topology::{GroupId, host_of};
 
 use self::{
-    copies::{Found, Part, StoredCopy},
+    replicas::{Found, Part, StoredReplica},
     new_meta::NewMeta,
 };
 use crate::{
@@ -85,7 +85,8 @@ struct Report {
 struct PartReport {
     /// The group's id, or `None` for meta.
     group: Option<GroupId>,
-    copies: Vec<CopyRow>,
+    #[serde(rename = "copies")]
+    replicas: Vec<ReplicaRow>,
     /// The number of voters that the group had, according to its best replica.
     voters: usize,
     /// True if the best replica must contain every acknowledged write.
@@ -99,7 +100,7 @@ struct PartReport {
 }
 
 #[derive(Debug, Serialize)]
-struct CopyRow {
+struct ReplicaRow {
     dir: PathBuf,
     id: u64,
     term: u64,
@@ -112,7 +113,7 @@ struct CopyRow {
 /// Runs `miraft recover`. It must be called outside a tokio runtime, because reading and rewriting the replicas
 /// start their own.
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let found = copies::read(&args.dirs)?;
+    let found = replicas::read(&args.dirs)?;
     let running = process::block_on(running(args, &found))??;
     let chosen = chosen(&found, &running.serving);
     let new_meta = NewMeta::plan(args, &found, &running)?;
@@ -152,27 +153,27 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
 }
 
 /// Recovers the groups, and then meta. After a crash in between, the same command completes the work.
-fn write(found: &Found, chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> anyhow::Result<()> {
-    for (part, copy) in chosen.iter().rev() {
+fn write(found: &Found, chosen: &[(Part, &StoredReplica)], new_meta: Option<&NewMeta>) -> anyhow::Result<()> {
+    for (part, replica) in chosen.iter().rev() {
         let written = match part {
-            Part::Group(group) => storage_node::recover::make_only_member(&copy.dir, group.0),
+            Part::Group(group) => storage_node::recover::make_only_member(&replica.dir, group.0),
             Part::Meta if new_meta.is_some() => continue,
-            Part::Meta => meta::recover::make_only_member(&copy.dir),
+            Part::Meta => meta::recover::make_only_member(&replica.dir),
         };
-        written.with_context(|| format!("cannot recover {} from {}", part.name(), copy.dir.display()))?;
+        written.with_context(|| format!("cannot recover {} from {}", part.name(), replica.dir.display()))?;
     }
     new_meta.map_or(Ok(()), |new| new.write(found))
 }
 
 /// Records a recovery in the trail of the recovered meta node, or else in that of the running ones.
 fn record(
-    chosen: &[(Part, &StoredCopy)],
+    chosen: &[(Part, &StoredReplica)],
     new_meta: Option<&NewMeta>,
     running: &Running,
 ) -> anyhow::Result<()> {
-    let parts = chosen.iter().map(|(part, copy)| format!("{} from {}", part.name(), copy.dir.display()));
+    let parts = chosen.iter().map(|(part, replica)| format!("{} from {}", part.name(), replica.dir.display()));
     let record = crate::recording::record_of("recover", Vec::from_iter(parts).join(", "));
-    let recovered = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| &copy.dir);
+    let recovered = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, replica)| &replica.dir);
     if let Some(dir) = new_meta.map(|new| &new.dir).or(recovered) {
         return Ok(audit::append_offline(&Env::real(), dir, record)?);
     }
@@ -252,15 +253,15 @@ async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
 }
 
 /// Returns the best replica of each group, or meta, that needs recovery.
-fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a StoredCopy)> {
+fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a StoredReplica)> {
     let lost = found.parts.iter().filter(|(part, _)| !serving.contains(part));
-    lost.filter_map(|(&part, copies)| Some((part, copies::best(copies)?))).collect()
+    lost.filter_map(|(&part, replicas)| Some((part, replicas::best(replicas)?))).collect()
 }
 
 /// Prints what recovery will do and asks for confirmation, unless `yes` is set.
-fn confirm(chosen: &[(Part, &StoredCopy)], report: &Report, yes: bool) -> anyhow::Result<bool> {
-    for (part, copy) in chosen.iter().filter(|(part, _)| *part != Part::Meta || report.new_meta.is_none()) {
-        eprintln!("{} will be recovered from {} alone", part.name(), copy.dir.display());
+fn confirm(chosen: &[(Part, &StoredReplica)], report: &Report, yes: bool) -> anyhow::Result<bool> {
+    for (part, replica) in chosen.iter().filter(|(part, _)| *part != Part::Meta || report.new_meta.is_none()) {
+        eprintln!("{} will be recovered from {} alone", part.name(), replica.dir.display());
     }
     eprint!("{}", report.consequences());
     eprintln!(
@@ -288,7 +289,7 @@ impl Part {
 impl Report {
     fn of(found: &Found, serving: &BTreeSet<Part>) -> Self {
         let part =
-            |(part, copies): (&Part, &Vec<StoredCopy>)| PartReport::of(*part, copies, serving.contains(part));
+            |(part, replicas): (&Part, &Vec<StoredReplica>)| PartReport::of(*part, replicas, serving.contains(part));
         let parts: Vec<PartReport> = found.parts.iter().map(part).collect();
         let next =
             match parts.iter().all(|part| part.serves) {
@@ -303,7 +304,7 @@ impl Report {
         Self { cluster_id: found.cluster_id.clone(), parts, new_meta: None, lost: Vec::new(), next }
     }
 
-    fn written(&mut self, chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) {
+    fn written(&mut self, chosen: &[(Part, &StoredReplica)], new_meta: Option<&NewMeta>) {
         for part in &mut self.parts {
             part.written = chosen.iter().any(|(written, _)| written.group() == part.group);
         }
@@ -332,11 +333,11 @@ impl Report {
 }
 
 /// Returns the steps that an operator should take after the chosen replicas were recovered.
-fn next_steps(chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> Vec<String> {
+fn next_steps(chosen: &[(Part, &StoredReplica)], new_meta: Option<&NewMeta>) -> Vec<String> {
     let mut steps = Vec::new();
-    let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| copy);
-    if let Some(copy) = meta {
-        let others = copy.voters.iter().filter(|(id, _)| **id != copy.id).map(|(_, address)| address.clone());
+    let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, replica)| replica);
+    if let Some(replica) = meta {
+        let others = replica.voters.iter().filter(|(id, _)| **id != replica.id).map(|(_, address)| address.clone());
         let others = names::list(others);
         if !others.is_empty() {
             steps.push(format!(
@@ -350,11 +351,11 @@ fn next_steps(chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> Vec
             "stop every proxy and storage node of the cluster that still runs".to_owned(),
             format!("start the meta node of {}, whose id is {}", new.dir.display(), new.id),
         ]),
-        (None, Some(copy)) => steps.push(format!("start the meta node of {}", copy.dir.display())),
+        (None, Some(replica)) => steps.push(format!("start the meta node of {}", replica.dir.display())),
         (None, None) => {}
     }
     let dirs: BTreeSet<&Path> =
-        chosen.iter().filter(|(part, _)| *part != Part::Meta).map(|(_, copy)| copy.dir.as_path()).collect();
+        chosen.iter().filter(|(part, _)| *part != Part::Meta).map(|(_, replica)| replica.dir.as_path()).collect();
     if !dirs.is_empty() {
         let dirs = names::list(dirs.into_iter().map(|dir| dir.display().to_string()));
         steps.push(format!("start the storage node of {dirs}, and wait until `miraft status` says ok"));
@@ -374,23 +375,23 @@ fn next_steps(chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> Vec
 }
 
 impl PartReport {
-    fn of(part: Part, copies: &[StoredCopy], serves: bool) -> Self {
-        let best = copies::best(copies);
-        let row = |copy: &StoredCopy| CopyRow {
-            dir: copy.dir.clone(),
-            id: copy.id,
-            term: copy.term,
-            last_index: copy.last_index,
-            time_ms: copy.time_ms,
-            keys: copy.keys,
-            best: best.is_some_and(|best| std::ptr::eq(best, copy)),
+    fn of(part: Part, replicas: &[StoredReplica], serves: bool) -> Self {
+        let best = replicas::best(replicas);
+        let row = |replica: &StoredReplica| ReplicaRow {
+            dir: replica.dir.clone(),
+            id: replica.id,
+            term: replica.term,
+            last_index: replica.last_index,
+            time_ms: replica.time_ms,
+            keys: replica.keys,
+            best: best.is_some_and(|best| std::ptr::eq(best, replica)),
         };
         Self {
             group: part.group(),
-            copies: copies.iter().map(row).collect(),
+            replicas: replicas.iter().map(row).collect(),
             voters: best.map_or(0, |best| best.voters.len()),
-            complete: copies::are_complete(copies),
-            missing: copies::missing(copies),
+            complete: replicas::are_complete(replicas),
+            missing: replicas::missing(replicas),
             serves,
             written: false,
         }
@@ -399,14 +400,14 @@ impl PartReport {
     fn text(&self) -> String {
         let name = self.group.map_or_else(|| "META".to_owned(), |group| format!("GROUP {group}"));
         let mut table = Table::new([name.as_str(), "TERM", "LAST ENTRY", "WRITTEN", "KEYS", ""]);
-        for copy in &self.copies {
-            let best = if copy.best { Cell::styled(styles::GOOD, "best") } else { Cell::default() };
+        for replica in &self.replicas {
+            let best = if replica.best { Cell::styled(styles::GOOD, "best") } else { Cell::default() };
             table.row([
-                Cell::of(copy.dir.display()),
-                Cell::of(copy.term),
-                Cell::of(copy.last_index),
-                Cell::of(copy.time_ms.map(admin::names::second).unwrap_or_default()),
-                Cell::of(copy.keys.map(|keys| keys.to_string()).unwrap_or_default()),
+                Cell::of(replica.dir.display()),
+                Cell::of(replica.term),
+                Cell::of(replica.last_index),
+                Cell::of(replica.time_ms.map(admin::names::second).unwrap_or_default()),
+                Cell::of(replica.keys.map(|keys| keys.to_string()).unwrap_or_default()),
                 best,
             ]);
         }
@@ -432,27 +433,27 @@ impl PartReport {
 
 #[cfg(test)]
 mod tests {
-    use super::{copies::tests::copy, *};
+    use super::{replicas::tests::replica, *};
 
-    fn found(copies: Vec<StoredCopy>) -> Found {
-        let parts = [(Part::Meta, copies.clone()), (Part::Group(GroupId(1)), copies)];
+    fn found(replicas: Vec<StoredReplica>) -> Found {
+        let parts = [(Part::Meta, replicas.clone()), (Part::Group(GroupId(1)), replicas)];
         Found { cluster_id: "c".to_owned(), parts: parts.into(), ..Found::default() }
     }
 
     #[test]
-    fn the_best_copy_is_shown_with_what_it_may_lack() {
+    fn the_best_replica_is_shown_with_what_it_may_lack() {
         console::set_colors_enabled(false);
-        let text = Report::of(&found(vec![copy(2, 5, 20)]), &BTreeSet::new()).text();
+        let text = Report::of(&found(vec![replica(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("/data/2  5     20          2026-01-01 00:00:00 UTC  7     best"), "{text}");
         assert!(text.contains("10.0.0.1:7400 and 10.0.0.3:7400 had replicas, too"), "{text}");
-        let text = Report::of(&found(vec![copy(1, 4, 9), copy(2, 5, 20)]), &BTreeSet::new()).text();
+        let text = Report::of(&found(vec![replica(1, 4, 9), replica(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("everything that was acknowledged"), "{text}");
     }
 
     #[test]
     fn working_groups_are_not_recovered() {
         console::set_colors_enabled(false);
-        let found = found(vec![copy(2, 5, 20)]);
+        let found = found(vec![replica(2, 5, 20)]);
         let serving = BTreeSet::from([Part::Meta]);
         let parts: Vec<Part> = chosen(&found, &serving).into_iter().map(|(part, _)| part).collect();
         assert_eq!(parts, [Part::Group(GroupId(1))]);
@@ -461,7 +462,7 @@ mod tests {
 
     #[test]
     fn the_first_step_deletes_the_other_meta_directories() {
-        let found = found(vec![copy(2, 5, 20)]);
+        let found = found(vec![replica(2, 5, 20)]);
         let steps = next_steps(&chosen(&found, &BTreeSet::new()), None);
         assert!(steps[0].contains("(10.0.0.1:7400 and 10.0.0.3:7400)"), "{steps:?}");
         assert!(steps[1].starts_with("start the meta node of /data/2"));

@@ -11,7 +11,7 @@ use topology::{SlotSet, StoreId, host_of};
 
 use super::{
     Args, Running, chosen,
-    copies::{self, Found, Part, StoredCopy},
+    replicas::{self, Found, Part, StoredReplica},
     rebuild::{self, Best},
 };
 use crate::server_file::meta_address;
@@ -30,11 +30,11 @@ impl NewMeta {
     /// Returns the meta node to write. Returns `None` if meta works, has a replica that fits the groups, or may exist
     /// elsewhere because only directories of separate storage nodes were given.
     pub fn plan(args: &Args, found: &Found, running: &Running) -> anyhow::Result<Option<Self>> {
-        let copies = best_copies(found);
+        let replicas = best_replicas(found);
         let old = best_meta(found);
         let is_usable = |old: &StoredMeta| {
-            copies.is_empty()
-                || old.address.is_some() && copies.iter().all(|copy| rebuild::fits(&old.content, *copy))
+            replicas.is_empty()
+                || old.address.is_some() && replicas.iter().all(|replica| rebuild::fits(&old.content, *replica))
         };
         let is_alive = running.meta_node.is_some() || running.serving.contains(&Part::Meta);
         let (dir, id) = match (&args.new_meta, old, found.servers.first()) {
@@ -42,7 +42,7 @@ impl NewMeta {
             (Some(dir), ..) => (dir.components().collect(), args.new_meta_id),
             _ if running.serving.contains(&Part::Meta) => return Ok(None),
             (None, Some((dir, old)), _) if !is_usable(old) => (dir.components().collect(), old.id),
-            (None, None, Some(server)) if !is_alive && !copies.is_empty() => {
+            (None, None, Some(server)) if !is_alive && !replicas.is_empty() => {
                 (server.join(Role::Meta.as_str()), new_id())
             }
             _ => return Ok(None),
@@ -54,14 +54,14 @@ impl NewMeta {
                 "a meta node of this cluster still runs{place}: use it, or stop it and add its directory to the command"
             );
         }
-        let Some((_, first)) = copies.first() else {
+        let Some((_, first)) = replicas.first() else {
             bail!(
                 "meta is rebuilt from groups, and these directories hold none: add those of the storage nodes"
             );
         };
         let is_free = dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) || !dir.exists();
         ensure!(
-            args.new_meta.is_none() || is_free || copies::is_of_meta(&dir),
+            args.new_meta.is_none() || is_free || replicas::is_of_meta(&dir),
             "{} holds other files than a meta node's: name an empty directory with --new-meta",
             dir.display()
         );
@@ -69,7 +69,7 @@ impl NewMeta {
         let address = old
             .and_then(|(_, old)| old.address.clone())
             .or_else(|| first.members.get(&first.replica).map(|(_, address)| meta_address(host_of(address))));
-        let content = rebuild::content(&found.cluster_id, &copies, old.map(|(_, old)| &old.content));
+        let content = rebuild::content(&found.cluster_id, &replicas, old.map(|(_, old)| &old.content));
         let mut content =
             content.context("these replicas contradict each other: leave out the oldest directory")?;
         // Without the old state, servers get the announcement under which no client sees only a part of the keys.
@@ -82,7 +82,7 @@ impl NewMeta {
             id,
             address: address.unwrap_or_default(),
             content,
-            missing: rebuild::missing_slots(&copies),
+            missing: rebuild::missing_slots(&replicas),
         }))
     }
 
@@ -99,14 +99,14 @@ impl NewMeta {
 
     /// Writes the meta node. First discards the inferior replicas on the stores that stay, which it does not know.
     pub fn write(&self, found: &Found) -> anyhow::Result<()> {
-        let best = best_copies(found);
+        let best = best_replicas(found);
         for (dir, node) in &found.nodes {
-            let stays = best.iter().any(|(_, best)| node.groups.iter().any(|copy| std::ptr::eq(copy, *best)));
+            let stays = best.iter().any(|(_, best)| node.groups.iter().any(|replica| std::ptr::eq(replica, *best)));
             let is_inferior =
                 |group, replica| best.iter().any(|(_, best)| best.group == group && best.replica != replica);
-            for copy in node.groups.iter().filter(|copy| stays && is_inferior(copy.group, copy.replica)) {
-                storage_node::recover::discard(dir, copy.group).with_context(|| {
-                    format!("cannot discard the replica of group {} in {}", copy.group, dir.display())
+            for replica in node.groups.iter().filter(|replica| stays && is_inferior(replica.group, replica.replica)) {
+                storage_node::recover::discard(dir, replica.group).with_context(|| {
+                    format!("cannot discard the replica of group {} in {}", replica.group, dir.display())
                 })?;
             }
         }
@@ -129,7 +129,7 @@ fn close(users: &mut topology::Users) {
 }
 
 /// Returns sentences about what the recovered meta lacks; none if meta is not recovered.
-pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredCopy)], new: Option<&NewMeta>) -> Vec<String> {
+pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredReplica)], new: Option<&NewMeta>) -> Vec<String> {
     let old = best_meta(found).filter(|_| chosen.iter().any(|(part, _)| *part == Part::Meta));
     let Some(content) = new.map(|new| &new.content).or(old.map(|(_, old)| &old.content)) else {
         return Vec::new();
@@ -148,7 +148,7 @@ pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredCopy)], new: Option<
             None => format!("{settings}, which only meta kept"),
         });
         lost.push("slots and replication roles that were given to proxies by hand".to_owned());
-    } else if found.parts.get(&Part::Meta).is_some_and(|copies| copies::are_complete(copies)) {
+    } else if found.parts.get(&Part::Meta).is_some_and(|replicas| replicas::are_complete(replicas)) {
         return lost;
     }
     let users = &content.state.users;
@@ -171,20 +171,20 @@ pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredCopy)], new: Option<
 }
 
 fn best_meta(found: &Found) -> Option<(&Path, &StoredMeta)> {
-    let best = copies::best(found.parts.get(&Part::Meta)?)?;
+    let best = replicas::best(found.parts.get(&Part::Meta)?)?;
     Some((best.dir.as_path(), found.metas.get(&best.dir)?))
 }
 
 /// Returns the best replica of each group that serves slots, or has given some that no other replica has taken.
-fn best_copies(found: &Found) -> Vec<Best<'_>> {
-    let stored = |(part, best): (Part, &StoredCopy)| {
+fn best_replicas(found: &Found) -> Vec<Best<'_>> {
+    let stored = |(part, best): (Part, &StoredReplica)| {
         let node = found.nodes.get(&best.dir)?;
-        let copy = node.groups.iter().find(|copy| part.group().is_some_and(|group| group.0 == copy.group))?;
-        Some((StoreId(node.store), copy))
+        let replica = node.groups.iter().find(|replica| part.group().is_some_and(|group| group.0 == replica.group))?;
+        Some((StoreId(node.store), replica))
     };
     let mut best: Vec<Best<'_>> = chosen(found, &Default::default()).into_iter().filter_map(stored).collect();
-    let served = SlotSet::union_of(best.iter().map(|(_, copy)| &copy.assigned.slots));
-    best.retain(|(_, copy)| !copy.assigned.slots.is_empty() || !copy.assigned.given.is_subset(&served));
+    let served = SlotSet::union_of(best.iter().map(|(_, replica)| &replica.assigned.slots));
+    best.retain(|(_, replica)| !replica.assigned.slots.is_empty() || !replica.assigned.given.is_subset(&served));
     best
 }
 
@@ -195,7 +195,7 @@ fn new_id() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::copies::tests::copy, *};
+    use super::{super::replicas::tests::replica, *};
 
     #[test]
     fn a_group_that_has_given_all_its_slots_counts_until_another_has_taken_them() {
@@ -209,10 +209,10 @@ mod tests {
                 start_number: 1,
                 groups: groups.into(),
             };
-            let parts = [1, 2].map(|group| (Part::Group(topology::GroupId(group)), vec![copy(1, 1, 1)]));
+            let parts = [1, 2].map(|group| (Part::Group(topology::GroupId(group)), vec![replica(1, 1, 1)]));
             let found =
-                Found { nodes: [(copy(1, 1, 1).dir, node)].into(), parts: parts.into(), ..Found::default() };
-            assert_eq!(Vec::from_iter(best_copies(&found).iter().map(|(_, copy)| copy.group)), [holder]);
+                Found { nodes: [(replica(1, 1, 1).dir, node)].into(), parts: parts.into(), ..Found::default() };
+            assert_eq!(Vec::from_iter(best_replicas(&found).iter().map(|(_, replica)| replica.group)), [holder]);
         }
     }
 }

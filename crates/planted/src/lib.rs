@@ -44,9 +44,9 @@ pub enum Bug {
     FollowerNotDeferred,
     /// Makes a new leader forget the stored returns.
     ReturnOnlyInMemory,
-    /// Reports the booking of a share without logging it.
+    /// Reports the booking of a leg without logging it.
     BookingOnlyInMemory,
-    /// Executes the commands of a share although another group has cut their run before them.
+    /// Executes the commands of a leg although another group has cut their run before them.
     CutOnlyInOwnGroup,
     /// Accepts the steps of a proxy whose import another has taken over.
     ReplacedImporter,

@@ -55,7 +55,7 @@ pub enum Answer {
 /// The result of an inquiry in some slots.
 #[derive(Debug, Clone)]
 pub struct PartialResult {
-    /// The id of the index. Shares of different indexes cannot be merged.
+    /// The id of the index. Answers of different indexes cannot be merged.
     pub index: u32,
     pub prefixes: Vec<Bytes>,
     result: Outcome,

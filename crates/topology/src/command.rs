@@ -195,7 +195,7 @@ pub enum Command {
     /// Makes each named proxy the master of the slots of the groups in its role. Other proxies keep their
     /// slots.
     SetFronts {
-        roles: BTreeMap<ProxyId, Role>,
+        roles: BTreeMap<ProxyId, Fronting>,
     },
     /// Changes the ACL users. Refused unless it is based on the current revision, so it never applies twice.
     ChangeUsers(UsersChange),
@@ -309,9 +309,9 @@ pub enum Command {
     },
 }
 
-/// The role that [`Command::SetFronts`] gives to one proxy.
+/// The groups or the master that [`Command::SetFronts`] gives to one proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Role {
+pub struct Fronting {
     /// The groups whose slots the proxy is the master of, ascending. Empty for a replica or a master without
     /// slots.
     #[serde(default)]

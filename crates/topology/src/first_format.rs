@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, Role, Slot, SlotSet, Version};
+use crate::{ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, Fronting, Slot, SlotSet, Version};
 
 /// The slots that a group no longer serves but may still hold keys of (format 0 only).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -100,7 +100,7 @@ impl ClusterState {
         SlotSet::union_of(groups.iter().map(|group| &group.slots).chain([&moving]))
     }
 
-    pub(crate) fn first_set_fronts(&mut self, roles: &BTreeMap<ProxyId, Role>) -> Result<(), Refused> {
+    pub(crate) fn first_set_fronts(&mut self, roles: &BTreeMap<ProxyId, Fronting>) -> Result<(), Refused> {
         for (id, role) in roles {
             if let Some(&unknown) = role.fronts.iter().find(|g| !self.groups.contains_key(g)) {
                 return Err(Refused::UnknownGroup(unknown));

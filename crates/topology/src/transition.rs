@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Change, ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Refused, Replica,
-    ReplicaId, ReplyText, Role, SLOT_COUNT, SlotSet, StoreId,
+    ReplicaId, ReplyText, Fronting, SLOT_COUNT, SlotSet, StoreId,
 };
 
 /// The maximum number of groups: one for each slot.
@@ -428,7 +428,7 @@ impl ClusterState {
     }
 
     /// Makes each named proxy the master of the slots of the groups in its role.
-    fn set_fronts(&mut self, roles: &BTreeMap<ProxyId, Role>) -> Done {
+    fn set_fronts(&mut self, roles: &BTreeMap<ProxyId, Fronting>) -> Done {
         if self.is_first_format() {
             return self.first_set_fronts(roles);
         }

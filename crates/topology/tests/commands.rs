@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use topology::{
-    Change, ClusterState, Command, FORMAT, GroupId, ProxyId, Refused, ReplicaId, Role, Slot, SlotMark,
+    Change, ClusterState, Command, FORMAT, GroupId, ProxyId, Refused, ReplicaId, Fronting, Slot, SlotMark,
     SlotSet, Start, StoreId, UsersChange, Version, check,
 };
 
@@ -17,9 +17,9 @@ fn proxies() -> impl Strategy<Value = ProxyId> {
     (0u16..4).prop_map(proxy)
 }
 
-fn role() -> impl Strategy<Value = Role> {
+fn role() -> impl Strategy<Value = Fronting> {
     let fronts = prop::collection::vec((1u64..20).prop_map(GroupId), 0..3);
-    (fronts, prop::option::of(proxies())).prop_map(|(fronts, master)| Role { fronts, master })
+    (fronts, prop::option::of(proxies())).prop_map(|(fronts, master)| Fronting { fronts, master })
 }
 
 fn slots() -> impl Strategy<Value = SlotSet> {
@@ -140,7 +140,7 @@ proptest! {
                     // While meta shares the slots, a master to which SetFronts assigns none gets a share like any other.
                     // A repetition takes that share away by hand, and only then has nothing left to change.
                     if let Command::SetFronts { roles } = cmd && state.format > 0 && !state.slots_by_hand {
-                        let got_share = |(id, role): (&ProxyId, &Role)| {
+                        let got_share = |(id, role): (&ProxyId, &Fronting)| {
                             let assigned = SlotSet::union_of(role.fronts.iter().map(|group| &state.groups[group].slots));
                             (&state.proxies[id].slots, &state.proxies[id].master_id) != (&assigned, &role.master)
                         };
@@ -318,7 +318,7 @@ fn the_slots_of_groups_can_be_given_to_a_proxy() {
     state.apply(&Command::Bootstrap { groups: 2 }).unwrap();
     (0..2).for_each(|n| drop(state.apply(&register(n)).unwrap()));
     let groups: Vec<GroupId> = state.groups.keys().copied().collect();
-    let role = |n: u16, fronts: Vec<GroupId>| (proxy(n), Role { fronts, master: None });
+    let role = |n: u16, fronts: Vec<GroupId>| (proxy(n), Fronting { fronts, master: None });
     let roles = BTreeMap::from([role(0, vec![]), role(1, groups)]);
     state.apply(&Command::SetFronts { roles }).unwrap();
     assert_eq!(state.announced_slots(&proxy(1)), SlotSet::all());

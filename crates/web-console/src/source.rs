@@ -105,7 +105,7 @@ impl Source {
 
     /// Searches the audit trails of the meta nodes, for one request at a time.
     pub async fn search_trail(&self, query: &audit::Query) -> audit::Found {
-        let _turn = self.searching.lock().await;
+        let _lock = self.searching.lock().await;
         let members = self.observe().await.map(|it| it.overview.members.members.clone()).unwrap_or_default();
         let members = Vec::from_iter(members.into_iter().map(|member| member.address));
         audit::search(self.admin.client(), &members, query).await

@@ -2,20 +2,20 @@
 //!
 //! ```text
 //!             added by the leader, founds the cluster, or finds its directory
-//!   standby ────────────────────────────────────────────────────────────────► meta node (seat)
+//!     spare ────────────────────────────────────────────────────────────────► meta node (seat)
 //!      ▲                                                                           │
 //!      └──────── the leader no longer lists it: its files are moved aside ◄────────┘
 //! ```
 //!
 //! Invariants:
-//! - a server gets a new id each time it stands by, so no vote is cast twice;
+//! - a server gets a new id each time it is a spare, so no vote is cast twice;
 //! - a meta directory is created only for a leader that has asked for the node, or for a new cluster;
 //! - a log is moved aside only on the word of a leader.
 //!
 //! The leader's side is [`seats`](crate::seats).
 
 mod referral;
-mod standby;
+mod spare;
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ pub fn run(options: &Options, server: &Server, env: &Env, stop: &CancellationTok
     loop {
         let entry = match has_directory(options) && damage.is_none() {
             true => Ok(Some(Entry::Resume)),
-            false => block_on(standby::run(options, server, env.clone(), damage.take(), stop))?,
+            false => block_on(spare::run(options, server, env.clone(), damage.take(), stop))?,
         };
         let entry = match entry {
             Ok(Some(entry)) => entry,

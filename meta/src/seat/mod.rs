@@ -23,7 +23,7 @@ use crate::{
     seats::VOTERS,
 };
 
-/// The time after which a new node that has received no log goes back to standing by.
+/// The time after which a new node that has received no log becomes a spare again.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The facts about a `miraft server` that its meta role needs.

@@ -53,9 +53,9 @@ fn is_script(spec: &Spec) -> bool {
     matches!(spec.kind, Kind::Group { command: GroupCommand::Script(_), .. })
 }
 
-/// Returns true if a subscription is for keyspace notifications, or gets some. One that will get them once they are turned on
-/// is recorded, so that it can be closed then.
-fn depends_on_events(ctx: &ClientContext, spec: &Spec, names: &[&[u8]]) -> bool {
+/// Records a subscription that will get keyspace notifications once they are turned on, so that it can be closed then. Returns
+/// true if it is for such notifications, or gets some already.
+fn note_subscription(ctx: &ClientContext, spec: &Spec, names: &[&[u8]]) -> bool {
     if names.iter().any(|name| is_about_events(name)) {
         return true;
     }
@@ -77,7 +77,7 @@ fn dependence(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<Depend
     let is_divided = session.keyspace == Keyspace::Announced;
     let depends = match spec.id {
         Id::Subscribe | Id::Psubscribe => {
-            return depends_on_events(ctx, spec, args).then_some(Dependence::Events);
+            return note_subscription(ctx, spec, args).then_some(Dependence::Events);
         }
         Id::Sync | Id::Psync => {
             let is_export = session.sync.rdb_only || spec.id == Id::Sync && !session.sync.reads_end_mark;

@@ -33,7 +33,7 @@ use crate::{
 /// The bytes of answers and the units of work beyond which another thread merges them, so that the worker's other clients do not wait.
 const BYTES_HERE_MAX: usize = 1 << 20;
 const WORK_HERE_MAX: usize = 50_000;
-/// The turns of the merges on other threads. Each may take as much memory as all cursors.
+/// The permits of the merges on other threads. Each may take as much memory as all cursors.
 static MERGERS: Semaphore = Semaphore::const_new(4);
 
 /// The client that sends a command on indexes.
@@ -132,8 +132,8 @@ impl SearchClient {
         {
             None | Some(Err(Error::Timeout)) => {
                 let deadline = searcher.deadline(limit);
-                let turn = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
-                let merge = move || (finish(partials, &|_| Instant::now() >= deadline), turn).0;
+                let permit = timeout_at(deadline, MERGERS.acquire()).await.map_err(|_| Error::Timeout)?;
+                let merge = move || (finish(partials, &|_| Instant::now() >= deadline), permit).0;
                 spawn_blocking(merge).await.unwrap_or(Err(Error::Timeout))
             }
             Some(finished) => finished,

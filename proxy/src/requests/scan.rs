@@ -181,9 +181,9 @@ mod tests {
 
     /// A fake backend in which groups 1 and 2 alternate every 1000 slots, and slots from 16000 on are
     /// unserved.
-    struct Turns;
+    struct Alternating;
 
-    impl Submit for Turns {
+    impl Submit for Alternating {
         fn submit(&self, _: Outgoing<'_>, _: Sink) {}
 
         fn group_of(&self, slot: Slot) -> Option<GroupId> {
@@ -203,17 +203,17 @@ mod tests {
             let group = GroupId(u64::from(first / 1000 % 2) + 1);
             SlotRange { group, first: Slot::new(first).unwrap(), end }
         };
-        assert_eq!(locate(0, &Turns, &all), Some((0, range(0, 1000))));
+        assert_eq!(locate(0, &Alternating, &all), Some((0, range(0, 1000))));
         let cursor = 1500u64 << 39 | 77;
-        assert_eq!(locate(cursor, &Turns, &all), Some((cursor, range(1500, 2000))));
-        assert_eq!(locate(16000 << 39, &Turns, &all), None);
-        assert_eq!(locate(u64::MAX, &Turns, &all), None);
+        assert_eq!(locate(cursor, &Alternating, &all), Some((cursor, range(1500, 2000))));
+        assert_eq!(locate(16000 << 39, &Alternating, &all), None);
+        assert_eq!(locate(u64::MAX, &Alternating, &all), None);
         assert!(cursor_of(range(16383, 16384)) < 1 << f64::MANTISSA_DIGITS, "a double holds it");
         let some = Scope::of(Arc::new(SlotSet::from_slots((1900..2100).filter_map(Slot::new))));
-        assert_eq!(locate(5, &Turns, &some), Some((1900 << 39, range(1900, 2000))));
+        assert_eq!(locate(5, &Alternating, &some), Some((1900 << 39, range(1900, 2000))));
     }
 
-    /// A fake backend with the slot map of [`Turns`] that returns scripted replies in order and records the
+    /// A fake backend with the slot map of [`Alternating`] that returns scripted replies in order and records the
     /// first slot of each request.
     struct ScriptedBackend {
         answers: RefCell<Vec<&'static str>>,
@@ -233,11 +233,11 @@ mod tests {
         }
 
         fn group_of(&self, slot: Slot) -> Option<GroupId> {
-            Turns.group_of(slot)
+            Alternating.group_of(slot)
         }
 
         fn groups(&self) -> Vec<GroupId> {
-            Turns.groups()
+            Alternating.groups()
         }
     }
 

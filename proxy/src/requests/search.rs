@@ -142,7 +142,7 @@ impl Searcher {
         self.attempted_at.get() + limit
     }
 
-    /// Returns the shares of all slots for the command `id`, and their bytes.
+    /// Returns the answers for all slots for the command `id`, and their bytes.
     pub async fn inquire(
         &self,
         id: Id,

@@ -75,7 +75,7 @@ impl Settings {
         &self,
         store: impl AsyncFnOnce(BTreeMap<String, Option<String>>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let _turn = self.sharing.sending.lock().await;
+        let _lock = self.sharing.sending.lock().await;
         let sent = self.sharing.known.lock().unsent.clone();
         if sent.is_empty() {
             return Ok(());

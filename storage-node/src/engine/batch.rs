@@ -75,8 +75,8 @@ impl WriteBatch<'_> {
         let bytes = raw.size_in_bytes();
         let is_oversized = db.memtables.as_ref().is_some_and(|all| {
             let bytes_max = all.get_buffer_size().saturating_mul(if bytes >= LONG_BYTES { 1 } else { 2 });
-            let of_others = all.get_usage().saturating_sub(db.memtable_bytes() as usize);
-            bytes.max(of_others) > bytes_max
+            let excess = all.get_usage().saturating_sub(bytes_max);
+            bytes > bytes_max || excess > 0 && excess > db.memtable_bytes() as usize
         });
         let mut options = WriteOptions::default();
         options.disable_wal(true);

@@ -274,7 +274,7 @@ impl StateMachine {
     async fn flush_if_due(&self) -> io::Result<()> {
         loop {
             let (due, backlogged) = {
-                let share = self.shared.node.delta_portion.bytes();
+                let share = self.shared.node.delta_share.bytes();
                 let state = self.shared.state.lock();
                 (state.wants_flush(share), state.is_backlogged(share))
             };

@@ -140,7 +140,7 @@ fn a_booking_that_is_not_logged_is_caught() {
 }
 
 #[test]
-fn bundles_outlast_a_crash_between_their_shares() {
+fn bundles_outlast_a_crash_between_their_legs() {
     let arguments = ["--menu", "mid-bundle", "--bundles", "1", "--calm", "0"];
     let verdicts = run(&suite(by_tier(1, 12), &arguments));
     assert!(

@@ -39,14 +39,14 @@ async fn plain_client_through_every_proxy() {
 #[tokio::test]
 async fn cluster_client_from_any_seed() {
     let cluster = TestCluster::start_with(all_masters).await;
-    for (turn, seed) in cluster.cluster_addresses().into_iter().enumerate() {
+    for (round, seed) in cluster.cluster_addresses().into_iter().enumerate() {
         let builder = redis::cluster::ClusterClientBuilder::new(vec![format!("redis://{seed}")]);
         let client = builder.response_timeout(TIMEOUT).connection_timeout(TIMEOUT).build().unwrap();
         let mut connection = client.get_async_connection().await.unwrap();
         for number in 0..50 {
-            let () = connection.set(format!("rs-cluster:{turn}:{number}"), number).await.unwrap();
+            let () = connection.set(format!("rs-cluster:{round}:{number}"), number).await.unwrap();
         }
-        let keys: Vec<String> = (0..50).map(|number| format!("rs-cluster:{turn}:{number}")).collect();
+        let keys: Vec<String> = (0..50).map(|number| format!("rs-cluster:{round}:{number}")).collect();
         let values: Vec<i64> = connection.mget(&keys).await.unwrap();
         assert_eq!(values, (0..50).collect::<Vec<i64>>());
         let removed: i64 = connection.del(&keys).await.unwrap();

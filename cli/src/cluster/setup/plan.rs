@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::{names, roles};
+use admin::{names, announcements};
 use topology::{Announced, Change, ClusterState, Command, Proxy, ProxyId, SlotSet};
 
 use super::share::{Load, share_out};
@@ -63,28 +63,28 @@ impl Problem {
 
 /// Returns the commands that complete the cluster's setup, in the order in which to apply them.
 pub(crate) fn plan(state: &ClusterState, desired: Desired) -> Result<Vec<Command>, Problem> {
-    let roles = roles::all(state);
-    let proxies = by_rank(state, &roles);
+    let announcements = announcements::all(state);
+    let proxies = by_rank(state, &announcements);
     let Some(&(first, _)) = proxies.first() else { return Err(Problem::NoProxy) };
-    owners_live(state, &roles)?;
+    owners_live(state, &announcements)?;
     let mut commands: Vec<Command> = meet(&proxies, first).into_iter().collect();
-    let free = SlotSet::all().difference(&roles::assigned(state));
+    let free = SlotSet::all().difference(&announcements::assigned(state));
     let may_own: Vec<&ProxyId> =
-        proxies.iter().map(|(id, _)| *id).filter(|id| roles[*id].master.is_none()).collect();
-    let owners = may_own.iter().filter(|id| !roles[**id].slots.is_empty()).count();
+        proxies.iter().map(|(id, _)| *id).filter(|id| announcements[*id].master.is_none()).collect();
+    let owners = may_own.iter().filter(|id| !announcements[**id].slots.is_empty()).count();
     if is_automatic(state) {
         // In automatic mode meta assigns the slots itself, but not those that a CLUSTER command has
         // unassigned.
         if state.slots_by_hand {
             let masters = if owners == 0 { &may_own[..] } else { &may_own[..owners] };
-            commands.extend(assign(state, &roles, masters, &free)?);
+            commands.extend(assign(state, &announcements, masters, &free)?);
         }
         return Ok(commands);
     }
     let masters = count_masters(proxies.len(), may_own.len(), owners, free.is_empty(), desired)?;
     let masters = &may_own[..masters];
-    commands.extend(assign(state, &roles, masters, &free)?);
-    commands.extend(replicate(state, &roles, &proxies, masters, desired.replicas));
+    commands.extend(assign(state, &announcements, masters, &free)?);
+    commands.extend(replicate(state, &announcements, &proxies, masters, desired.replicas));
     Ok(commands)
 }
 
@@ -94,28 +94,28 @@ fn is_automatic(state: &ClusterState) -> bool {
     state.live_proxies().any(|(_, proxy)| proxy.realm == 0)
 }
 
-type Roles = BTreeMap<ProxyId, Announced>;
+type Announcements = BTreeMap<ProxyId, Announced>;
 type Ranked<'a> = Vec<(&'a ProxyId, &'a Proxy)>;
 
 /// Returns the live proxies in planning order: slot owners first, then other non-replicas, then replicas,
 /// each by address.
-fn by_rank<'a>(state: &'a ClusterState, roles: &Roles) -> Ranked<'a> {
+fn by_rank<'a>(state: &'a ClusterState, announcements: &Announcements) -> Ranked<'a> {
     let mut proxies: Ranked<'_> = state.live_proxies().collect();
     proxies.sort_by_cached_key(|(id, proxy)| {
         let address = (proxy.announce_host.clone(), proxy.announce_port);
-        (roles[*id].slots.is_empty(), roles[*id].master.is_some(), address)
+        (announcements[*id].slots.is_empty(), announcements[*id].master.is_some(), address)
     });
     proxies
 }
 
 /// Fails if a dead proxy still owns slots, which happens when no live proxy knows it and so none took over.
-fn owners_live(state: &ClusterState, roles: &Roles) -> Result<(), Problem> {
-    let mut dead = state.proxies.iter().filter(|(id, proxy)| !proxy.live && !roles[*id].slots.is_empty());
+fn owners_live(state: &ClusterState, announcements: &Announcements) -> Result<(), Problem> {
+    let mut dead = state.proxies.iter().filter(|(id, proxy)| !proxy.live && !announcements[*id].slots.is_empty());
     match dead.next() {
         None => Ok(()),
         Some((id, proxy)) => Err(Problem::OwnerDead {
             address: names::address(proxy),
-            slots: names::slots(&roles[id].slots),
+            slots: names::slots(&announcements[id].slots),
             id: names::shown(id, proxy).to_string(),
         }),
     }
@@ -157,7 +157,7 @@ fn meet(proxies: &Ranked<'_>, first: &ProxyId) -> Option<Command> {
 /// Distributes the `free` slots among `masters`, and returns one command for each master that gets any.
 fn assign(
     state: &ClusterState,
-    roles: &Roles,
+    announcements: &Announcements,
     masters: &[&ProxyId],
     free: &SlotSet,
 ) -> Result<Vec<Command>, Problem> {
@@ -167,7 +167,7 @@ fn assign(
     if state.present_stores().next().is_none() {
         return Err(Problem::NoStorage);
     }
-    let load = |id: &&ProxyId| Load { had: roles[*id].slots.clone(), gets: SlotSet::default() };
+    let load = |id: &&ProxyId| Load { had: announcements[*id].slots.clone(), gets: SlotSet::default() };
     let mut loads: Vec<Load> = masters.iter().map(load).collect();
     share_out(free, &mut loads);
     let with_slots = masters.iter().zip(loads).filter(|(_, load)| !load.gets.is_empty());
@@ -188,7 +188,7 @@ fn add_slots(state: &ClusterState, id: &ProxyId, slots: SlotSet) -> Command {
 /// than `wanted` take one from a master with more.
 fn replicate(
     state: &ClusterState,
-    roles: &Roles,
+    announcements: &Announcements,
     proxies: &Ranked<'_>,
     masters: &[&ProxyId],
     wanted: usize,
@@ -197,7 +197,7 @@ fn replicate(
     let mut moves: BTreeMap<&ProxyId, &ProxyId> = BTreeMap::new();
     let mut idle = Vec::new();
     for &(id, _) in proxies.iter().filter(|(id, _)| !masters.contains(id)) {
-        match roles[id].master.as_ref().and_then(|master| followers.get_mut(master)) {
+        match announcements[id].master.as_ref().and_then(|master| followers.get_mut(master)) {
             Some(followers) => followers.push(id),
             None => idle.push(id),
         }

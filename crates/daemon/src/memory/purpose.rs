@@ -9,7 +9,7 @@ pub enum Purpose {
     Batches,
     /// The log entries that leaders are filling or have proposed.
     Entries,
-    /// The runs that wait for keys, and the booked shares of bundles.
+    /// The runs that wait for keys, and the booked legs of bundles.
     WaitQueues,
     Blocked,
     /// The replies that wait for their streams to proxies.

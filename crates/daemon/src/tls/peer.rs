@@ -8,7 +8,7 @@ use x509_cert::{
     ext::pkix::{SubjectAltName, name::GeneralName},
 };
 
-/// The part that the holder of a certificate plays in a cluster.
+/// The role of a node, or that of an operator's tool. A certificate names the roles that its holder may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Proxy,

@@ -8,7 +8,7 @@ use crate::{
     finding::{CheckResult, Fault, Unknown},
 };
 
-const IN_TURN: &str = "and restart the servers one at a time";
+const RESTART: &str = "and restart the servers one at a time";
 
 /// Returns a warning that begins with `what` and names the processes whose options `lack` something, if there are any.
 fn processes(
@@ -47,7 +47,7 @@ pub(super) fn password(seen: &Collected) -> CheckResult {
         return found(
             Some(Fault::warning("the user `default` needs no password")),
             "whoever can connect can read and change all keys",
-            format!("set `requirepass` in [proxy], {IN_TURN}"),
+            format!("set `requirepass` in [proxy], {RESTART}"),
         );
     }
     let open = state.users.by_name.iter().filter(|(_, user)| is_open(user));
@@ -93,7 +93,7 @@ pub(super) fn sentinel(seen: &Collected) -> CheckResult {
     found(
         processes(seen, "there is no Sentinel listener at", lack)?,
         "some Sentinel clients cannot find another server when theirs fails",
-        format!("set `sentinel_listen = \"0.0.0.0:26379\"` in [proxy], {IN_TURN}"),
+        format!("set `sentinel_listen = \"0.0.0.0:26379\"` in [proxy], {RESTART}"),
     )
 }
 
@@ -118,7 +118,7 @@ pub(super) fn metrics(seen: &Collected) -> CheckResult {
         processes(seen, "there are no metrics and health checks of", lack)?,
         "nobody learns of a failure until the next one stops the cluster",
         format!(
-            "set `http_listen = \"0.0.0.0:8080\"`, {IN_TURN}; then load the alerts (docs/operating/monitoring.md)"
+            "set `http_listen = \"0.0.0.0:8080\"`, {RESTART}; then load the alerts (docs/operating/monitoring.md)"
         ),
     )
 }
@@ -129,7 +129,7 @@ pub(super) fn zones(seen: &Collected) -> CheckResult {
     found(
         processes(seen, "there is no zone for", lack)?,
         "a cluster that grows may put two replicas of a group into one rack or zone",
-        format!("set `zone` in [storage], {IN_TURN}"),
+        format!("set `zone` in [storage], {RESTART}"),
     )
 }
 
@@ -138,7 +138,7 @@ pub(super) fn durability(seen: &Collected) -> CheckResult {
     found(
         processes(seen, "writes do not wait for the disk of", lack)?,
         "a power cut can lose acknowledged writes",
-        format!("remove the option `durability`, {IN_TURN}"),
+        format!("remove the option `durability`, {RESTART}"),
     )
 }
 
@@ -146,7 +146,7 @@ pub(super) fn backups(seen: &Collected) -> CheckResult {
     const SCHEDULE: &str = "miraft backup policy --copy-every 1d --keep 30d";
     let backups = &seen.state()?.backups;
     let next = match (backups.archive.is_empty(), backups.policy) {
-        (true, _) => format!("set `archive` in [storage], {IN_TURN}; then: {SCHEDULE}"),
+        (true, _) => format!("set `archive` in [storage], {RESTART}; then: {SCHEDULE}"),
         (false, None) => SCHEDULE.to_owned(),
         (false, Some(_)) if backups.completed_ms == 0 => "miraft backup now".to_owned(),
         (false, Some(_)) => return Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Follows the masters of an origin as their replica: loads their files, and then applies their commands in steps.
+//! Follows the masters of an origin as their Redis replica: loads their files, and then applies their commands in steps.
 //!
 //! A step stores its position together with its effects, and never ends inside a transaction of the origin.
 
@@ -30,7 +30,7 @@ use super::{
     machine::{EarlierCopy, Loss, Note, Source, rules},
     messages, migration,
     origin::{Layout, Master},
-    replica::Replica,
+    master_link::MasterLink,
     saved::{self, SavedFiles},
     spool::Spool,
     steps::Steps,
@@ -61,11 +61,11 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
     let resumes = !*must_copy && status.is_copied() && status.notes.slots == layout.slots();
     let source_of = |master: &Master| status.notes.sources.get(&master.name()).filter(|_| resumes);
     let connect =
-        async |master| Replica::connect(work, master, source_of(master).map(|it| &it.position)).await;
-    let (replicas, streams): (Vec<_>, Vec<_>) =
+        async |master| MasterLink::connect(work, master, source_of(master).map(|it| &it.position)).await;
+    let (links, streams): (Vec<_>, Vec<_>) =
         try_join_all(layout.masters.iter().map(connect)).await?.into_iter().unzip();
-    let files = replicas.iter().filter(|replica| replica.file.is_some()).count();
-    let seen = Vec::from_iter(replicas.iter().map(|replica| replica.server.borrow().clone()));
+    let files = links.iter().filter(|link| link.file.is_some()).count();
+    let seen = Vec::from_iter(links.iter().map(|link| link.server.borrow().clone()));
     // The definitions are read after the files were begun, so the commands that follow lead to the origin's.
     let listed =
         indexes::at_origin(&work.origin.plan, &mut work.origin.connect(&layout.masters[0].address).await?)
@@ -76,7 +76,7 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
         migration::check_settled(&work.origin, &layout).await?;
         let status = work.status().await?;
         let permit = rules::copy(&status, &seen, false)?;
-        if files < replicas.len() {
+        if files < links.len() {
             return Err(Halt::CopyAgain("one master of the origin cannot continue"));
         }
         unused_permit = work.begin(permit, &status, &layout, &seen, false).await?;
@@ -84,7 +84,7 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
     }
     work.progress.set_masters(&layout);
     work.progress.go_on();
-    let has_files = || replicas.iter().all(|replica| replica.file.as_ref().is_some_and(Spool::is_closed));
+    let has_files = || links.iter().all(|link| link.file.as_ref().is_some_and(Spool::is_closed));
     let loaded = Notify::new();
     let replaces_copy = unused_permit.is_some();
     // The earlier full copy may have been given up because the files exceed the spool.
@@ -94,14 +94,14 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
         Halt::Stop(Loss::EarlyDeletion { cause, keys: status.keys }.into())
     };
     let mut parts = Vec::new();
-    for spool in replicas.iter().filter_map(|replica| replica.file.as_ref()).filter(|_| replaces_copy) {
+    for spool in links.iter().filter_map(|link| link.file.as_ref()).filter(|_| replaces_copy) {
         let part = saved::create(&work.room.dir, work.first_attempt, work.attempt).map_err(unsaved)?;
         spool.fill(part.as_file().try_clone().map_err(unsaved)?);
         parts.push(part);
     }
     let receive = async {
         let received = try_join_all(
-            replicas.iter().zip(streams).map(|(replica, stream)| replica.receive(work, stream, is_paced)),
+            links.iter().zip(streams).map(|(link, stream)| link.receive(work, stream, is_paced)),
         );
         match tokio::try_join!(received, watch(work, &layout)) {
             Err(moved @ Halt::CopyAgain(_)) if !replaces_copy => Err(moved),
@@ -126,9 +126,9 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
             work.delete_copy(permit, &advice, &layout, &seen).await?;
         }
         let libraries = RefCell::new(BTreeSet::<String>::new());
-        let sources = try_join_all(replicas.iter().map(async |replica| match &replica.file {
-            Some(file) => load(work, replica, file, &libraries, listed.is_some()).await,
-            None => Ok(source_of(&replica.master).cloned().unwrap_or_default()),
+        let sources = try_join_all(links.iter().map(async |link| match &link.file {
+            Some(file) => load(work, link, file, &libraries, listed.is_some()).await,
+            None => Ok(source_of(&link.master).cloned().unwrap_or_default()),
         }));
         let sources = sources.await?;
         work.mirror_indexes(listed.as_ref()).await?;
@@ -140,10 +140,10 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
             work.recognize_libraries(&status).await?;
         }
         try_join_all(
-            replicas
+            links
                 .iter()
                 .zip(sources)
-                .map(|(replica, source)| follow(work, replica, source, layout.is_cluster)),
+                .map(|(link, source)| follow(work, link, source, layout.is_cluster)),
         )
         .await
     };
@@ -254,12 +254,12 @@ enum Next {
 /// Loads the file of a master, and records the position of its commands. Adds the names of its `libraries`.
 pub(super) async fn load(
     work: &Work,
-    replica: &Replica,
+    link: &MasterLink,
     spool: &Spool,
     libraries: &RefCell<BTreeSet<String>>,
     knows_indexes: bool,
 ) -> Result<Source, Halt> {
-    let name = replica.master.name();
+    let name = link.master.name();
     let mut input = Input { spool, buffer: Vec::new(), read: 0 };
     let header: Decode<(), Reader> =
         |(), bytes| bytes.first_chunk().map(|header| Ok((Reader::new(header)?, HEADER_BYTES))).transpose();
@@ -271,7 +271,7 @@ pub(super) async fn load(
         |(reader, pieces), bytes| Ok(pieces.next(reader, bytes)?);
     let ((), mut reader) = input.next((), header).await?;
     // A master may still have keys of slots that it has given away, or has failed to take.
-    let is_served = |key: &[u8]| replica.master.slots.contains(slot_of(key));
+    let is_served = |key: &[u8]| link.master.slots.contains(slot_of(key));
     let mut loader = Loader::new(work, &name);
     loop {
         let (advanced, next) = input.next(reader, next_item).await?;
@@ -280,7 +280,7 @@ pub(super) async fn load(
             Next::Item(Item::End) => break,
             Next::Item(Item::Metadata) => continue,
             Next::Item(Item::Indexes(record)) => {
-                replica.indexes.set(Some(record));
+                link.indexes.set(Some(record));
                 continue;
             }
             Next::Item(Item::Unsupported { kind, .. }) if kind == INDEXES && knows_indexes => continue,
@@ -311,16 +311,16 @@ pub(super) async fn load(
     }
     loader.flush().await?;
     // A Redis replica passes on the commands of its own master, which do not begin with SELECT.
-    let source = replica.source(replica.start, reader.info().stream_db, Some(replica.start));
+    let source = link.source(link.start, reader.info().stream_db, Some(link.start));
     let mut steps = Steps::for_keys(work, "stream", &name);
-    steps.send(Batch::default(), replica.start, Some(source.clone())).await?;
+    steps.send(Batch::default(), link.start, Some(source.clone())).await?;
     steps.drain().await.map(|()| source)
 }
 
 /// The commands of one master that are not in a step yet.
 struct Follower<'a> {
     work: &'a Work,
-    replica: &'a Replica,
+    link: &'a MasterLink,
     is_cluster: bool,
     db: u64,
     /// The complete commands, with the offset and the database after them.
@@ -335,19 +335,19 @@ struct Follower<'a> {
 /// Applies the commands of a master until their spool is closed.
 pub(super) async fn follow(
     work: &Work,
-    replica: &Replica,
+    link: &MasterLink,
     source: Source,
     is_cluster: bool,
 ) -> Result<(), Halt> {
     let db = if work.planted.has(Bug::PositionWithoutDatabase) { 0 } else { source.db };
-    let name = replica.master.name();
-    let mut input = Input { spool: &replica.commands, buffer: Vec::new(), read: 0 };
-    let mut offset = replica.start;
+    let name = link.master.name();
+    let mut input = Input { spool: &link.commands, buffer: Vec::new(), read: 0 };
+    let mut offset = link.start;
     let mut decoder = Decoder::new(usize::MAX, true);
     let mut steps = Steps::for_commands(work, &name, offset);
     let mut follower = Follower {
         work,
-        replica,
+        link,
         is_cluster,
         db,
         batch: Batch::default(),
@@ -361,11 +361,11 @@ pub(super) async fn follow(
         })?;
         if let Decoded::Request { consumed } = decoded {
             offset += consumed as u64;
-            if offset > replica.limit.get() {
+            if offset > link.limit.get() {
                 follower.send(&mut steps).await?;
                 steps.drain().await?;
                 follower.count(&steps);
-                while offset > replica.limit.get() {
+                while offset > link.limit.get() {
                     sleep(LIMIT_POLL).await;
                 }
             }
@@ -403,7 +403,7 @@ pub(super) async fn follow(
 impl Follower<'_> {
     /// Makes the committed steps known to the other parts of the job.
     fn count(&self, steps: &Steps<'_>) {
-        let before = self.replica.committed.replace(steps.committed).max(self.replica.start);
+        let before = self.link.committed.replace(steps.committed).max(self.link.start);
         self.work.progress.applied.update(|bytes| bytes + steps.committed - before);
     }
 
@@ -413,7 +413,7 @@ impl Follower<'_> {
         if offset <= steps.position() {
             return Ok(());
         }
-        let source = Some(self.replica.source(offset, db, self.written));
+        let source = Some(self.link.source(offset, db, self.written));
         if self.work.planted.has(Bug::LatePosition) {
             steps.send(std::mem::take(&mut self.batch), steps.position(), source.clone()).await?;
         }
@@ -456,7 +456,7 @@ impl Follower<'_> {
             }
             _ if let Some(spec) = spec.filter(|spec| matches!(spec.handler(), Some(Handler::Write(_)))) => {
                 let keys = || spec.key_positions(args).map(|at| args[at]);
-                if self.is_cluster && keys().any(|key| !self.replica.master.slots.contains(slot_of(key))) {
+                if self.is_cluster && keys().any(|key| !self.link.master.slots.contains(slot_of(key))) {
                     return Err(Halt::CopyAgain(SLOTS_MOVED));
                 }
                 match skipping(plan, spec, args) {

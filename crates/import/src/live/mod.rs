@@ -34,7 +34,7 @@ mod migration;
 mod notifications;
 mod origin;
 mod page;
-mod replica;
+mod master_link;
 mod revert;
 mod role;
 mod saved;

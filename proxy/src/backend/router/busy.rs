@@ -22,7 +22,7 @@ impl<S: Recipient> BatchRouter<S> {
         }
         for at in self.queues_to(GroupId(script.group)) {
             let queue = &mut self.queues[at];
-            if queue.share.is_some() {
+            if queue.leg.is_some() {
                 continue;
             }
             let mut waiting = queue.clients_before(queue.unanswered.len());

@@ -67,8 +67,8 @@ impl<S: Recipient> BatchRouter<S> {
             return;
         }
         pool.idle.push(at);
-        if self.queues[at].share.take().is_some() {
-            self.shares.remove(at);
+        if self.queues[at].leg.take().is_some() {
+            self.legs.remove(at);
         }
         self.has_released = true;
         match self.by_group.get(&group).map(|&own| self.queues.get_disjoint_mut([at, own])) {

@@ -24,7 +24,7 @@ mod placement;
 mod queue;
 mod replies;
 mod runs;
-mod shares;
+mod legs;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +45,7 @@ use self::{
     carriers::Carriers,
     placement::Held,
     queue::{MessageBuilder, Queue, queue_of},
-    shares::Shares,
+    legs::Legs,
 };
 pub use self::{
     limits::Limits,
@@ -156,7 +156,7 @@ pub struct BatchRouter<S> {
     /// The clients whose earlier commands are in the queue of a route that has lost slots since.
     held: BTreeMap<ClientId, Held<S>>,
     carriers: Carriers,
-    shares: Shares,
+    legs: Legs,
     /// The promise across groups, if commands must be sent in runs.
     across_groups: Option<AcrossGroups>,
     /// The commands from before there were runs that the sequencer must take over, with their encodings.
@@ -191,7 +191,7 @@ impl<S: Recipient> BatchRouter<S> {
             by_route: Vec::new(),
             held: BTreeMap::new(),
             carriers: Carriers::default(),
-            shares: Shares::default(),
+            legs: Legs::default(),
             across_groups: None,
             unmarked: Vec::new(),
             has_released: false,

@@ -197,10 +197,10 @@ impl<S: Recipient> BatchRouter<S> {
     /// have been executed fail instead.
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
-        let must_turn = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
+        let must_change_group = queue.was_refused() || !self.routes.state.groups.contains_key(&queue.group);
         let deadline_ms = queue.activity.deadline_min_ms();
         let batches = queue.take_all();
-        if must_turn {
+        if must_change_group {
             self.switch_group(at);
         }
         for batch in batches {

@@ -10,7 +10,7 @@
 mod recovery;
 
 use bytes::Bytes;
-use proto::v1::{Batch, Share, SlotRanges};
+use proto::v1::{Batch, Leg, SlotRanges};
 use topology::{GroupId, SlotSet, StoreId, Version};
 
 use self::recovery::DRAIN_MS;
@@ -124,7 +124,7 @@ pub(super) struct Queue<S> {
     /// True if the group's last reply said that it reads from its disk.
     pub uses_disk: bool,
     /// The part in a bundle that the batch of a carrier has.
-    pub share: Option<Box<Share>>,
+    pub leg: Option<Box<Leg>>,
     /// The bytes of write batches in flight from which on no further one is sent, if there is such a limit.
     pub write_bytes_max: Option<usize>,
     session: WriteSession,
@@ -155,7 +155,7 @@ impl<S: Recipient> Queue<S> {
             is_cut_off: false,
             is_busy: false,
             uses_disk: false,
-            share: None,
+            leg: None,
             write_bytes_max: None,
             session: WriteSession::new(session),
             leader: LeaderTracker::new(RETRY_DELAYS),
@@ -338,7 +338,7 @@ impl<S: Recipient> Queue<S> {
         let is_in_doubt = self.unanswered[at].is_in_doubt();
         let is_carrier = self.is_carrier();
         // A client that got UNKNOWN has gone on, so the later deadlines of the others must not let its bundle commit.
-        if self.share.is_some()
+        if self.leg.is_some()
             && self.unanswered[at].commands.entries.iter().any(|entry| entry.sink.is_none())
         {
             self.unanswered[at].request_withdrawal();
@@ -373,7 +373,7 @@ impl<S: Recipient> Queue<S> {
         let deadline_ms = batch.commands.deadline_min_ms.max(self.activity.deadline_min_ms());
         let wait_ms = deadline_ms.saturating_sub(message.now_ms + margin_ms).max(1);
         let takes_busy =
-            !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.share.is_none();
+            !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.leg.is_none();
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,
@@ -391,7 +391,7 @@ impl<S: Recipient> Queue<S> {
             takes_early_replies: true,
             are_independent,
             busy_after_ms: if takes_busy { message.busy_after_ms } else { 0 },
-            share: self.share.clone(),
+            leg: self.leg.clone(),
             queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
             ..Batch::default()

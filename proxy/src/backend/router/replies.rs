@@ -27,12 +27,12 @@ impl<S: Recipient> BatchRouter<S> {
         if reply.is_held_up {
             self.held_up_until_ms = now_ms + HELD_UP_MS;
         }
-        if queue.share.is_some() {
+        if queue.leg.is_some() {
             if reply.refusal == i32::from(Refusal::None) {
-                self.share_ended(now_ms, at, reply.replies.is_empty());
+                self.leg_ended(now_ms, at, reply.replies.is_empty());
             } else if reply.refusal() == Refusal::DiskFull && !queue.unanswered[position].is_in_doubt() {
-                // The share's reads and deletions may still succeed on their own.
-                self.share_ended(now_ms, at, true);
+                // The leg's reads and deletions may still succeed on their own.
+                self.leg_ended(now_ms, at, true);
             }
         }
         let queue = &mut self.queues[at];

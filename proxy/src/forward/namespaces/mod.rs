@@ -168,7 +168,8 @@ fn delete(ctx: &ClientContext, rules: &Namespaces, names: &[&[u8]], call: Call) 
             continue;
         }
         keys.splice(.., shards().map(|slot| shard_key(slot, name)));
-        let sink = Sink { client: sink.client, token: 0, execution_ns: 0, to: Rc::new(AnyShard(sink)) };
+        let client = sink.client;
+        let sink = Sink::new(Rc::new(AnyShard(sink)), 0, client);
         together.add(ctx, &Vec::from_iter(keys.iter().map(Vec::as_slice)), call.spec, FLAG_SHARD, sink);
     }
     together.send(ctx);

@@ -79,7 +79,7 @@ impl Evaluator {
             let withdrawn = seq + 1..=incoming.batch.withdraws_through.min(seq + WITHDRAWN_MAX);
             let is_withdrawal = incoming.batch.commands.is_empty();
             self.session_seqs.set(session, seq);
-            if incoming.batch.share.is_some() {
+            if incoming.batch.leg.is_some() {
                 return self.book(state, incoming);
             }
             self.evaluate(state, incoming);

@@ -205,7 +205,7 @@ impl Evaluator {
         };
         let batch = &incoming.batch;
         if rules.is_booked {
-            self.end_share(batch);
+            self.end_leg(batch);
         }
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(incoming.due);

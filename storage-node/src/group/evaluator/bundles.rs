@@ -1,9 +1,9 @@
-//! Books the shares of bundles, decides as their home, and executes their verdicts (ADR 90).
+//! Books the legs of bundles, decides as their home, and executes their verdicts (ADR 90).
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use datatypes::{database, key};
-use proto::v1::{Batch, ImportPhase, Refusal, Share};
+use proto::v1::{Batch, ImportPhase, Refusal, Leg};
 use tokio::time::Instant;
 use topology::{
     GroupId,
@@ -43,11 +43,11 @@ impl Evaluator {
     /// Returns true if a write batch cannot be admitted, because its session has a booking or may have an unknown one.
     #[inline]
     pub(super) fn meets_booking(&mut self, batch: &Batch) -> bool {
-        batch.share.is_some() && !self.has_joined()
+        batch.leg.is_some() && !self.has_joined()
             || self.pending.loans().lender().bookings.of_session(batch.session).is_some()
     }
 
-    /// Lets a further attempt or the withdrawal of a booked share wait for the share's reply.
+    /// Lets a further attempt or the withdrawal of a booked leg wait for the leg's reply.
     pub(super) fn attach_to_booking(&mut self, mut incoming: Incoming) {
         if !self.has_joined() {
             // The next pass joins, which takes one commit.
@@ -63,19 +63,19 @@ impl Evaluator {
         }
     }
 
-    /// Books an admitted share, or declines it with an empty reply.
+    /// Books an admitted leg, or declines it with an empty reply.
     pub(super) fn book(&mut self, state: &GroupState, mut incoming: Incoming) {
-        let share = incoming.batch.share.as_deref().expect("the batch is a share");
-        let &Share { bundle, home, .. } = share;
+        let leg = incoming.batch.leg.as_deref().expect("the batch is a leg");
+        let &Leg { bundle, home, .. } = leg;
         let knows_home = self.leadership.facts().directory.groups.iter().any(|(group, _)| group.0 == home);
         let is_taken = knows_home
             && !self.pending.loans().has_stuck_booking(GroupId(home), Instant::now())
-            && self.takes_share(bundle, incoming.batch.commands.len());
+            && self.takes_leg(bundle, incoming.batch.commands.len());
         self.pending.loans().set_due(true);
         let Some(selection) = is_taken.then(|| self.select(state, &incoming.batch, GroupId(home))).flatten()
         else {
             if knows_home {
-                self.pending.loans().decline(share);
+                self.pending.loans().decline(leg);
             }
             incoming.batch.commands.clear();
             return self.evaluate(state, incoming);
@@ -97,8 +97,8 @@ impl Evaluator {
             && self.pending.import_phase() == ImportPhase::NoImport
     }
 
-    /// Returns true if the group can book a share with this many bytes, and has room to execute all its bookings.
-    fn takes_share(&mut self, bundle: u64, bytes: usize) -> bool {
+    /// Returns true if the group can book a leg with this many bytes, and has room to execute all its bookings.
+    fn takes_leg(&mut self, bundle: u64, bytes: usize) -> bool {
         let booked_bytes = self.pending.loans().lender().bookings.bytes() + bytes;
         let needed = disk_bytes(self.pending.len() + bytes + booked_bytes);
         let memory_bytes = (self.shared.settings.command_bytes / BOOKED_MEMORY_DIVISOR).min(BOOKED_BYTES_MAX);
@@ -111,7 +111,7 @@ impl Evaluator {
             && !self.pending.loans().is_whole_group_wanted(Instant::now())
     }
 
-    /// Selects the commands of a share whose keys are free, and makes the double reads of those keys fail.
+    /// Selects the commands of a leg whose keys are free, and makes the double reads of those keys fail.
     fn select(&mut self, state: &GroupState, batch: &Batch, home: GroupId) -> Option<Selection> {
         let in_force = self.assignment.in_force(&state.applied);
         // A blocked command is served right after a write, and may use keys that are not booked.
@@ -151,7 +151,7 @@ impl Evaluator {
     }
 
     fn execute_verdicts(&mut self, state: &GroupState) -> bool {
-        // The limit counts from here, so that other writes cannot keep the shares out of every entry.
+        // The limit counts from here, so that other writes cannot keep the legs out of every entry.
         let bytes_max = self.pending.len() + ENTRY_BYTES_MAX;
         while self.state().may_execute() && self.pending.len() < bytes_max && !self.shared.must_stop() {
             let (loans, effects) = self.pending.loans_and_effects();
@@ -166,27 +166,27 @@ impl Evaluator {
                 // The keys stay booked, and the next tick tries again.
                 return true;
             }
-            let share = self.pending.loans().begin_share(bundle);
-            let mut incoming = match self.table.take(Wait::Verdict, share.session) {
+            let leg = self.pending.loans().begin_leg(bundle);
+            let mut incoming = match self.table.take(Wait::Verdict, leg.session) {
                 // The last attempt may be a withdrawal, which has no commands.
-                Some(last) => Incoming { batch: Batch { id: last.batch.id, ..share }, ..last },
-                None => Incoming::new(share, ReplyQueue::closed()),
+                Some(last) => Incoming { batch: Batch { id: last.batch.id, ..leg }, ..last },
+                None => Incoming::new(leg, ReplyQueue::closed()),
             };
             incoming.stopwatch.lap(Lap::WaitQueue);
-            incoming.mode = Mode::Share;
+            incoming.mode = Mode::Leg;
             self.session_seqs.set(incoming.batch.session, incoming.batch.seq);
             self.evaluate(state, incoming);
         }
         false
     }
 
-    /// Ends the booking of the share that has just been executed.
-    pub(super) fn end_share(&mut self, batch: &Batch) {
+    /// Ends the booking of the leg that has just been executed.
+    pub(super) fn end_leg(&mut self, batch: &Batch) {
         let entry_seq = self.pending.entry_seq();
         let (loans, effects) = self.pending.loans_and_effects();
         let executed =
             (0..batch.follows.len()).filter(|index| !loans.lender().bookings.defers(batch, *index));
         self.shared.stats.bundled_commands.fetch_add(executed.count() as u64, Relaxed);
-        loans.end_share(entry_seq, effects);
+        loans.end_leg(entry_seq, effects);
     }
 }

@@ -30,7 +30,7 @@ pub struct ExpirySchedule {
     next_ms: u64,
     /// The entry that reached its limit of deletions or bytes, so that the next one must look for expired keys.
     overdue: Option<EntrySeq>,
-    /// The entry for whose long round this group has the node's turn.
+    /// The entry for whose long round this group has the node's permit.
     long_entry: Option<EntrySeq>,
 }
 

@@ -156,7 +156,7 @@ impl Evaluator {
             let query = query?;
             let failed = |error: std::io::Error| StoreError::Engine(error.into());
             machine.store_through(index.await.map_err(|_| Error::Timeout)?).await.map_err(failed)?;
-            let _turn = tokio::time::timeout_at(query.deadline, READERS.acquire())
+            let _permit = tokio::time::timeout_at(query.deadline, READERS.acquire())
                 .await
                 .map_err(|_| Error::Timeout)?;
             let db = shared.state.lock().db().clone();

@@ -88,12 +88,12 @@ impl Evaluator {
             sinks.append(&mut self.script_notices.sinks);
         } else {
             self.script_notices.sinks.retain(|sink| !sink.is_closed());
-            let shares = self.pending.loans().lender().bookings.waiting().filter(|(of, _)| *of == home);
-            let shares = Vec::from_iter(shares.map(|(_, share)| (Wait::Verdict, share.session)));
+            let legs = self.pending.loans().lender().bookings.waiting().filter(|(of, _)| *of == home);
+            let legs = Vec::from_iter(legs.map(|(_, leg)| (Wait::Verdict, leg.session)));
             let sessions = self.wait_for_script(home, &script.lenders);
             let runs = sessions.iter().map(|&session| (Wait::Keys, session));
             for incoming in
-                shares.into_iter().chain(runs).filter_map(|(wait, session)| self.table.get(wait, session))
+                legs.into_iter().chain(runs).filter_map(|(wait, session)| self.table.get(wait, session))
             {
                 add_sink(&mut sinks, &incoming.sink);
                 add_sink(&mut self.script_notices.sinks, &incoming.sink);

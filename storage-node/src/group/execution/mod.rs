@@ -166,7 +166,7 @@ impl Executor {
             eviction::allowance(facts, assignment.slots, incoming.batch.allowance.or(self.allowance));
         let hidden_bytes = pending.hidden_bytes(state);
         let is_moving = facts.has_moves || pending.hidden_slots().is_some();
-        pending.limit_scan_cache(shared.node.scan_portion.bytes());
+        pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&facts.settings);
         pending.loans().follow_slots(assignment.slots);
         let command_time_ms = pending.loans().bundle_time_ms().map_or(time_ms, |ms| ms.min(time_ms));

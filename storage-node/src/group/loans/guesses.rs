@@ -64,7 +64,7 @@ impl List {
     }
 }
 
-/// The origin of the part of a key that changes.
+/// The source of the part of a key that changes.
 #[derive(Clone, Copy)]
 enum Source<'a> {
     /// A number that is padded with zeros to this width.

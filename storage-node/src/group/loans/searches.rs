@@ -69,14 +69,14 @@ impl Loans {
                 key::parse_head(name).filter(|it| it.db == 0 && is_needed(it.key)).map(|_| name.clone()),
             );
         }
-        for share in self.lender.bookings.booked_by(arrived_at).filter(|share| share.seq > 0) {
-            for command in wire::commands(&share.commands).map_while(Result::ok) {
+        for leg in self.lender.bookings.booked_by(arrived_at).filter(|leg| leg.seq > 0) {
+            for command in wire::commands(&leg.commands).map_while(Result::ok) {
                 command.each_key(&mut |db, name| {
                     missed.extend((db == 0 && is_needed(name)).then(|| key::head(db, name)))
                 });
             }
         }
-        // The cuts of a share are not booked.
+        // The cuts of a leg are not booked.
         missed.retain(|name| self.lender.home_of(name).is_some());
         if is_all_lent || missed.len() > CLAIMS_MAX {
             self.misses.breadth.set(self.misses.breadth.get().max(Breadth::OwnGroup));

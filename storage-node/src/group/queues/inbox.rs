@@ -103,9 +103,9 @@ impl Incoming {
         self.batch.seq == 0 && self.sink.is_catching_up() && !self.is_urgent()
     }
 
-    /// Refuses a batch whose execution is discarded. The next leader executes a booked share even if it is not resent.
+    /// Refuses a batch whose execution is discarded. The next leader executes a booked leg even if it is not resent.
     pub fn abandon(self, leader_hint: u64) {
-        let refusal = if self.batch.share.is_some() { Refusal::UnknownOutcome } else { Refusal::NotLeader };
+        let refusal = if self.batch.leg.is_some() { Refusal::UnknownOutcome } else { Refusal::NotLeader };
         self.refuse(refusal, leader_hint, 0);
     }
 

@@ -8,8 +8,8 @@ pub enum Mode {
     Ordinary,
     /// The batch has its turn in the wait queue, and may use borrowed keys.
     Run,
-    /// The batch is the share of a bundle, and has its verdict.
-    Share,
+    /// The batch is the leg of a bundle, and has its verdict.
+    Leg,
 }
 
 /// The differences between the modes.
@@ -35,7 +35,7 @@ impl Mode {
             Self::Run => {
                 Rules { is_fresh: false, is_booked: false, waits_for_keys: true, answers_in_parts: false }
             }
-            Self::Share => {
+            Self::Leg => {
                 Rules { is_fresh: false, is_booked: true, waits_for_keys: false, answers_in_parts: false }
             }
         }

@@ -14,7 +14,7 @@ pub enum Action {
     Resume,
     /// Runs a slice of indexing. It precedes the batches, so that no stream of writes keeps a query waiting.
     Index,
-    /// Handles the messages of other groups, and the runs and shares that these have freed. Those are older than the backlog.
+    /// Handles the messages of other groups, and the runs and legs that these have freed. Those are older than the backlog.
     Loans,
     /// Executes the backlog, as far as the pending entry has room.
     Batches,

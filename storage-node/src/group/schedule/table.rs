@@ -26,7 +26,7 @@ pub enum Wait {
     Stream,
     /// The batch is a run in the wait queue. This and the following kinds are numbered by their sessions.
     Keys,
-    /// The batch is a booked share.
+    /// The batch is a booked leg.
     Verdict,
     /// The batch is a blocked command.
     Write,
@@ -40,7 +40,7 @@ impl Wait {
     /// The batches that a long script holds up. A blocked command has no deadline.
     pub const BEHIND_SCRIPT: [Self; 6] =
         [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict];
-    /// The batches that the leader answers by itself as long as it advances. A share also needs the verdict of its home.
+    /// The batches that the leader answers by itself as long as it advances. A leg also needs the verdict of its home.
     pub const AT_LEADER: [Self; 5] = [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys];
 
     /// Returns the name that operators see.
@@ -162,7 +162,7 @@ impl Table {
             for incoming in numbered.map(|(_, incoming)| *incoming).chain(queue) {
                 match wait {
                     Wait::Slice => incoming.abandon(leader_hint),
-                    // The next leader executes a booked share even if it is not resent.
+                    // The next leader executes a booked leg even if it is not resent.
                     Wait::Verdict => incoming.refuse(Refusal::UnknownOutcome, leader_hint, 0),
                     _ => incoming.refuse(Refusal::NotLeader, leader_hint, topology_version),
                 }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_is_refused_once_and_alone_and_only_a_share_is_in_doubt() {
+    fn each_kind_is_refused_once_and_alone_and_only_a_leg_is_in_doubt() {
         let (mut table, sinks) = full();
         for (at, wait) in Wait::ALL.into_iter().enumerate() {
             table.refuse(&[wait], 7, 0);

@@ -41,7 +41,7 @@ use super::{
     },
     schedule::{Waits, WorkLimits},
     store::{
-        memory::Portion,
+        memory::Share,
         record_cache::RecordCache,
         state::{Applied, GroupState},
     },
@@ -51,7 +51,7 @@ use crate::{
     events::Hub,
 };
 
-/// The most bytes of one group's runs and booked shares.
+/// The most bytes of one group's runs and booked legs.
 const WAIT_QUEUE_BYTES_MAX: usize = 320 << 20;
 
 /// The counters of one replica.
@@ -97,9 +97,9 @@ pub struct NodeServices {
     pub disk_space: Arc<DiskSpace>,
     pub log_room: LogRoom,
     /// This group's share of the memory for changes that are not in RocksDB yet.
-    pub delta_portion: Portion,
+    pub delta_share: Share,
     /// This group's share of the memory for scanned ranges.
-    pub scan_portion: Portion,
+    pub scan_share: Share,
     pub records: Arc<RecordCache>,
     /// The threads that read from the disk ahead of commands; `None` in the simulation.
     pub fetcher: Option<Fetcher>,

@@ -37,7 +37,7 @@ const LARGE_DIVISOR: u64 = 16;
 static LARGE_COMMAND: Mutex<()> = Mutex::new(());
 
 thread_local! {
-    static TURN: RefCell<Option<MutexGuard<'static, ()>>> = const { RefCell::new(None) };
+    static LARGE_COMMAND_GUARD: RefCell<Option<MutexGuard<'static, ()>>> = const { RefCell::new(None) };
     /// The quota of this thread's running command.
     static RUNNING: Cell<Option<MemoryQuota>> = const { Cell::new(None) };
     /// True if that command has asked for more than its quota.
@@ -73,7 +73,7 @@ impl QuotaGuard {
 impl Drop for QuotaGuard {
     fn drop(&mut self) {
         RUNNING.set(None);
-        TURN.set(None);
+        LARGE_COMMAND_GUARD.set(None);
     }
 }
 
@@ -131,7 +131,7 @@ impl MemoryQuota {
         if wanted > self.bytes {
             IS_REFUSED.set(true);
         } else if wanted > self.large {
-            TURN.with_borrow_mut(|turn| _ = turn.get_or_insert_with(|| LARGE_COMMAND.lock()));
+            LARGE_COMMAND_GUARD.with_borrow_mut(|guard| _ = guard.get_or_insert_with(|| LARGE_COMMAND.lock()));
         }
         wanted <= self.bytes
     }

@@ -28,7 +28,7 @@ use crate::group::{
 /// The capacity of the table of written collections that is kept for later entries.
 const COLLECTIONS_KEPT: usize = 1024;
 
-/// The origin of a write in the overlay: its entry, and its position among the effects.
+/// The source of a write in the overlay: its entry, and its position among the effects.
 #[derive(Debug, Clone, Copy)]
 pub struct Tag {
     pub entry_seq: EntrySeq,

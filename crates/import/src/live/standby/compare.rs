@@ -23,7 +23,7 @@ use crate::live::{
     follow::LIMIT_POLL,
     link::{Link, Refused, accepted, bytes},
     machine::Note,
-    replica::Replica,
+    master_link::MasterLink,
     sides::APPROACH,
     work::Work,
 };
@@ -72,15 +72,15 @@ pub(super) async fn check_keys(standby: &mut Cluster) -> anyhow::Result<()> {
 }
 
 /// Answers the requests to compare, beside the application of the commands.
-pub(super) async fn attend(work: &Work, replica: &Replica) -> Infallible {
+pub(super) async fn attend(work: &Work, master_link: &MasterLink) -> Infallible {
     loop {
         sleep(POLL).await;
         let request = work.progress.sync.get();
         if request <= work.progress.synced.get() {
             continue;
         }
-        let found = digests(work, replica).await;
-        replica.limit.set(u64::MAX);
+        let found = digests(work, master_link).await;
+        master_link.limit.set(u64::MAX);
         let sentence = match found {
             Ok((ours, theirs)) => difference(&ours, &theirs).as_deref().map(refusal).unwrap_or_default(),
             Err(error) => format!("the keys cannot be compared now ({error:#}): repeat the command"),
@@ -94,7 +94,7 @@ pub(super) async fn attend(work: &Work, replica: &Replica) -> Infallible {
 }
 
 /// Returns the digests of the standby and of the origin at one position. A failure may leave the commands held back.
-async fn digests(work: &Work, replica: &Replica) -> anyhow::Result<(KeyDigests, KeyDigests)> {
+async fn digests(work: &Work, master_link: &MasterLink) -> anyhow::Result<(KeyDigests, KeyDigests)> {
     let notes = work.standby.as_ref().context("the cluster is no standby")?.borrow().clone();
     let mut feed = Feed::new(&work.origin, &notes);
     feed.read(StandbyRead::default()).await?;
@@ -102,16 +102,16 @@ async fn digests(work: &Work, replica: &Replica) -> anyhow::Result<(KeyDigests, 
     let mut standby = work.cluster.open().await?;
     tokio::try_join!(origin.call(&WANTS_DIGESTS), standby.call(&WANTS_DIGESTS))?;
 
-    replica.limit.set(0);
+    master_link.limit.set(0);
     let position = timeout(FREEZE_TIMEOUT, freeze(&mut origin)).await.context("the origin is too slow")??;
-    replica.limit.set(position.offset);
-    let reached = || replica.source(replica.committed.get(), 0, None).position;
+    master_link.limit.set(position.offset);
+    let reached = || master_link.source(master_link.committed.get(), 0, None).position;
     while reached().id == position.id && reached().offset < position.offset {
         sleep(LIMIT_POLL).await;
     }
     ensure!(reached() == position, "the origin has begun a new history");
     timeout(FREEZE_TIMEOUT, freeze(&mut standby)).await.context("the standby is too slow")??;
-    replica.limit.set(u64::MAX);
+    master_link.limit.set(u64::MAX);
     tokio::try_join!(receive(standby), receive(origin))
 }
 

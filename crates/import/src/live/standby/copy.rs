@@ -33,7 +33,7 @@ use crate::live::{
         rules::{self, Resume},
     },
     origin::{Layout, Master},
-    replica::{Replica, Stream, receive_file},
+    master_link::{MasterLink, Stream, receive_file},
     saved,
     steps::Steps,
     work::Work,
@@ -52,7 +52,7 @@ const READ_ONLY_ORIGIN: &str = "the origin takes no writes, because it follows a
 /// The state of one run of the job.
 struct Run<'a> {
     work: &'a Work,
-    replica: Replica,
+    master_link: MasterLink,
     /// The ends of the origin's journal that the standby's data has not reached, each with the moment of its request.
     ends: RefCell<VecDeque<(u64, Instant)>>,
     users: watch::Sender<Option<StandbyUsers>>,
@@ -74,7 +74,7 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
     let server = Server { process: page.cluster_id.clone(), ..Server::default() };
     let run = |start: Position, has_file: bool| Run {
         work,
-        replica: Replica::new(work, master.clone(), server.clone(), start, has_file),
+        master_link: MasterLink::new(work, master.clone(), server.clone(), start, has_file),
         ends: RefCell::default(),
         users: watch::Sender::new(page.users.clone()),
     };
@@ -100,7 +100,7 @@ pub(in crate::live) async fn run(work: &Work) -> Result<Infallible, Halt> {
                 return Err(anyhow!("the origin has begun a new history").into());
             }
             let run = run(start, true);
-            run.replica.server.borrow_mut().keys = keys;
+            run.master_link.server.borrow_mut().keys = keys;
             run.beside(feed, &status, run.load(permit, &status, stream, asked_at)).await
         }
     }
@@ -126,9 +126,9 @@ impl Run<'_> {
         let apply = async {
             let source = begin.await?;
             tokio::select! {
-                followed = follow::follow(self.work, &self.replica, source, false) => followed?,
+                followed = follow::follow(self.work, &self.master_link, source, false) => followed?,
                 never = self.renew_age() => match never {},
-                never = compare::attend(self.work, &self.replica) => match never {},
+                never = compare::attend(self.work, &self.master_link) => match never {},
             }
             Err::<Infallible, _>(Halt::CopyAgain(follow::CANNOT_CONTINUE))
         };
@@ -142,9 +142,9 @@ impl Run<'_> {
         if let Some(source) = source {
             return Ok(source);
         }
-        let start = self.replica.start;
-        let source = self.replica.source(start, 0, Some(start));
-        let mut steps = Steps::for_commands(self.work, &self.replica.master.name(), 0);
+        let start = self.master_link.start;
+        let source = self.master_link.source(start, 0, Some(start));
+        let mut steps = Steps::for_commands(self.work, &self.master_link.master.name(), 0);
         steps.send(Batch::default(), start, Some(source.clone())).await?;
         steps.drain().await.map(|()| source)
     }
@@ -157,12 +157,12 @@ impl Run<'_> {
         mut stream: Stream,
         asked_at: Option<Instant>,
     ) -> Result<Source, Halt> {
-        let Self { work, replica, .. } = self;
-        let file = replica.file.as_ref().expect("a full copy has a file");
-        let layout = Layout { masters: vec![replica.master.clone()], is_cluster: false };
-        let seen = [replica.server.borrow().clone()];
+        let Self { work, master_link, .. } = self;
+        let file = master_link.file.as_ref().expect("a full copy has a file");
+        let layout = Layout { masters: vec![master_link.master.clone()], is_cluster: false };
+        let seen = [master_link.server.borrow().clone()];
         let libraries = RefCell::new(BTreeSet::new());
-        let load = follow::load(work, replica, file, &libraries, true);
+        let load = follow::load(work, master_link, file, &libraries, true);
         let source = if status.access == ImportFollowing {
             work.mark_beginning(EarlierCopy::Kept, "", &layout, &seen).await?;
             let part = saved::create(&work.room.dir, work.first_attempt, work.attempt)?;
@@ -184,7 +184,7 @@ impl Run<'_> {
             work.progress.go_on();
             tokio::try_join!(load, receive_file(&mut stream, file, true))?.0
         };
-        work.mirror_indexes(Some(&indexes::in_record(replica.indexes.take())?)).await?;
+        work.mirror_indexes(Some(&indexes::in_record(master_link.indexes.take())?)).await?;
         work.retain_libraries(|name| libraries.borrow().contains(name)).await?;
         work.progress.current_at.set(asked_at);
         follow::end_load(work).await?;
@@ -193,8 +193,8 @@ impl Run<'_> {
 
     /// Fills the spool with the origin's commands. Closes it once the origin cannot continue, so that all received ones take effect.
     async fn receive(&self, mut feed: Feed<'_>, status: &Status) -> Result<(), Halt> {
-        let Self { work, replica, .. } = self;
-        let mut position = replica.source(replica.start, 0, None).position;
+        let Self { work, master_link, .. } = self;
+        let mut position = master_link.source(master_link.start, 0, None).position;
         let mut hands_over = status.notes.hands_over;
         let mut is_hindered = false;
         let mut users_revision = None;
@@ -223,7 +223,7 @@ impl Run<'_> {
                 .witness
                 .replace(Some(page.reached().context("the origin names no witness")?.clone()));
             for piece in &pieces {
-                replica.commands.push_paced(piece).await?;
+                master_link.commands.push_paced(piece).await?;
                 position.offset += piece.len() as u64;
             }
             let end = page.end.as_ref().map_or(u64::MAX, |end| end.offset);
@@ -245,7 +245,7 @@ impl Run<'_> {
                 sleep(if pieces.is_empty() { IDLE_PAUSE } else { BUSY_PAUSE }).await;
             }
         }
-        replica.commands.close();
+        master_link.commands.close();
         Ok(())
     }
 
@@ -274,7 +274,7 @@ impl Run<'_> {
 
     async fn renew_age(&self) -> Infallible {
         loop {
-            let committed = self.replica.committed.get().max(self.replica.start);
+            let committed = self.master_link.committed.get().max(self.master_link.start);
             while let Some((_, at)) = self.ends.borrow_mut().pop_front_if(|(end, _)| *end <= committed) {
                 self.work.progress.current_at.set(Some(at));
             }

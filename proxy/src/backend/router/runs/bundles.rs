@@ -1,4 +1,4 @@
-//! Joins the ordered pipelines of a worker's clients into bundles, and sends each group its share (ADR 90).
+//! Joins the ordered pipelines of a worker's clients into bundles, and sends each group its leg (ADR 90).
 //!
 //! A home has one bundle in flight, and the runs that become ready meanwhile form the next. Invariant: a run that was cut or
 //! cancelled sends at least its first command another way, so every client makes progress.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use commands::wire::bundle::place;
 use foldhash::HashMap;
-use proto::v1::Share;
+use proto::v1::Leg;
 use smallvec::SmallVec;
 use topology::{GroupId, Version};
 
@@ -97,7 +97,7 @@ impl Bundler {
             if !bundle.is_full && (more_may_join || !is_due()) {
                 return true;
             }
-            let carriers = bundle.begin_shares(home, router, now_ms);
+            let carriers = bundle.begin_legs(home, router, now_ms);
             for (id, run) in &bundle.runs {
                 let client = clients.get_mut(id).expect("a client with commands is kept");
                 let end = client.first + run[run.len() - 1].0 as u64 + 1;
@@ -117,14 +117,14 @@ impl Bundler {
 }
 
 impl Bundle {
-    /// Returns the carrier for the share of each queue, or `None` if the bundle cannot be sent any more.
-    fn begin_shares<S: Recipient>(
+    /// Returns the carrier for the leg of each queue, or `None` if the bundle cannot be sent any more.
+    fn begin_legs<S: Recipient>(
         &self,
         home: GroupId,
         router: &mut Router<S>,
         now_ms: u64,
     ) -> Option<Vec<(usize, usize)>> {
-        if self.version != router.routes.version || router.shares.is_paused(now_ms) {
+        if self.version != router.routes.version || router.legs.is_paused(now_ms) {
             return None;
         }
         let mut places = BTreeMap::<usize, Vec<u32>>::new();
@@ -144,17 +144,17 @@ impl Bundle {
         }
         let bundle = router.rng.next_u64();
         for ((_, carrier), places) in carriers.iter().zip(places.into_values()) {
-            router.begin_share(
+            router.begin_leg(
                 now_ms,
                 *carrier,
-                Share { bundle, home: home.0, shares: carriers.len() as u32, places },
+                Leg { bundle, home: home.0, legs: carriers.len() as u32, places },
             );
         }
         Some(carriers)
     }
 }
 
-/// Adds the commands of one run to the shares of their queues.
+/// Adds the commands of one run to the legs of their queues.
 fn send_run<S: Recipient>(
     client: &mut Client<S>,
     run: &[Placed],
@@ -226,13 +226,13 @@ impl<S: Recipient> Planner<'_, S> {
         let router = &*self.router;
         let late: SmallVec<GroupId, 4> = router.late_groups().collect();
         // The route of a move is no group.
-        let takes_share = |queue: usize| {
+        let takes_leg = |queue: usize| {
             let queue = &router.queues[queue];
             queue.route == queue.group && !queue.is_recovering() && !late.contains(&queue.group)
         };
         let is_bookable = |&&(at, queue): &&Placed| {
             let command = &self.client.commands[at];
-            command.is_bookable && matches!(command.stage, Stage::Ready) && queue.is_some_and(takes_share)
+            command.is_bookable && matches!(command.stage, Stage::Ready) && queue.is_some_and(takes_leg)
         };
         let run = self.whole_reads(window, window.iter().take_while(is_bookable).count());
         let is_worthwhile = run.len() >= start.len();
@@ -247,7 +247,7 @@ impl<S: Recipient> Planner<'_, S> {
         let is_allowed = piped_min > 0
             && window.len() > WRITE_PIECES_MAX
             && self.client.first >= self.client.bundling.unbundled_end
-            && !self.router.shares.is_paused(self.now_ms);
+            && !self.router.legs.is_paused(self.now_ms);
         let Some(run) = is_allowed.then(|| self.run_to_bundle(window)).flatten() else { return Ok(false) };
         self.client.bundling.piped = run.len();
         self.bundler.piped += run.len();

@@ -237,8 +237,8 @@ impl<S: Recipient> Sequencer<S> {
         let is_bundled = client.bundling.is_in_flight();
         match &result {
             Err(_) if is_bundled => client.bundling.give_up(),
-            // The replies of all clients in a share must fit into one entry.
-            Ok(reply) if is_bundled && reply.len() > BUNDLED_BYTES_MAX => router.shares.pause(now_ms),
+            // The replies of all clients in a leg must fit into one entry.
+            Ok(reply) if is_bundled && reply.len() > BUNDLED_BYTES_MAX => router.legs.pause(now_ms),
             _ => {}
         }
         let command = &mut client.commands[(number - client.first) as usize];

@@ -105,8 +105,8 @@ impl Worker {
             format!(
                 "{}{}: {}",
                 batch.group,
-                if batch.share.is_some() {
-                    " share"
+                if batch.leg.is_some() {
+                    " leg"
                 } else if batch.queue_wait_ms > 0 {
                     " queued"
                 } else {

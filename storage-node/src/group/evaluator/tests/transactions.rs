@@ -45,7 +45,7 @@ async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
 }
 
 #[tokio::test]
-async fn only_the_messages_of_committed_scripts_get_turns() {
+async fn only_the_messages_of_committed_scripts_get_ordinals() {
     let leader = Leader::start().await;
     let (here, there) = (SlotSet::share(0, 2), SlotSet::share(1, 2));
     let groups = vec![(GroupId(1), here.clone()), (GroupId(2), there)];
@@ -58,7 +58,7 @@ async fn only_the_messages_of_committed_scripts_get_turns() {
     let undone = transaction(&[(Id::Eval, 0, &[script, "0", "2"]), (Id::Eval, 0, &[script, "0", "100000"])]);
     let batch = leader.submit(5, 1, [eval("1"), eval("100000"), undone, eval("3")].concat());
     let published = reply(&batch).await.aside.unwrap().published;
-    let turns: Vec<_> =
+    let ordinals: Vec<_> =
         published.iter().map(|sent| (&sent.payload[..], sent.ordinal.unwrap().number)).collect();
-    assert_eq!(turns, [(&b"1"[..], 1), (b"3", 2)]);
+    assert_eq!(ordinals, [(&b"1"[..], 1), (b"3", 2)]);
 }

@@ -1,4 +1,4 @@
-//! A group's side of bundles: the shares that it has booked, their keys, and the verdicts that it has yet to execute.
+//! A group's side of bundles: the legs that it has booked, their keys, and the verdicts that it has yet to execute.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,7 +6,7 @@ use commands::{Id, wire};
 use datatypes::key;
 use hashbrown::{HashMap, hash_map::Entry};
 use planted::{Bug, Planted};
-use proto::v1::{Batch, BundleBooking, BundleReport, BundleVerdict, BundleVerdicts, Share};
+use proto::v1::{Batch, BundleBooking, BundleReport, BundleVerdict, BundleVerdicts, Leg};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -39,11 +39,11 @@ struct Booking {
     number: u64,
     time_ms: u64,
     since: Instant,
-    /// The share, until its execution begins.
+    /// The leg, until its execution begins.
     batch: Option<Batch>,
     /// The position of the record among the effects, if this leader has logged it.
     position: Option<u64>,
-    /// The entry that has executed or cancelled the share.
+    /// The entry that has executed or cancelled the leg.
     ended_by: Option<EntrySeq>,
 }
 
@@ -89,7 +89,7 @@ pub struct Bookings {
     keys: HashMap<KeyHash, BookedKey>,
     homes: BTreeMap<GroupId, Progress>,
     last_number: u64,
-    /// The verdict whose share is being executed.
+    /// The verdict whose leg is being executed.
     running: Option<BundleVerdict>,
 }
 
@@ -113,7 +113,7 @@ impl Bookings {
         }
         for (_, (batch, stored)) in Kind::Booking.load(state, records::decode_booking)? {
             let selection = Selection::of(&batch, |place, _| !is_cut(&stored.cuts, place))
-                .expect("a booked share is whole");
+                .expect("a booked leg is whole");
             bookings.insert(batch, selection, 0, stored.deadline_ms, now);
         }
         Ok(bookings)
@@ -147,7 +147,7 @@ impl Bookings {
         self.all.iter().find(|booking| booking.home == home).map(|booking| booking.since)
     }
 
-    /// Returns the number of a slot in which the oldest share for this home names a key.
+    /// Returns the number of a slot in which the oldest leg for this home names a key.
     pub fn first_slot(&self, home: GroupId) -> Option<u32> {
         let (_, batch) = self.waiting().find(|(of, _)| *of == home)?;
         let command = wire::commands(&batch.commands).next()?.ok()?;
@@ -169,12 +169,12 @@ impl Bookings {
         }
     }
 
-    /// Returns true if a share of this home is executed, and its entry is not applied.
+    /// Returns true if a leg of this home is executed, and its entry is not applied.
     pub(super) fn has_unapplied(&self, home: GroupId) -> bool {
         self.all.iter().any(|booking| booking.home == home && booking.ended_by.is_some())
     }
 
-    /// Books a share in memory, at the group time `time_ms`.
+    /// Books a leg in memory, at the group time `time_ms`.
     pub fn add(&mut self, mut batch: Batch, selection: Selection, time_ms: u64, now: Instant) {
         let deadline_ms = time_ms.saturating_add(std::mem::take(&mut batch.queue_wait_ms));
         self.last_number += 1;
@@ -183,7 +183,7 @@ impl Bookings {
 
     fn insert(&mut self, batch: Batch, selection: Selection, time_ms: u64, deadline_ms: u64, now: Instant) {
         assert!(self.of_session(batch.session).is_none(), "a session has one booking at a time");
-        let &Share { bundle, home, shares, .. } = batch.share.as_deref().expect("a share was selected");
+        let &Leg { bundle, home, legs, .. } = batch.leg.as_deref().expect("a leg was selected");
         let home = GroupId(home);
         let Selection { keys, cuts } = selection;
         for hash in &keys {
@@ -194,7 +194,7 @@ impl Bookings {
         self.homes.entry(home).or_default().is_report_due = true;
         self.all.push(Booking {
             home,
-            reported: BundleBooking { bundle, shares, deadline_ms, cuts },
+            reported: BundleBooking { bundle, legs, deadline_ms, cuts },
             bytes: batch.commands.len() + keys.len() * KEY_BYTES,
             keys,
             number: self.last_number,
@@ -216,25 +216,25 @@ impl Bookings {
         }
     }
 
-    /// Tells the home that it need not wait for this group's share.
-    pub fn decline(&mut self, share: &Share) {
-        let progress = self.homes.entry(GroupId(share.home)).or_default();
-        progress.declined.push(share.bundle);
+    /// Tells the home that it need not wait for this group's leg.
+    pub fn decline(&mut self, leg: &Leg) {
+        let progress = self.homes.entry(GroupId(leg.home)).or_default();
+        progress.declined.push(leg.bundle);
         progress.is_report_due = true;
     }
 
-    /// Returns the share of a session that waits for its verdict.
+    /// Returns the leg of a session that waits for its verdict.
     #[inline]
     pub fn of_session(&self, session: u64) -> Option<&Batch> {
         self.all.iter().filter_map(|it| it.batch.as_ref()).find(|it| it.session == session)
     }
 
-    /// Returns the shares that wait for their verdicts, each with its home.
+    /// Returns the legs that wait for their verdicts, each with its home.
     pub fn waiting(&self) -> impl Iterator<Item = (GroupId, &Batch)> {
         self.all.iter().filter_map(|booking| Some((booking.home, booking.batch.as_ref()?)))
     }
 
-    /// Returns the shares that wait for their verdicts since this time or longer.
+    /// Returns the legs that wait for their verdicts since this time or longer.
     pub fn booked_by(&self, time: Instant) -> impl Iterator<Item = &Batch> {
         let earlier = self.all.iter().filter(move |booking| booking.since <= time);
         earlier.filter_map(|booking| booking.batch.as_ref())
@@ -288,7 +288,7 @@ impl Bookings {
         }
     }
 
-    /// Returns the oldest share whose verdict is the next of its home, and skips the verdicts without a booking. The batch has
+    /// Returns the oldest leg whose verdict is the next of its home, and skips the verdicts without a booking. The batch has
     /// no commands if its bundle is cancelled.
     pub fn next_decided(&mut self, effects: &mut EffectsBuilder) -> Option<(u64, &Batch)> {
         for (home, progress) in &mut self.homes {
@@ -319,11 +319,11 @@ impl Bookings {
         (booking, progress)
     }
 
-    /// Begins the execution of the share that `next_decided` has returned.
+    /// Begins the execution of the leg that `next_decided` has returned.
     pub fn begin(&mut self, bundle: u64, planted: Planted) -> Batch {
-        assert!(self.running.is_none(), "shares are executed one by one");
+        assert!(self.running.is_none(), "legs are executed one by one");
         let (booking, progress) = self.booking_and_progress(bundle);
-        let mut verdict = progress.queued.pop_front().expect("the share has a verdict");
+        let mut verdict = progress.queued.pop_front().expect("the leg has a verdict");
         assert_eq!(verdict.bundle, bundle, "verdicts are executed in their order");
         if planted.has(Bug::CutOnlyInOwnGroup) {
             verdict.cuts.clear();
@@ -331,7 +331,7 @@ impl Bookings {
         // Whatever the message says, no command runs without its keys.
         verdict.cuts.extend(&booking.reported.cuts);
         verdict.cuts.sort_unstable();
-        let batch = booking.batch.take().expect("a share is executed once");
+        let batch = booking.batch.take().expect("a leg is executed once");
         self.running = Some(verdict);
         batch
     }
@@ -346,15 +346,15 @@ impl Bookings {
         self.running.as_ref()?.commit_ms
     }
 
-    /// Returns true if the verdict defers the command with this index in the running share.
+    /// Returns true if the verdict defers the command with this index in the running leg.
     pub fn defers(&self, batch: &Batch, index: usize) -> bool {
-        let running = self.running.as_ref().zip(batch.share.as_ref());
-        running.is_some_and(|(verdict, share)| is_cut(&verdict.cuts, share.places[index]))
+        let running = self.running.as_ref().zip(batch.leg.as_ref());
+        running.is_some_and(|(verdict, leg)| is_cut(&verdict.cuts, leg.places[index]))
     }
 
-    /// Ends the booking of the running share in the entry `entry_seq`, which has its effects and its reply.
+    /// Ends the booking of the running leg in the entry `entry_seq`, which has its effects and its reply.
     pub fn end(&mut self, entry_seq: EntrySeq, effects: &mut EffectsBuilder) {
-        let verdict = self.running.take().expect("a share is being executed");
+        let verdict = self.running.take().expect("a leg is being executed");
         let (booking, progress) = self.booking_and_progress(verdict.bundle);
         booking.ended_by = Some(entry_seq);
         effects.delete(&Kind::Booking.key(verdict.bundle));

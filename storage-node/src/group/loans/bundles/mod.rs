@@ -1,13 +1,13 @@
 //! Bundles: ordered pipelines whose commands go to their keys, while only their order goes through a home (ADR 90).
 //!
-//! Each group [books](bookings) its share of a bundle, and reports that to the home. The home logs a [verdict](verdicts) for
-//! each group, which then executes its share. This module decides, and the evaluator executes and sends. Invariants:
+//! Each group [books](bookings) its leg of a bundle, and reports that to the home. The home logs a [verdict](verdicts) for
+//! each group, which then executes its leg. This module decides, and the evaluator executes and sends. Invariants:
 //!
 //! - A reported booking ends only by a verdict, and a verdict is never refused.
-//! - A session has either the booking of a share or its reply, so a bundle that is cancelled anywhere is never complete.
+//! - A session has either the booking of a leg or its reply, so a bundle that is cancelled anywhere is never complete.
 //! - A key is booked for one home at a time, and is never both booked and lent.
 //! - A group executes the verdicts of one home in their order, each at the verdict's time.
-//! - A key stays booked until the entry that executes its share is applied.
+//! - A key stays booked until the entry that executes its leg is applied.
 //! - Booking never waits, and yields to all that waits for a key, except to a [`Waiter`]. So nothing starves.
 
 mod bookings;
@@ -22,7 +22,7 @@ use commands::wire::{self, bundle::run_of};
 use datatypes::key;
 use foldhash::quality::FixedState;
 use planted::Bug;
-use proto::v1::{Batch, Share, loan_message::Body};
+use proto::v1::{Batch, Leg, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -45,7 +45,7 @@ fn is_cut(cuts: &[u32], place: u32) -> bool {
     cuts[..cuts.partition_point(|cut| *cut <= place)].last().is_some_and(|cut| run_of(*cut) == run_of(place))
 }
 
-/// The part of a share that a group can book.
+/// The part of a leg that a group can book.
 pub struct Selection {
     keys: Vec<KeyHash>,
     /// The place of the first command of each run that cannot be booked, in ascending order.
@@ -54,9 +54,9 @@ pub struct Selection {
 
 impl Selection {
     /// Cuts each run before its first command with a key that is not free. `is_free` gets the command's place and the key's name.
-    /// Returns `None` unless the batch is a whole share, as after its proxy has removed commands that were late.
+    /// Returns `None` unless the batch is a whole leg, as after its proxy has removed commands that were late.
     pub fn of(batch: &Batch, mut is_free: impl FnMut(u32, &[u8]) -> bool) -> Option<Self> {
-        let places = &batch.share.as_ref()?.places;
+        let places = &batch.leg.as_ref()?.places;
         if places.len() != batch.follows.len() || !places.is_sorted_by(|one, next| one < next) {
             return None;
         }
@@ -84,7 +84,7 @@ impl Selection {
 }
 
 impl Loans {
-    /// Returns true if the group has a part in a bundle, as a home or by a share.
+    /// Returns true if the group has a part in a bundle, as a home or by a leg.
     pub fn has_bundles(&self) -> bool {
         !self.lender.bookings.is_idle() || !self.verdicts.is_idle()
     }
@@ -125,7 +125,7 @@ impl Loans {
             && self.lender.borrower_of(name).is_none()
     }
 
-    /// Returns the group time at which the current commands take effect, if they are a share or precede one.
+    /// Returns the group time at which the current commands take effect, if they are a leg or precede one.
     #[inline]
     pub fn bundle_time_ms(&self) -> Option<u64> {
         let bookings = &self.lender.bookings;
@@ -135,25 +135,25 @@ impl Loans {
         }
     }
 
-    /// Books a share at the group time `time_ms`.
+    /// Books a leg at the group time `time_ms`.
     pub fn book(
         &mut self,
-        share: Batch,
+        leg: Batch,
         selection: Selection,
         effects: &mut EffectsBuilder,
         (time_ms, now): (u64, Instant),
     ) {
-        let &Share { bundle, home, .. } = share.share.as_deref().expect("the batch is a share");
-        self.lender.bookings.add(share, selection, time_ms, now);
+        let &Leg { bundle, home, .. } = leg.leg.as_deref().expect("the batch is a leg");
+        self.lender.bookings.add(leg, selection, time_ms, now);
         // No other group relies on the home's booking before the verdict, with which it is logged.
         if home != self.group.0 && !self.planted.has(Bug::BookingOnlyInMemory) {
             self.lender.bookings.log(bundle, effects);
         }
     }
 
-    /// Tells the home that it need not wait for this group's share.
-    pub fn decline(&mut self, share: &Share) {
-        self.lender.bookings.decline(share);
+    /// Tells the home that it need not wait for this group's leg.
+    pub fn decline(&mut self, leg: &Leg) {
+        self.lender.bookings.decline(leg);
     }
 
     /// Repeats the reports and verdicts that have had no effect.
@@ -163,18 +163,18 @@ impl Loans {
         self.verdicts.repeat(directory, effects);
     }
 
-    /// Returns the next share that has its verdict, with its bundle. It has no commands if that is cancelled.
+    /// Returns the next leg that has its verdict, with its bundle. It has no commands if that is cancelled.
     pub fn next_decided(&mut self, effects: &mut EffectsBuilder) -> Option<(u64, &Batch)> {
         self.lender.bookings.next_decided(effects)
     }
 
-    /// Begins the execution of the share that `next_decided` has returned.
-    pub fn begin_share(&mut self, bundle: u64) -> Batch {
+    /// Begins the execution of the leg that `next_decided` has returned.
+    pub fn begin_leg(&mut self, bundle: u64) -> Batch {
         self.lender.bookings.begin(bundle, self.planted)
     }
 
-    /// Ends the running share in the entry `entry_seq`, which has its effects and its reply.
-    pub fn end_share(&mut self, entry_seq: EntrySeq, effects: &mut EffectsBuilder) {
+    /// Ends the running leg in the entry `entry_seq`, which has its effects and its reply.
+    pub fn end_leg(&mut self, entry_seq: EntrySeq, effects: &mut EffectsBuilder) {
         self.lender.bookings.end(entry_seq, effects);
     }
 
@@ -212,7 +212,7 @@ impl Loans {
         }
     }
 
-    /// Frees the keys of the shares that the entries up to `settled` have executed.
+    /// Frees the keys of the legs that the entries up to `settled` have executed.
     #[inline]
     pub fn release_bookings(&mut self, settled: EntrySeq) {
         if self.lender.bookings.release(settled) {

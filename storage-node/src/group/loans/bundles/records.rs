@@ -1,7 +1,7 @@
 //! The stored forms of bookings and verdicts. Numbers are varints unless noted, and a list begins with its length.
 //!
 //! ```text
-//! FF 14 01 bundle:u64be  →  home  shares  session  seq  deadline_ms  [place]  [cut]  [limit]  len follows  commands
+//! FF 14 01 bundle:u64be  →  home  legs  session  seq  deadline_ms  [place]  [cut]  [limit]  len follows  commands
 //! FF 14 02 home:u64be    →  done:u64le
 //! FF 14 03 group:u64be   →  confirmed  ( bundle  [commit_ms]  [cut] )*
 //! ```
@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use commands::wire::{put_bytes, take_bytes};
 use datatypes::{System, varint};
-use proto::v1::{Batch, BundleBooking, BundleVerdict, BundleVerdicts, Share};
+use proto::v1::{Batch, BundleBooking, BundleVerdict, BundleVerdicts, Leg};
 
 use crate::{
     engine::EngineError,
@@ -59,12 +59,12 @@ fn take_list<T: TryFrom<u64>>(rest: &mut &[u8]) -> Option<Vec<T>> {
 }
 
 pub fn encode_booking(batch: &Batch, booking: &BundleBooking) -> Bytes {
-    let share = batch.share.as_ref().expect("only a share is booked");
+    let leg = batch.leg.as_ref().expect("only a leg is booked");
     let mut out = Vec::new();
-    for number in [share.home, share.shares.into(), batch.session, batch.seq, booking.deadline_ms] {
+    for number in [leg.home, leg.legs.into(), batch.session, batch.seq, booking.deadline_ms] {
         varint::put(&mut out, number);
     }
-    put_list(&mut out, &share.places);
+    put_list(&mut out, &leg.places);
     put_list(&mut out, &booking.cuts);
     put_list(&mut out, &Vec::from_iter(batch.limits.iter().map(|limit| limit.cast_unsigned())));
     put_bytes(&mut out, &batch.follows);
@@ -73,14 +73,14 @@ pub fn encode_booking(batch: &Batch, booking: &BundleBooking) -> Bytes {
 }
 
 pub fn decode_booking(bundle: u64, mut rest: &[u8]) -> Option<(Batch, BundleBooking)> {
-    let [home, shares, session, seq, deadline_ms] = [(); 5].map(|()| varint::take(&mut rest));
-    let shares = u32::try_from(shares?).ok()?;
-    let share = Share { bundle, home: home?, shares, places: take_list(&mut rest)? };
-    let booking = BundleBooking { bundle, shares, deadline_ms: deadline_ms?, cuts: take_list(&mut rest)? };
+    let [home, legs, session, seq, deadline_ms] = [(); 5].map(|()| varint::take(&mut rest));
+    let legs = u32::try_from(legs?).ok()?;
+    let leg = Leg { bundle, home: home?, legs, places: take_list(&mut rest)? };
+    let booking = BundleBooking { bundle, legs, deadline_ms: deadline_ms?, cuts: take_list(&mut rest)? };
     let batch = Batch {
         session: session?,
         seq: seq?,
-        share: Some(Box::new(share)),
+        leg: Some(Box::new(leg)),
         limits: take_list(&mut rest)?.into_iter().map(u64::cast_signed).collect(),
         follows: Bytes::copy_from_slice(take_bytes(&mut rest).ok()?),
         commands: Bytes::copy_from_slice(rest),

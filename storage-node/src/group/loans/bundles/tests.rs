@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use commands::{Id, wire::bundle::place};
 use planted::Planted;
-use proto::v1::{BundleBooking, BundleReport, BundleVerdict, BundleVerdicts, Share};
+use proto::v1::{BundleBooking, BundleReport, BundleVerdict, BundleVerdicts, Leg};
 
 use super::*;
 use crate::group::loans::Directory;
@@ -14,31 +14,31 @@ const OTHER: GroupId = GroupId(2);
 const TIMEOUT: Duration = Duration::from_secs(1);
 const DEADLINE_MS: u64 = 100;
 
-/// Returns a share that increments the keys of each run. A key's name is one character.
-fn share(bundle: u64, runs: &[&str]) -> Batch {
-    let mut share = Share { bundle, home: HOME.0, shares: 2, places: Vec::new() };
+/// Returns a leg that increments the keys of each run. A key's name is one character.
+fn leg(bundle: u64, runs: &[&str]) -> Batch {
+    let mut leg = Leg { bundle, home: HOME.0, legs: 2, places: Vec::new() };
     let mut commands = Vec::new();
     let mut follows = Vec::new();
     for (run, keys) in (0..).zip(runs) {
         for (index, name) in (0..).zip(keys.as_bytes().chunks(1)) {
             wire::put_command(&mut commands, Id::Incr as u16, 0, 0, &[name]);
-            share.places.push(place(run, index));
+            leg.places.push(place(run, index));
             follows.push(u8::from(index > 0));
         }
     }
-    let share = Some(Box::new(share));
+    let leg = Some(Box::new(leg));
     Batch {
         session: bundle,
         seq: 1,
         commands: commands.into(),
         follows: follows.into(),
-        share,
+        leg,
         ..Batch::default()
     }
 }
 
 fn book(bookings: &mut Bookings, bundle: u64, keys: &str, time_ms: u64) {
-    let batch = share(bundle, &[keys]);
+    let batch = leg(bundle, &[keys]);
     let selection = Selection::of(&batch, |_, _| true).unwrap();
     bookings.add(batch, selection, time_ms, Instant::now());
 }
@@ -48,7 +48,7 @@ fn commits(confirmed: u64, bundles: &[u64]) -> BundleVerdicts {
     BundleVerdicts { confirmed, verdicts: bundles.iter().map(commit).collect() }
 }
 
-/// Ends the decided shares in entry 1, and returns their bundles.
+/// Ends the decided legs in entry 1, and returns their bundles.
 fn execute(bookings: &mut Bookings, verdicts: BundleVerdicts) -> Vec<u64> {
     let effects = &mut EffectsBuilder::default();
     let mut executed = Vec::new();
@@ -62,7 +62,7 @@ fn execute(bookings: &mut Bookings, verdicts: BundleVerdicts) -> Vec<u64> {
 }
 
 fn report(done: u64, bundle: u64) -> BundleReport {
-    let booking = BundleBooking { bundle, shares: 2, deadline_ms: DEADLINE_MS, cuts: Vec::new() };
+    let booking = BundleBooking { bundle, legs: 2, deadline_ms: DEADLINE_MS, cuts: Vec::new() };
     BundleReport { done, bookings: vec![booking], declined: Vec::new() }
 }
 
@@ -71,21 +71,21 @@ fn decide(verdicts: &mut Verdicts, time_ms: u64, now: Instant) -> Vec<u64> {
 }
 
 #[test]
-fn a_cut_ends_only_its_own_run_and_an_incomplete_share_is_not_booked() {
-    let mut batch = share(7, &["axb", "cd", "xx"]);
+fn a_cut_ends_only_its_own_run_and_an_incomplete_leg_is_not_booked() {
+    let mut batch = leg(7, &["axb", "cd", "xx"]);
     let selection = Selection::of(&batch, |_, name| !name.ends_with(b"x")).unwrap();
     assert_eq!(selection.cuts, [place(0, 1), place(2, 0)]);
     assert_eq!(selection.keys, [b"a", b"c", b"d"].map(|name| hash_of(&key::head(0, name))));
     for keys in ["abcdef", "abcdefgh"] {
-        batch.commands = share(7, &[keys]).commands;
+        batch.commands = leg(7, &[keys]).commands;
         assert!(Selection::of(&batch, |_, _| true).is_none());
     }
 }
 
 #[test]
 fn records_come_back_equal() {
-    let batch = Batch { limits: vec![-2, 128], ..share(7, &["ab", "c"]) };
-    let booking = BundleBooking { bundle: 7, shares: 2, deadline_ms: 9, cuts: vec![place(1, 0)] };
+    let batch = Batch { limits: vec![-2, 128], ..leg(7, &["ab", "c"]) };
+    let booking = BundleBooking { bundle: 7, legs: 2, deadline_ms: 9, cuts: vec![place(1, 0)] };
     let stored = records::encode_booking(&batch, &booking);
     assert_eq!(records::decode_booking(7, &stored), Some((batch, booking)));
     let mut open = commits(3, &[u64::MAX]);
@@ -94,7 +94,7 @@ fn records_come_back_equal() {
 }
 
 #[test]
-fn shares_run_once_in_the_order_of_their_verdicts_and_keep_their_keys_until_that_is_applied() {
+fn legs_run_once_in_the_order_of_their_verdicts_and_keep_their_keys_until_that_is_applied() {
     let mut bookings = Bookings::default();
     (7..=9).for_each(|bundle| book(&mut bookings, bundle, "a", 0));
     assert_eq!(execute(&mut bookings, commits(0, &[9, 7])), [9, 7]);
@@ -108,8 +108,8 @@ fn shares_run_once_in_the_order_of_their_verdicts_and_keep_their_keys_until_that
 fn a_waiter_runs_between_the_earlier_and_the_later_bookings_also_in_time() {
     let mut bookings = Bookings::default();
     book(&mut bookings, 7, "a", 10);
-    assert!(bookings.waiter(&share(0, &["aa"]).commands).is_none());
-    let waiter = bookings.waiter(&share(0, &["a"]).commands).unwrap();
+    assert!(bookings.waiter(&leg(0, &["aa"]).commands).is_none());
+    let waiter = bookings.waiter(&leg(0, &["a"]).commands).unwrap();
     book(&mut bookings, 8, "a", 20);
     execute(&mut bookings, commits(0, &[7]));
     assert_eq!(bookings.time_for(waiter), None);

@@ -35,7 +35,7 @@ struct Issued {
 /// A bundle without a verdict.
 struct Undecided {
     bookings: BTreeMap<GroupId, BundleBooking>,
-    /// True if a group will never book its share.
+    /// True if a group will never book its leg.
     is_declined: bool,
     since: Instant,
 }
@@ -45,7 +45,7 @@ struct Undecided {
 pub struct Verdicts {
     issued: BTreeMap<GroupId, Issued>,
     undecided: BTreeMap<u64, Undecided>,
-    /// The latest bundles that were cancelled while incomplete. Their late bookings wait for no other share.
+    /// The latest bundles that were cancelled while incomplete. Their late bookings wait for no other leg.
     given_up: VecDeque<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Undecided {
 
     fn is_complete(&self) -> bool {
         !self.bookings.is_empty()
-            && self.bookings.values().all(|it| it.shares as usize == self.bookings.len())
+            && self.bookings.values().all(|it| it.legs as usize == self.bookings.len())
     }
 }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 pub use cleared::Ranges as ClearedRanges;
 use datatypes::System;
 pub use key::Key;
-pub use pool::{Pool, Portion};
+pub use pool::{Pool, Share};
 pub use prefetch::Prefetch;
 use topology::SLOT_COUNT;
 pub use value::Value;

@@ -5,8 +5,8 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// The smallest portion of a group, in bytes, however many groups the node has.
-const PORTION_MIN: usize = 256 << 10;
+/// The smallest share of a group, in bytes, however many groups the node has.
+const SHARE_MIN: usize = 256 << 10;
 
 /// The memory that a node allows for one purpose, divided equally among its groups.
 #[derive(Debug)]
@@ -20,23 +20,23 @@ impl Pool {
         Arc::new(Self { bytes, groups: AtomicUsize::new(0) })
     }
 
-    pub fn portion(self: &Arc<Self>) -> Portion {
+    pub fn share(self: &Arc<Self>) -> Share {
         self.groups.fetch_add(1, Ordering::Relaxed);
-        Portion(self.clone())
+        Share(self.clone())
     }
 }
 
-/// One group's portion of the pool. Dropping it returns the portion to the other groups.
+/// One group's share of the pool. Dropping it returns the share to the other groups.
 #[derive(Debug)]
-pub struct Portion(Arc<Pool>);
+pub struct Share(Arc<Pool>);
 
-impl Portion {
+impl Share {
     pub fn bytes(&self) -> usize {
-        (self.0.bytes / self.0.groups.load(Ordering::Relaxed).max(1)).max(PORTION_MIN)
+        (self.0.bytes / self.0.groups.load(Ordering::Relaxed).max(1)).max(SHARE_MIN)
     }
 }
 
-impl Drop for Portion {
+impl Drop for Share {
     fn drop(&mut self) {
         self.0.groups.fetch_sub(1, Ordering::Relaxed);
     }
@@ -47,15 +47,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_get_equal_portions_above_a_minimum() {
+    fn groups_get_equal_shares_above_a_minimum() {
         let pool = Pool::new(8 << 20);
-        let first = pool.portion();
+        let first = pool.share();
         assert_eq!(first.bytes(), 8 << 20);
-        let others: Vec<_> = (0..3).map(|_| pool.portion()).collect();
+        let others: Vec<_> = (0..3).map(|_| pool.share()).collect();
         assert_eq!((first.bytes(), others[2].bytes()), (2 << 20, 2 << 20));
         drop(others);
         assert_eq!(first.bytes(), 8 << 20);
-        let _many: Vec<_> = (0..100).map(|_| pool.portion()).collect();
-        assert_eq!(first.bytes(), PORTION_MIN);
+        let _many: Vec<_> = (0..100).map(|_| pool.share()).collect();
+        assert_eq!(first.bytes(), SHARE_MIN);
     }
 }

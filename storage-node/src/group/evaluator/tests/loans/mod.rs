@@ -187,8 +187,8 @@ async fn an_attempt_that_misses_a_key_leaves_no_trace_even_in_pcall() {
     let replies = groups.submit(1, in_wait_queue(run(6, commands)));
     let answer = groups.carry_until(NONE, |_| arrived(&replies)).await;
     assert_eq!(answer.replies, "\x07$1\r\n1\r\n\x04:2\r\n");
-    let turns = answer.aside.unwrap().published.into_iter().map(|message| message.ordinal.unwrap().number);
-    assert_eq!(Vec::from_iter(turns), [1]);
+    let ordinals = answer.aside.unwrap().published.into_iter().map(|message| message.ordinal.unwrap().number);
+    assert_eq!(Vec::from_iter(ordinals), [1]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use proto::v1::Share;
+use proto::v1::Leg;
 
 use super::{groups::Addressed, *};
 
@@ -194,8 +194,8 @@ impl Model {
         for (place, group) in [(0, home), (1, home % 3 + 1)] {
             let key = self.key_in(group, "");
             let batch = in_wait_queue(run(bundle, any_slots(Id::Hincrby, &[&key, "n", "1"])));
-            let share = Share { bundle, home, shares: 2, places: vec![place] };
-            self.send(group, key, Batch { share: Some(Box::new(share)), ..batch });
+            let leg = Leg { bundle, home, legs: 2, places: vec![place] };
+            self.send(group, key, Batch { leg: Some(Box::new(leg)), ..batch });
         }
     }
 
@@ -229,7 +229,7 @@ impl Model {
             self.calls.remove(at);
         } else if call.name.starts_with("take") {
             self.calls.remove(at).replies.close();
-        } else if call.batch.queue_wait_ms > 0 && call.batch.share.is_none() {
+        } else if call.batch.queue_wait_ms > 0 && call.batch.leg.is_none() {
             let Call { group, batch, name, .. } = self.calls.remove(at);
             self.send(group, name, run(batch.session, Vec::new()));
         }
@@ -253,14 +253,14 @@ impl Model {
             while let Ok(outcome) = wire::take_bytes(&mut outcomes) {
                 let outcome = String::from_utf8_lossy(outcome);
                 if outcome == DEFERRED {
-                    if call.batch.share.is_none() && call.batch.seq > 0 && !commands.is_empty() {
+                    if call.batch.leg.is_none() && call.batch.seq > 0 && !commands.is_empty() {
                         self.queue(call.group, call.name, commands.to_vec());
                     }
                     break;
                 }
                 assert!(!outcome.starts_with('-'), "{}: {outcome}", call.name);
                 _ = wire::take_command(&mut commands);
-                if call.batch.share.is_some() {
+                if call.batch.leg.is_some() {
                     self.history.push(vec![(call.name.clone(), outcome[1..].trim().parse().unwrap())]);
                 } else if call.batch.seq > 0 {
                     let counts = outcome.split_whitespace().filter_map(|word| word.split_once('='));

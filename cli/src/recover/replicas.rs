@@ -20,7 +20,7 @@ pub(super) enum Part {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct StoredCopy {
+pub(super) struct StoredReplica {
     /// The data directory that holds this replica.
     pub dir: PathBuf,
     /// The meta node's id, or the replica's id.
@@ -41,7 +41,7 @@ pub(super) struct StoredCopy {
 pub(super) struct Found {
     /// The cluster's id; empty if none of the nodes has joined a cluster.
     pub cluster_id: String,
-    pub parts: BTreeMap<Part, Vec<StoredCopy>>,
+    pub parts: BTreeMap<Part, Vec<StoredReplica>>,
     /// The contents of the directories that `parts` names.
     pub metas: BTreeMap<PathBuf, StoredMeta>,
     pub nodes: BTreeMap<PathBuf, StoredNode>,
@@ -91,7 +91,7 @@ impl Found {
         self.metas.insert(dir.to_owned(), stored.clone());
         self.add(
             Part::Meta,
-            StoredCopy {
+            StoredReplica {
                 dir: dir.to_owned(),
                 id: stored.id,
                 term: stored.term,
@@ -110,7 +110,7 @@ impl Found {
         for group in stored.groups {
             self.add(
                 Part::Group(GroupId(group.group)),
-                StoredCopy {
+                StoredReplica {
                     dir: dir.to_owned(),
                     id: group.replica,
                     term: group.term,
@@ -124,28 +124,28 @@ impl Found {
         Ok(stored.cluster_id)
     }
 
-    fn add(&mut self, part: Part, copy: StoredCopy) {
-        self.parts.entry(part).or_default().push(copy);
+    fn add(&mut self, part: Part, replica: StoredReplica) {
+        self.parts.entry(part).or_default().push(replica);
     }
 }
 
 /// Returns the most up-to-date replica, by the term and then the index of its last entry; on a tie, the first.
-pub(super) fn best(copies: &[StoredCopy]) -> Option<&StoredCopy> {
-    copies.iter().rev().max_by_key(|copy| (copy.term, copy.last_index))
+pub(super) fn best(replicas: &[StoredReplica]) -> Option<&StoredReplica> {
+    replicas.iter().rev().max_by_key(|replica| (replica.term, replica.last_index))
 }
 
-/// Returns the addresses of the voters whose replicas are not among `copies`.
-pub(super) fn missing(copies: &[StoredCopy]) -> Vec<String> {
-    let here: BTreeSet<u64> = copies.iter().map(|copy| copy.id).collect();
-    let voters = best(copies).into_iter().flat_map(|best| &best.voters);
+/// Returns the addresses of the voters whose replicas are not among `replicas`.
+pub(super) fn missing(replicas: &[StoredReplica]) -> Vec<String> {
+    let here: BTreeSet<u64> = replicas.iter().map(|replica| replica.id).collect();
+    let voters = best(replicas).into_iter().flat_map(|best| &best.voters);
     voters.filter(|(id, _)| !here.contains(id)).map(|(_, address)| address.clone()).collect()
 }
 
 /// Returns true if the replicas must contain every acknowledged write, because the missing voters are not a
 /// majority.
-pub(super) fn are_complete(copies: &[StoredCopy]) -> bool {
-    let voters = best(copies).map_or(0, |best| best.voters.len());
-    missing(copies).len() <= voters / 2
+pub(super) fn are_complete(replicas: &[StoredReplica]) -> bool {
+    let voters = best(replicas).map_or(0, |best| best.voters.len());
+    missing(replicas).len() <= voters / 2
 }
 
 /// Resolves each directory to node data directories: itself, or the `meta` and `storage` subdirectories of a
@@ -187,8 +187,8 @@ pub(super) mod tests {
     use super::*;
 
     /// Returns a test replica of a group that has three voters.
-    pub fn copy(id: u64, term: u64, last_index: u64) -> StoredCopy {
-        StoredCopy {
+    pub fn replica(id: u64, term: u64, last_index: u64) -> StoredReplica {
+        StoredReplica {
             dir: format!("/data/{id}").into(),
             id,
             term,
@@ -201,18 +201,18 @@ pub(super) mod tests {
 
     #[test]
     fn the_latest_term_counts_more_than_a_long_log() {
-        let copies = [copy(1, 4, 900), copy(2, 5, 20), copy(3, 5, 20)];
-        assert_eq!(best(&copies).map(|copy| copy.id), Some(2), "the first of equal ones");
+        let replicas = [replica(1, 4, 900), replica(2, 5, 20), replica(3, 5, 20)];
+        assert_eq!(best(&replicas).map(|replica| replica.id), Some(2), "the first of equal ones");
     }
 
     #[test]
     fn two_of_three_have_everything() {
-        let copies = [copy(1, 4, 900), copy(2, 5, 20)];
-        assert!(are_complete(&copies) && !are_complete(&copies[..1]));
-        assert_eq!(missing(&copies[..1]), ["10.0.0.2:7400", "10.0.0.3:7400"]);
-        let twice = [copy(1, 4, 900), copy(1, 4, 800)];
+        let replicas = [replica(1, 4, 900), replica(2, 5, 20)];
+        assert!(are_complete(&replicas) && !are_complete(&replicas[..1]));
+        assert_eq!(missing(&replicas[..1]), ["10.0.0.2:7400", "10.0.0.3:7400"]);
+        let twice = [replica(1, 4, 900), replica(1, 4, 800)];
         assert!(!are_complete(&twice), "two copies of one directory");
-        let mut of_two = copy(1, 4, 900);
+        let mut of_two = replica(1, 4, 900);
         of_two.voters.remove(&3);
         assert!(are_complete(&[of_two]), "both of two acknowledge everything");
     }

@@ -43,7 +43,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 pub(super) type Stream = BufReader<BoxIo>;
 
 /// The data that has arrived from one master.
-pub(super) struct Replica {
+pub(super) struct MasterLink {
     pub master: Master,
     /// The server as it was just before it was last asked for its commands.
     pub server: RefCell<Server>,
@@ -103,7 +103,7 @@ async fn read(stream: &mut Stream, buffer: &mut Vec<u8>, bytes_max: u64) -> anyh
     if read > 0 { Ok(()) } else { Err(anyhow!("it has closed the connection")) }
 }
 
-impl Replica {
+impl MasterLink {
     pub async fn connect(
         work: &Work,
         master: &Master,
@@ -221,7 +221,7 @@ impl Replica {
     }
 }
 
-/// Keeps a master from waiting for this replica: notices that it shuts down, and ends a FAILOVER that has no other target.
+/// Keeps a master from waiting for this link: notices that it shuts down, and ends a FAILOVER that has no other target.
 /// Reports a master that does not answer.
 async fn watch_master(work: &Work, address: &str, is_stopping: &Cell<bool>) -> Infallible {
     let look = async |link: Option<Link>| {

@@ -34,7 +34,7 @@ const LISTEN_BEFORE_FOUNDING: Duration = Duration::from_secs(2);
 /// The time that a directory which has just appeared gets to become complete.
 const APPEARANCE_PAUSE: Duration = Duration::from_secs(1);
 
-struct Standby<'a> {
+struct Spare<'a> {
     options: &'a Options,
     server: &'a Server,
     /// The identity that the node will have if it becomes a member.
@@ -74,7 +74,7 @@ pub(super) async fn run(
         serving.with_context(|| format!("http_listen: {addr}"))?;
     }
     let router = referral::router(identity.id, peers.clone(), server.contacts.clone())?;
-    let mut standby = Standby {
+    let mut spare = Spare {
         offer: Offer::new(server, &env, options, &identity),
         options,
         server,
@@ -92,11 +92,11 @@ pub(super) async fn run(
         served = grpc::serve_in(env.clone(), listener, router, std::future::pending()) => {
             anyhow::bail!("the gRPC listener ended: {served:?}")
         }
-        entry = standby.wait() => entry.map(Some),
+        entry = spare.wait() => entry.map(Some),
     }
 }
 
-impl Standby<'_> {
+impl Spare<'_> {
     async fn wait(&mut self) -> anyhow::Result<Entry> {
         loop {
             let survey = self.server.contacts.next().await;

@@ -1,6 +1,6 @@
-//! The carriers that have the shares of bundles, and the cancellation of a bundle (ADR 90).
+//! The carriers that have the legs of bundles, and the cancellation of a bundle (ADR 90).
 
-use proto::v1::Share;
+use proto::v1::Leg;
 use topology::GroupId;
 
 use super::{BatchRouter, Recipient, batch::Entry, queue::Queue};
@@ -10,17 +10,17 @@ use crate::backend_api::RouteError;
 const PAUSE_MS_MIN: u64 = 4;
 const PAUSE_MS_MAX: u64 = 2000;
 
-/// The shares of one worker that are not answered.
+/// The legs of one worker that are not answered.
 #[derive(Debug, Default)]
-pub(super) struct Shares {
-    /// The index of each carrier, and the time at which it got its share.
+pub(super) struct Legs {
+    /// The index of each carrier, and the time at which it got its leg.
     carriers: Vec<(usize, u64)>,
     /// The last pause, which doubles with each cancelled bundle, and its end.
     pause_ms: u64,
     paused_until_ms: u64,
 }
 
-impl Shares {
+impl Legs {
     pub fn is_paused(&self, now_ms: u64) -> bool {
         now_ms < self.paused_until_ms
     }
@@ -36,20 +36,20 @@ impl Shares {
 }
 
 impl<S: Recipient> BatchRouter<S> {
-    /// Makes the next commands of an idle carrier one batch, which is this share.
-    pub(super) fn begin_share(&mut self, now_ms: u64, carrier: usize, share: Share) {
+    /// Makes the next commands of an idle carrier one batch, which is this leg.
+    pub(super) fn begin_leg(&mut self, now_ms: u64, carrier: usize, leg: Leg) {
         let queue = &mut self.queues[carrier];
-        assert!(queue.is_carrier() && queue.is_idle(), "a share has a session of its own");
-        queue.share = Some(Box::new(share));
+        assert!(queue.is_carrier() && queue.is_idle(), "a leg has a session of its own");
+        queue.leg = Some(Box::new(leg));
         queue.backlog.batch_bytes_max = usize::MAX;
-        self.shares.carriers.push((carrier, now_ms));
+        self.legs.carriers.push((carrier, now_ms));
     }
 
     /// Returns the times of the bundles that this home has not answered, oldest first.
     pub(super) fn open_bundles_ms(&self, home: GroupId) -> impl Iterator<Item = u64> {
         let is_of_home =
-            move |it: &Queue<S>| it.group == home && it.share.as_ref().is_some_and(|it| it.home == home.0);
-        self.shares
+            move |it: &Queue<S>| it.group == home && it.leg.as_ref().is_some_and(|it| it.home == home.0);
+        self.legs
             .carriers
             .iter()
             .filter(move |(at, _)| is_of_home(&self.queues[*at]))
@@ -64,38 +64,38 @@ impl<S: Recipient> BatchRouter<S> {
         })
     }
 
-    /// Returns the groups with a share that must be resent, is cancelled or is past its deadline. They would delay further
+    /// Returns the groups with a leg that must be resent, is cancelled or is past its deadline. They would delay further
     /// bundles, and as their home tie up the keys of other groups.
     pub(super) fn late_groups(&self) -> impl Iterator<Item = GroupId> {
-        let queues = self.shares.carriers.iter().map(|(at, _)| &self.queues[*at]);
+        let queues = self.legs.carriers.iter().map(|(at, _)| &self.queues[*at]);
         queues
             .filter(|queue| queue.is_recovering() || queue.unanswered.iter().any(|batch| !batch.is_awaited()))
             .map(|queue| queue.group)
     }
 
-    /// Notes the outcome of the share of carrier `at`. If it `is_cancelled`, no group executes its share, so all commands of the
+    /// Notes the outcome of the leg of carrier `at`. If it `is_cancelled`, no group executes its leg, so all commands of the
     /// bundle are planned again at once.
-    pub(super) fn share_ended(&mut self, now_ms: u64, at: usize, is_cancelled: bool) {
+    pub(super) fn leg_ended(&mut self, now_ms: u64, at: usize, is_cancelled: bool) {
         if !is_cancelled {
-            self.shares.pause_ms = 0;
+            self.legs.pause_ms = 0;
             return;
         }
         if self.queues[at].unanswered.iter().any(|batch| batch.is_awaited()) {
-            self.shares.pause_ms = (2 * self.shares.pause_ms).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
-            self.shares.paused_until_ms = self.shares.paused_until_ms.max(now_ms + self.shares.pause_ms);
+            self.legs.pause_ms = (2 * self.legs.pause_ms).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+            self.legs.paused_until_ms = self.legs.paused_until_ms.max(now_ms + self.legs.pause_ms);
         }
-        let bundle_of = |at: usize| self.queues[at].share.as_ref().map(|share| share.bundle);
-        let carriers = self.shares.carriers.iter().map(|(carrier, _)| *carrier);
+        let bundle_of = |at: usize| self.queues[at].leg.as_ref().map(|leg| leg.bundle);
+        let carriers = self.legs.carriers.iter().map(|(carrier, _)| *carrier);
         for carrier in Vec::from_iter(carriers.filter(|carrier| bundle_of(*carrier) == bundle_of(at))) {
-            self.take_share_back(carrier);
+            self.take_leg_back(carrier);
             if carrier != at {
                 self.advance(now_ms, carrier);
             }
         }
     }
 
-    /// Returns the commands of a share to the sequencer. A batch that was sent stays, to use up its sequence number.
-    fn take_share_back(&mut self, carrier: usize) {
+    /// Returns the commands of a leg to the sequencer. A batch that was sent stays, to use up its sequence number.
+    fn take_leg_back(&mut self, carrier: usize) {
         let queue = &mut self.queues[carrier];
         let replies = &mut self.effects.replies;
         let earlier = replies.len();
