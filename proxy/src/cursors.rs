@@ -68,7 +68,9 @@ impl Cursors {
             return page(first, 0);
         }
         // Many clients store numbers as doubles.
-        let (id, bytes, mut open) = (random >> 11 | 1, rows.bytes(), self.open.lock());
+        let id = random >> 11 | 1;
+        let bytes = rows.bytes();
+        let mut open = self.open.lock();
         open.retain(|_, cursor| by.now_ms <= cursor.used_ms + cursor.idle_ms_max);
         if open.len() >= CURSORS_MAX
             || open.values().map(|it| it.bytes).sum::<usize>() + bytes > self.bytes_max

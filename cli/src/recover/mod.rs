@@ -4,9 +4,9 @@
 //! Running meta nodes are asked only whether a group still works without these replicas. Such a group is left
 //! alone, because the recovered one would replace it with older data.
 
-mod replicas;
 mod new_meta;
 mod rebuild;
+mod replicas;
 
 use std::{
     collections::BTreeSet,
@@ -21,8 +21,8 @@ use serde::Serialize;
 use topology::{GroupId, host_of};
 
 use self::{
-    replicas::{Found, Part, StoredReplica},
     new_meta::NewMeta,
+    replicas::{Found, Part, StoredReplica},
 };
 use crate::{
     Outcome,
@@ -171,7 +171,8 @@ fn record(
     new_meta: Option<&NewMeta>,
     running: &Running,
 ) -> anyhow::Result<()> {
-    let parts = chosen.iter().map(|(part, replica)| format!("{} from {}", part.name(), replica.dir.display()));
+    let parts =
+        chosen.iter().map(|(part, replica)| format!("{} from {}", part.name(), replica.dir.display()));
     let record = crate::recording::record_of("recover", Vec::from_iter(parts).join(", "));
     let recovered = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, replica)| &replica.dir);
     if let Some(dir) = new_meta.map(|new| &new.dir).or(recovered) {
@@ -260,7 +261,8 @@ fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a Stor
 
 /// Prints what recovery will do and asks for confirmation, unless `yes` is set.
 fn confirm(chosen: &[(Part, &StoredReplica)], report: &Report, yes: bool) -> anyhow::Result<bool> {
-    for (part, replica) in chosen.iter().filter(|(part, _)| *part != Part::Meta || report.new_meta.is_none()) {
+    for (part, replica) in chosen.iter().filter(|(part, _)| *part != Part::Meta || report.new_meta.is_none())
+    {
         eprintln!("{} will be recovered from {} alone", part.name(), replica.dir.display());
     }
     eprint!("{}", report.consequences());
@@ -288,8 +290,9 @@ impl Part {
 
 impl Report {
     fn of(found: &Found, serving: &BTreeSet<Part>) -> Self {
-        let part =
-            |(part, replicas): (&Part, &Vec<StoredReplica>)| PartReport::of(*part, replicas, serving.contains(part));
+        let part = |(part, replicas): (&Part, &Vec<StoredReplica>)| {
+            PartReport::of(*part, replicas, serving.contains(part))
+        };
         let parts: Vec<PartReport> = found.parts.iter().map(part).collect();
         let next =
             match parts.iter().all(|part| part.serves) {
@@ -337,7 +340,8 @@ fn next_steps(chosen: &[(Part, &StoredReplica)], new_meta: Option<&NewMeta>) -> 
     let mut steps = Vec::new();
     let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, replica)| replica);
     if let Some(replica) = meta {
-        let others = replica.voters.iter().filter(|(id, _)| **id != replica.id).map(|(_, address)| address.clone());
+        let others =
+            replica.voters.iter().filter(|(id, _)| **id != replica.id).map(|(_, address)| address.clone());
         let others = names::list(others);
         if !others.is_empty() {
             steps.push(format!(
@@ -354,8 +358,11 @@ fn next_steps(chosen: &[(Part, &StoredReplica)], new_meta: Option<&NewMeta>) -> 
         (None, Some(replica)) => steps.push(format!("start the meta node of {}", replica.dir.display())),
         (None, None) => {}
     }
-    let dirs: BTreeSet<&Path> =
-        chosen.iter().filter(|(part, _)| *part != Part::Meta).map(|(_, replica)| replica.dir.as_path()).collect();
+    let dirs: BTreeSet<&Path> = chosen
+        .iter()
+        .filter(|(part, _)| *part != Part::Meta)
+        .map(|(_, replica)| replica.dir.as_path())
+        .collect();
     if !dirs.is_empty() {
         let dirs = names::list(dirs.into_iter().map(|dir| dir.display().to_string()));
         steps.push(format!("start the storage node of {dirs}, and wait until `miraft status` says ok"));

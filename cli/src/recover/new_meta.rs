@@ -11,8 +11,8 @@ use topology::{SlotSet, StoreId, host_of};
 
 use super::{
     Args, Running, chosen,
-    replicas::{self, Found, Part, StoredReplica},
     rebuild::{self, Best},
+    replicas::{self, Found, Part, StoredReplica},
 };
 use crate::server_file::meta_address;
 
@@ -34,7 +34,8 @@ impl NewMeta {
         let old = best_meta(found);
         let is_usable = |old: &StoredMeta| {
             replicas.is_empty()
-                || old.address.is_some() && replicas.iter().all(|replica| rebuild::fits(&old.content, *replica))
+                || old.address.is_some()
+                    && replicas.iter().all(|replica| rebuild::fits(&old.content, *replica))
         };
         let is_alive = running.meta_node.is_some() || running.serving.contains(&Part::Meta);
         let (dir, id) = match (&args.new_meta, old, found.servers.first()) {
@@ -101,10 +102,13 @@ impl NewMeta {
     pub fn write(&self, found: &Found) -> anyhow::Result<()> {
         let best = best_replicas(found);
         for (dir, node) in &found.nodes {
-            let stays = best.iter().any(|(_, best)| node.groups.iter().any(|replica| std::ptr::eq(replica, *best)));
+            let stays =
+                best.iter().any(|(_, best)| node.groups.iter().any(|replica| std::ptr::eq(replica, *best)));
             let is_inferior =
                 |group, replica| best.iter().any(|(_, best)| best.group == group && best.replica != replica);
-            for replica in node.groups.iter().filter(|replica| stays && is_inferior(replica.group, replica.replica)) {
+            for replica in
+                node.groups.iter().filter(|replica| stays && is_inferior(replica.group, replica.replica))
+            {
                 storage_node::recover::discard(dir, replica.group).with_context(|| {
                     format!("cannot discard the replica of group {} in {}", replica.group, dir.display())
                 })?;
@@ -179,12 +183,15 @@ fn best_meta(found: &Found) -> Option<(&Path, &StoredMeta)> {
 fn best_replicas(found: &Found) -> Vec<Best<'_>> {
     let stored = |(part, best): (Part, &StoredReplica)| {
         let node = found.nodes.get(&best.dir)?;
-        let replica = node.groups.iter().find(|replica| part.group().is_some_and(|group| group.0 == replica.group))?;
+        let replica =
+            node.groups.iter().find(|replica| part.group().is_some_and(|group| group.0 == replica.group))?;
         Some((StoreId(node.store), replica))
     };
     let mut best: Vec<Best<'_>> = chosen(found, &Default::default()).into_iter().filter_map(stored).collect();
     let served = SlotSet::union_of(best.iter().map(|(_, replica)| &replica.assigned.slots));
-    best.retain(|(_, replica)| !replica.assigned.slots.is_empty() || !replica.assigned.given.is_subset(&served));
+    best.retain(|(_, replica)| {
+        !replica.assigned.slots.is_empty() || !replica.assigned.given.is_subset(&served)
+    });
     best
 }
 
@@ -210,9 +217,15 @@ mod tests {
                 groups: groups.into(),
             };
             let parts = [1, 2].map(|group| (Part::Group(topology::GroupId(group)), vec![replica(1, 1, 1)]));
-            let found =
-                Found { nodes: [(replica(1, 1, 1).dir, node)].into(), parts: parts.into(), ..Found::default() };
-            assert_eq!(Vec::from_iter(best_replicas(&found).iter().map(|(_, replica)| replica.group)), [holder]);
+            let found = Found {
+                nodes: [(replica(1, 1, 1).dir, node)].into(),
+                parts: parts.into(),
+                ..Found::default()
+            };
+            assert_eq!(
+                Vec::from_iter(best_replicas(&found).iter().map(|(_, replica)| replica.group)),
+                [holder]
+            );
         }
     }
 }

@@ -56,17 +56,15 @@ fn slots_by_group(best: &[Best<'_>]) -> BTreeMap<u64, SlotSet> {
 
 /// Returns the content of a meta that runs these replicas, and an empty group for the slots that they lack. `old` is
 /// a replica of meta that does not fit them, from which the users and settings are kept.
-pub(super) fn content(
-    cluster_id: &str,
-    best: &[Best<'_>],
-    old: Option<&Content>,
-) -> anyhow::Result<Content> {
+pub(super) fn content(cluster_id: &str, best: &[Best<'_>], old: Option<&Content>) -> anyhow::Result<Content> {
     let none = Content::default();
     let Content { state: old, libraries: old_libraries } = old.unwrap_or(&none);
     let assigned = || best.iter().map(|(_, stored)| &stored.assigned);
     let versions = assigned().map(|it| it.slots_version.max(it.namespaces_version));
-    let ids =
-        best.iter().flat_map(|(_, stored)| stored.members.keys().chain([&stored.group, &stored.replica])).copied();
+    let ids = best
+        .iter()
+        .flat_map(|(_, stored)| stored.members.keys().chain([&stored.group, &stored.replica]))
+        .copied();
     // Among equals the last one wins, and meta's own rules are at least as new as a group's of the same version.
     let rules = assigned()
         .map(|it| (it.namespaces_version, &it.namespaces))

@@ -4,6 +4,7 @@
 //! Only protobuf messages with plain figures leave this crate.
 
 pub mod activity;
+pub mod announcements;
 mod api;
 pub mod diagnostics;
 pub mod erase;
@@ -18,7 +19,6 @@ pub mod redis_replicas;
 pub mod regions;
 pub mod replicas;
 mod reports;
-pub mod roles;
 pub mod rows;
 #[doc(hidden)]
 pub mod sample;

@@ -47,7 +47,8 @@ pub fn add_store(snapshot: &mut Snapshot, health: Option<&mut Health>, id: u64) 
 /// Simulates restarting a storage node with a new data directory: the old store goes down, and a new one
 /// waits for its place.
 pub fn replace_directory(snapshot: &mut Snapshot, health: Option<&mut Health>, store: u64) {
-    let (old, new) = (StoreId(store), StoreId(100 + store));
+    let old = StoreId(store);
+    let new = StoreId(100 + store);
     let waiting = StorageNode {
         name: format!("storage-{store}#{new}"),
         waits_for: Some(old),
@@ -83,7 +84,8 @@ fn process() -> Option<ProcessInfo> {
 }
 
 fn store(id: u64) -> StorageNode {
-    let (name, rpc_addr) = (format!("storage-{id}"), format!("10.0.0.{id}:7400"));
+    let name = format!("storage-{id}");
+    let rpc_addr = format!("10.0.0.{id}:7400");
     StorageNode { name, rpc_addr, ..StorageNode::default() }
 }
 

@@ -19,8 +19,8 @@ pub struct Queue {
 
 impl Queue {
     pub fn push(&mut self, mut record: Record) {
-        let (at, is_refusal) =
-            (record.class as usize, matches!(record.class, Class::Denied | Class::FailedLogin));
+        let at = record.class as usize;
+        let is_refusal = matches!(record.class, Class::Denied | Class::FailedLogin);
         let waiting = &mut self.records[at];
         if is_refusal {
             let is_same = |known: &Record, record: &Record| {

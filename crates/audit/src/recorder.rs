@@ -71,7 +71,8 @@ impl Recorder {
 
     /// Waits until the administrative acts so far are stored, no meta node answers, or two seconds have passed.
     pub fn stored(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (count, mut progress) = (self.0.waiting.lock().1, self.0.progress.subscribe());
+        let count = self.0.waiting.lock().1;
+        let mut progress = self.0.progress.subscribe();
         async move {
             let _ = timeout(WAIT_MAX, progress.wait_for(|it| it.stored >= count || it.is_failing)).await;
         }

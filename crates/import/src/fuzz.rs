@@ -17,7 +17,8 @@ const BASE: &[u8] = b"REDIS0011\xFA\x08aof-base\xC0\x01\xFE\0\0\x03old\x011\xFF\
 
 /// Encodes the words of `text` as a command.
 fn command(text: &[u8]) -> Vec<u8> {
-    let (words, mut bytes) = (text.split(|&byte| byte == b' '), Vec::new());
+    let words = text.split(|&byte| byte == b' ');
+    let mut bytes = Vec::new();
     put_head(&mut bytes, b'*', words.clone().count());
     words.for_each(|word| put_bulk(&mut bytes, word));
     bytes
@@ -28,7 +29,8 @@ fn keys(path: &Path) -> anyhow::Result<Vec<Key>> {
     let source = Source::open(&files::sets(&[path.to_owned()])?[0], path, |_, _| Box::new(|_, _| {}))?;
     let survey = Survey::of(&source)?;
     survey.check(&[])?;
-    let (mut replay, mut keys) = (Replay::run(&source, survey, 1_800_000_000_000)?, Vec::new());
+    let mut replay = Replay::run(&source, survey, 1_800_000_000_000)?;
+    let mut keys = Vec::new();
     let collected = replay.for_each_key(&source, "collecting", |key| {
         keys.push(key);
         Ok(())
@@ -63,7 +65,8 @@ fn fuzz_append_only_files() {
     let dictionary: &[&[u8]] =
         &[b" ", b"\r\n", b"*", b"$", b"#", b"\0", b" a", b" 0", b"MULTI", b"EXEC", b"REDIS0011"];
     let dir = tempfile::tempdir().unwrap();
-    let (plain, packed) = (dir.path().join("plain"), dir.path().join("packed"));
+    let plain = dir.path().join("plain");
+    let packed = dir.path().join("packed");
     Fuzzer { samples, dictionary, cases: 600, bytes_max: 2000 }.run(|parts| {
         let encode = |(kind, bytes): &Part| if *kind == 'c' { command(bytes) } else { bytes.clone() };
         let bytes: Vec<u8> = parts.iter().flat_map(encode).collect();
@@ -102,7 +105,8 @@ fn fuzz_manifests() {
     let pieces = |end: char| manifest.split_inclusive(end).map(|text| part('r', text)).collect::<Vec<_>>();
     let dictionary: &[&[u8]] =
         &[b" ", b"\n", b"\"", b"\\", b"#", b"/", b"..", b"\0", b"b", b"i", b"h", b" type h"];
-    let (path, newest) = (dir.path().join("a b.manifest"), "a b.3.incr.aof");
+    let path = dir.path().join("a b.manifest");
+    let newest = "a b.3.incr.aof";
     Fuzzer { samples: vec![pieces(' '), pieces('\n')], dictionary, cases: 1500, bytes_max: 1000 }.run(
         |parts| {
             fs::write(&path, concat(parts)).unwrap();

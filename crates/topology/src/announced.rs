@@ -21,7 +21,7 @@ pub struct Announced {
 }
 
 impl ClusterState {
-    /// Returns the announced roles of the live proxies of `realm`. The proxy `asked` counts as live even
+    /// Returns what is announced of the live proxies of `realm`. The proxy `asked` counts as live even
     /// without a lease.
     pub fn announced(&self, realm: u64, asked: Option<&ProxyId>) -> BTreeMap<ProxyId, Announced> {
         let is_there = |id: &ProxyId, proxy: &Proxy| proxy.live || Some(id) == asked;

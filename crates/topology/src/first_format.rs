@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, Fronting, Slot, SlotSet, Version};
+use crate::{
+    ClusterState, Feature, Fronting, Group, GroupId, Proxy, ProxyId, Refused, Slot, SlotSet, Version,
+};
 
 /// The slots that a group no longer serves but may still hold keys of (format 0 only).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ pub mod view;
 pub use announced::Announced;
 pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary};
 pub use change::{Change, ReplyText, SlotMark};
-pub use command::{Command, Outcome, Refused, Fronting};
+pub use command::{Command, Fronting, Outcome, Refused};
 pub use formats::{FORMAT, Feature, Format, OLDEST_FORMAT, version_for, way_to_oldest_format};
 pub use id::{GroupId, MetaId, MoveId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};

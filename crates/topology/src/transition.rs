@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Change, ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Refused, Replica,
-    ReplicaId, ReplyText, Fronting, SLOT_COUNT, SlotSet, StoreId,
+    Change, ClusterState, Command, FORMAT, Feature, Fronting, Group, GroupId, Proxy, ProxyId, Refused,
+    Replica, ReplicaId, ReplyText, SLOT_COUNT, SlotSet, StoreId,
 };
 
 /// The maximum number of groups: one for each slot.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use topology::{
-    Change, ClusterState, Command, FORMAT, GroupId, ProxyId, Refused, ReplicaId, Fronting, Slot, SlotMark,
+    Change, ClusterState, Command, FORMAT, Fronting, GroupId, ProxyId, Refused, ReplicaId, Slot, SlotMark,
     SlotSet, Start, StoreId, UsersChange, Version, check,
 };
 

@@ -127,7 +127,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use raft_rocks::{Member, Membership};
-    use topology::{Change, Command, ProxyId, Role, StoreId};
+    use topology::{Change, Command, Fronting, ProxyId, StoreId};
 
     use super::*;
 
@@ -194,7 +194,7 @@ mod tests {
             assert!(document.answer(&command.into()).changed);
         }
         let fronts = document.state.groups.keys().copied().collect();
-        let roles = [(two.clone(), Role { fronts, master: None })].into();
+        let roles = [(two.clone(), Fronting { fronts, master: None })].into();
         let spread = Proposal { seen: Some(document.state.version), ..Command::SetFronts { roles }.into() };
         let forget = Command::Cluster { at: one, changes: vec![Change::Forget { node: two.to_string() }] };
         let forgotten = document.answer(&forget.into());

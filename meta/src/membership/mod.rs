@@ -188,7 +188,8 @@ async fn check_new_member(core: &Core, view: &GroupView, addr: &str) -> Result<(
     if !is_ours {
         return Err(Refusal::OtherGroup(addr.to_owned()));
     }
-    let (reads, format) = (answer.format, core.states.borrow().state.format);
+    let reads = answer.format;
+    let format = core.states.borrow().state.format;
     match reads >= format {
         true => Ok(()),
         false => Err(Refusal::Outdated { addr: addr.to_owned(), reads, format }),

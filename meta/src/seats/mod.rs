@@ -67,7 +67,8 @@ impl Seats {
     }
 
     pub fn record(&self, request: OfferRequest) {
-        let (mut offers, received) = (self.offers.lock(), Instant::now());
+        let mut offers = self.offers.lock();
+        let received = Instant::now();
         offers.retain(|_, offer| received - offer.received < OFFER_LIFETIME);
         let known = offers.remove(&request.addr).filter(|known| known.request.id == request.id);
         let (is_returning, unreachable_at) =

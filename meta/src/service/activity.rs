@@ -23,7 +23,8 @@ impl Activity for Service {
         let role =
             if matches!(request.get_ref().node, Some(Node::Store(_))) { Role::Storage } else { Role::Proxy };
         Caller::of(&request).require(&[role], "report for this kind of node")?;
-        let (published, mut activity) = (self.core.states.borrow().clone(), self.core.activity.lock());
+        let published = self.core.states.borrow().clone();
+        let mut activity = self.core.activity.lock();
         if activity.record(request.into_inner(), &published.state, self.core.env.clock.now_ms()).is_some() {
             self.core.reported.notify_one();
         }
@@ -36,7 +37,8 @@ impl Activity for Service {
         if !leads && !from_any_node {
             return Err(not_leader(&self.core));
         }
-        let (published, now_ms) = (self.core.states.borrow().clone(), self.core.env.clock.now_ms());
+        let published = self.core.states.borrow().clone();
+        let now_ms = self.core.env.clock.now_ms();
         // A new leader has not had a heartbeat from every running node yet.
         let of_heartbeats =
             leads.then(|| self.health()).filter(|health| ::admin::Health::from(health.clone()).is_settled());
@@ -69,7 +71,8 @@ impl Service {
             core.activity.lock().inherit(other, core.env.clock.now_ms());
         }
         loop {
-            let (published, leader) = (core.states.borrow().clone(), core.consensus.leader_addr());
+            let published = core.states.borrow().clone();
+            let leader = core.consensus.leader_addr();
             core.activity.lock().tick(&published.state, leader, core.env.clock.now_ms());
             next_tick(TICK).await;
         }

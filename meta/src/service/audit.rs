@@ -61,7 +61,8 @@ impl AuditService {
     ) -> Result<T, Status> {
         let own = self.0.clone();
         blocking(move || {
-            let (mut known, env) = (own.trail.lock(), &own.core.env);
+            let mut known = own.trail.lock();
+            let env = &own.core.env;
             let trail = match &mut *known {
                 Some(trail) => trail,
                 None => known.insert(Trail::open(own.dir.clone(), own.class_bytes, env.entropy.next_u64())?),

@@ -1,6 +1,6 @@
 //! The typed description of the cluster that `GetCluster` returns.
 
-use admin::{Health, names, roles};
+use admin::{Health, announcements, names};
 use proto::v1::{
     BackupOutcome, BackupSchedule, BackupsInfo, Cluster, ClusterSettings, GroupInfo, NamespaceInfo,
     ProxyInfo, SlotRange, StorageInfo, namespace_info, storage_info,
@@ -37,7 +37,7 @@ pub(super) fn describe(state: &ClusterState, health: &Health) -> Cluster {
         replication: state.replication,
         storage_nodes: state.stores.iter().map(|(&id, node)| store(state, health, id, node)).collect(),
         groups: state.groups.iter().map(|(&id, it)| group(state, health, id, it)).collect(),
-        proxies: roles::all(state).into_iter().map(proxy).collect(),
+        proxies: announcements::all(state).into_iter().map(proxy).collect(),
         one_master: state.one_master,
         near_keys: state.spread_in_force().is_some(),
         leader_zone: state.leader_places.zone.clone(),

@@ -220,10 +220,8 @@ impl Collector for ClusterMetrics {
         encode_sample(&mut encoder, activity.now.unwrap_or_default())?;
         encode_keys(&mut encoder, activity)?;
         self.encode_groups(&mut encoder, &published.state)?;
-        let (integrity, stores) = (
-            &published.state.integrity,
-            core.tracker.lock().store_health(&published.state, tokio::time::Instant::now()),
-        );
+        let integrity = &published.state.integrity;
+        let stores = core.tracker.lock().store_health(&published.state, tokio::time::Instant::now());
         for (name, help, value) in [
             (
                 "damaged_replicas",

@@ -68,7 +68,8 @@ impl Service {
         let options = options.unwrap_or_default();
         check_operation(&options.operation_id)?;
         let published = self.core.states.borrow().clone();
-        let (state, facts) = (&published.state, self.core.tracker.lock().move_facts(Instant::now()));
+        let state = &published.state;
+        let facts = self.core.tracker.lock().move_facts(Instant::now());
         let plan = plan(state, &facts, &wish).map_err(|refused| match refused {
             MoveRefused::NoLeader(_) | MoveRefused::TooFewStores { .. }
                 if leadership.begun.elapsed() < self.core.tracker.lock().silence() =>
@@ -137,8 +138,10 @@ impl Service {
 
     /// Returns the recently ended moves, and then the listed ones.
     pub(super) fn moves(&self) -> MoveList {
-        let (published, now) = (self.core.states.borrow().clone(), Instant::now());
-        let (state, tracker) = (&published.state, self.core.tracker.lock());
+        let published = self.core.states.borrow().clone();
+        let now = Instant::now();
+        let state = &published.state;
+        let tracker = self.core.tracker.lock();
         let facts = tracker.move_facts(now);
         let listed = |(id, listed): (&MoveId, &Move)| {
             let phase = match listed.phase {

@@ -226,7 +226,8 @@ impl Service {
     /// is gone.
     fn check_store_is_free(&self, store: StoreId, name: &str, rpc_addr: &str) -> Result<(), Status> {
         let published = self.core.states.borrow().clone();
-        let (mut tracker, now) = (self.core.tracker.lock(), Instant::now());
+        let mut tracker = self.core.tracker.lock();
+        let now = Instant::now();
         let is_elsewhere = published.state.stores.get(&store).is_some_and(|node| node.rpc_addr != rpc_addr);
         if is_elsewhere && tracker.is_connected(store, now) && tracker.note_clone(store, rpc_addr, now) {
             return Err(Status::permission_denied(Refused::StoreCloned.to_string()));

@@ -232,7 +232,8 @@ impl Driver {
         let Hooks { gates, tracking, script_events, .. } = &self.hooks;
         let mut effects = self.spare_effects.take();
         {
-            let (mut router, mut sequencer) = (self.router.borrow_mut(), self.sequencer.borrow_mut());
+            let mut router = self.router.borrow_mut();
+            let mut sequencer = self.sequencer.borrow_mut();
             sequencer.settle(&mut router, self.clock.recent_ms());
             router.take_effects(&mut effects);
             if sequencer.is_due() {

@@ -125,7 +125,8 @@ impl Backend {
 impl Submit for Backend {
     fn submit(&self, command: Outgoing<'_>, sink: Sink) {
         let Driver { router, sequencer, clock, runs_due, .. } = &*self.driver;
-        let (mut router, mut sequencer) = (router.borrow_mut(), sequencer.borrow_mut());
+        let mut router = router.borrow_mut();
+        let mut sequencer = sequencer.borrow_mut();
         let now_ms = if router.queued_bytes() == 0 { clock.now_ms() } else { clock.recent_ms() };
         let was_due = sequencer.is_due();
         sequencer.submit(&mut router, now_ms, &command, sink);

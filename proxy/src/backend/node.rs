@@ -87,7 +87,8 @@ impl Node {
         address: Option<&str>,
     ) -> Result<Infallible, StreamError> {
         let address = address.ok_or(StreamError::NoAddress)?;
-        let (store, cluster) = (self.store, driver.router.borrow().routes().cluster());
+        let store = self.store;
+        let cluster = driver.router.borrow().routes().cluster();
         let on_reply = |reply| {
             self.has_received.set(true);
             driver.received(reply);

@@ -54,7 +54,8 @@ impl Health {
 pub async fn watch(health: Health, contacts: Contacts, mut topologies: Topologies) {
     let mut changes = contacts.subscribe();
     loop {
-        let (routes, contacts) = (topologies.newest().routes, changes.borrow_and_update().clone());
+        let routes = topologies.newest().routes;
+        let contacts = changes.borrow_and_update().clone();
         let is_probed = routes.is_known() && routes.serving().all(|group| contacts.contains_key(&group.id));
         if is_probed || health.silent().is_some() {
             let silent = contacts.iter().filter(|(_, contact)| {

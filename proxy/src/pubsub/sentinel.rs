@@ -22,7 +22,8 @@ impl Hub {
         subscriber: &Arc<Subscriber>,
         topics: &[Topic],
     ) -> Result<(Vec<usize>, Acknowledgement), RouteError> {
-        let (mut registry, client) = (self.sentinel.lock(), subscriber.info.id);
+        let mut registry = self.sentinel.lock();
+        let client = subscriber.info.id;
         let count = registry.counts(client).shown(Kind::Channel) + topics.len();
         if count > TOPICS_MAX || topics.iter().any(|topic| topic.name.len() > NAME_BYTES_MAX) {
             return Err(RouteError::Overloaded);
@@ -40,7 +41,8 @@ impl Hub {
         subscriber: &Subscriber,
         topics: &[Topic],
     ) -> (Vec<usize>, Acknowledgement) {
-        let (mut registry, client) = (self.sentinel.lock(), subscriber.info.id);
+        let mut registry = self.sentinel.lock();
+        let client = subscriber.info.id;
         let remove = |topic: &Topic| {
             registry.remove(client, topic);
             registry.counts(client).shown(topic.kind)

@@ -44,8 +44,8 @@ fn clients(shared: &Shared, id: &ProxyId) -> Vec<ClientSet> {
     let mut sets = BTreeMap::new();
     let now_ms = shared.now_ms();
     for client in shared.clients.all() {
-        let (names, last) =
-            (client.names.lock().clone(), (client.silent_ms(now_ms) / 1000, *client.last_command.lock()));
+        let names = client.names.lock().clone();
+        let last = (client.silent_ms(now_ms) / 1000, *client.last_command.lock());
         let key = (
             client.peer.ip().to_canonical(),
             [client.login.account().name.clone(), names.name, names.lib_name, names.lib_ver],

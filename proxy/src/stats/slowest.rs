@@ -29,7 +29,8 @@ impl Slowest {
         for wait in &command.waits {
             self.waited_us[wait.cause() as usize].fetch_add(wait.duration_us, Relaxed);
         }
-        let (name, mut commands) = (entry.spec.full_name, self.commands.lock());
+        let name = entry.spec.full_name;
+        let mut commands = self.commands.lock();
         let at = commands.partition_point(|(_, slower)| slower.duration_us >= entry.amount);
         if at >= COMMANDS_MAX
             || commands[..at].iter().filter(|(other, _)| *other == name).count() >= ALIKE_MAX

@@ -41,7 +41,8 @@ impl Flushes {
         };
         let id = MomentId { time_ms: moment.time_ms, nonce };
         let groups = moment.groups.into_iter().map(part).collect();
-        let (flush, mut waiting) = (Flush { id, groups }, self.0.lock());
+        let flush = Flush { id, groups };
+        let mut waiting = self.0.lock();
         let at = waiting.partition_point(|earlier| earlier.is_within(&flush.groups));
         waiting.insert(at, flush);
         waiting.truncate(WAITING_MAX);

@@ -117,7 +117,8 @@ impl Engine {
 impl GroupDb {
     /// Fits the files to come to the engine's memory, and to data of at most `bytes_max`.
     pub fn fit_to(&self, engine: &Engine, bytes_max: Option<u64>) -> Result<(), EngineError> {
-        let (mut fitted, fit) = (self.fitted.lock(), engine.fit(bytes_max));
+        let mut fitted = self.fitted.lock();
+        let fit = engine.fit(bytes_max);
         if *fitted != fit {
             let options = changeable(engine.memtable_bytes, fit);
             self.db.set_options(&options.each_ref().map(|(name, value)| (*name, value.as_str())))?;

@@ -340,7 +340,8 @@ impl StateMachine {
         let flushing = self.flushing.clone().lock_owned().await;
         // Until the next flush, RocksDB holds exactly the state as of this entry.
         let counted_at = self.flush().await?.index();
-        let (db, stop) = (self.shared.state.lock().db().clone(), self.stop.clone());
+        let db = self.shared.state.lock().db().clone();
+        let stop = self.stop.clone();
         let count = move || {
             let recount = Recount::begin(&db)?;
             drop(flushing);
@@ -357,7 +358,8 @@ impl StateMachine {
         let slots = self.shared.state.lock().sizes.begin_measuring();
         // Until the next flush, RocksDB holds exactly the state as of this entry.
         let index = self.flush().await?.index();
-        let (db, stop) = (self.shared.state.lock().db().clone(), self.stop.clone());
+        let db = self.shared.state.lock().db().clone();
+        let stop = self.stop.clone();
         let measure = move || {
             let measurement = Measurement::begin(&db, index)?;
             drop(flushing);
@@ -413,7 +415,8 @@ impl StateMachine {
             return Err(io::Error::other("the replica has stopped"));
         }
         self.flush().await?;
-        let (old, engine) = (self.shared.state.lock().db().clone(), self.engine.clone());
+        let old = self.shared.state.lock().db().clone();
+        let engine = self.engine.clone();
         let renewed = self.blocking.run(move || old.renewed(&engine)).await??;
         Ok(self.shared.state.lock().replace_db(renewed))
     }

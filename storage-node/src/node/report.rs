@@ -60,7 +60,8 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let summary = replica.summary();
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
-    let (namespaces, load) = (shared.meta.conflicts(), *shared.place.load.lock());
+    let namespaces = shared.meta.conflicts();
+    let load = *shared.place.load.lock();
     let answering: Vec<u64> =
         raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica.0]).collect();
     let members = membership.nodes().map(|(id, _)| *id);
@@ -96,7 +97,8 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
 fn slots_report(shared: &Shared, state: &GroupState) -> anyhow::Result<SlotsReport> {
     let record = MoveRecord::applied(state)?;
     let served = &state.applied.slots;
-    let (mut lending, now) = (shared.lending.lock(), tokio::time::Instant::now());
+    let mut lending = shared.lending.lock();
+    let now = tokio::time::Instant::now();
     Ok(SlotsReport {
         served: served.to_bytes().into(),
         bytes: state.sizes.of_slots(served),

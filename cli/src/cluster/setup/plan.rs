@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::{names, announcements};
+use admin::{announcements, names};
 use topology::{Announced, Change, ClusterState, Command, Proxy, ProxyId, SlotSet};
 
 use super::share::{Load, share_out};
@@ -110,7 +110,8 @@ fn by_rank<'a>(state: &'a ClusterState, announcements: &Announcements) -> Ranked
 
 /// Fails if a dead proxy still owns slots, which happens when no live proxy knows it and so none took over.
 fn owners_live(state: &ClusterState, announcements: &Announcements) -> Result<(), Problem> {
-    let mut dead = state.proxies.iter().filter(|(id, proxy)| !proxy.live && !announcements[*id].slots.is_empty());
+    let mut dead =
+        state.proxies.iter().filter(|(id, proxy)| !proxy.live && !announcements[*id].slots.is_empty());
     match dead.next() {
         None => Ok(()),
         Some((id, proxy)) => Err(Problem::OwnerDead {

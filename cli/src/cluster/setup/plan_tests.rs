@@ -22,7 +22,8 @@ fn registered(stores: u64, ports: impl IntoIterator<Item = u16>, automatic: bool
     let mut state = ClusterState::default();
     run(&mut state, &Command::Init { cluster_id: "c".to_owned(), replication: 3, format: FORMAT });
     for store in 1..=stores {
-        let (name, rpc_addr) = (format!("storage-{store}"), format!("{HOST}:{store}"));
+        let name = format!("storage-{store}");
+        let rpc_addr = format!("{HOST}:{store}");
         run(&mut state, &Command::RegisterStore { store: StoreId(store), name, rpc_addr });
     }
     for port in ports {
@@ -148,7 +149,8 @@ fn a_proxy_that_comes_later_becomes_a_replica() {
 fn a_master_without_a_replica_gets_one_that_another_can_spare() {
     let mut state = islands(7000..7004);
     set_up(&mut state, desired(2, 1));
-    let (first, second) = (id(7000), id(7001));
+    let first = id(7000);
+    let second = id(7001);
     let stray = state.proxies.iter().find(|(_, p)| p.master_id.as_ref() == Some(&second)).unwrap().0.clone();
     let changes = vec![Change::Replicate { master: first.to_string() }];
     run(&mut state, &Command::Cluster { at: stray, changes });
@@ -199,7 +201,9 @@ fn a_dead_isolated_slot_owner_is_reported() {
     let slots = SlotSet::from_slots(topology::Slot::new(5));
     cluster(&mut state, 7001, Change::AddSlots { slots });
     kill(&mut state, 7001);
-    let (address, slots, id) = ("10.0.0.1:7001".to_owned(), "5".to_owned(), id(7001).to_string());
+    let address = "10.0.0.1:7001".to_owned();
+    let slots = "5".to_owned();
+    let id = id(7001).to_string();
     let dead = Problem::OwnerDead { address, slots, id: id.clone() };
     assert_eq!(plan(&state, Desired::default()), Err(dead));
     cluster(&mut state, 7000, Change::Forget { node: id });

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId, StorePhase};
 
-use crate::{Member, Overview, names, roles};
+use crate::{Member, Overview, announcements, names};
 
 /// The list of all nodes, as `--json` prints it. Values that meta does not report are null.
 #[derive(Debug, Serialize)]
@@ -63,7 +63,7 @@ pub struct ProxyRow {
     pub id: ProxyId,
     pub addr: String,
     pub hostname: String,
-    /// The proxy's role: `master`, `replica`, or `idle` if it has neither slots nor a master.
+    /// The proxy's announced replication role: `master`, `replica`, or `idle` if it has neither slots nor a master.
     pub role: &'static str,
     /// The node id of the proxy's master, if the proxy is a replica.
     pub master: Option<ProxyId>,
@@ -88,7 +88,10 @@ impl Report {
         Self {
             meta: MetaNode::all(seen),
             storage: state.stores.iter().map(|(&id, store)| StorageRow::of(seen, id, store)).collect(),
-            proxies: roles::all(state).into_iter().map(|(id, role)| ProxyRow::of(seen, &id, role)).collect(),
+            proxies: announcements::all(state)
+                .into_iter()
+                .map(|(id, announced)| ProxyRow::of(seen, &id, announced))
+                .collect(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use topology::{ClusterState, GroupId, SlotSet};
 
-use crate::{Snapshot, names, roles};
+use crate::{Snapshot, announcements, names};
 
 /// The list of slot ranges, as `--json` prints it.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -76,9 +76,9 @@ fn owners(snapshot: &Snapshot) -> Vec<Owner> {
             (owner.group, owner.leader) = (Some(id), leader.clone());
         }
     }
-    for (id, role) in roles::all(state) {
+    for (id, announced) in announcements::all(state) {
         let address = names::proxy(state, &id);
-        for slot in role.slots.iter() {
+        for slot in announced.slots.iter() {
             let owner = &mut owners[usize::from(slot.number())];
             owner.state = if owner.leader.is_some() { State::Served } else { State::Unled };
             owner.proxy = Some(address.clone());
@@ -90,8 +90,8 @@ fn owners(snapshot: &Snapshot) -> Vec<Owner> {
 /// Returns the address of the proxy that is announced as the master of most of a group's slots.
 pub(super) fn front(state: &ClusterState, group: GroupId) -> Option<String> {
     let slots = &state.groups.get(&group)?.slots;
-    let roles = roles::all(state);
-    let shares = roles.iter().map(|(id, role)| (role.slots.intersection(slots).len(), id));
+    let announcements = announcements::all(state);
+    let shares = announcements.iter().map(|(id, announced)| (announced.slots.intersection(slots).len(), id));
     let (_, id) =
         shares.filter(|(share, _)| *share > 0).max_by_key(|(share, id)| (*share, std::cmp::Reverse(*id)))?;
     Some(names::proxy(state, id))

@@ -6,7 +6,7 @@ use serde::Serialize;
 use topology::{ClusterState, Group, Replica, SlotSet};
 
 use super::nodes::MetaNode;
-use crate::{Health, Overview, Snapshot, names, processes, regions::RegionRow, roles};
+use crate::{Health, Overview, Snapshot, announcements, names, processes, regions::RegionRow};
 
 /// The build of one process. It is null if the process is down.
 #[derive(Debug, Serialize)]
@@ -212,11 +212,11 @@ fn slots(seen: &Overview) -> Slots {
     let state = &seen.snapshot.state;
     let led = state.groups.iter().filter(|(id, _)| seen.is_served(**id));
     let led = SlotSet::union_of(led.map(|(_, group)| &group.slots));
-    let assigned = roles::assigned(state);
+    let assigned = announcements::assigned(state);
     Slots {
         assigned: assigned.len(),
         unassigned: SlotSet::all().len() - assigned.len(),
-        served: roles::reachable(state).intersection(&led).len(),
+        served: announcements::reachable(state).intersection(&led).len(),
         detached: 0,
         moving: 0,
     }
@@ -264,7 +264,7 @@ fn groups(seen: &Overview) -> Groups {
 }
 
 fn proxies(state: &ClusterState) -> Proxies {
-    let roles = roles::all(state);
+    let announcements = announcements::all(state);
     let live = || state.live_proxies();
     let mut realms: Vec<u64> = live().map(|(_, proxy)| proxy.realm).collect();
     realms.sort_unstable();
@@ -272,8 +272,8 @@ fn proxies(state: &ClusterState) -> Proxies {
     Proxies {
         total: state.proxies.len(),
         live: live().count(),
-        masters: live().filter(|(id, _)| !roles[*id].slots.is_empty()).count(),
-        replicas: live().filter(|(id, _)| roles[*id].master.is_some()).count(),
+        masters: live().filter(|(id, _)| !announcements[*id].slots.is_empty()).count(),
+        replicas: live().filter(|(id, _)| announcements[*id].master.is_some()).count(),
         realms: realms.len(),
     }
 }

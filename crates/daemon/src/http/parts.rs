@@ -64,7 +64,8 @@ pub struct Parts {
 impl Parts {
     /// Adds a role, until the result is dropped.
     pub fn add(&self, part: impl Into<Arc<Part>>) -> Arc<Part> {
-        let (part, mut parts) = (part.into(), self.parts.lock());
+        let part = part.into();
+        let mut parts = self.parts.lock();
         parts.retain(|known| known.strong_count() > 0);
         parts.push(Arc::downgrade(&part));
         part

@@ -311,7 +311,8 @@ impl Inner {
     }
 
     fn log(&self, direction: Direction, peer: &str, failure: &Failure) {
-        let (mut log_at, now) = (self.log_at[direction as usize].lock(), Instant::now());
+        let mut log_at = self.log_at[direction as usize].lock();
+        let now = Instant::now();
         if failure.is_outage() || log_at.is_some_and(|at| now < at) {
             return;
         }

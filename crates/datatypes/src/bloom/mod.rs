@@ -75,7 +75,8 @@ impl Bloom {
 
     /// Returns these bytes of the stored layers.
     pub fn read(&self, kv: &mut dyn Kv, range: Range<usize>) -> Result<Vec<u8>, StoreError> {
-        let (mut bytes, first) = (vec![0; range.len()], range.start / BLOCK_BYTES);
+        let mut bytes = vec![0; range.len()];
+        let first = range.start / BLOCK_BYTES;
         let end = self.key(range.end.div_ceil(BLOCK_BYTES));
         kv.scan(&self.key(first), &end, &mut |stored, block| {
             let start =

@@ -250,7 +250,8 @@ impl Tree {
         text: &[u8],
         at: &mut usize,
     ) -> Result<Option<Container>, StoreError> {
-        let (start, is_object) = (*at, text[*at] == b'{');
+        let start = *at;
+        let is_object = text[*at] == b'{';
         if !is_object && text[start] != b'[' {
             *at = scalar_end(text, start);
             return Ok(None);

@@ -43,7 +43,9 @@ pub(crate) fn end_layer(out: &mut BytesMut, layer: &Layer) {
 
 pub(crate) fn read(input: &mut Input<'_>) -> Result<BloomValue, RdbError> {
     let encoding = module::read_id(input, Type::Bloom, &[ENCODING, ENCODING_DOUBLING])?;
-    let (_items, count, options) = (read_unsigned(input)?, read_unsigned(input)?, read_small(input)?);
+    let _items = read_unsigned(input)?;
+    let count = read_unsigned(input)?;
+    let options = read_small(input)?;
     let expansion = if encoding == ENCODING { read_small(input)? } else { 2 };
     let mut value =
         BloomValue { header: Header { options, expansion, layers: Vec::new() }, bits: Vec::new() };

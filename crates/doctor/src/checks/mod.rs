@@ -91,7 +91,7 @@ const CHECKS: &[Check] = &[
     check("clocks", "clocks agree", machines::clocks),
     check("proxies-live", "every proxy is live", proxies::live),
     check("proxies-acquainted", "all proxies know each other", proxies::acquainted),
-    check("proxies-roles", "every proxy owns slots or replicates one that does", proxies::roles),
+    check("proxies-roles", "every proxy owns slots or replicates one that does", proxies::announced),
     check("proxies-current", "every proxy has the current topology", proxies::current),
     check("proxies-serve", "every proxy reaches every group", proxies::serving),
     check("announced-reachable", "every announced address leads to its proxy", announce::reachable),

@@ -1,9 +1,9 @@
-//! Doctor checks of proxies: that they are live, know each other, have a role and the current topology, and
+//! Doctor checks of proxies: that they are live, know each other, are announced, have the current topology, and
 //! reach every group.
 
 use std::collections::BTreeMap;
 
-use admin::{names, roles};
+use admin::{announcements, names};
 use topology::{Announced, ClusterState, Proxy, ProxyId, SlotSet};
 
 use crate::{
@@ -22,9 +22,9 @@ pub(super) fn live(seen: &Collected) -> CheckResult {
         let fault = Fault::error("no proxy is live").because("no client can reach the data");
         return Ok(vec![fault.next("start a proxy with these meta nodes in its option `meta`")]);
     }
-    let roles = roles::all(state);
+    let announcements = announcements::all(state);
     let dead = state.proxies.iter().filter(|(_, proxy)| !proxy.live);
-    Ok(dead.map(|(id, proxy)| dead_fault(state, id, proxy, &roles[id].slots)).collect())
+    Ok(dead.map(|(id, proxy)| dead_fault(state, id, proxy, &announcements[id].slots)).collect())
 }
 
 /// Returns the finding for a dead proxy; `slots` are its slots that no live proxy has taken over.
@@ -113,14 +113,14 @@ pub(super) fn acquainted(seen: &Collected) -> CheckResult {
     ])
 }
 
-pub(super) fn roles(seen: &Collected) -> CheckResult {
+pub(super) fn announced(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
-    let roles = roles::all(state);
-    let nobody_owns = state.live_proxies().all(|(id, _)| roles[id].slots.is_empty());
+    let announcements = announcements::all(state);
+    let nobody_owns = state.live_proxies().all(|(id, _)| announcements[id].slots.is_empty());
     if nobody_owns {
         return Ok(Vec::new());
     }
-    let idle = state.live_proxies().filter(|(id, _)| roles[*id] == Announced::default());
+    let idle = state.live_proxies().filter(|(id, _)| announcements[*id] == Announced::default());
     let fault = |(_, proxy): (&ProxyId, &Proxy)| {
         let what = format!("proxy {} neither owns slots nor replicates a master", names::address(proxy));
         let why = "cluster clients send it no traffic, and it is no standby for any master";
@@ -190,11 +190,11 @@ mod tests {
     fn proxies_without_a_role_are_reported() {
         let mut seen = sample::healthy();
         sample::proxy(&mut seen, 2).slots = SlotSet::default();
-        assert!(roles(&seen).unwrap()[0].what.contains("neither owns slots"));
+        assert!(announced(&seen).unwrap()[0].what.contains("neither owns slots"));
         sample::proxy(&mut seen, 2).master_id = Some(sample::proxy_id(0));
-        assert_eq!(roles(&seen), Ok(Vec::new()));
+        assert_eq!(announced(&seen), Ok(Vec::new()));
         sample::proxy(&mut seen, 0).live = false;
-        assert_eq!(roles(&seen), Ok(Vec::new()), "it stands in for its master");
+        assert_eq!(announced(&seen), Ok(Vec::new()), "it stands in for its master");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Doctor checks of slots: each has a master, is stored in only one group, and is not left migrating or
 //! importing.
 
-use admin::{names, roles};
+use admin::{announcements, names};
 use topology::{Proxy, Slot, SlotSet};
 
 use crate::{
@@ -17,7 +17,7 @@ pub(super) fn assigned(seen: &Collected) -> CheckResult {
     if state.live_proxies().next().is_none() {
         return Err(Unknown("no proxy is live"));
     }
-    let free = SlotSet::all().difference(&roles::assigned(state));
+    let free = SlotSet::all().difference(&announcements::assigned(state));
     if free.is_empty() {
         return Ok(Vec::new());
     }

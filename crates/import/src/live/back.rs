@@ -221,7 +221,8 @@ impl Back<'_> {
 
     /// Returns the next changes. If it `waits` for some, it does so only briefly.
     async fn read(&mut self, waits: bool) -> Result<Vec<Reply>, Halt> {
-        let (cursor, stream) = (self.cursor.to_string(), journal::cursor::STREAM.as_bytes());
+        let cursor = self.cursor.to_string();
+        let stream = journal::cursor::STREAM.as_bytes();
         let block: &[&[u8]] = if waits { &[b"BLOCK", b"50"] } else { &[] };
         match self
             .cluster

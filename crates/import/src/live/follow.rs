@@ -28,9 +28,9 @@ use super::{
     indexes,
     loader::Loader,
     machine::{EarlierCopy, Loss, Note, Source, rules},
+    master_link::MasterLink,
     messages, migration,
     origin::{Layout, Master},
-    master_link::MasterLink,
     saved::{self, SavedFiles},
     spool::Spool,
     steps::Steps,
@@ -140,10 +140,7 @@ pub(super) async fn run(work: &Work, must_copy: &mut bool) -> Result<Infallible,
             work.recognize_libraries(&status).await?;
         }
         try_join_all(
-            links
-                .iter()
-                .zip(sources)
-                .map(|(link, source)| follow(work, link, source, layout.is_cluster)),
+            links.iter().zip(sources).map(|(link, source)| follow(work, link, source, layout.is_cluster)),
         )
         .await
     };
@@ -198,7 +195,8 @@ impl Input<'_> {
 
     /// Waits until at least twice as many bytes are unread, or all. Returns false if there are no more.
     async fn double(&mut self) -> Result<bool, Halt> {
-        let (before, _) = (self.rest().len(), self.more().await?);
+        let before = self.rest().len();
+        let _ = self.more().await?;
         while self.buffer.len() < 2 * before && self.spool.take(&mut self.buffer).await? {}
         Ok(self.buffer.len() > before)
     }

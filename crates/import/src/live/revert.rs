@@ -141,7 +141,8 @@ impl Sides<'_> {
     /// Fails if the origin would evict keys as soon as it is promoted. A Redis replica ignores its `maxmemory`.
     async fn check_room(&mut self) -> anyhow::Result<()> {
         let memory = self.link().info("memory").await?.memory();
-        let (used, bound) = (memory.used, memory.bound);
+        let used = memory.used;
+        let bound = memory.bound;
         ensure!(
             !memory.would_evict(),
             "the origin uses {used} bytes, and as a master would evict keys down to its `maxmemory` of {bound}: raise that, \

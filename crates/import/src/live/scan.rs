@@ -329,7 +329,9 @@ impl<'a> Scanner<'a> {
 
     /// Reads the replies about one key, and writes it. Returns false if Miraft lacks its type.
     async fn copy_next(&mut self, name: Name) -> Result<bool, Halt> {
-        let (began, _, _) = (Instant::now(), self.large.remove(&name), self.silent.remove(&name));
+        let began = Instant::now();
+        let _ = self.large.remove(&name);
+        let _ = self.silent.remove(&name);
         let payload = bytes(&accepted(self.link.reply().await?).map_err(|error| unread(error, &name.1))?);
         let expiry_ms = match accepted(self.link.reply().await?).map_err(moved)? {
             Reply::Int(-1) if !payload.is_empty() => None,

@@ -135,7 +135,8 @@ impl Spool {
             }
             self.changed.notified().await;
         }
-        let (contents, start) = (&mut *self.contents.borrow_mut(), buffer.len());
+        let contents = &mut *self.contents.borrow_mut();
+        let start = buffer.len();
         buffer.append(&mut contents.memory);
         if let Some((file, read, written)) = contents.files.front_mut().filter(|_| buffer.len() == start) {
             buffer.resize(start + READ_BYTES.min((*written - *read) as usize), 0);

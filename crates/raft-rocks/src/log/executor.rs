@@ -73,7 +73,8 @@ impl SharedWriter {
         }
         let begin = Instant::now();
         writer.sync();
-        let (took, mut average) = (begin.elapsed(), self.average.lock());
+        let took = begin.elapsed();
+        let mut average = self.average.lock();
         (self.on_sync)(took);
         *average = (*average * (AVERAGE_OVER - 1) + took) / AVERAGE_OVER;
         let limit = if self.is_slow() { SLOW_SYNC / 2 } else { SLOW_SYNC };

@@ -20,7 +20,8 @@ use super::{
 const SALT: u64 = 0x0123_4567_89ab_cdef;
 
 fn encoded(kind: Kind, group: GroupId, index: u64, payload: &[u8]) -> Vec<u8> {
-    let (header, mut bytes) = (Header { term: 1, node: 1, index, ..Header::new(kind, group) }, Vec::new());
+    let header = Header { term: 1, node: 1, index, ..Header::new(kind, group) };
+    let mut bytes = Vec::new();
     record::encode(&mut bytes, SALT, &header, payload);
     bytes
 }
@@ -93,7 +94,8 @@ async fn contents(disk: &SimDisk) -> io::Result<Vec<String>> {
     let mut groups = Vec::new();
     for group in store.recovered_groups() {
         let mut log = store.group(group);
-        let (vote, state) = (log.read_vote().await?, log.get_log_state().await?);
+        let vote = log.read_vote().await?;
+        let state = log.get_log_state().await?;
         let entries = log.try_get_log_entries(..).await.ok();
         assert!(log.read_committed().await? <= state.last_log_id);
         assert!(
@@ -106,7 +108,8 @@ async fn contents(disk: &SimDisk) -> io::Result<Vec<String>> {
 
 #[test]
 fn a_purge_of_an_earlier_term_frees_no_live_entry() {
-    let (header, mut stale) = (Header { index: 9, ..Header::new(Kind::Purge, GroupId(1)) }, Vec::new());
+    let header = Header { index: 9, ..Header::new(Kind::Purge, GroupId(1)) };
+    let mut stale = Vec::new();
     record::encode(&mut stale, SALT, &header, b"");
     let disk = disk_of(&[&samples()[0][..], &[part('h', stale)]].concat());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -16,7 +16,8 @@ use crate::types::{
 static ALLOCATOR: Watched = Watched;
 
 fn messages() -> Vec<Bytes> {
-    let (vote, id) = (Vote::new_committed(3, 1), |index| LogId::new(committed_leader_id(3, 1), index));
+    let vote = Vote::new_committed(3, 1);
+    let id = |index| LogId::new(committed_leader_id(3, 1), index);
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, Member { store: id, addr: "h:1".into() })).collect();
     let membership = Membership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])], nodes).unwrap();
     let payloads = [

@@ -104,7 +104,8 @@ impl NodeHealth {
 
     /// Returns true unless `store` has recently reported that its disk is full.
     pub fn has_room(&self, store: u64) -> bool {
-        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        let now = self.monotonic_ms();
+        let known = self.0.known.lock();
         known.last_frames.get(&store).is_none_or(|last| !last.disk_full || now - last.at > FRAME_KEPT_MS)
     }
 
@@ -115,7 +116,8 @@ impl NodeHealth {
 
     /// Returns true if a frame of `store` has arrived within the duration `within`.
     pub fn has_heard(&self, store: u64, within: Duration) -> bool {
-        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        let now = self.monotonic_ms();
+        let known = self.0.known.lock();
         known.last_frames.get(&store).is_some_and(|last| now - last.at <= within.as_millis() as i64)
     }
 
@@ -164,13 +166,15 @@ impl NodeHealth {
 
     /// Returns true if a peer has just passed on that callers cannot connect to `store`.
     pub fn is_unreachable(&self, store: u64) -> bool {
-        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        let now = self.monotonic_ms();
+        let known = self.0.known.lock();
         known.reported_elsewhere.get(&store).is_some_and(|at| now - at <= REPORT_FRESH_MS)
     }
 
     /// Returns true unless callers could not connect to `store` within the last minute.
     pub fn was_reachable(&self, store: u64) -> bool {
-        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        let now = self.monotonic_ms();
+        let known = self.0.known.lock();
         let last = known.reported_here.get(&store).max(known.reported_elsewhere.get(&store));
         last.is_none_or(|at| now - at > SHUNNED_MS)
     }
@@ -211,7 +215,8 @@ impl NodeHealth {
 
     /// Records the health data in a frame of `store`.
     pub(super) fn record(&self, store: u64, frame: &RaftFrame) {
-        let (now, mut known) = (self.monotonic_ms(), self.0.known.lock());
+        let now = self.monotonic_ms();
+        let mut known = self.0.known.lock();
         if known
             .last_frames
             .insert(store, LastFrame { at: now, disk_full: frame.disk_full, room: frame.room })

@@ -44,7 +44,8 @@ fn refusal(reason: &str) -> Failure {
 
 /// Executes a command and pushes its reply, unless it has to wait. Returns false if the reply is an error.
 fn call(stack: &mut Stack<'_>, context: &Context<'_>, state: &RunState) -> bool {
-    let (protocol, mut host) = (state.protocol.get(), context.host.borrow_mut());
+    let protocol = state.protocol.get();
+    let mut host = context.host.borrow_mut();
     let CallSettings { read_only, cross_slot, is_out_of_memory } = context.settings;
     let call = Call { protocol, read_only, cross_slot, is_out_of_memory };
     let can_wait = stack.can_suspend();

@@ -118,7 +118,8 @@ impl Prober {
     async fn judge(&self, replicas: &[StoreId], search: &RefCell<Search>) {
         while self.replicas() == replicas {
             sleep(PAUSE).await;
-            let (now_ms, mut search) = (self.now_ms(), search.borrow_mut());
+            let now_ms = self.now_ms();
+            let mut search = search.borrow_mut();
             // A probe can be stuck behind a long reply, which shows as well that the leader is there.
             if self.driver.router.borrow().has_heard(now_ms, self.group, PAUSE.as_millis() as u64) {
                 search.restart(now_ms);
@@ -157,7 +158,8 @@ impl Prober {
                         {
                             return added;
                         }
-                        let (now_ms, mut search) = (self.now_ms(), search.borrow_mut());
+                        let now_ms = self.now_ms();
+                        let mut search = search.borrow_mut();
                         search.answered(now_ms, store, leader);
                         if search.is_cut_off() { PAUSE } else { ELECTION_PAUSE }
                     }

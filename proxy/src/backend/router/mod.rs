@@ -19,12 +19,12 @@ mod busy;
 mod carriers;
 mod contact;
 mod deadlines;
+mod legs;
 mod limits;
 mod placement;
 mod queue;
 mod replies;
 mod runs;
-mod legs;
 #[cfg(test)]
 mod tests;
 
@@ -43,9 +43,9 @@ use self::{
     backlog::BatchKind,
     batch::{Entry, Payload},
     carriers::Carriers,
+    legs::Legs,
     placement::Held,
     queue::{MessageBuilder, Queue, queue_of},
-    legs::Legs,
 };
 pub use self::{
     limits::Limits,

@@ -338,8 +338,7 @@ impl<S: Recipient> Queue<S> {
         let is_in_doubt = self.unanswered[at].is_in_doubt();
         let is_carrier = self.is_carrier();
         // A client that got UNKNOWN has gone on, so the later deadlines of the others must not let its bundle commit.
-        if self.leg.is_some()
-            && self.unanswered[at].commands.entries.iter().any(|entry| entry.sink.is_none())
+        if self.leg.is_some() && self.unanswered[at].commands.entries.iter().any(|entry| entry.sink.is_none())
         {
             self.unanswered[at].request_withdrawal();
         }
@@ -372,8 +371,7 @@ impl<S: Recipient> Queue<S> {
         let margin_ms = message.limits.deadline_ms / WAIT_QUEUE_MARGIN_DIVISOR;
         let deadline_ms = batch.commands.deadline_min_ms.max(self.activity.deadline_min_ms());
         let wait_ms = deadline_ms.saturating_sub(message.now_ms + margin_ms).max(1);
-        let takes_busy =
-            !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.leg.is_none();
+        let takes_busy = !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.leg.is_none();
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,

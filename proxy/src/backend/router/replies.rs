@@ -123,7 +123,8 @@ impl<S: Recipient> BatchRouter<S> {
         let mut commands = std::mem::take(&mut batch.commands);
         add_executions(&mut commands, 0, aside.as_ref(), 0);
         self.report_side_effects(&commands, aside);
-        let (mut ready, mut rest) = (vec![None; commands.entries.len()], &replies[..]);
+        let mut ready = vec![None; commands.entries.len()];
+        let mut rest = &replies[..];
         for index in early.unwrap_or_default().commands {
             let reply = wire::take_bytes(&mut rest).ok();
             ready.get_mut(index as usize).into_iter().for_each(|place| *place = reply);

@@ -9,7 +9,12 @@
 //!
 //! Every proxy does all of it, because each step may be repeated. Only one with `spool_dir` connects to another cluster.
 
-use std::{collections::{BTreeMap, BTreeSet}, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;

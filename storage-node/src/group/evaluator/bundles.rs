@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use datatypes::{database, key};
-use proto::v1::{Batch, ImportPhase, Refusal, Leg};
+use proto::v1::{Batch, ImportPhase, Leg, Refusal};
 use tokio::time::Instant;
 use topology::{
     GroupId,

@@ -54,7 +54,9 @@ impl Evaluator {
     pub(super) fn index(&mut self) {
         self.advance_time();
         self.begin_own_writes();
-        let (state, until, mut steps) = (self.shared.state.lock(), Instant::now() + SLICE, 0..STEPS_MAX);
+        let state = self.shared.state.lock();
+        let until = Instant::now() + SLICE;
+        let mut steps = 0..STEPS_MAX;
         // A slice that has stalled still takes the steps that any progress needs.
         let goes_on = &mut || steps.next().is_some_and(|step| step < 4 || Instant::now() < until);
         let served = self.assignment.in_force(&state.applied).slots;

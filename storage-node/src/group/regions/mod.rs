@@ -102,7 +102,9 @@ impl Regions {
     pub fn change(&mut self, change: &Change, marker: &MarkerState) -> Result<(), &'static str> {
         match change {
             Change::Greeting(greeting) => return self.hear(greeting, marker.time_ms),
-            Change::Inherit(theirs) if marker.origin().is_some() => return self.inherit(&theirs.regions, marker),
+            Change::Inherit(theirs) if marker.origin().is_some() => {
+                return self.inherit(&theirs.regions, marker);
+            }
             Change::Inherit(_) => {}
             Change::Forget(id) => {
                 for record in self.0.iter_mut().filter(|record| record.cluster_id == *id) {
@@ -128,7 +130,12 @@ impl Regions {
             if self.0.iter().all(|record| record.cluster_id != region.cluster_id) {
                 let Region { cluster_id, route, unseen_ms, .. } = region.clone();
                 let seen_ms = marker.time_ms.saturating_sub(unseen_ms);
-                self.add(Record { cluster_id, relation: region.relation(), route: route.unwrap_or_default(), seen_ms })?;
+                self.add(Record {
+                    cluster_id,
+                    relation: region.relation(),
+                    route: route.unwrap_or_default(),
+                    seen_ms,
+                })?;
             }
         }
         Ok(())
@@ -146,7 +153,12 @@ impl Regions {
         let Some(record) = self.0.iter_mut().find(|record| record.cluster_id == greeting.sender_id) else {
             let relation = after_greeting(Relation::Unrelated, greeting.relation());
             if let Some(route) = greeting.route.clone().filter(|_| relation != Relation::Unrelated) {
-                self.add(Record { cluster_id: greeting.sender_id.clone(), relation, route, seen_ms: time_ms })?;
+                self.add(Record {
+                    cluster_id: greeting.sender_id.clone(),
+                    relation,
+                    route,
+                    seen_ms: time_ms,
+                })?;
             }
             return Ok(());
         };
@@ -242,14 +254,18 @@ mod tests {
     fn a_standby_has_the_earlier_origins_of_its_origin() {
         let inherit = |ids: &[&str]| {
             let relation = Relation::EarlierOrigin.into();
-            let regions = ids.iter().map(|&id| Region { cluster_id: id.into(), relation, ..Region::default() });
+            let regions =
+                ids.iter().map(|&id| Region { cluster_id: id.into(), relation, ..Region::default() });
             Change::Inherit(proto::v1::EarlierOrigins { regions: regions.collect() })
         };
-        let standby = |phase: ImportPhase| {
-            MarkerState { phase: phase.into(), notes: [("standby_of".to_owned(), "south".into())].into(), ..at(1) }
+        let standby = |phase: ImportPhase| MarkerState {
+            phase: phase.into(),
+            notes: [("standby_of".to_owned(), "south".into())].into(),
+            ..at(1)
         };
         let shown = |regions: &Regions| {
-            Vec::from_iter(regions.0.iter().map(|it| format!("{} {:?}", it.cluster_id, it.relation))).join(", ")
+            Vec::from_iter(regions.0.iter().map(|it| format!("{} {:?}", it.cluster_id, it.relation)))
+                .join(", ")
         };
         let mut regions = Regions::default();
         regions.change(&greeting(Relation::EarlierOrigin), &at(1)).unwrap();

@@ -81,7 +81,10 @@ fn is_needed(regions: &Regions, logged_ms: u64, began_ms: Option<u64>, started_m
 mod tests {
     use proto::v1::region::Relation;
 
-    use super::{super::tests::{at, greeting}, *};
+    use super::{
+        super::tests::{at, greeting},
+        *,
+    };
 
     #[test]
     fn a_start_or_an_outage_begins_a_wait_and_an_election_does_not() {

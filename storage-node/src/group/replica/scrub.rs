@@ -109,7 +109,8 @@ impl Scrub {
         loop {
             next_tick(POLL).await;
             self.log_check().await;
-            let (begun, db) = (Instant::now(), self.shared.state.lock().db().clone());
+            let begun = Instant::now();
+            let db = self.shared.state.lock().db().clone();
             let logged = self.logged_check();
             let frozen = self.machine.take_begun_check();
             let known = self.shared.check.lock().map_or(0, |progress| progress.number);

@@ -94,7 +94,8 @@ async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -
     machine.fit_files_to(bytes_max).await?;
     let Some(bytes_max) = bytes_max else { return Ok(()) };
     let file_bytes = || shared.state.lock().db().file_bytes();
-    let (files, stored) = (file_bytes(), shared.state.lock().sizes.total().max(0).cast_unsigned());
+    let files = file_bytes();
+    let stored = shared.state.lock().sizes.total().max(0).cast_unsigned();
     let allowed = (bytes_max.max(stored) / 100).saturating_mul(FILES_PERCENT_MAX).max(FILE_BYTES_MIN);
     if files <= allowed || files == *compacted {
         return Ok(());
@@ -190,7 +191,8 @@ impl IndexSpace {
     /// Compacts the indexes if a quarter or more was deleted.
     async fn reclaim(&mut self, shared: &Shared, machine: &StateMachine) -> io::Result<()> {
         let file_bytes = || {
-            let (db, keys) = (shared.state.lock().db().clone(), System::Index.range());
+            let db = shared.state.lock().db().clone();
+            let keys = System::Index.range();
             db.file_bytes_between(&keys.from, &keys.to)
         };
         let live = self.live.values().sum::<u64>();

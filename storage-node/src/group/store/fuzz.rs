@@ -117,10 +117,12 @@ fn fuzz_log_entries() {
         b"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x01",
     ];
     Fuzzer { samples: samples(), dictionary, cases: 3000, bytes_max: 1000 }.run(|parts| {
-        let (entry, mut state) = (assemble(parts), GroupState::open(db.clone()).unwrap());
+        let entry = assemble(parts);
+        let mut state = GroupState::open(db.clone()).unwrap();
         let record =
             |state: &GroupState| (serde_json::to_string(&state.applied).unwrap(), state.sessions.len());
-        let (record_before, allocated_before) = (record(&state), allocated());
+        let record_before = record(&state);
+        let allocated_before = allocated();
         let outcome = state.apply(LogId::new(committed_leader_id(TERM, 1), 1), &entry);
         assert!(allocated() - allocated_before <= allocator::BYTES_MAX as u64);
         assert!(outcome.is_ok() || record(&state) == record_before, "a refused entry has changed the state");

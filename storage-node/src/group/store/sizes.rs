@@ -111,7 +111,8 @@ impl SlotSizes {
     /// Loads the sizes from a RocksDB that holds the state of `applied_index`.
     pub fn load(db: &GroupDb, applied_index: u64) -> Result<Self, EngineError> {
         let slots = usize::from(SLOT_COUNT);
-        let (bytes, standings) = (vec![0; slots], vec![Standing::Exact; slots]);
+        let bytes = vec![0; slots];
+        let standings = vec![Standing::Exact; slots];
         let mut sizes =
             Self { bytes, standings, total: 0, unmeasured: 0, dirty: 0, garbage: Garbage::default() };
         let mut pages = db.reader().range(&PREFIX, &INDEX_KEY);
@@ -267,7 +268,8 @@ impl<'a> Measurement<'a> {
         slots: &SlotSet,
         is_stopped: impl Fn() -> bool,
     ) -> Result<Vec<(Slot, i64)>, EngineError> {
-        let (mut actual, mut scanned) = (vec![0; SLOT_COUNT.into()], 0usize);
+        let mut actual = vec![0; SLOT_COUNT.into()];
+        let mut scanned = 0usize;
         for &(first, last) in slots.ranges() {
             // A seek passes all deletions up to the next live key, so the iterator must never go back.
             if self.pairs.key().is_some_and(|stored| stored < &first.to_be_bytes()[..]) {

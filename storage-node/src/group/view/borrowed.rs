@@ -132,7 +132,8 @@ impl View<'_> {
 
     /// Deletes parts of a borrowed value.
     pub(super) fn delete_borrowed(&mut self, from: &[u8], to: &[u8]) {
-        let (from, to) = (self.borrowed_name(from), self.borrowed_name(to));
+        let from = self.borrowed_name(from);
+        let to = self.borrowed_name(to);
         let undo = self.overlay.loans.written_mut().delete_range(from, to);
         self.keep_undo([undo]);
     }
@@ -213,7 +214,8 @@ impl View<'_> {
         if self.progress.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
-        let (from, to) = (self.borrowed_name(span.from), self.borrowed_name(span.to));
+        let from = self.borrowed_name(span.from);
+        let to = self.borrowed_name(span.to);
         let db = loan.map_or_else(|| span.from[2], |(_, db)| db);
         let listed = loan.map(|(loan, _)| (loan, self.borrowed_name(&[0, 0, db])[2]));
         self.overlay.loans.scan(listed, Span { from: &from, to: &to, ..span }, &mut |name, value| match name

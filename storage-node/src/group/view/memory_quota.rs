@@ -131,7 +131,8 @@ impl MemoryQuota {
         if wanted > self.bytes {
             IS_REFUSED.set(true);
         } else if wanted > self.large {
-            LARGE_COMMAND_GUARD.with_borrow_mut(|guard| _ = guard.get_or_insert_with(|| LARGE_COMMAND.lock()));
+            LARGE_COMMAND_GUARD
+                .with_borrow_mut(|guard| _ = guard.get_or_insert_with(|| LARGE_COMMAND.lock()));
         }
         wanted <= self.bytes
     }

@@ -39,7 +39,8 @@ pub(super) fn check(standby: &StandbyPage, origin: &StandbyPage) -> anyhow::Resu
 /// Fails if the standby would evict keys as soon as it is promoted. It ignores its `maxmemory` while it follows.
 pub(super) async fn check_room(standby: &mut Cluster) -> anyhow::Result<()> {
     let memory = standby.link().await?.info("memory").await?.memory();
-    let (used, bound) = (memory.used, memory.bound);
+    let used = memory.used;
+    let bound = memory.bound;
     ensure!(
         !memory.with_margin(EXCESS_PERCENT).would_evict(),
         "the standby stores {used} bytes, and would evict keys down to its `maxmemory` of {bound}: raise that with CONFIG SET, and \

@@ -136,7 +136,9 @@ async fn await_earlier_origins(standby: &mut Cluster, origin: &mut Cluster) -> a
     let deadline = Instant::now() + CONTACT;
     loop {
         let (own, mut unknown) = tokio::try_join!(standby.regions(), origin.regions())?;
-        unknown.retain(|it| it.relation().is_earlier_origin() && own.iter().all(|own| own.cluster_id != it.cluster_id));
+        unknown.retain(|it| {
+            it.relation().is_earlier_origin() && own.iter().all(|own| own.cluster_id != it.cluster_id)
+        });
         let Some(url) = unknown.first().map(Region::url) else { return Ok(()) };
         ensure!(
             Instant::now() < deadline,

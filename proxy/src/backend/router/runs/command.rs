@@ -184,7 +184,8 @@ impl<S> Command<S> {
         let mut out = Vec::new();
         if let Some(Ok(command)) = wire::commands(&self.encoded).next() {
             let wire::WireCommand { id, flags, db, writer, ref args, .. } = command;
-            let (target, flags) = (self.entry.target, flags & !(wire::FLAG_SLOTS | wire::FLAG_WRITER));
+            let target = self.entry.target;
+            let flags = flags & !(wire::FLAG_SLOTS | wire::FLAG_WRITER);
             let Entry { write, announced, promise, .. } = self.entry;
             let slots = Some(slots).filter(|slots| !slots.is_empty());
             Payload::Command(&Outgoing {
@@ -209,7 +210,8 @@ impl<S> Command<S> {
         let mut out = Vec::with_capacity(self.encoded.len() + 16);
         if let Some(Ok(command)) = wire::commands(&self.encoded).next() {
             let dropped = wire::FLAG_WRITER | if stamp.is_some() { wire::FLAG_TRACKED } else { 0 };
-            let (writer, flags) = (stamp.unwrap_or(command.writer), command.flags & !dropped | flag);
+            let writer = stamp.unwrap_or(command.writer);
+            let flags = command.flags & !dropped | flag;
             wire::put_command_with_writer(writer, &mut out, command.id, flags, command.db, &command.args);
         }
         out

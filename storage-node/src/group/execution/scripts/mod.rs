@@ -154,7 +154,8 @@ impl<'e> Execution<'e> {
         // The scripts of a transaction get different times.
         self.kept_time = self.kept_time.map(|time| time + Duration::from_micros(1));
         let deadline = Deadline::new(self.shared.settings.script_limit);
-        let (slots, borrows) = (self.routing.slots(), self.routing.borrows_any(command));
+        let slots = self.routing.slots();
+        let borrows = self.routing.borrows_any(command);
         let serves = |slot| borrows || slots.contains(slot);
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, spec.full_name, command);
@@ -208,7 +209,8 @@ impl<'e> Execution<'e> {
     pub(super) fn resume_script(&mut self, command: &WireCommand<'_>, paused: Paused) -> Step {
         let limited = authorization::take(command);
         let user = limited.as_ref().map(|(_, user)| &**user);
-        let (slots, borrows) = (self.routing.slots(), self.routing.borrows_any(command));
+        let slots = self.routing.slots();
+        let borrows = self.routing.borrows_any(command);
         let serves = |slot| borrows || slots.contains(slot);
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, "", command);

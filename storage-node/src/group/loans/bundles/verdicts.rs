@@ -55,8 +55,7 @@ impl Undecided {
     }
 
     fn is_complete(&self) -> bool {
-        !self.bookings.is_empty()
-            && self.bookings.values().all(|it| it.legs as usize == self.bookings.len())
+        !self.bookings.is_empty() && self.bookings.values().all(|it| it.legs as usize == self.bookings.len())
     }
 }
 

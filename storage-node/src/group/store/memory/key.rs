@@ -35,7 +35,8 @@ fn sort_from<V>(at: usize, items: &mut [(u128, &Key, V)]) {
         return items.sort_unstable_by_key(|&(_, key, _)| key);
     }
     for (piece, key, _) in items.iter_mut() {
-        let (mut padded, rest) = ([0; PIECE], key.get(at..).unwrap_or_default());
+        let mut padded = [0; PIECE];
+        let rest = key.get(at..).unwrap_or_default();
         padded.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
         *piece = u128::from_be_bytes(padded);
     }

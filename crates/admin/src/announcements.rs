@@ -1,32 +1,32 @@
-//! Computes each proxy's announced role: the slots it is the master of, or the master it replicates.
+//! Computes what is announced of each proxy: the slots it is the master of, or the master it replicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{Announced, ClusterState, ProxyId, SlotSet};
 
-/// Returns the announced role of every proxy. A dead proxy has no slots if live proxies of its realm have
+/// Returns what is announced of every proxy. A dead proxy has no slots if live proxies of its realm have
 /// taken them over, and otherwise keeps them.
 pub fn all(state: &ClusterState) -> BTreeMap<ProxyId, Announced> {
     let realms: BTreeSet<u64> = state.live_proxies().map(|(_, proxy)| proxy.realm).collect();
-    let mut roles: BTreeMap<ProxyId, Announced> =
+    let mut announcements: BTreeMap<ProxyId, Announced> =
         realms.iter().flat_map(|&realm| state.announced(realm, None)).collect();
     for (id, away) in state.proxies.iter().filter(|(_, proxy)| !proxy.live) {
         let slots = if realms.contains(&away.realm) { SlotSet::default() } else { away.slots.clone() };
-        roles.insert(id.clone(), Announced { slots, master: away.master_id.clone() });
+        announcements.insert(id.clone(), Announced { slots, master: away.master_id.clone() });
     }
-    roles
+    announcements
 }
 
 /// Returns the slots that have a master, live or not.
 pub fn assigned(state: &ClusterState) -> SlotSet {
-    let roles = all(state);
-    SlotSet::union_of(roles.values().map(|role| &role.slots))
+    let announcements = all(state);
+    SlotSet::union_of(announcements.values().map(|announced| &announced.slots))
 }
 
 /// Returns the slots whose master is a live proxy.
 pub fn reachable(state: &ClusterState) -> SlotSet {
-    let roles = all(state);
-    SlotSet::union_of(state.live_proxies().map(|(id, _)| &roles[id].slots))
+    let announcements = all(state);
+    SlotSet::union_of(state.live_proxies().map(|(id, _)| &announcements[id].slots))
 }
 
 #[cfg(test)]
