@@ -14,7 +14,8 @@ use topology::{GroupId, Version};
 use super::{
     Client, Router,
     command::Stage,
-    plan::{LONG_PIECE, Placed, Planner, QUEUED_RUN_MAX, Stalled, WRITE_PIECES_MAX, Window},
+    plan::{Placed, Planner, QUEUED_RUN_MAX, Stalled, Window},
+    way::{LONG_PIECE, WRITE_PIECES_MAX, whole_reads},
 };
 use crate::{
     backend::router::{Recipient, batch::Mark},
@@ -234,7 +235,7 @@ impl<S: Recipient> Planner<'_, S> {
             let command = &self.client.commands[at];
             command.is_bookable && matches!(command.stage, Stage::Ready) && queue.is_some_and(takes_leg)
         };
-        let run = self.whole_reads(window, window.iter().take_while(is_bookable).count());
+        let run = whole_reads(window, window.iter().take_while(is_bookable).count(), |at| self.shape(at));
         let is_worthwhile = run.len() >= start.len();
         let run = &run[..self.fitting(run, router.queues[run.first()?.1?].backlog.batch_bytes_max)];
         (is_worthwhile && run.chunk_by(|one, next| one.1 == next.1).nth(WRITE_PIECES_MAX).is_some())

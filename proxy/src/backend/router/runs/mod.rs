@@ -7,6 +7,7 @@ mod bundles;
 mod command;
 mod homes;
 mod plan;
+mod way;
 
 use std::{collections::VecDeque, ops::Range};
 

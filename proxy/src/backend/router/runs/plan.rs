@@ -14,6 +14,7 @@ use super::{
     bundles::Bundler,
     command::{Class, Command, Stage},
     homes::Heat,
+    way::{self, Shape, Situation, Way},
 };
 use crate::{
     backend::router::{Recipient, batch::Mark},
@@ -23,19 +24,12 @@ use crate::{
 /// The most commands that one plan looks at, and the most that go to a wait queue together unless a group is held up.
 const WINDOW_MAX: usize = 1024;
 pub const QUEUED_RUN_MAX: usize = 128;
-/// The number of consecutive commands of one route that are worth a round trip, whatever follows them.
-pub const LONG_PIECE: usize = 32;
-/// The most pieces, each of one route, in which a pipeline is faster than in a wait queue, and than in a double read.
-pub const WRITE_PIECES_MAX: usize = 3;
-const READ_PIECES_MAX: usize = 2;
 /// The number of failed double reads after which the reads go piece by piece. Only a divided one then goes to a wait queue, whose
 /// loans would make other double reads fail.
 const FAILED_READS_MAX: u8 = 2;
 /// The number of piped commands in wait queues from which on further pipelines go piece by piece. A wait queue saves a few
 /// clients their round trips, but many would wait for each other's keys there.
 const PIPED_IN_WAIT_QUEUES_MAX: usize = 128;
-/// The most commands that are deferred together and go to a wait queue one by one, because a lone command cuts no bundle.
-const LONE_MAX: usize = 4;
 
 /// The error for a client that must wait until the router releases it or a carrier.
 pub struct Stalled;
@@ -168,7 +162,6 @@ impl<S: Recipient> Planner<'_, S> {
         }
     }
 
-    /// Returns true if each run may have to wait for a long script, so that a pipeline must take as few as possible.
     fn is_held_up(&self) -> bool {
         self.now_ms < self.router.held_up_until_ms
     }
@@ -245,13 +238,14 @@ impl<S: Recipient> Planner<'_, S> {
         run.iter().take_while(has_room).count()
     }
 
-    /// Returns the longest start of `window` with at most `length` commands that leaves no divided read incomplete.
-    pub(super) fn whole_reads<'w>(&self, window: &'w [Placed], length: usize) -> &'w [Placed] {
-        let is_followed = |&(at, _): &Placed| {
-            self.client.commands.get(at + 1).is_some_and(|it| it.is_joined && it.is_waiting())
-        };
-        let length = length.min(window.len());
-        &window[..length - window[..length].iter().rev().take_while(|placed| is_followed(placed)).count()]
+    pub(super) fn shape(&self, at: usize) -> Shape {
+        let commands = &self.client.commands;
+        Shape {
+            is_read: commands[at].class == Class::Read,
+            is_deferred: matches!(commands[at].stage, Stage::Deferred),
+            is_divided: self.is_divided(at),
+            is_followed: commands.get(at + 1).is_some_and(|next| next.is_joined && next.is_waiting()),
+        }
     }
 
     /// Sends the first command for the slots of one route. It works on a whole database, and a move has divided its slots
@@ -300,45 +294,26 @@ impl<S: Recipient> Planner<'_, S> {
         if self.join_bundle(&window)? {
             return Ok(());
         }
-        let has_failed_read = self.client.first < self.client.failed_read_end;
-        let spares_bundles = self.spares_bundles() && !self.is_held_up();
-        let is_crowded = *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX;
-        let spares_wait_queue = spares_bundles || (has_failed_read || is_crowded) && !self.is_held_up();
-        let needs_wait_queue = |&&(at, queue): &&Placed| {
-            queue.is_none()
-                || matches!(self.client.commands[at].stage, Stage::Deferred)
-                || self.is_divided(at)
+        let situation = Situation {
+            has_failed_read: self.client.first < self.client.failed_read_end,
+            spares_bundles: self.spares_bundles(),
+            is_crowded: *self.piped_in_wait_queues >= PIPED_IN_WAIT_QUEUES_MAX,
+            is_held_up: self.is_held_up(),
         };
-        let for_wait_queue =
-            if spares_wait_queue { window.iter().take_while(needs_wait_queue).count() } else { window.len() };
-        if matches!(self.client.commands[0].stage, Stage::Deferred) {
-            let length = if spares_bundles && for_wait_queue <= LONE_MAX { 1 } else { for_wait_queue };
-            return self.send_to_wait_queue(&window[..length]);
-        }
-        let is_read =
-            |(at, queue): &&Placed| queue.is_some() && self.client.commands[*at].class == Class::Read;
-        let reads = self.whole_reads(&window, window.iter().take_while(is_read).count());
-        let pieces_max = if reads.len() == window.len() { READ_PIECES_MAX } else { WRITE_PIECES_MAX };
-        let piece =
-            self.whole_reads(&window, window.iter().take_while(|placed| placed.1 == window[0].1).count());
-        let pieces = window[..window.len().min(QUEUED_RUN_MAX)].chunk_by(|one, next| one.1 == next.1).count();
-        let reads_twice = reads.len() > piece.len() && !has_failed_read;
-        match piece.first() {
-            Some(&(_, Some(queue)))
-                if pieces <= pieces_max || piece.len() >= LONG_PIECE || spares_wait_queue && !reads_twice =>
-            {
-                let length = self.ordinary_length(queue, piece);
-                self.counts.piped_across_groups += if pieces > 1 { length as u64 } else { 0 };
-                self.send(queue, &piece[..length], Form::Whole);
+        match way::choose(&window, |at| self.shape(at), situation) {
+            Way::Piece { queue, length, has_more_pieces } => {
+                let length = self.ordinary_length(queue, &window[..length]);
+                self.counts.piped_across_groups += if has_more_pieces { length as u64 } else { 0 };
+                self.send(queue, &window[..length], Form::Whole);
             }
-            _ if reads_twice => {
-                let reads = &reads[..self.fitting(reads, self.router.limits.batch_bytes_max)];
+            Way::DoubleRead { length } => {
+                let reads = &window[..self.fitting(&window[..length], self.router.limits.batch_bytes_max)];
                 self.counts.piped_across_groups +=
                     reads.iter().filter(|(at, _)| !self.client.commands[*at].is_joined).count() as u64;
                 self.client.read_end = self.client.first + reads[reads.len() - 1].0 as u64 + 1;
                 self.each_route(reads.into(), |this, queue, run| this.send(queue, run, Form::FirstHalf));
             }
-            _ => return self.send_to_wait_queue(&window[..for_wait_queue]),
+            Way::WaitQueue { length } => return self.send_to_wait_queue(&window[..length]),
         }
         Ok(())
     }
