@@ -33,6 +33,8 @@ use crate::{
 
 /// The approximate maximum number of bytes read ahead from a client that is blocked in a command.
 const INPUT_BYTES_AHEAD: usize = 1024 * 1024;
+/// The bytes of a new pipeline that are read at first while very many connections wait at a gate.
+const FIRST_BYTES_IN_OVERLOAD: usize = 1024;
 /// The approximate number of reply bytes produced before they are written and the output limit is checked.
 const REPLY_BYTES_AHEAD: usize = 256 * 1024;
 /// The bytes by which a client's unread replies may exceed their requests before its commands are held back.
@@ -367,7 +369,11 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, Closed> {
         let worker = self.ctx.worker.clone();
         let mut buffer = worker.read_buffer.take();
-        let result = match self.poll_read(&mut buffer, cx) {
+        // Copying thousands of pipelines that can only wait would keep the worker from its light clients.
+        let is_in_overload =
+            worker.gates.has_long_queue() && self.input.is_empty() && !self.ctx.conn.has_pending_replies();
+        let room = buffer.len().min(if is_in_overload { FIRST_BYTES_IN_OVERLOAD } else { usize::MAX });
+        let result = match self.poll_read(&mut buffer[..room], cx) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(_)) => Err(Closed),
             Poll::Ready(Ok(0)) => {

@@ -44,7 +44,7 @@ impl ClientContext {
                 || self.unread_bytes > self.request_bytes
                 || !gate.admits_lone(arrival)
             {
-                gate.queue(&conn.flow, arrival, conn.waker.borrow().clone());
+                self.worker.gates.queue(&gate, &conn.flow, arrival, conn.waker.borrow().clone());
                 return false;
             }
         }

@@ -25,8 +25,9 @@ pub const HORIZON_US: u64 = PERIODS as u64 * PERIOD_MS * 1000;
 const UNUSED_PERIODS: u64 = 600;
 /// The work of a command beside its execution, in nanoseconds. Each byte of its request and its reply adds one.
 const OVERHEAD_NS: u64 = 2000;
-/// The execution that is assumed for a kind of command that has not been measured, unless it takes constant time.
+/// The execution that is assumed for a kind of command that has not been measured, and for one that Redis calls fast.
 const UNKNOWN_NS: u64 = 100_000;
+const UNKNOWN_FAST_NS: u64 = 10_000;
 /// The most work with which a command counts, so that a single one never fills a gate.
 const COMMAND_NS_MAX: u64 = LIMIT_US as u64 * 1000 / 2;
 /// The most work in one grant, unless a single command has more.
@@ -188,8 +189,9 @@ impl Gate {
         }
     }
 
-    /// Queues a connection, whose task is woken with a grant for this command and some of those behind it.
-    pub fn queue(self: &Rc<Self>, flow: &Rc<Flow>, arrival: Arrival, waker: Waker) {
+    /// Queues a connection, whose task is woken with a grant for this command and some of those behind it. Returns the
+    /// length of the queue.
+    pub(super) fn queue(self: &Rc<Self>, flow: &Rc<Flow>, arrival: Arrival, waker: Waker) -> usize {
         let state = &mut *self.0.borrow_mut();
         let (_, ns) = state.cost_ns(arrival);
         let commands = arrival.unread_bytes.div_ceil(arrival.bytes.max(1)) as u64;
@@ -203,6 +205,7 @@ impl Gate {
             .queue
             .insert((finish_ns, state.arrivals), Waiter { flow: Rc::downgrade(flow), waker, wanted_ns });
         state.most_waiting = state.most_waiting.max(state.queue.len());
+        state.queue.len()
     }
 
     /// Gives every waiting connection its grant, whatever the limit.
@@ -263,7 +266,7 @@ impl State {
     /// Returns the estimated part of a command's work, and all of its work.
     #[inline]
     fn cost_ns(&self, arrival: Arrival) -> (u64, u64) {
-        let assumed_ns = if arrival.is_fast { 0 } else { UNKNOWN_NS };
+        let assumed_ns = if arrival.is_fast { UNKNOWN_FAST_NS } else { UNKNOWN_NS };
         let estimate_ns = self.estimates_ns.get(&arrival.command).copied().unwrap_or(assumed_ns);
         (estimate_ns, COMMAND_NS_MAX.min(OVERHEAD_NS + arrival.bytes as u64 + estimate_ns))
     }

@@ -18,6 +18,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
+    task::Waker,
 };
 
 use foldhash::HashMap;
@@ -31,6 +32,9 @@ pub use self::{
 };
 use crate::backend_api::ClientId;
 
+/// The number of waiting connections from which on a queue is long.
+const LONG_QUEUE: usize = 128;
+
 /// The gates of one worker, and the flows of its connections.
 #[derive(Default)]
 pub struct Gates {
@@ -42,6 +46,7 @@ pub struct Gates {
     /// The reports of the last period that no batch has taken yet.
     demands: RefCell<BTreeMap<GroupId, Vec<Demand>>>,
     period_begun_ms: Cell<u64>,
+    has_long_queue: Cell<bool>,
 }
 
 impl Gates {
@@ -62,6 +67,19 @@ impl Gates {
     #[inline]
     pub fn of(&self, group: GroupId, user: u64) -> Rc<Gate> {
         self.gates.borrow_mut().entry((group, user)).or_default().clone()
+    }
+
+    /// Makes a connection wait at a gate.
+    pub fn queue(&self, gate: &Rc<Gate>, flow: &Rc<Flow>, arrival: Arrival, waker: Waker) {
+        if gate.queue(flow, arrival, waker) >= LONG_QUEUE {
+            self.has_long_queue.set(true);
+        }
+    }
+
+    /// Returns true if very many connections have waited at one gate in this period or the last.
+    #[inline]
+    pub fn has_long_queue(&self) -> bool {
+        self.has_long_queue.get()
     }
 
     /// Records the time that leaders have spent on a command of `client`, whose reply follows.
@@ -87,6 +105,7 @@ impl Gates {
             }
             !gate.is_unused()
         });
+        self.has_long_queue.set(demands.values().flatten().any(|it| it.waiting as usize >= LONG_QUEUE));
     }
 
     /// Adds the report for each group to the first of its batches.

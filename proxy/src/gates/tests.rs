@@ -48,7 +48,7 @@ impl Model {
                     self.leader.push_back((at, gate.clone().pass(&sender.flow, arrival)));
                     sender.unanswered += 1;
                 } else {
-                    gate.queue(&sender.flow, arrival, Waker::noop().clone());
+                    self.gates.queue(&gate, &sender.flow, arrival, Waker::noop().clone());
                 }
             }
             sender.flow.end_grant();
@@ -158,4 +158,20 @@ fn only_a_busy_user_is_reported_and_an_unused_gate_is_dropped() {
     (0..300).for_each(|client| gates.close(client));
     [1000, 100_000].into_iter().for_each(|now_ms| gates.tick(now_ms));
     assert!(gates.gates.borrow().is_empty());
+}
+
+#[test]
+fn a_queue_is_long_while_very_many_connections_wait() {
+    let mut model = Model::default();
+    model.add(50, 1000, 20);
+    model.run(300);
+    assert!(!model.gates.has_long_queue());
+    model.add(300, 1000, 20);
+    model.send();
+    assert!(model.gates.has_long_queue());
+    model.run(300);
+    assert!(model.gates.has_long_queue());
+    model.gate().empty_queue();
+    [1000, 1100].into_iter().for_each(|now_ms| model.gates.tick(now_ms));
+    assert!(!model.gates.has_long_queue());
 }

@@ -17,7 +17,7 @@ const VALID_FOR: Duration = Duration::from_millis(350);
 const WORKERS_MAX: usize = 1024;
 const USERS_MAX: usize = 256;
 /// The least work, in microseconds, that a user is left beside a modest one.
-const BESIDE_MODEST_US: u64 = 500;
+const BESIDE_MODEST_US: u64 = 400;
 
 /// The sum of one user's demands at all workers.
 #[derive(Default, Clone, Copy)]
@@ -51,13 +51,15 @@ impl WorkLimits {
         // A write waits for the entry in flight and then for its own. The leader would be idle without that much further work.
         let latency_us = 2 * commit.as_micros() as u64;
         let equal_us = u64::from(LIMIT_US) / self.totals.len().max(1) as u64 + latency_us;
+        // With less, the leader would mostly wait for its disks, and the modest user would gain little more.
+        let least_us = BESIDE_MODEST_US.max(latency_us / 4);
         // A user that waits at no gate cannot raise its work, so it gets its part only if the others lower theirs.
         let unlimited = self.totals.iter().filter(|(_, total)| total.waiting == 0);
         let mut modest = Vec::from_iter(unlimited.map(|(user, total)| (total.work_us, *user)));
         modest.sort_unstable();
         let limit = |demand: &Demand| {
             let most_modest = modest.iter().find(|(_, user)| *user != demand.user);
-            let beside_us = most_modest.map(|(work_us, _)| latency_us.max(*work_us).max(BESIDE_MODEST_US));
+            let beside_us = most_modest.map(|(work_us, _)| least_us.max(*work_us));
             let of_user_us = beside_us.map_or(equal_us, |beside_us| beside_us.min(equal_us));
             // The user's workers get parts by their waiting connections, so that these all advance alike.
             let waiting = u64::from(demand.waiting);
@@ -111,7 +113,7 @@ mod tests {
     fn a_greedy_user_gets_no_more_than_a_modest_one_at_another_worker_until_that_has_gone() {
         let mut limits = WorkLimits::default();
         let now = Instant::now();
-        for (modest_us, greedy_us) in [(100, 2000), (5000, 5000), (50_000, 12_000)] {
+        for (modest_us, greedy_us) in [(100, 500), (5000, 5000), (50_000, 12_000)] {
             report(&mut limits, 1, &[(7, 9000, 500)], now);
             assert_eq!(report(&mut limits, 2, &[(8, modest_us, 0)], now), [12_000]);
             assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now), [greedy_us]);
