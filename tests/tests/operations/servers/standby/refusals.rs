@@ -114,3 +114,21 @@ async fn a_standby_is_steered_only_by_administrators_and_not_cut_off_unasked() {
     west.until_problem("a cluster with 2 groups").await;
     play(&mut at_west, "REPLICAOF NO ONE => OK\nINCR after => 2").await;
 }
+
+#[tokio::test]
+async fn a_restart_with_an_edited_file_of_users_keeps_the_standby() {
+    let hosts = Hosts::new(1);
+    let file = hosts.dir().join("users.acl");
+    std::fs::write(&file, "user ann on >first ~* +@all\n").unwrap();
+    let variables = vec![("MIRAFT_PROXY_ACLFILE", file.display().to_string())];
+    let (mut east, west) = tokio::join!(Region::start_with(hosts, 1, variables), Region::start(1));
+    west.follow(&east).await;
+    east.kill_all();
+    std::fs::write(&file, "user bob on >second ~* +@all\n").unwrap();
+    east.start_all();
+    east.until_reply(1, "AUTH bob second", "OK").await;
+    east.until_reply(1, "SET after 1", "OK").await;
+    west.until_reply(1, "GET after", "1").await;
+    west.until_reply(1, "AUTH bob second", "OK").await;
+    assert_eq!(east.copies_sent(), 1);
+}

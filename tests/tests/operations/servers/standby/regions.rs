@@ -364,7 +364,7 @@ async fn a_switch_hands_an_unfenced_origin_on() {
     east.kill_all();
     east.variables.clear();
     start_until_fenced(&mut east).await;
-    north.standby(&format!("forget {} --yes", west.url())).await.unwrap();
+    north.standby(&format!("forget redis://{} --yes", west.hosts.plain(1))).await.unwrap();
     east.standby(&format!("follow {} --replace --yes", north.url())).await.unwrap();
     east.standby("switch").await.unwrap();
     play(&mut east.hosts.client(1).await, "INCR order => 2").await;
