@@ -105,6 +105,11 @@ impl Region {
         self.route.as_ref().map_or("", |route| &route.url)
     }
 
+    /// Returns the name of the user of the link to the cluster.
+    pub fn user(&self) -> &str {
+        self.route.as_ref().map_or("", |route| &route.user)
+    }
+
     /// Returns true if this is a standby that has not followed lately.
     pub fn is_missed(&self) -> bool {
         self.relation() == Relation::Standby && self.unseen_ms >= MISSED_AFTER_MS

@@ -150,9 +150,12 @@ pub(super) async fn forget(args: &ForgetArgs) -> anyhow::Result<Outcome> {
         left.iter().all(|region| region.relation() != Relation::Forgotten),
         "the cluster has forgotten {url}, and deletes the user of their link once its meta group answers: see `miraft doctor`"
     );
-    println!(
-        "the cluster has forgotten {url}; if `miraft standby status` there still names this one, run this command there too"
-    );
+    // There the same command would lift the fence.
+    let next = match region.is_some_and(|region| region.relation().is_earlier_origin()) {
+        true => "",
+        false => "; if `miraft standby status` there still names this one, run this command there too",
+    };
+    println!("the cluster has forgotten {url}{next}");
     Ok(Outcome::Fine)
 }
 

@@ -32,8 +32,8 @@ impl RegionRow {
     pub fn of(region: &Region) -> Self {
         let url = region.url();
         let since = names::lag(region.unseen_ms);
-        let follow =
-            "save what only it has, and make it the standby with `miraft standby follow URL --replace`";
+        let follow = "save what only it has, and run `miraft standby follow URL --replace` there, with the URL of the \
+            cluster that takes the writes";
         let (ok, text, next) = match region.relation() {
             Relation::Standby if region.is_missed() => (
                 false,
@@ -45,12 +45,15 @@ impl RegionRow {
             Relation::EarlierOrigin => (
                 false,
                 format!("the earlier origin {url} is not fenced yet, and is called until it is"),
-                "keep the application away from it; if it is gone for good, run `miraft standby forget`"
-                    .to_owned(),
+                format!(
+                    "keep the application away from it; if it is gone for good, run `miraft standby forget {url}`"
+                ),
             ),
-            Relation::FencedOrigin => {
-                (true, format!("the earlier origin {url} is fenced"), follow.to_owned())
-            }
+            Relation::FencedOrigin => (
+                true,
+                format!("the earlier origin {url} is fenced"),
+                format!("{follow}; or give it up with `miraft standby forget {url}`"),
+            ),
             Relation::Successor => (
                 false,
                 format!(

@@ -4,6 +4,7 @@
 //! - A greeting counts only if its sender has logged in as the user that `miraft standby follow` made for these two clusters.
 //!   One that has inherited such a login can only fence with it, in the name of the standby for which it was made.
 //! - A greeting counts only if no switch has changed the receiver since the sender looked at its own state.
+//! - A link ends with the data that it was made for: its greetings are then answered as those of a forgotten cluster.
 
 use std::sync::Arc;
 
@@ -78,15 +79,32 @@ fn way_back(worker: &Worker, route: RegionRoute) -> RegionRoute {
     RegionRoute { url, servers, ..route }
 }
 
-/// Returns the standby in whose name an unknown cluster fences this one with the login of `user`.
-fn predecessor<'a>(marker: &'a MarkerState, user: &[u8], greeting: &Greeting) -> Option<&'a Region> {
-    let is_heir = greeting.relation().is_earlier_origin()
-        && others(marker).all(|known| known.cluster_id != greeting.sender_id);
-    marker.regions.iter().find(|region| {
-        is_heir
-            && matches!(region.relation(), Relation::Standby | Relation::Successor | Relation::Forgotten)
-            && region.route.as_ref().is_some_and(|route| route.user.as_bytes() == user)
-    })
+/// Returns the standby in whose name a greeting with the login of `user` fences this cluster. Its sender may have inherited the login.
+fn fencing_standby<'a>(marker: &'a MarkerState, user: &[u8], greeting: &Greeting) -> Option<&'a Region> {
+    let is_of_link = |region: &&Region| {
+        matches!(region.relation(), Relation::Standby | Relation::Successor | Relation::Forgotten)
+            && region.user().as_bytes() == user
+    };
+    let is_from_origin = marker.origin().is_some_and(|origin| origin.cluster_id == greeting.sender_id);
+    marker
+        .regions
+        .iter()
+        .find(is_of_link)
+        .filter(|_| greeting.relation().is_earlier_origin() && !is_from_origin)
+}
+
+/// Returns true if a greeting is about data that this cluster has since replaced with that of another.
+fn is_outdated(marker: &MarkerState, user: &[u8], greeting: &Greeting) -> bool {
+    let origin = marker.origin();
+    if greeting.relation() == Relation::Origin
+        || origin.as_ref().is_some_and(|it| it.cluster_id == greeting.sender_id)
+    {
+        return false;
+    }
+    let has_other_link =
+        |known: &Region| known.cluster_id == greeting.sender_id && known.user().as_bytes() != user;
+    let has_other_data = origin.is_some() && marker.has_had_copy() && greeting.relation().is_earlier_origin();
+    has_other_data || marker.regions.iter().any(has_other_link)
 }
 
 /// Answers the greeting of a client that is logged in as `user`.
@@ -96,7 +114,7 @@ pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Out
         return Err(Reply::error("ERR this is another cluster"));
     }
     let marker = read(groups).await?;
-    if let Some(standby) = predecessor(&marker, &user, &greeting) {
+    if let Some(standby) = fencing_standby(&marker, &user, &greeting) {
         greeting.sender_id.clone_from(&standby.cluster_id);
     }
     let sender = greeting.sender_id.clone();
@@ -115,7 +133,7 @@ pub async fn answer(groups: &Groups, user: Bytes, mut greeting: Greeting) -> Out
     let is_standby = greeting.relation() == Relation::Origin;
     let marker = match greeting.receiver_attempt {
         // With a second group or a namespace, the operator has given the standby up.
-        _ if claims_origin && standbys::group(groups).is_err() => {
+        _ if claims_origin && standbys::group(groups).is_err() || is_outdated(&marker, &user, &greeting) => {
             other.set_relation(Relation::Forgotten);
             marker
         }

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - The entry that promotes a standby also stores its earlier origin.
-//! - A standby has the earlier origins of its origin, so a chain of promotions forgets none.
-//! - The group refuses writes while it has a successor. Only an operator ends that, by forgetting or following it.
+//! - A standby has the earlier origins of its origin, so a chain of promotions forgets none. A fenced cluster has left them to
+//!   its successor.
+//! - The group refuses writes while it has a successor. Only an operator ends that, by forgetting it or following another cluster.
 //! - The records do not move with slots. So a fenced group gives none away, and one with an earlier origin keeps its last.
 
 mod stored;
@@ -77,7 +78,9 @@ impl Regions {
     /// Follows a change of the marker, by which the cluster may have become a standby or ceased to be one.
     pub fn follow_marker(&mut self, before: &MarkerState, after: &MarkerState, parting: Parting) {
         if let Some(origin) = after.origin() {
-            self.0.retain(|record| record.cluster_id != origin.cluster_id);
+            let is_outdated =
+                |record: &Record| record.relation == Relation::Successor && after.has_had_copy();
+            self.0.retain(|record| record.cluster_id != origin.cluster_id && !is_outdated(record));
         } else if let Some(Region { cluster_id, route, .. }) = before.origin()
             && after.phase() == ImportPhase::NoImport
         {
@@ -101,7 +104,12 @@ impl Regions {
 
     pub fn change(&mut self, change: &Change, marker: &MarkerState) -> Result<(), &'static str> {
         match change {
-            Change::Greeting(greeting) => return self.hear(greeting, marker.time_ms),
+            Change::Greeting(greeting) => {
+                self.hear(greeting, marker.time_ms)?;
+                if self.is_fenced() && marker.origin().is_none() {
+                    self.0.retain(|record| !record.relation.is_earlier_origin());
+                }
+            }
             Change::Inherit(theirs) if marker.origin().is_some() => {
                 return self.inherit(&theirs.regions, marker);
             }
@@ -195,6 +203,14 @@ mod tests {
         MarkerState { time_ms, ..MarkerState::default() }
     }
 
+    fn standby(phase: ImportPhase) -> MarkerState {
+        MarkerState {
+            phase: phase.into(),
+            notes: [("standby_of".to_owned(), "south".into())].into(),
+            ..at(1)
+        }
+    }
+
     pub(super) fn greeting(theirs: Relation) -> Change {
         let route =
             RegionRoute { url: "redis://west:1".into(), servers: vec!["a:1".into()], ..Default::default() };
@@ -251,17 +267,26 @@ mod tests {
     }
 
     #[test]
+    fn a_fenced_cluster_fences_nobody_and_a_new_copy_ends_its_fence() {
+        let relation = Relation::FencedOrigin;
+        let earlier =
+            Record { cluster_id: "east".into(), relation, route: RegionRoute::default(), seen_ms: 0 };
+        let mut regions = Regions(vec![earlier]);
+        regions.change(&greeting(Relation::EarlierOrigin), &at(1)).unwrap();
+        assert!(regions.is_fenced() && regions.earlier_origin().is_none());
+        regions.follow_marker(&at(1), &standby(ImportPhase::ImportLoading), Parting::Promoted);
+        assert!(regions.is_fenced());
+        regions.follow_marker(&at(1), &standby(ImportPhase::ImportFollowing), Parting::Promoted);
+        assert!(!regions.is_fenced());
+    }
+
+    #[test]
     fn a_standby_has_the_earlier_origins_of_its_origin() {
         let inherit = |ids: &[&str]| {
             let relation = Relation::EarlierOrigin.into();
             let regions =
                 ids.iter().map(|&id| Region { cluster_id: id.into(), relation, ..Region::default() });
             Change::Inherit(proto::v1::EarlierOrigins { regions: regions.collect() })
-        };
-        let standby = |phase: ImportPhase| MarkerState {
-            phase: phase.into(),
-            notes: [("standby_of".to_owned(), "south".into())].into(),
-            ..at(1)
         };
         let shown = |regions: &Regions| {
             Vec::from_iter(regions.0.iter().map(|it| format!("{} {:?}", it.cluster_id, it.relation)))

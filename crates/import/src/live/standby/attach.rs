@@ -166,7 +166,7 @@ impl Attachment {
         );
         ensure!(
             !theirs.has_given_up_writes(),
-            "{} takes no writes, because it follows another server itself: name the cluster that takes them",
+            "{} takes no writes, because it is fenced or follows another server: name the cluster that takes them",
             route.url
         );
         check_only_standby(origin, &own.cluster_id).await?;

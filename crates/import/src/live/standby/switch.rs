@@ -136,9 +136,9 @@ async fn await_earlier_origins(standby: &mut Cluster, origin: &mut Cluster) -> a
     let deadline = Instant::now() + CONTACT;
     loop {
         let (own, mut unknown) = tokio::try_join!(standby.regions(), origin.regions())?;
-        unknown.retain(|it| {
-            it.relation().is_earlier_origin() && own.iter().all(|own| own.cluster_id != it.cluster_id)
-        });
+        let is_known =
+            |id: &str| own.iter().any(|it| it.cluster_id == id && it.relation().is_earlier_origin());
+        unknown.retain(|it| it.relation().is_earlier_origin() && !is_known(&it.cluster_id));
         let Some(url) = unknown.first().map(Region::url) else { return Ok(()) };
         ensure!(
             Instant::now() < deadline,

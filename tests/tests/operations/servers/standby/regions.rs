@@ -347,10 +347,34 @@ async fn a_second_promotion_fences_both_earlier_origins() {
     start_until_fenced(&mut west).await;
     until_status(&north, &format!("the earlier origin {} is fenced", east.url())).await;
 
-    // All three have called the first origin through one link, and so one command lets it go.
+    // Both have called the first origin through one link, and so one command lets it go.
     east.standby("forget --yes").await.unwrap();
     east.until_reply(1, "ACL USERS", "[default]").await;
     play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+}
+
+// covers: R15
+#[tokio::test]
+async fn an_earlier_origin_does_not_fence_the_one_before_it_once_that_has_new_data() {
+    let (mut east, mut west, mut north) = chain().await;
+    west.kill_all();
+    north.standby("promote --yes").await.unwrap();
+    east.variables.clear();
+    start_until_fenced(&mut east).await;
+    east.standby(&format!("follow {} --replace --yes", north.url())).await.unwrap();
+    let status = east.standby("status").await.unwrap_or_else(|said| said);
+    assert!(!status.contains("the cluster is fenced"), "{status}");
+    east.standby("switch").await.unwrap();
+
+    // Only the first origin can tell the second one now, and each takes the other for its earlier origin.
+    north.kill_all();
+    start_until_fenced(&mut west).await;
+    until_status(&east, &format!("the earlier origin {} is fenced", west.url())).await;
+    play(&mut east.hosts.client(1).await, "INCR order => 2").await;
+    let status = west.standby("status").await.unwrap_or_else(|said| said);
+    assert!(!status.contains("earlier origin"), "{status}");
+    let said = east.standby(&format!("forget {} --yes", west.url())).await.unwrap();
+    assert!(said.contains("stays fenced") && !said.contains("there too"), "{said}");
 }
 
 // covers: R15
