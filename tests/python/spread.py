@@ -13,10 +13,10 @@ KEYS = sorted(b"key:%d" % number for number in range(100))
 HOST = sys.argv[1]
 
 
-def is_refused(client: redis.Redis) -> bool:
+def is_refused(client: redis.Redis, command: str = "DBSIZE") -> bool:
     try:
-        client.dbsize()
-    except redis.exceptions.ClusterDownError:
+        client.execute_command(*command.split())  # type: ignore[no-untyped-call]
+    except (redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError):
         return True
     return False
 
@@ -58,6 +58,13 @@ def main() -> None:
             break
     assert len(busy.get_primaries()) == 3
     assert busy.dbsize(target_nodes=busy.PRIMARIES) == len(KEYS)
+
+    # A plain client that starts right after a cluster client gets no part.
+    for command in ("FLUSHALL", "DBSIZE", "KEYS *", "SCAN 0"):
+        started = redis.RedisCluster(HOST, 6379, socket_timeout=TIMEOUT_S)
+        for node in started.get_primaries():
+            assert is_refused(redis.Redis(node.host, node.port, socket_timeout=TIMEOUT_S), command)
+        assert started.dbsize(target_nodes=started.PRIMARIES) == len(KEYS)
 
     assert flushing.flushall()
     assert redis.Redis(HOST, 6380, socket_timeout=TIMEOUT_S).dbsize() == 0

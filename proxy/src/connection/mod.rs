@@ -48,7 +48,7 @@ use tokio::sync::Notify;
 pub use self::{
     context::ClientContext,
     driver::{Client, Execution, Transport, serve},
-    session::{ClientSession, ClusterSigns, KnownMasters, ReplyMode, SyncOptions, TopologyWait},
+    session::{ClientSession, ClusterSigns, KnownMasters, Repetition, ReplyMode, SyncOptions, TopologyWait},
     transaction::{Queued, Transaction, copied_bytes},
     watched_keys::WatchedKeys,
 };

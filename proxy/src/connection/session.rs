@@ -61,6 +61,14 @@ pub enum ClusterSigns {
     Enough,
 }
 
+/// Whether a connection has repeated a command at once after TRYAGAIN, as a cluster client does and a plain one does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repetition {
+    NotAsked,
+    Asked { command: commands::Id, at_ms: u64 },
+    Seen,
+}
+
 /// The options that REPLCONF has set for a following SYNC.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SyncOptions {
@@ -92,6 +100,7 @@ pub struct ClientSession {
     pub cluster_signs: ClusterSigns,
     /// True if the connection has followed a reading of the slots closely, and has sent no key of another master since.
     pub has_claimed_reading: bool,
+    pub repetition: Repetition,
     pub protocol: Protocol,
     pub db: u8,
     pub access: Access,
@@ -136,6 +145,7 @@ impl ClientSession {
             known_masters: KnownMasters::Unknown,
             cluster_signs: ClusterSigns::New,
             has_claimed_reading: false,
+            repetition: Repetition::NotAsked,
             protocol: Protocol::Resp2,
             db: 0,
             access,

@@ -1,13 +1,13 @@
 //! Tells the connections of redis-py's cluster client from those of its plain client on the same host (ADR 104).
 //!
 //! Both send the same handshake. A connection counts as the cluster client's if it sends only keys of this master, and either
-//! many or right after a reading of the slots. Other libraries are not asked for such signs, because they would not get over a refusal.
+//! many or right after a reading of the slots. In the second case it must also repeat a command that gets TRYAGAIN. Other libraries are not asked for such signs, because they would not get over a refusal.
 
 use commands::{Id, Kind, Spec};
 
 use crate::{
     clients::ClientInfo,
-    connection::{ClientContext, ClusterSigns},
+    connection::{ClientContext, ClusterSigns, Repetition},
     readings::ClientKey,
     routing::Relation,
 };
@@ -16,6 +16,8 @@ use crate::{
 const REPEATING_LIBRARIES: [&[u8]; 2] = [b"redis-py", b"valkey-py"];
 /// The number of changes between this master's slots that a plain client is unlikely to make without a foreign key.
 const CHANGES_NEEDED: u8 = 8;
+/// The time after TRYAGAIN within which the same command counts as the library's repetition. That waits for 50 ms at most.
+const REPEATED_WITHIN_MS: u64 = 250;
 
 pub(super) fn repeats_commands(connection: &ClientInfo) -> bool {
     let library = &connection.names.lock().lib_name;
@@ -65,6 +67,25 @@ pub(super) fn are_enough(ctx: &mut ClientContext) -> bool {
         session.cluster_signs = ClusterSigns::New;
     }
     session.has_claimed_reading
+}
+
+/// Returns true if a command on all keys must get TRYAGAIN first, because the connection has only claimed a reading.
+pub(super) fn must_repeat(ctx: &mut ClientContext, command: Id) -> bool {
+    let now_ms = ctx.worker.shared.now_ms();
+    let session = &mut ctx.session;
+    if session.cluster_signs == ClusterSigns::Enough {
+        return false;
+    }
+    session.repetition = match session.repetition {
+        Repetition::Asked { command: asked, at_ms }
+            if asked == command && now_ms < at_ms + REPEATED_WITHIN_MS =>
+        {
+            Repetition::Seen
+        }
+        Repetition::Seen => Repetition::Seen,
+        _ => Repetition::Asked { command, at_ms: now_ms },
+    };
+    session.repetition != Repetition::Seen
 }
 
 /// Returns true if a script of the connection may cover this master's keys. Scripts are frequent, so those of a plain client

@@ -32,6 +32,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 const NOW_ONE_MASTER: &str = "CLUSTERDOWN One master now has all keys, so a client that asks each former one would get them \
     several times: read the slots again with CLUSTER SLOTS, or repeat the command";
+const MAY_BE_PLAIN: &str = "TRYAGAIN This node answers for only a part of the keys, and the client may be a plain one: \
+    send CLUSTER SLOTS and ask every master, or use the plain listener";
 const SCAN_DISTURBED: &str =
     "ERR The slots were reassigned during this SCAN, so it could miss keys: begin again with the cursor 0";
 
@@ -124,11 +126,12 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
         Dependence::Events => true,
     };
     let backend = ctx.worker.backend.clone();
+    // Earlier proxies do not tell who has read the slots there.
+    let is_guarded = backend.format().allows(Feature::ReadSlots);
     let mut is_refused = false;
     backend.with_announced(&mut |announced| {
-        // Earlier proxies do not tell who has read the slots there.
-        is_refused = backend.format().allows(Feature::ReadSlots)
-            && (!knows_masters(ctx, announced, dependence) || needs_signs && !has_signs(ctx));
+        is_refused =
+            is_guarded && (!knows_masters(ctx, announced, dependence) || needs_signs && !has_signs(ctx));
         if !is_refused && dependence == Dependence::Events {
             *ctx.conn.info.event_masters.lock() = Some(announced.masters().clone());
         }
@@ -137,7 +140,12 @@ pub fn refusal(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<R
         ctx.session.wire_flags |= wire::FLAG_NO_PART;
         return None;
     }
-    is_refused.then(|| error(ctx))
+    if is_refused {
+        return Some(error(ctx));
+    }
+    let may_be_plain = is_guarded && needs_signs && dependence == Dependence::Keys;
+    (may_be_plain && cluster_signs::must_repeat(ctx, spec.id))
+        .then(|| with_plain_listener(ctx, MAY_BE_PLAIN.as_bytes()))
 }
 
 /// Returns true if a repeating library still takes this proxy for the one master, or goes on with a SCAN of that time.
@@ -238,13 +246,16 @@ fn error(ctx: &ClientContext) -> Reply {
     if ctx.session.keyspace == Keyspace::Whole {
         return Reply::error(NOW_ONE_MASTER);
     }
+    with_plain_listener(ctx, &CommandError::SlotsNotRead.text())
+}
+
+/// Returns the error with this text, followed by the address of the plain listener if the proxy has one.
+fn with_plain_listener(ctx: &ClientContext, text: &[u8]) -> Reply {
     let cluster = &ctx.worker.cluster;
     let routes = cluster.routes();
     let own = routes.state.proxies.get(cluster.proxy_id()).filter(|own| own.details.plain_port != 0);
     let place = own.map(|own| format!(" at {}:{}", own.announce_host, own.details.plain_port));
-    Reply::Error(
-        [&CommandError::SlotsNotRead.text()[..], place.unwrap_or_default().as_bytes()].concat().into(),
-    )
+    Reply::Error([text, place.unwrap_or_default().as_bytes()].concat().into())
 }
 
 /// Records that a client is being told the masters. Returns them once the other proxies know of that.

@@ -55,7 +55,11 @@ async fn announce(hosts: &Hosts, mode: &str, masters: usize) {
 async fn sum(hosts: &Hosts, masters: &[u8], library: &str) -> Result<i64, String> {
     let mut sum = 0;
     for &host in masters {
-        let reply = open(hosts, host, library).await.run("DBSIZE").await.unwrap();
+        let mut client = open(hosts, host, library).await;
+        let mut reply = client.run("DBSIZE").await.unwrap();
+        if library == "redis-py" && flat(&reply).contains("TRYAGAIN") {
+            reply = client.run("DBSIZE").await.unwrap();
+        }
         sum += reply.int().ok_or_else(|| flat(&reply))?;
     }
     Ok(sum)
