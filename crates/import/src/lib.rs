@@ -30,7 +30,10 @@ mod skipping;
 mod source;
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
 
 use anyhow::{Context as _, ensure};
 use datatypes::rdb::file::Key;
@@ -82,6 +85,23 @@ impl Import {
     /// Returns a sentence about the first key that two servers have. The one that was added later would win.
     pub fn first_shared_key(&mut self) -> anyhow::Result<Option<String>> {
         overlap::first(&mut self.sources, self.now_ms)
+    }
+
+    /// Returns the number of the keys that have not expired, and the sum of the hashes of their names.
+    pub fn key_names(&mut self) -> anyhow::Result<(u64, u64)> {
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let mut count = 0;
+        let mut sum = 0_u64;
+        for (source, replay) in &mut self.sources {
+            replay.for_each_key(&**source, "comparing", |key| {
+                if !has_expired(&key, self.now_ms) {
+                    count += 1;
+                    sum = sum.wrapping_add(hasher.hash_one((key.db, &key.name)));
+                }
+                Ok(())
+            })?;
+        }
+        Ok((count, sum))
     }
 
     /// Writes the function libraries and the keys. Refuses a database with keys, unless `destination` replaces them.

@@ -86,6 +86,7 @@ impl RedisData {
             self.refuse_newer_files()?;
             return Ok(None);
         }
+        self.refuse_data_beside()?;
         let set = self.files.choose()?;
         ensure!(
             !self.is_interrupted() || set.is_some() && self.is_alone,
@@ -104,6 +105,19 @@ impl RedisData {
             "with `cluster-enabled yes`, {path} may have only the keys of one node of Redis: {BY_IMPORT}"
         );
         Ok(Some(set))
+    }
+
+    /// Fails if a start in the same directory has left data in another place, because only one of the two had `dir`.
+    fn refuse_data_beside(&self) -> anyhow::Result<()> {
+        let default = Options::default().data_dir;
+        let other = if self.data_dir == default { PathBuf::from(".") } else { self.data_dir.join(default) };
+        ensure!(
+            self.has_data || !self.is_alone || storage_node::cluster_of(&other.join("storage")).is_none(),
+            "the server would begin without the data of an earlier start in {0}: add `--data-dir {0}`, or move `meta` and \
+             `storage` away from there to do without it",
+            other.display()
+        );
+        Ok(())
     }
 
     /// Fails if a file of Redis was written or put here since this server last ran, because it may be the present data.
@@ -181,10 +195,29 @@ impl RedisData {
         Ok(proxy::Switches { first_client: Some(first_client), redis_dump })
     }
 
-    /// Reads the files to their end, and executes their commands in memory. Also returns their [`versions`] before that.
+    /// Returns the data of the files, and their [`versions`] before it was read. Fails if it has other keys than Redis would load.
     fn check(&self, set: &FileSet, now_ms: u64) -> anyhow::Result<(Import, Versions)> {
-        let path = set.path.display();
         let before = versions(set);
+        let mut import = self.read(set, now_ms)?;
+        if let Some(log) = self.files.replaced_log(set)? {
+            let of_log = self.read(&log, now_ms)?.key_names()?;
+            let of_dump = import.key_names()?;
+            ensure!(
+                of_dump == of_log,
+                "{} was saved after the last write to {}, and has other keys, {} instead of {}: add `--appendonly no` to load \
+                 the first, or move it away to load the second",
+                set.path.display(),
+                log.path.display(),
+                of_dump.0,
+                of_log.0
+            );
+        }
+        Ok((import, before))
+    }
+
+    /// Reads the files to their end, and executes their commands in memory.
+    fn read(&self, set: &FileSet, now_ms: u64) -> anyhow::Result<Import> {
+        let path = set.path.display();
         let checked = || {
             let source = Source::open(set, &self.data_dir, log_pass)?;
             let survey = Survey::of(&source)?;
@@ -197,10 +230,9 @@ impl RedisData {
             let mut import = Import::new(now_ms);
             import.add(source, survey).map(|()| import)
         };
-        let import = checked().map_err(|error| {
+        checked().map_err(|error| {
             anyhow!("cannot load {path} of Redis whole ({error:#}): mend that, or {BY_IMPORT}")
-        })?;
-        Ok((import, before))
+        })
     }
 
     fn mark(&self, cluster_id: &str) -> anyhow::Result<()> {

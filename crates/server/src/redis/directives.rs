@@ -169,7 +169,8 @@ impl RedisSettings {
     }
 
     fn ignore(&mut self, name: &str) {
-        if !self.ignored.iter().any(|known| known == name) {
+        // This one chooses among the files of Redis.
+        if name != "appendonly" && !self.ignored.iter().any(|known| known == name) {
             self.ignored.push(name.to_owned());
         }
     }

@@ -111,17 +111,10 @@ impl RedisFiles {
     /// Returns the files to load, or `None` if the directory has no data of Redis. Fails if the operator must choose.
     pub fn choose(&self) -> anyhow::Result<Option<FileSet>> {
         let dump = exists(&self.dump)?.then_some(&self.dump);
-        let log = if exists(&self.manifest)? {
-            Some(&self.manifest)
-        } else {
-            exists(&self.log)?.then_some(&self.log)
-        };
-        // Redis makes its append-only files before the first write.
-        let log = log
-            .filter(|path| !FileSet::of_file(path).is_ok_and(|set| set.files.iter().all(|it| is_empty(it))));
+        let log = self.written_log()?;
         let others = self.others()?;
         let chosen = match (self.is_append_only, dump, log) {
-            // The log has not been written since `CONFIG SET appendonly no`, or else the two are equal.
+            // A shutdown or `CONFIG SET appendonly no` leaves such a dump. The load checks that both have the same keys.
             (Some(true), Some(dump), Some(log)) if is_saved_after(dump, log) => dump,
             (Some(true), _, Some(log)) => log,
             (Some(false), Some(dump), Some(log)) if self.is_log_newer(log) => bail!(
@@ -133,8 +126,8 @@ impl RedisFiles {
             (Some(false), Some(dump), _) => dump,
             (None, Some(dump), None) if !others.iter().any(|path| path.is_dir()) => dump,
             (None, Some(dump), Some(log)) => bail!(
-                "{} and {} may have different data of Redis: add `--appendonly no` to load the first, or `--appendonly yes` \
-                 to load the second",
+                "{} and {} may have different data of Redis: add `--appendonly yes` to load the second, or move that away \
+                 to load the first",
                 dump.display(),
                 log.display()
             ),
@@ -157,6 +150,24 @@ impl RedisFiles {
             },
         };
         FileSet::of_file(chosen).map(Some)
+    }
+
+    /// Returns the manifest or the append-only file, if Redis has written to it.
+    fn written_log(&self) -> anyhow::Result<Option<&PathBuf>> {
+        let log = if exists(&self.manifest)? {
+            Some(&self.manifest)
+        } else {
+            exists(&self.log)?.then_some(&self.log)
+        };
+        // Redis makes its append-only files before the first write.
+        Ok(log
+            .filter(|path| !FileSet::of_file(path).is_ok_and(|set| set.files.iter().all(|it| is_empty(it)))))
+    }
+
+    /// Returns the append-only files that Redis would load, if a later dump was `chosen` in their place.
+    pub fn replaced_log(&self, chosen: &FileSet) -> anyhow::Result<Option<FileSet>> {
+        let is_replaced = self.is_append_only == Some(true) && chosen.path == self.dump;
+        self.written_log()?.filter(|_| is_replaced).map(|log| FileSet::of_file(log)).transpose()
     }
 
     /// Returns true if an append-only file was written after the dump, as it is after `CONFIG SET appendonly yes`.

@@ -168,7 +168,7 @@ async fn the_settings_choose_between_the_dump_and_the_append_only_files() {
         let (redis, mut old) = place.redis("--appendonly yes --appendfsync always").await;
         play(&mut old, "INCR n => 1\nSAVE => OK\nINCR n => 2").await;
         drop(redis);
-        place.assert_refused("", "`--appendonly no` to load the first").await;
+        place.assert_refused("", "`--appendonly yes` to load the second").await;
         let dump = fs::File::open(place.dir.join("dump.rdb")).unwrap();
         dump.set_modified(UNIX_EPOCH).unwrap();
         place.assert_refused("--appendonly no", "was changed after").await;
@@ -189,6 +189,23 @@ async fn a_dump_from_after_the_end_of_the_append_only_files_is_taken() {
         fs::File::open(file).unwrap().set_modified(UNIX_EPOCH).unwrap();
     }
     play(&mut place.start("--appendonly yes").await, "GET n => 2").await;
+}
+
+#[tokio::test]
+async fn a_later_dump_with_other_keys_than_the_append_only_files_stops_the_start() {
+    let mut place = Place::new();
+    let (redis, mut old) = place.redis("--appendonly yes --appendfsync always").await;
+    play(&mut old, "INCR n => 1").await;
+    drop(redis);
+    for file in names(&place.dir.join("appendonlydir")) {
+        fs::File::open(file).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    }
+    let (redis, mut mistaken) = place.redis("").await;
+    play(&mut mistaken, "SET other 1 => OK\nSAVE => OK").await;
+    drop(redis);
+    place.assert_refused("--appendonly yes", "has other keys").await;
+    fs::remove_file(place.dir.join("dump.rdb")).unwrap();
+    play(&mut place.start("--appendonly yes").await, "GET n => 1").await;
 }
 
 #[tokio::test]
@@ -220,6 +237,24 @@ async fn files_that_would_be_passed_over_or_loaded_in_part_stop_the_start() {
     fs::write(&log, [&set[..], &set[..9]].concat()).unwrap();
     place.assert_refused("--appendonly yes --aof-load-truncated no", "middle of a command").await;
     play(&mut place.start("--appendonly yes").await, "GET a => 2").await;
+}
+
+#[tokio::test]
+async fn a_start_with_dir_and_one_without_do_not_miss_the_data_of_each_other() {
+    let mut place = Place::new();
+    play(&mut place.start("").await, "SET a 1 => OK").await;
+    place.hosts.kill(1);
+    let without = said(server(&["--check-config"]).current_dir(&place.dir).output().unwrap());
+    assert!(without.contains("add `--data-dir .`"), "{without}");
+
+    let moved = place.hosts.dir().join("moved");
+    let below = place.dir.join("miraft-server");
+    fs::rename(&place.dir, &moved).unwrap();
+    fs::create_dir(&place.dir).unwrap();
+    fs::rename(&moved, &below).unwrap();
+    let flag = format!("--data-dir {}", below.display());
+    place.assert_refused("", &flag).await;
+    play(&mut place.start(&flag).await, "GET a => 1").await;
 }
 
 #[tokio::test]

@@ -44,10 +44,7 @@ async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
     hosts.spawn(1, server(&[&file, "--port", &port]));
     until_logged(&hosts, 1, "ready: redis-cli").await;
     let log = text(&hosts.log(1));
-    assert!(
-        log.contains("these settings of Redis have no effect here: daemonize, save, appendonly\n"),
-        "{log}"
-    );
+    assert!(log.contains("these settings of Redis have no effect here: daemonize, save\n"), "{log}");
     assert!(!log.contains("two words"), "{log}");
 
     let mut client = Connection::open(&format!("{extra}:{port}")).await.unwrap();
