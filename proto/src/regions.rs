@@ -115,9 +115,13 @@ impl Region {
         self.relation() == Relation::Standby && self.unseen_ms >= MISSED_AFTER_MS
     }
 
-    /// Returns the record with only the URL of its route.
+    /// Returns the record with only the URL and the user's name of its route.
     pub fn without_login(self) -> Self {
-        let route = RegionRoute { url: self.url().to_owned(), ..RegionRoute::default() };
+        let route = RegionRoute {
+            url: self.url().to_owned(),
+            user: self.user().to_owned(),
+            ..RegionRoute::default()
+        };
         Self { route: Some(route), ..self }
     }
 }

@@ -59,6 +59,7 @@ pub fn initial_users(
         let read = read.map_err(|errors| anyhow!("acl_users: {}", String::from_utf8_lossy(&errors)))?;
         users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
     }
+    users.retain(|name, _| !proto::is_link_user(name));
     if !password.is_empty() {
         let default = users.entry(Bytes::from_static(DEFAULT)).or_insert_with(User::unrestricted);
         if default.is_open() {

@@ -228,6 +228,7 @@ impl Attachment {
             }
             return Err(error.context("the cluster of --to cannot follow the origin"));
         }
+        end_earlier_link(origin, &own_id, &notes.user).await?;
         let attempt = next_attempt(env, &status);
         let step = match status.is_standby() {
             true => Step::Claim(true),
@@ -243,6 +244,19 @@ impl Attachment {
         ensure!(cluster.mark(request).await?.is_standby(), "the cluster has been promoted meanwhile");
         Ok(())
     }
+}
+
+/// Deletes the user with which the origin has fenced its new standby. That would copy the user, and whoever else has the login could
+/// fence it again after a switch.
+async fn end_earlier_link(origin: &mut Cluster, own_id: &str, new_user: &str) -> anyhow::Result<()> {
+    let regions = origin.regions().await?;
+    let (own, others): (Vec<_>, Vec<_>) = regions.iter().partition(|region| region.cluster_id == own_id);
+    let is_unused = |user: &&str| *user != new_user && others.iter().all(|other| other.user() != *user);
+    if let Some(user) = own.first().map(|own| own.user()).filter(is_unused) {
+        let deleted = origin.call(&[b"ACL", b"DELUSER", user.as_bytes()]).await;
+        deleted.context("the origin does not delete the user of an earlier link")?;
+    }
+    Ok(())
 }
 
 /// Returns the things that a full copy of the origin would take from the cluster.

@@ -12,7 +12,7 @@ use prost::Message as _;
 use proto::v1::{Greeting, RegionRoute, StandbyRead, region::Relation};
 
 use super::{Region, TIMEOUT, assert_refused, command, said};
-use crate::servers::support::{ask, expect, logs, until_doctor_says, until_healthy};
+use crate::servers::support::{ask, expect, logs, until_doctor_says, until_healthy, until_logged};
 
 const FENCED: &str =
     "READONLY You can't write against a read only replica. The standby of this cluster has been promoted";
@@ -393,6 +393,12 @@ async fn a_switch_hands_an_unfenced_origin_on() {
     east.standby("switch").await.unwrap();
     play(&mut east.hosts.client(1).await, "INCR order => 2").await;
     north.until_reply(1, "GET order", "2").await;
+
+    // The forgotten cluster still has the login of the first link.
+    assert_eq!(run(&mut east.hosts.client(1).await, "ACL USERS").await.matches("miraft-standby-").count(), 1);
+    west.start_all();
+    until_logged(&west.hosts, 1, "refuses the login of the user").await;
+    play(&mut east.hosts.client(1).await, "INCR order => 3").await;
 }
 
 #[tokio::test]
