@@ -53,8 +53,9 @@ pub enum ClusterSigns {
     /// The connection has sent no command on keys yet.
     #[default]
     New,
-    /// All its keys were of this master. It has changed between their slots `changes` times.
-    OwnKeys { changes: u8, last: topology::Slot },
+    /// All its keys were of this master, and in the first `count` of these slots. A plain client hardly uses a further one
+    /// without a foreign key.
+    OwnKeys { count: u8, slots: [topology::Slot; 8] },
     /// The connection has sent a key of another master.
     ForeignKey,
     /// The signs suffice, or its library needs none.

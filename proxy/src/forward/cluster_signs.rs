@@ -14,8 +14,6 @@ use crate::{
 
 /// The libraries that read the slots after CLUSTERDOWN and repeat the command, so that a refusal only delays it.
 const REPEATING_LIBRARIES: [&[u8]; 2] = [b"redis-py", b"valkey-py"];
-/// The number of changes between this master's slots that a plain client is unlikely to make without a foreign key.
-const CHANGES_NEEDED: u8 = 8;
 /// The time after TRYAGAIN within which the same command counts as the library's repetition. That waits for 50 ms at most.
 const REPEATED_WITHIN_MS: u64 = 250;
 
@@ -43,10 +41,13 @@ pub(super) fn observe(ctx: &mut ClientContext, spec: &Spec, args: &[&[u8]]) {
     ctx.session.has_claimed_reading &= is_own;
     ctx.session.cluster_signs = match signs {
         _ if !is_own => ClusterSigns::ForeignKey,
-        ClusterSigns::OwnKeys { last, .. } if last == slot => signs,
-        ClusterSigns::OwnKeys { changes, .. } if changes + 1 == CHANGES_NEEDED => ClusterSigns::Enough,
-        ClusterSigns::OwnKeys { changes, .. } => ClusterSigns::OwnKeys { changes: changes + 1, last: slot },
-        _ => ClusterSigns::OwnKeys { changes: 0, last: slot },
+        ClusterSigns::OwnKeys { slots, .. } if slots.contains(&slot) => signs,
+        ClusterSigns::OwnKeys { count, slots } if usize::from(count) == slots.len() => ClusterSigns::Enough,
+        ClusterSigns::OwnKeys { count, mut slots } => {
+            slots[usize::from(count)] = slot;
+            ClusterSigns::OwnKeys { count: count + 1, slots }
+        }
+        _ => ClusterSigns::OwnKeys { count: 1, slots: [slot; _] },
     };
 }
 

@@ -202,8 +202,11 @@ async fn the_reading_of_redis_py_does_not_count_for_its_plain_client() {
     let mut busy = open(&hosts, 2, "redis-py").await;
     let mut watcher = open(&hosts, 2, "watcher").await;
     watcher.run("CLUSTER SLOTS").await.unwrap();
-    for key in watcher.run("KEYS *").await.unwrap().items() {
+    let mut with_two_keys = open(&hosts, 2, "redis-py").await;
+    let own = watcher.run("KEYS *").await.unwrap();
+    for (number, key) in own.items().iter().enumerate() {
         play(&mut busy, &format!("GET {} => v", key.text())).await;
+        play(&mut with_two_keys, &format!("GET {} => v", own.items()[number % 2].text())).await;
     }
     let mut plain = open(&hosts, 2, "redis-py").await;
     send_all(&mut plain, (0..KEYS).map(|number| format!("GET key:{number}"))).await;
@@ -218,7 +221,7 @@ async fn the_reading_of_redis_py_does_not_count_for_its_plain_client() {
     open(&hosts, 1, "redis-py").await.run("CLUSTER SLOTS").await.unwrap();
     let mut early = open(&hosts, 2, "redis-py").await;
     send_all(&mut early, (0..KEYS).map(|number| format!("GET key:{number}"))).await;
-    for mut other in [plain, early, open(&hosts, 2, "redis-py").await] {
+    for mut other in [plain, early, with_two_keys, open(&hosts, 2, "redis-py").await] {
         expect(&mut other, &[("FLUSHALL", UNREAD), ("DBSIZE", UNREAD), ("SCAN 0", UNREAD)]).await;
         let said = other.run("EVAL return(redis.call('FLUSHALL')) 0").await.unwrap().to_string();
         assert!(said.contains(UNREAD), "{said}");
