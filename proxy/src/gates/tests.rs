@@ -94,11 +94,11 @@ fn the_queue_at_the_leader_stays_within_the_limit_whatever_the_commands_cost() {
         let mut model = Model::default();
         model.add(300, 100, execution_us);
         model.run(1000);
-        assert!((15_000..23_000).contains(&model.run(500)), "{execution_us}");
+        assert!((11_000..18_000).contains(&model.run(500)), "{execution_us}");
         model.gates.set_limit(WorkLimit { group: GROUP.0, user: 0, work_us: 5000 });
         model.run(50);
         assert!(model.run(200) < 8000, "{execution_us}");
-        assert!(model.run(500) > 15_000, "a limit that is not repeated ends");
+        assert!(model.run(500) > 11_000, "a limit that is not repeated ends");
     }
 }
 

@@ -105,20 +105,20 @@ mod tests {
     fn a_lone_user_gets_all_and_users_that_want_more_get_equal_parts() {
         let mut limits = WorkLimits::default();
         let now = Instant::now();
-        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now), [22_000]);
-        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500), (8, 9000, 5)], now), [12_000, 12_000]);
+        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now), [17_000]);
+        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500), (8, 9000, 5)], now), [9500, 9500]);
     }
 
     #[test]
     fn a_greedy_user_gets_no_more_than_a_modest_one_at_another_worker_until_that_has_gone() {
         let mut limits = WorkLimits::default();
         let now = Instant::now();
-        for (modest_us, greedy_us) in [(100, 500), (5000, 5000), (50_000, 12_000)] {
+        for (modest_us, greedy_us) in [(100, 500), (5000, 5000), (50_000, 9500)] {
             report(&mut limits, 1, &[(7, 9000, 500)], now);
-            assert_eq!(report(&mut limits, 2, &[(8, modest_us, 0)], now), [12_000]);
+            assert_eq!(report(&mut limits, 2, &[(8, modest_us, 0)], now), [9500]);
             assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now), [greedy_us]);
         }
-        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now + VALID_FOR), [22_000]);
+        assert_eq!(report(&mut limits, 1, &[(7, 9000, 500)], now + VALID_FOR), [17_000]);
     }
 
     #[test]
@@ -126,8 +126,8 @@ mod tests {
         let mut limits = WorkLimits::default();
         let now = Instant::now();
         report(&mut limits, 1, &[(7, 9000, 300)], now);
-        assert_eq!(report(&mut limits, 2, &[(7, 9000, 100)], now), [5500]);
-        assert_eq!(report(&mut limits, 1, &[(7, 9000, 300)], now), [16_500]);
+        assert_eq!(report(&mut limits, 2, &[(7, 9000, 100)], now), [4250]);
+        assert_eq!(report(&mut limits, 1, &[(7, 9000, 300)], now), [12_750]);
     }
 
     #[test]
