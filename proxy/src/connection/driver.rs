@@ -108,6 +108,7 @@ pub async fn serve(
         long_request: LongRequest::None,
         slice: TimeSlice::default(),
         has_backlog: false,
+        presumed_bytes: 0,
         pause: None,
         eof: false,
         requested: 0,
@@ -152,6 +153,8 @@ struct Driver<E> {
     slice: TimeSlice,
     /// True if processing stopped early, so that `input` may still contain complete requests.
     has_backlog: bool,
+    /// The bytes that the last read has presumably left in the socket on purpose. A grant must cover them too.
+    presumed_bytes: usize,
     /// The timer for the end of CLIENT PAUSE, while a command is held back.
     pause: Option<Pin<Box<Sleep>>>,
     /// True once the client has closed its side of the socket.
@@ -380,7 +383,10 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                 self.eof = true;
                 Ok(true)
             }
-            Poll::Ready(Ok(count)) => self.on_received(&buffer[..count]),
+            Poll::Ready(Ok(count)) => {
+                self.presumed_bytes = if count == room { buffer.len() - room } else { 0 };
+                self.on_received(&buffer[..count])
+            }
         };
         worker.read_buffer.put_back(buffer);
         result
@@ -503,7 +509,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     self.long_request.end();
                     self.ctx.request_bytes = consumed;
                     self.ctx.is_lone_request = consumed == buf.len();
-                    self.ctx.unread_bytes = buf.len() - at;
+                    self.ctx.unread_bytes = buf.len() - at + self.presumed_bytes;
                     match self.execute_request(&buf[at..], started_us) {
                         Execution::Done => {}
                         Execution::Held => break,
