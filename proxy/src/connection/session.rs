@@ -62,7 +62,7 @@ pub enum ClusterSigns {
     Enough,
 }
 
-/// Whether a connection has repeated a command at once after TRYAGAIN, as a cluster client does and a plain one does not.
+/// The state of asking a connection to repeat a command. After TRYAGAIN a cluster client does so at once, and a plain one does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repetition {
     NotAsked,

@@ -1,7 +1,8 @@
 //! Tells the connections of redis-py's cluster client from those of its plain client on the same host (ADR 104).
 //!
 //! Both send the same handshake. A connection counts as the cluster client's if it sends only keys of this master, and either
-//! many or right after a reading of the slots. In the second case it must also repeat a command that gets TRYAGAIN. Other libraries are not asked for such signs, because they would not get over a refusal.
+//! many or right after a reading of the slots. In the second case it must also repeat a command that gets TRYAGAIN. Other
+//! libraries are not asked for such signs, because they would not get over a refusal.
 
 use commands::{Id, Kind, Spec};
 
