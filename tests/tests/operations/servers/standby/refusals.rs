@@ -122,7 +122,7 @@ async fn a_restart_with_an_edited_file_of_users_keeps_the_standby() {
     std::fs::write(&file, "user ann on >first ~* +@all\nuser miraft-origin-app on >x\n").unwrap();
     let variables = vec![("MIRAFT_PROXY_ACLFILE", file.display().to_string())];
     let (mut east, west) = tokio::join!(Region::start_with(hosts, 1, variables), Region::start(1));
-    play(&mut east.hosts.client(1).await, "ACL USERS => [ann, default]").await;
+    play(&mut east.hosts.client(1).await, "ACL USERS => [ann default]").await;
     west.follow(&east).await;
     east.kill_all();
     std::fs::write(&file, "user bob on >second ~* +@all\n").unwrap();
