@@ -365,7 +365,7 @@ async fn a_running_node_cannot_be_displaced_by_a_duplicate() {
 
 /// Tests that thousands of changes cause checkpoints, and that a node that was down catches up by snapshot.
 #[tokio::test]
-#[ignore = "full: applies thousands of changes"]
+#[ignore = "applies thousands of changes"]
 async fn checkpoints_carry_what_the_log_no_longer_holds() {
     let mut metas = Metas::start(3, default_options);
     metas.state().await;

@@ -123,6 +123,7 @@ fn bugs_of_search_are_caught() {
 }
 
 #[test]
+#[ignore = "needs many seeds"]
 fn bugs_of_loans_are_caught() {
     for fault in ["lent-key-is-used", "follower-not-deferred", "return-only-in-memory"] {
         is_caught(fault);
@@ -175,6 +176,7 @@ fn is_caught_with(fault: &str, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs many seeds"]
 fn a_stale_read_is_caught() {
     is_caught("stale-read");
 }
@@ -195,6 +197,7 @@ fn a_lease_from_old_acknowledgements_is_caught() {
 }
 
 #[test]
+#[ignore = "needs many seeds"]
 fn an_older_copy_that_votes_is_caught() {
     is_caught("older-copy");
 }

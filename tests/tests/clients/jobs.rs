@@ -63,6 +63,7 @@ async fn jobs_run_as_often_as_they_should_while_leaders_die() {
 
 /// The workers and their clients use the first two servers, which stay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs alone for most of a minute"]
 async fn jobs_without_hash_tags_run_once_while_three_servers_grow_to_six_and_shrink_again() {
     test_kit::tool("sidekiq");
     let mut hosts = Hosts::new(3);

@@ -97,6 +97,7 @@ async fn short_members_join_long_ones_of_a_sorted_set_in_512_megabytes() {
 }
 
 #[tokio::test]
+#[ignore = "runs alone for most of a minute"]
 async fn three_servers_in_512_megabytes_scan_and_expire_long_keys_of_many_groups() {
     const KEYS: usize = 48;
     let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {

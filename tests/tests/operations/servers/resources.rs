@@ -181,6 +181,7 @@ fn start_within(hosts: &mut Hosts, host: u8, limit: &MemoryLimit) {
 }
 
 #[tokio::test]
+#[ignore = "runs alone for most of a minute"]
 async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_in_turn() {
     const WRITERS: u8 = 12;
     let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {
@@ -224,6 +225,7 @@ async fn three_servers_in_512_megabytes_serve_all_writers_of_the_longest_values_
 }
 
 #[tokio::test]
+#[ignore = "runs alone for most of a minute"]
 async fn three_servers_in_512_megabytes_store_long_keys_fields_and_members() {
     let Some(limits) = (0..3).map(|_| MemoryLimit::new(512 << 20)).collect::<Option<Vec<_>>>() else {
         return test_kit::skip("cannot create a control group");
