@@ -10,11 +10,12 @@ use std::{
 use anyhow::ensure;
 use daemon::env::Env;
 use planted::Planted;
-use proto::v1::{ImportPhase, ImportPlan, import_plan::Method, marker_request::Step};
+use proto::v1::{ImportPhase, ImportPlan, MarkerRequest, import_plan::Method, marker_request::Step};
 use tokio::time::{Instant, sleep};
 
 use super::{
     Cluster, Halt, Origin, Status, back, check, follow,
+    link::Refused,
     machine::{
         Note, Refusal,
         rules::{self, Resume},
@@ -97,11 +98,19 @@ pub(super) fn next_attempt(env: &Env, status: &Status) -> u64 {
 }
 
 impl Job {
-    /// Takes over the work of the standby that `status` shows.
-    pub async fn for_standby(host: Host, own: standby::OwnTls, status: &Status) -> anyhow::Result<Self> {
+    /// Takes over the work of the standby that `status` shows. Returns `None` if another proxy has done so first.
+    pub async fn for_standby(
+        host: Host,
+        own: standby::OwnTls,
+        status: &Status,
+    ) -> anyhow::Result<Option<Self>> {
         let work = host.work(own.plan(&status.notes), status).await?;
-        let claim = work.request(Some(Step::Claim(true)), []);
-        let claimed = work.cluster.clone().mark(claim).await?;
+        let claim =
+            MarkerRequest { replaced_attempt: status.attempt, ..work.request(Some(Step::Claim(true)), []) };
+        let claimed = match work.cluster.clone().mark(claim).await {
+            Err(error) if Refused::is_replaced(&error) => return Ok(None),
+            claimed => claimed?,
+        };
         let way = |status: &Status| (status.notes.first_attempt, Note::encode(status.notes.way_to_origin()));
         ensure!(
             way(&claimed) == way(status) && !claimed.notes.stopped,
@@ -110,7 +119,7 @@ impl Job {
         work.progress.resume(&claimed.notes);
         work.progress.synced.set(claimed.notes.synced);
         work.progress.clock.set(Some((claimed.time_ms, Instant::now())));
-        Ok(Self(work))
+        Ok(Some(Self(work)))
     }
 
     /// Checks a plan and takes the import over. Returns `None` if a proxy already does that work.

@@ -30,6 +30,11 @@ impl Refused {
         self.0.split(' ').next().unwrap_or_default()
     }
 
+    /// Returns true if an error says that another proxy or command has changed the marker first.
+    pub fn is_replaced(error: &anyhow::Error) -> bool {
+        error.downcast_ref().is_some_and(|it: &Self| it.code() == "REPLACED")
+    }
+
     /// Returns true if the same command may succeed a little later.
     pub fn is_passing(&self) -> bool {
         ["UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "OVERLOADED", "MISCONF", "LOADING"]

@@ -119,6 +119,7 @@ impl<'a> Steps<'a> {
                     self.work.witness().into_iter().chain([Note::Source(self.master.clone(), source.clone())])
                 })),
                 is_heartbeat: true,
+                replaced_attempt: 0,
             };
             link.connection.queue(&[IMPORT, self.verb, &request.encode_to_vec(), &batch.commands]);
         }

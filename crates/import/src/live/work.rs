@@ -171,7 +171,13 @@ impl Work {
 
     /// Returns a request to the marker that also shows that this job is alive.
     pub fn request(&self, step: Option<Step>, notes: impl IntoIterator<Item = Note>) -> MarkerRequest {
-        MarkerRequest { attempt: self.attempt, step, notes: Note::encode(notes), is_heartbeat: true }
+        MarkerRequest {
+            attempt: self.attempt,
+            step,
+            notes: Note::encode(notes),
+            is_heartbeat: true,
+            replaced_attempt: 0,
+        }
     }
 
     pub async fn heartbeat(&self, cluster: &mut Cluster, is_too_fast: bool) -> anyhow::Result<Status> {

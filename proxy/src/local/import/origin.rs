@@ -73,8 +73,13 @@ impl Origin {
     }
 
     async fn note(&self, notes: impl IntoIterator<Item = Note>, is_heartbeat: bool) -> Result<(), Reply> {
-        let request =
-            MarkerRequest { attempt: self.attempt, step: None, notes: Note::encode(notes), is_heartbeat };
+        let request = MarkerRequest {
+            attempt: self.attempt,
+            step: None,
+            notes: Note::encode(notes),
+            is_heartbeat,
+            ..MarkerRequest::default()
+        };
         mark(&self.groups, request).await.map(drop)
     }
 

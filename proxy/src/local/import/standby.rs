@@ -65,7 +65,7 @@ pub async fn attend(worker: Rc<Worker>) {
                 .map_err(refusal)
         };
         match job.await {
-            Ok(job) => {
+            Ok(Some(job)) => {
                 Box::pin(job.run()).await;
                 tokio::task::spawn_local(sweep_spool(worker.clone()));
             }
@@ -73,7 +73,7 @@ pub async fn attend(worker: Rc<Worker>) {
                 last_failure = String::from_utf8_lossy(&text).into();
                 tracing::warn!("this proxy does not take over the work of the standby: {last_failure}");
             }
-            Err(_) => {}
+            Ok(None) | Err(_) => {}
         }
     }
 }

@@ -32,6 +32,8 @@ const EARLY: &str = "TRYAGAIN an earlier step of the import is missing";
 fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Result<bool, &'static str> {
     let attempt = request.attempt;
     let phase = marker.phase();
+    let is_overtaken =
+        request.replaced_attempt != 0 && ![request.replaced_attempt, attempt].contains(&marker.attempt);
     match &request.step {
         Some(Step::Begin(_))
             if attempt < marker.attempt || attempt == marker.attempt && !phase.is_unfinished() =>
@@ -49,6 +51,7 @@ fn change(marker: &mut Marker, request: &MarkerRequest, is_empty: bool) -> Resul
             marker.set_phase(ImportFollowing);
         }
         Some(Step::Fence(_)) if attempt == marker.attempt && phase == ImportFollowing => {}
+        Some(Step::Claim(_)) if is_overtaken => return Err(REPLACED),
         Some(Step::Claim(_)) if attempt >= marker.attempt && phase != NoImport => marker.attempt = attempt,
         // A group that was made during the import has no marker, and no slots.
         Some(Step::Claim(_) | Step::Change(_)) if phase == NoImport && is_empty => {}

@@ -240,7 +240,7 @@ impl Attachment {
         all.extend((!status.is_standby()).then_some(Note::FirstAttempt(attempt)));
         all.extend((copies_anew || notes.witness.is_none()).then_some(Note::Witness(None)));
         let request =
-            MarkerRequest { attempt, step: Some(step), notes: Note::encode(all), is_heartbeat: false };
+            MarkerRequest { attempt, step: Some(step), notes: Note::encode(all), ..MarkerRequest::default() };
         ensure!(cluster.mark(request).await?.is_standby(), "the cluster has been promoted meanwhile");
         Ok(())
     }

@@ -63,7 +63,7 @@ pub(super) async fn check_keys(standby: &mut Cluster) -> anyhow::Result<()> {
         }
         if status.notes.sync < request
             && let Err(error) = standby.note(status.attempt, [Note::Sync(request)]).await
-            && error.downcast_ref().is_none_or(|it: &Refused| it.code() != "REPLACED")
+            && !Refused::is_replaced(&error)
         {
             return Err(error);
         }

@@ -85,7 +85,7 @@ async fn end_by(cluster: &mut Cluster, seen: &Status, parting: Parting) -> anyho
         );
         match cluster.mark(phase_change(now.attempt, now.access, NoImport, None).with_parting(parting)).await
         {
-            Err(error) if error.downcast_ref().is_some_and(|it: &Refused| it.code() == "REPLACED") => {}
+            Err(error) if Refused::is_replaced(&error) => {}
             ended => return ended.map(|_| now),
         }
     }

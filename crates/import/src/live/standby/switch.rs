@@ -150,7 +150,7 @@ async fn await_earlier_origins(standby: &mut Cluster, origin: &mut Cluster) -> a
 
 /// Adds to the error of a step what is known about the side that takes writes.
 fn undecided(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref().is_some_and(|it: &Refused| it.code() == "REPLACED") {
+    match Refused::is_replaced(&error) {
         true => anyhow!(
             "another command is switching, or has switched: see `miraft standby status` at both clusters"
         ),
@@ -159,7 +159,7 @@ fn undecided(error: anyhow::Error) -> anyhow::Error {
 }
 
 fn request(attempt: u64, step: Step, notes: impl IntoIterator<Item = Note>) -> MarkerRequest {
-    MarkerRequest { attempt, step: Some(step), notes: Note::encode(notes), is_heartbeat: false }
+    MarkerRequest { attempt, step: Some(step), notes: Note::encode(notes), ..MarkerRequest::default() }
 }
 
 /// Makes the `fenced` origin follow the standby once both are equal. If they do not become so, the origin takes writes again.

@@ -10,8 +10,11 @@ use super::{Leader, POLL, TIMEOUT, encoded, moves::assert_only_broken_by, reply,
 use crate::transfer::freeze::Prepared;
 
 fn marker(attempt: u64, step: Step) -> Vec<u8> {
-    let (request, mut command) =
-        (MarkerRequest { attempt, step: Some(step), ..MarkerRequest::default() }, Vec::new());
+    marker_command(&MarkerRequest { attempt, step: Some(step), ..MarkerRequest::default() })
+}
+
+fn marker_command(request: &MarkerRequest) -> Vec<u8> {
+    let mut command = Vec::new();
     wire::put_command(&mut command, Id::Marker as u16, wire::FLAG_IMPORT, 0, &[&request.encode_to_vec()]);
     command
 }
@@ -85,6 +88,18 @@ async fn the_steps_of_a_replaced_proxy_are_refused() {
         leader.import_step(4, 0, &[INCR]).await.starts_with("-REPLACED")
     })
     .await;
+}
+
+#[tokio::test]
+async fn only_the_first_of_two_proxies_takes_over_from_one_attempt() {
+    let leader = Leader::start().await;
+    leader.follow().await;
+    for (session, attempt, answer) in [(3, 5, "$"), (4, 9, "-REPLACED"), (5, 5, "$")] {
+        let step = Some(Step::Claim(true));
+        let claim = MarkerRequest { attempt, step, replaced_attempt: 1, ..MarkerRequest::default() };
+        let replies = reply(&leader.submit(session, 1, marker_command(&claim))).await.replies;
+        assert!(wire::take_bytes(&mut &replies[..]).unwrap().starts_with(answer.as_bytes()), "{attempt}");
+    }
 }
 
 #[tokio::test]
