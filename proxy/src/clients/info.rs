@@ -150,6 +150,16 @@ enum Lifecycle {
     Killed,
 }
 
+/// The reading of the slots that an open connection keeps from lapsing, because its client names no library.
+#[derive(Default)]
+pub enum KeptReading {
+    #[default]
+    None,
+    /// The connection was opened around the time at which its client read the slots on another.
+    OfClient,
+    Own(Masters),
+}
+
 /// The state of one client that other connections and threads can read.
 pub struct ClientInfo {
     pub id: u64,
@@ -187,8 +197,7 @@ pub struct ClientInfo {
     pub promise: Mutex<Option<AcrossGroups>>,
     /// The masters under which the client has subscribed to keyspace notifications at the cluster listener.
     pub event_masters: Mutex<Option<Masters>>,
-    /// The masters that the client has read with CLUSTER NODES without having a name, while that reading is renewed.
-    pub nameless_reading: Mutex<Option<Masters>>,
+    pub kept_reading: Mutex<KeptReading>,
     pub login: Login,
     pub activity: Activity,
     pub tracking: TrackingStatus,
@@ -225,7 +234,7 @@ impl ClientInfo {
             moving_notice: Mutex::default(),
             delay: Mutex::default(),
             promise: Mutex::default(),
-            nameless_reading: Mutex::default(),
+            kept_reading: Mutex::default(),
             event_masters: Mutex::default(),
             login: Login::default(),
             activity: Activity::default(),

@@ -18,7 +18,7 @@ mod usage;
 pub use self::{
     activity::UnblockReason,
     frame::{Frame, HeldBytes},
-    info::{ClientInfo, Keyspace, ListenerKind, MovingNotice},
+    info::{ClientInfo, KeptReading, Keyspace, ListenerKind, MovingNotice},
     registry::Clients,
     subscriber::{OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };

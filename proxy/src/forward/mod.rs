@@ -8,6 +8,7 @@ mod broadcast;
 mod cluster_signs;
 mod first_topology;
 mod flush;
+pub mod nameless;
 pub mod namespaces;
 pub mod parts;
 pub mod redirect;

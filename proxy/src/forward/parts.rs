@@ -3,22 +3,22 @@
 //! Invariant: a command that covers this proxy's slots is served only to a client that was told the present masters. Others
 //! get all keys if they surely ask no other master, and otherwise CLUSTERDOWN, which makes cluster clients read the slots again.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use commands::{CommandError, GroupCommand, Id, Kind, Spec, wire};
 use resp::Reply;
-use tokio::{
-    task::spawn_local,
-    time::{sleep, timeout},
-};
+use tokio::time::timeout;
 use topology::{
     Feature,
     notifications::{is_about_events, may_match_events},
 };
 
-use super::cluster_signs::{self, repeats_commands};
+use super::{
+    cluster_signs::{self, repeats_commands},
+    nameless::{is_nameless, may_be_tool},
+};
 use crate::{
-    clients::{ClientInfo, Keyspace, ListenerKind},
+    clients::{ClientInfo, KeptReading, Keyspace, ListenerKind},
     connection::{ClientContext, KnownMasters, Queued},
     readings::ClientKey,
     routing::{Announced, Masters, Topologies},
@@ -27,8 +27,6 @@ use crate::{
 
 /// The longest time for which a reply with the slots waits until the other proxies know of it.
 const TELL_TIMEOUT: Duration = Duration::from_millis(500);
-/// The interval at which the reading of a connection without a name is renewed.
-const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 const NOW_ONE_MASTER: &str = "CLUSTERDOWN One master now has all keys, so a client that asks each former one would get them \
     several times: read the slots again with CLUSTER SLOTS, or repeat the command";
@@ -182,7 +180,7 @@ fn knows_masters(ctx: &mut ClientContext, announced: &Announced, dependence: Dep
         KnownMasters::Unknown => false,
     };
     let shared = &ctx.worker.shared;
-    let client = reader(shared, &ctx.conn.info);
+    let client = ClientKey::of(&ctx.conn.info);
     let now_ms = shared.now_ms();
     let reading = shared.readings.of(client);
     let is_fresh = reading.as_ref().is_some_and(|reading| reading.is_fresh(now_ms));
@@ -205,41 +203,14 @@ fn knows_masters(ctx: &mut ClientContext, announced: &Announced, dependence: Dep
         return false;
     }
     let may_replace_outdated = dependence == Dependence::Keys && repeats_commands(&ctx.conn.info);
-    let is_right =
-        !(may_replace_outdated && shared.readings.replaces_outdated(client)) && announced.suits(&masters);
+    let has_lapsed = !is_fresh && is_nameless(&ctx.conn.info);
+    let is_right = !(may_replace_outdated && shared.readings.replaces_outdated(client))
+        && !has_lapsed
+        && announced.suits(&masters);
     if is_right {
         *known = KnownMasters::Confirmed(masters);
     }
     is_right
-}
-
-/// Returns true if a reading of the slots may be a tool's, and so says nothing about later connections of its host.
-///
-/// People and `redis-cli --cluster` read CLUSTER NODES on connections without any name, and so do a few libraries.
-fn may_be_tool(connection: &ClientInfo, command: Id) -> bool {
-    let names = connection.names.lock();
-    command == Id::ClusterNodes && names.lib_name.is_empty() && names.name.is_empty()
-}
-
-/// Renews the reading of a connection that may be a tool's, as long as it is open and suits. A tool has gone before the first time.
-async fn renew_while_open(worker: Rc<Worker>, connection: Arc<ClientInfo>) {
-    let Worker { shared, cluster, .. } = &*worker;
-    loop {
-        sleep(RENEW_INTERVAL).await;
-        let mut read = connection.nameless_reading.lock();
-        read.take_if(|masters| {
-            shared.clients.get(connection.id).is_none() || !cluster.routes().announced().suits(masters)
-        });
-        let Some(masters) = &*read else { return };
-        shared.readings.record(ClientKey::of(&connection).of_nameless(), masters, shared.now_ms(), false);
-    }
-}
-
-/// Returns the key of the reading that counts for a connection.
-fn reader(shared: &Shared, connection: &ClientInfo) -> ClientKey {
-    let client = ClientKey::of(connection);
-    let is_renewed = shared.readings.of(client.of_nameless()).is_some_and(|it| it.is_fresh(shared.now_ms()));
-    if is_renewed { client.of_nameless() } else { client }
 }
 
 fn error(ctx: &ClientContext) -> Reply {
@@ -259,13 +230,13 @@ fn with_plain_listener(ctx: &ClientContext, text: &[u8]) -> Reply {
 }
 
 /// Records that a client is being told the masters. Returns them once the other proxies know of that.
-pub async fn record_reading(worker: &Rc<Worker>, connection: Arc<ClientInfo>, command: Id) -> Masters {
-    let Worker { shared, cluster, .. } = &**worker;
+pub async fn record_reading(worker: &Worker, connection: Arc<ClientInfo>, command: Id) -> Masters {
+    let Worker { shared, cluster, .. } = worker;
     let masters = cluster.routes().announced().masters().clone();
+    if masters.are_several() && is_nameless(&connection) {
+        *connection.kept_reading.lock() = KeptReading::Own(masters.clone());
+    }
     if may_be_tool(&connection, command) {
-        if masters.are_several() && connection.nameless_reading.lock().replace(masters.clone()).is_none() {
-            spawn_local(renew_while_open(worker.clone(), connection));
-        }
         return masters;
     }
     let number = shared.readings.record(

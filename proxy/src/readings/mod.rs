@@ -37,11 +37,6 @@ impl ClientKey {
         let names = client.names.lock();
         Self(digest([host.as_bytes(), &account.name[..], &names.lib_name[..], &names.lib_ver[..]]))
     }
-
-    /// Returns the key for this client's readings that count only while their connections are open.
-    pub fn of_nameless(self) -> Self {
-        Self(!self.0)
-    }
 }
 
 /// A client's last reading of the slots. Times are milliseconds since the start of this process, and negative before that.

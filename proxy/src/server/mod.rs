@@ -192,6 +192,7 @@ async fn run_until_stopped(
     spawn_local(crate::local::config::keep_sharing(shared.clone(), cluster.clone()));
     spawn_local(sentinel::announce_switches(shared.clone(), cluster.clone()));
     spawn_local(crate::forward::parts::close_outdated_subscribers(shared.clone(), topologies.clone()));
+    spawn_local(crate::forward::nameless::renew_readings(shared.clone(), topologies.clone()));
     spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
     spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
 

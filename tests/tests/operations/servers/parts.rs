@@ -173,7 +173,7 @@ async fn a_look_at_the_nodes_does_not_count_for_the_next_run_of_a_tool() {
         let output = test_kit::tool("redis-cli").args(words.split(' ')).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    let _idle = hosts.client(1).await;
+    let idle = hosts.client(1).await;
     let counts = cli(format!("--cluster call {first}:6379 DBSIZE"));
     let count_of = |line: &str| line.rsplit(' ').next()?.parse::<i64>().ok();
     assert_eq!(counts.lines().filter_map(count_of).sum::<i64>(), KEYS, "{counts}");
@@ -184,6 +184,7 @@ async fn a_look_at_the_nodes_does_not_count_for_the_next_run_of_a_tool() {
             assert!(said.contains(UNREAD), "{said}");
         }
     }
+    drop(idle);
 
     // A library without a name keeps the connection of its reading.
     let mut library = hosts.client(1).await;
@@ -192,6 +193,28 @@ async fn a_look_at_the_nodes_does_not_count_for_the_next_run_of_a_tool() {
     wait::until_true("its reading counts", TIMEOUT, async || count_at_second().await.is_some()).await;
     drop(library);
     wait::until_true("its reading has lapsed", TIMEOUT, async || count_at_second().await.is_none()).await;
+
+    // The next runs of a script may ask each master, but those of a later one may not.
+    let is_refused = || cli(format!("-h {first} DBSIZE")).contains(UNREAD);
+    let reads_and_counts =
+        async || cli(format!("-h {first} CLUSTER SLOTS")).contains("16383") && !is_refused();
+    wait::until_true("the tool's reading counts", TIMEOUT, reads_and_counts).await;
+    wait::until_true("the tool's reading has lapsed", TIMEOUT, async || is_refused()).await;
+}
+
+// covers: T21
+#[tokio::test]
+async fn a_library_without_a_name_keeps_its_reading_by_any_connection_of_that_time() {
+    let hosts = start().await;
+    announce(&hosts, "all-masters", 3).await;
+    hosts.client(1).await.run("CLUSTER SLOTS").await.unwrap();
+    let pooled = hosts.client(3).await;
+    // A reading by itself counts for two seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    let count = async || hosts.client(2).await.run("DBSIZE").await.unwrap().int();
+    wait::until_true("its reading counts", TIMEOUT, async || count().await.is_some()).await;
+    drop(pooled);
+    wait::until_true("its reading has lapsed", TIMEOUT, async || count().await.is_none()).await;
 }
 
 // covers: T21
