@@ -94,7 +94,8 @@ pub trait ReplyTarget {
     /// `commands::wire` encoding, so that it can be entered into SLOWLOG.
     fn report_slow(&self, _token: u64, _command: &[u8]) {}
 
-    /// Returns true if a command gets BUSY instead of waiting for a long script. One step of a longer exchange does not.
+    /// Returns true if a command gets BUSY instead of waiting for a long script. One of several writes does not, because
+    /// the others may have taken effect.
     fn takes_busy(&self) -> bool {
         false
     }

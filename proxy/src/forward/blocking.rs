@@ -35,7 +35,8 @@ pub fn run(ctx: &mut ClientContext, slot: Slot, args: &[&[u8]], call: Call) -> b
     let timeout = call.spec.timeout.map(|timeout| timeout.of(&Args::new(args), now_ms));
     let Some(Ok(Some(timeout_ms))) = timeout else { return false };
     let args = copy_args(args);
-    let request = Request::new(ctx.caller(), Target::Slot(slot), call.spec, args);
+    let request =
+        Request { is_only_write: true, ..Request::new(ctx.caller(), Target::Slot(slot), call.spec, args) };
     if request.writes {
         ctx.session.written.record(request.target);
     }

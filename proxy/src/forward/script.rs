@@ -67,13 +67,15 @@ fn eval_sha(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
     let caller = ctx.caller();
     let args = copy_args(args);
-    let request = Request::new(caller, target, call.spec, args);
+    let request = Request { is_only_write: true, ..Request::new(caller, target, call.spec, args) };
     if request.writes {
         ctx.session.written.record(target);
     }
     // The client's later commands wait while the script is copied and run.
     ctx.reply_async(call, async move {
-        worker.scripts.copy_to(&*worker.backend, caller, group, vec![digest]).await;
+        if let Err(busy) = worker.scripts.copy_to(&*worker.backend, caller, group, vec![digest]).await {
+            return busy.into();
+        }
         let answer = send_request(&*worker.backend, &request, 0).await;
         answer.map_or_else(Reply::from, Reply::Raw)
     });

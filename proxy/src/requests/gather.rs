@@ -117,7 +117,7 @@ impl ReplyTarget for Gather {
     }
 
     fn takes_busy(&self) -> bool {
-        !self.writes && self.to.takes_busy()
+        (!self.writes || self.parts.borrow().len() == 1) && self.to.takes_busy()
     }
 
     fn flush(self: Rc<Self>) {

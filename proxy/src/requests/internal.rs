@@ -22,15 +22,22 @@ use crate::{
 };
 
 /// A reply target that forwards a single reply into a oneshot channel.
-pub struct OneshotTarget(RefCell<Option<oneshot::Sender<Result<Bytes, RouteError>>>>);
+struct OneshotTarget {
+    sender: RefCell<Option<oneshot::Sender<Result<Bytes, RouteError>>>>,
+    takes_busy: bool,
+}
 
 impl ReplyTarget for OneshotTarget {
     fn reply(&self, _token: u64, result: Result<Bytes, RouteError>) -> bool {
-        if let Some(sender) = self.0.borrow_mut().take() {
+        if let Some(sender) = self.sender.borrow_mut().take() {
             // Sending fails only if the receiver was dropped because the client disconnected.
             let _ = sender.send(result);
         }
         false
+    }
+
+    fn takes_busy(&self) -> bool {
+        self.takes_busy
     }
 
     fn flush(self: Rc<Self>) {}
@@ -78,7 +85,7 @@ pub async fn send_command(
     id: Id,
     args: &[&[u8]],
 ) -> Result<Bytes, RouteError> {
-    let (to, reply) = oneshot_target();
+    let (to, reply) = oneshot_target(!id.spec().is_write());
     let slots = Some(&SlotSet::from_slots([slot]));
     backend.submit(
         Outgoing { slots, ..caller.outgoing(Target::Slot(slot), id.spec(), args) },
@@ -95,6 +102,8 @@ pub struct Request {
     pub args: Vec<Bytes>,
     /// True if the command may write.
     pub writes: bool,
+    /// True if the client's command has no other write, so that this one may get BUSY like a read.
+    pub is_only_write: bool,
     /// True if the command is limited to the slots that this proxy announces.
     pub announced: bool,
     /// The slots that the command covers without naming keys in them.
@@ -105,7 +114,16 @@ impl Request {
     /// Creates a command whose `writes` and `announced` are derived from its row in the command table.
     pub fn new(caller: Caller, target: Target, spec: &'static Spec, args: Vec<Bytes>) -> Self {
         let announced = scope::is_limited_to_announced(caller.keyspace, spec);
-        Self { caller, target, spec, args, writes: spec.is_write(), announced, slots: None }
+        Self {
+            caller,
+            target,
+            spec,
+            args,
+            writes: spec.is_write(),
+            is_only_write: false,
+            announced,
+            slots: None,
+        }
     }
 }
 
@@ -115,14 +133,14 @@ pub fn send_request(
     request: &Request,
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
-    let (to, reply) = oneshot_target();
+    let (to, reply) = oneshot_target(!request.writes || request.is_only_write);
     submit_request(backend, request, flags, Sink::new(to, 0, request.caller.client));
     await_reply(reply)
 }
 
 /// Sends a command like [`send_request`], and its reply to `sink`.
 pub fn submit_request(backend: &dyn Submit, request: &Request, flags: Flags, sink: Sink) {
-    let Request { caller, target, spec, args, writes, announced, slots } = request;
+    let Request { caller, target, spec, args, writes, announced, slots, .. } = request;
     let args = borrow_args(args);
     let mut command = caller.outgoing(*target, spec, &args);
     command.flags |= flags;
@@ -198,7 +216,7 @@ pub async fn broadcast_merged(
     args: &[&[u8]],
     merge: commands::Merge,
 ) -> Result<Bytes, RouteError> {
-    let (to, reply) = oneshot_target();
+    let (to, reply) = oneshot_target(true);
     let parts = scope.parts(spec.id, backend);
     if parts.is_empty() {
         return Ok(encode_reply(&empty_reply(merge, caller.protocol), caller.protocol));
@@ -225,9 +243,9 @@ pub fn malformed_reply() -> Reply {
 }
 
 /// Creates a reply target for one reply, and the receiver on which that reply arrives.
-pub fn oneshot_target() -> (Rc<OneshotTarget>, oneshot::Receiver<Result<Bytes, RouteError>>) {
+fn oneshot_target(takes_busy: bool) -> (Rc<OneshotTarget>, oneshot::Receiver<Result<Bytes, RouteError>>) {
     let (sender, receiver) = oneshot::channel();
-    (Rc::new(OneshotTarget(RefCell::new(Some(sender)))), receiver)
+    (Rc::new(OneshotTarget { sender: RefCell::new(Some(sender)), takes_busy }), receiver)
 }
 
 /// Awaits the reply on a oneshot receiver; returns CLUSTERDOWN if the proxy stops first.

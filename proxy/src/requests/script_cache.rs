@@ -47,19 +47,29 @@ impl ScriptCache {
         known.insert((group, digest.clone()));
     }
 
-    /// Copies to `group` each of the given scripts that it lacks and that another group has.
-    pub async fn copy_to(&self, backend: &dyn Submit, caller: Caller, group: GroupId, digests: Vec<Bytes>) {
+    /// Copies to `group` each of the given scripts that it lacks and that another group has. Fails if a group is busy with a script.
+    pub async fn copy_to(
+        &self,
+        backend: &dyn Submit,
+        caller: Caller,
+        group: GroupId,
+        digests: Vec<Bytes>,
+    ) -> Result<(), RouteError> {
         let caller = Caller { protocol: Protocol::Resp2, db: 0, ..caller };
         let missing =
-            self.cache_found(group, fetch_scripts(backend, caller, group, &digests).await, &digests);
+            self.cache_found(group, fetch_scripts(backend, caller, group, &digests).await?, &digests);
         if missing.is_empty() {
-            return;
+            return Ok(());
         }
         let others = backend.groups().into_iter().filter(|other| *other != group);
         let sent: Vec<_> = others.map(|other| fetch_scripts(backend, caller, other, &missing)).collect();
         let mut bodies = vec![None; missing.len()];
         for answer in sent {
-            for (body, found) in bodies.iter_mut().zip(answer.await) {
+            let found = match answer.await {
+                Err(busy) if bodies.contains(&None) => return Err(busy),
+                found => found.unwrap_or_default(),
+            };
+            for (body, found) in bodies.iter_mut().zip(found) {
                 *body = body.take().or(found);
             }
         }
@@ -69,6 +79,7 @@ impl ScriptCache {
                 self.insert(group, digest);
             }
         }
+        Ok(())
     }
 
     /// Caches the scripts that `group` has, and returns the digests of those that it lacks.
@@ -84,24 +95,28 @@ impl ScriptCache {
     }
 }
 
-/// Fetches script bodies by digest from one group. Returns an empty list if the group does not reply.
+/// Fetches script bodies by digest from one group. Returns an empty list if the group does not reply, and fails if it is
+/// busy with a script.
 pub fn fetch_scripts(
     backend: &dyn Submit,
     caller: Caller,
     group: GroupId,
     digests: &[Bytes],
-) -> impl Future<Output = Vec<Option<Bytes>>> + use<> {
+) -> impl Future<Output = Result<Vec<Option<Bytes>>, RouteError>> + use<> {
     let answer = send_to_group(backend, caller, group, Id::KnowScripts, digests.to_vec());
     async move {
-        let bytes = answer.await.unwrap_or_default();
+        let bytes = match answer.await {
+            Err(busy @ RouteError::Script { .. }) => return Err(busy),
+            answer => answer.unwrap_or_default(),
+        };
         let Ok(Some((Reply::Array(scripts), _))) = resp::parse(&bytes, Protocol::Resp2) else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         let body = |reply| match reply {
             Reply::Bulk(body) => Some(body),
             _ => None,
         };
-        scripts.into_iter().map(body).collect()
+        Ok(scripts.into_iter().map(body).collect())
     }
 }
 

@@ -45,7 +45,7 @@ async fn script_is_read_only(backend: &dyn Submit, caller: Caller, digest: &Byte
     let sent: Vec<_> =
         backend.groups().into_iter().map(|group| fetch_scripts(backend, caller, group, &digests)).collect();
     for answer in sent {
-        if let Some(Some(script)) = answer.await.first() {
+        if let Some(Some(script)) = answer.await.unwrap_or_default().first() {
             return has_no_writes_flag(script);
         }
     }

@@ -47,6 +47,10 @@ impl ReplyTarget for Replies {
         _ = self.0.send((Ok(reply), false));
     }
 
+    fn takes_busy(&self) -> bool {
+        true
+    }
+
     fn flush(self: Rc<Self>) {}
 }
 
@@ -236,8 +240,15 @@ impl Searcher {
     /// Executes a command that changes definitions.
     pub async fn change(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
         parse(
-            send_request(&*self.backend, &change(&*self.backend, self.caller, slot_of(b""), spec, args), 0)
-                .await,
+            send_request(
+                &*self.backend,
+                &Request {
+                    is_only_write: true,
+                    ..change(&*self.backend, self.caller, slot_of(b""), spec, args)
+                },
+                0,
+            )
+            .await,
         )
     }
 

@@ -62,6 +62,10 @@ impl ReplyTarget for Unpack {
         self.0.iter().map(pass).fold(false, |any, wants_flush| any | wants_flush)
     }
 
+    fn takes_busy(&self) -> bool {
+        true
+    }
+
     fn flush(self: Rc<Self>) {
         self.0.iter().take(1).for_each(|sink| sink.to.clone().flush());
     }

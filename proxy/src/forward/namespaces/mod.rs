@@ -186,6 +186,10 @@ impl ReplyTarget for AnyShard {
             .reply(self.0.token, result.map(|reply| if is_count(&reply) { ":1\r\n".into() } else { reply }))
     }
 
+    fn takes_busy(&self) -> bool {
+        self.0.to.takes_busy()
+    }
+
     fn flush(self: Rc<Self>) {
         self.0.to.clone().flush();
     }

@@ -47,8 +47,12 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
     }
     let writes = transaction.writes;
     let announced = transaction.announced;
-    let request =
-        target.map(|target| Request { writes, announced, ..Request::new(caller, target, spec, args) });
+    let request = target.map(|target| Request {
+        writes,
+        is_only_write: true,
+        announced,
+        ..Request::new(caller, target, spec, args)
+    });
     let spec_of = |queued: &Queued| if let Queued::Keyed(spec) = queued { Some(*spec) } else { None };
     if needed.is_none()
         && transaction.whole_db.is_none()
@@ -66,7 +70,7 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
                 return sent.await;
             }
             if let Some((group, digests)) = needed {
-                worker.scripts.copy_to(&*worker.backend, caller, group, digests).await;
+                worker.scripts.copy_to(&*worker.backend, caller, group, digests).await?;
             }
             send_request(&*worker.backend, &request, flags).await
         }
