@@ -72,6 +72,8 @@ pub enum Feature {
     ReadSlots,
     /// The cluster state has the format in which the cluster was created.
     CreatedIn,
+    /// A long script may cut its batch, and every leader then refuses the later batches of that session.
+    CutBatches,
 }
 
 impl Feature {
@@ -92,7 +94,8 @@ impl Feature {
             | Self::ComparedStandbys
             | Self::ReadSlots
             | Self::SkippedKeys
-            | Self::CreatedIn => 14,
+            | Self::CreatedIn
+            | Self::CutBatches => 14,
         })
     }
 }

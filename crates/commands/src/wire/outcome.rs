@@ -21,6 +21,7 @@ const MOVED: u8 = 2;
 const CANCELLED: u8 = 3;
 const DEFERRED: u8 = 4;
 const STAMPED: u8 = 5;
+const CUT: u8 = 6;
 
 /// The outcome of one command. Apart from [`Outcome::Reply`], no client sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub enum Outcome {
     Cancelled,
     /// The command changed nothing, because it or an earlier one of its run needs a key that is not at hand.
     Deferred,
+    /// The command changed nothing, because a batch without runs has ended before it. So have all later ones of the batch.
+    Cut,
     /// The reply to the first half of a double read, with the stamp for the second.
     Stamped { stamp: u64, reply: Bytes },
 }
@@ -59,12 +62,27 @@ impl Outcome {
             }
             Self::Cancelled => out.push(CANCELLED),
             Self::Deferred => out.push(DEFERRED),
+            Self::Cut => out.push(CUT),
             Self::Stamped { stamp, reply } => {
                 out.push(STAMPED);
                 out.extend_from_slice(&stamp.to_le_bytes());
                 out.extend_from_slice(reply);
             }
         }
+    }
+
+    /// Returns true if these bytes are [`Outcome::Cut`].
+    #[inline]
+    pub fn is_cut(bytes: &[u8]) -> bool {
+        bytes == [CUT]
+    }
+
+    /// Returns true if the outcomes of a batch end with [`Outcome::Cut`].
+    #[inline]
+    pub fn are_cut(mut outcomes: &[u8]) -> bool {
+        // No reply in RESP ends with this byte, so the outcomes are hardly ever read.
+        outcomes.last() == Some(&CUT)
+            && std::iter::from_fn(|| take_bytes(&mut outcomes).ok()).last().is_some_and(Self::is_cut)
     }
 
     /// Decodes the outcomes that only a command of a run can have. Returns `None` for any other.

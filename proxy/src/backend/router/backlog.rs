@@ -62,9 +62,15 @@ impl Capacity {
 struct Pair<S> {
     reads: OpenBatch<S>,
     writes: OpenBatch<S>,
+    /// True if the pair is for one command that [goes alone](Entry::is_alone).
+    is_alone: bool,
 }
 
 impl<S: Recipient> Pair<S> {
+    fn of_reads(reads: OpenBatch<S>) -> Self {
+        Self { reads, writes: OpenBatch::default(), is_alone: false }
+    }
+
     fn is_empty(&self) -> bool {
         self.reads.is_empty() && self.writes.is_empty()
     }
@@ -73,9 +79,9 @@ impl<S: Recipient> Pair<S> {
         self.reads.has_runs() || self.writes.has_runs()
     }
 
-    /// Returns true if either batch has reached `batch_bytes_max`.
+    /// Returns true if the pair takes no further command.
     fn is_full(&self, batch_bytes_max: usize) -> bool {
-        self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
+        self.is_alone || self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
     }
 }
 
@@ -174,12 +180,12 @@ impl<S: Recipient> Backlog<S> {
     /// Appends a command to the last batch of this kind, as part of the tail. Returns the command's weight.
     fn append(&mut self, client: ClientId, kind: BatchKind, entry: Entry<S>, payload: &Payload<'_>) -> usize {
         let is_closed = |pair: &Pair<S>| match entry.mark {
-            Mark::None => pair.is_full(self.batch_bytes_max) || pair.has_runs(),
+            Mark::None => entry.is_alone || pair.is_full(self.batch_bytes_max) || pair.has_runs(),
             Mark::Begins => pair.is_full(self.batch_bytes_max) || !pair.has_runs(),
             Mark::Follows => false,
         };
         if self.pairs.back().is_none_or(is_closed) {
-            self.pairs.push_back(Pair { reads: OpenBatch::default(), writes: OpenBatch::default() });
+            self.pairs.push_back(Pair { is_alone: entry.is_alone, ..Pair::of_reads(OpenBatch::default()) });
         }
         let pair = self.pairs.back_mut().expect("a pair was just added if there was none");
         let (batch, capacity) = match kind {
@@ -248,7 +254,7 @@ impl<S: Recipient> Backlog<S> {
             pair.reads.push(entry, &Payload::Encoded(encoded));
         });
         for reads in parts.into_iter().rev().chain([shared]).filter(|reads| !reads.is_empty()) {
-            self.pairs.push_front(Pair { reads, writes: OpenBatch::default() });
+            self.pairs.push_front(Pair::of_reads(reads));
         }
     }
 

@@ -36,6 +36,8 @@ pub(super) struct Entry<S> {
     pub announced: bool,
     /// True if the command's route has lost slots since it was queued, so that the group must check its keys.
     pub is_outdated: bool,
+    /// True if the command has given way to the others of its batch, and now gets a batch of its own.
+    pub is_alone: bool,
     pub mark: Mark,
     /// The client's own promise across groups; `None` if that of the cluster applies.
     pub promise: Option<AcrossGroups>,
@@ -51,6 +53,7 @@ impl<S> Entry<S> {
             write,
             announced,
             is_outdated: false,
+            is_alone: false,
             mark: Mark::None,
             promise,
             deadline_ms,
@@ -60,7 +63,17 @@ impl<S> Entry<S> {
     /// Returns a new entry for the same command, with another destination of the reply.
     pub fn with<T>(&self, sink: Option<T>) -> Entry<T> {
         let Self { target, write, announced, mark, promise, deadline_ms, .. } = *self;
-        Entry { sink, target, write, announced, is_outdated: false, mark, promise, deadline_ms }
+        Entry {
+            sink,
+            target,
+            write,
+            announced,
+            is_outdated: false,
+            is_alone: false,
+            mark,
+            promise,
+            deadline_ms,
+        }
     }
 
     pub fn map<T>(mut self, convert: impl FnOnce(S) -> T) -> Entry<T> {
@@ -150,6 +163,15 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         S: Recipient,
     {
         self.entries.get(at)?.sink.as_ref().map(Recipient::client)
+    }
+
+    /// Returns true if several clients wait for the commands.
+    pub fn is_shared(&self) -> bool
+    where
+        S: Recipient,
+    {
+        let mut clients = self.recipients().map(Recipient::client);
+        clients.next().is_some_and(|first| clients.any(|client| client != first))
     }
 
     /// Returns for each command whether it is short, and the only one of its client. Such reads share a batch even while the

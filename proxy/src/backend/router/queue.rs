@@ -59,9 +59,9 @@ enum Phase {
 enum Reroute {
     /// No topology is known yet. The commands are routed when the first one arrives.
     NoTopology,
-    /// A new topology moved slots away from the group. The commands are rerouted as soon as all batches sent
-    /// have been answered or withdrawn.
-    SlotsMoved,
+    /// A new topology moved slots away from the group, or the group has cut a batch. The commands are rerouted as soon as all
+    /// batches sent have been answered or withdrawn.
+    AtOnce,
     /// The group refused a batch with WRONG_GROUP. The commands are rerouted when the routing table reaches
     /// `version`, or at `retry_at_ms` at the latest.
     Refused { version: Version, retry_at_ms: u64 },
@@ -72,7 +72,7 @@ impl Reroute {
     fn due_at_ms(self) -> u64 {
         match self {
             Self::NoTopology => u64::MAX,
-            Self::SlotsMoved => 0,
+            Self::AtOnce => 0,
             Self::Refused { retry_at_ms, .. } => retry_at_ms,
         }
     }
@@ -80,7 +80,7 @@ impl Reroute {
     fn is_due(self, now_ms: u64, routes: &Routes) -> bool {
         match self {
             Self::NoTopology => routes.is_known(),
-            Self::SlotsMoved => true,
+            Self::AtOnce => true,
             Self::Refused { version, retry_at_ms } => routes.version >= version || now_ms >= retry_at_ms,
         }
     }
@@ -389,6 +389,7 @@ impl<S: Recipient> Queue<S> {
             takes_early_replies: true,
             are_independent,
             busy_after_ms: if takes_busy { message.busy_after_ms } else { 0 },
+            is_shared: batch.commands.is_shared(),
             leg: self.leg.clone(),
             queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,
@@ -449,7 +450,7 @@ impl<S: Recipient> Queue<S> {
 
     /// Schedules a reroute because the group has lost slots, unless one is pending already.
     pub fn slots_moved(&mut self) {
-        self.reroute.get_or_insert(Reroute::SlotsMoved);
+        self.reroute.get_or_insert(Reroute::AtOnce);
     }
 
     /// Makes the group check the keys of all commands that are queued now, because the route has lost slots.

@@ -4,7 +4,7 @@
 use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
-use commands::wire;
+use commands::wire::{self, Outcome};
 use foldhash::HashSet;
 use proto::{
     v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal},
@@ -72,7 +72,11 @@ impl<S: Recipient> BatchRouter<S> {
     /// Delivers the reply, or one chunk of it, to the batch at `position` in queue `at`. The batch leaves the
     /// queue with its last chunk.
     fn executed(&mut self, now_ms: u64, at: usize, position: usize, reply: BatchReply) {
-        let BatchReply { replies, reads, aside, more, times, .. } = reply;
+        let BatchReply { mut replies, reads, aside, more, times, .. } = reply;
+        let is_cut = Outcome::are_cut(&replies);
+        if is_cut {
+            replies.truncate(length_before_cut(&replies));
+        }
         let batch = &mut self.queues[at].unanswered[position];
         let mut commands = std::mem::take(&mut batch.commands);
         let mut attempt = std::mem::take(&mut batch.attempt);
@@ -82,7 +86,7 @@ impl<S: Recipient> BatchRouter<S> {
             let earlier = std::mem::take(&mut attempt.tracked_reads);
             let reads = reads.map(|reads| if reads.is_empty() { earlier } else { reads });
             let all = commands.entries.len();
-            let to = if more { all.min(from + count(&replies)) } else { all };
+            let to = if more || is_cut { all.min(from + count(&replies)) } else { all };
             attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
         }
         add_executions(&mut commands, from, aside.as_ref(), times.map_or(0, |times| times.execution_us));
@@ -94,7 +98,7 @@ impl<S: Recipient> BatchRouter<S> {
             self.report_slow(now_ms, &commands, from);
         }
         let earlier = self.effects.replies.len();
-        attempt.answered = self.deliver(&mut commands, from, &replies, more);
+        attempt.answered = self.deliver(&mut commands, from, &replies, more || is_cut);
         let backlog = &mut self.queues[at].backlog;
         backlog.answered(&self.effects.replies[earlier..]);
         if more {
@@ -106,6 +110,9 @@ impl<S: Recipient> BatchRouter<S> {
             attempt.active_at_ms = now_ms;
             unanswered[position].commands = commands;
             unanswered[position].attempt = attempt;
+        } else if is_cut {
+            unanswered[position].commands = commands;
+            self.queues[at].was_cut(position, attempt.answered);
         } else {
             unanswered.remove(position);
             self.queued_bytes -= commands.weight();
@@ -126,7 +133,7 @@ impl<S: Recipient> BatchRouter<S> {
         let mut ready = vec![None; commands.entries.len()];
         let mut rest = &replies[..];
         for index in early.unwrap_or_default().commands {
-            let reply = wire::take_bytes(&mut rest).ok();
+            let reply = wire::take_bytes(&mut rest).ok().filter(|reply| !Outcome::is_cut(reply));
             ready.get_mut(index as usize).into_iter().for_each(|place| *place = reply);
         }
         let is_waiting =
@@ -296,6 +303,17 @@ fn report_large<S: Recipient>(commands: &ClosedCommands<S>, from: usize, mut rep
             .iter()
             .filter(|sink| sink.is_large(reply.len()))
             .for_each(|sink| sink.report_slow(commands.encoded(at)));
+    }
+}
+
+/// Returns the bytes that the replies of a cut batch's executed commands take.
+fn length_before_cut(outcomes: &[u8]) -> usize {
+    let mut rest = outcomes;
+    loop {
+        let length = outcomes.len() - rest.len();
+        if wire::take_bytes(&mut rest).ok().is_none_or(Outcome::is_cut) {
+            return length;
+        }
     }
 }
 

@@ -11,21 +11,39 @@ use crate::group::{queues::Incoming, store::state::GroupState};
 /// The most batches that are withdrawn at once, which is far more than a proxy has in flight.
 const WITHDRAWN_MAX: u64 = 4096;
 
-/// The last evaluated sequence number of each session that is ahead of the replicated session table.
+/// The sequence numbers that decide which batch of each session is next.
 #[derive(Default)]
-pub struct SessionSeqs(HashMap<u64, u64>);
+pub struct SessionSeqs {
+    /// The last evaluated number of each session that is ahead of the replicated session table.
+    ahead: HashMap<u64, u64>,
+    /// The number of each session's batch that was cut, until its proxy acknowledges that.
+    cuts: HashMap<u64, u64>,
+}
 
 impl SessionSeqs {
+    pub fn cut(&mut self, session: u64, seq: u64) {
+        self.cuts.insert(session, seq);
+    }
+
+    /// Returns true if the commands of a batch would overtake those that were cut from an earlier one.
+    fn overtakes_cut(&mut self, batch: &Batch) -> bool {
+        let Some(&cut) = self.cuts.get(&batch.session) else { return false };
+        if batch.acked_seq >= cut {
+            self.cuts.remove(&batch.session);
+        }
+        batch.acked_seq < cut && !batch.commands.is_empty()
+    }
+
     pub fn get(&self, session: u64) -> Option<u64> {
-        self.0.get(&session).copied()
+        self.ahead.get(&session).copied()
     }
 
     pub fn set(&mut self, session: u64, seq: u64) {
-        self.0.insert(session, seq);
+        self.ahead.insert(session, seq);
     }
 
     pub fn remove(&mut self, session: u64) {
-        self.0.remove(&session);
+        self.ahead.remove(&session);
     }
 
     /// Forgets a session if the replicated session table, which is at `committed_seq`, has caught up with it.
@@ -73,6 +91,8 @@ impl Evaluator {
             incoming.refuse(self.as_leader(Refusal::SessionExpired), 0, 0);
         } else if seq == last + 1 && self.leaves_to_successor(&incoming.batch) {
             incoming.refuse(Refusal::NotLeader, 0, 0);
+        } else if seq == last + 1 && self.session_seqs.overtakes_cut(&incoming.batch) {
+            incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
         } else if seq == last + 1 && self.spares_log(&incoming.batch) {
             incoming.refuse(self.as_leader(Refusal::DiskFull), 0, 0);
         } else if seq == last + 1 {

@@ -115,6 +115,7 @@ impl Evaluator {
             self.serving_since = Instant::now();
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
             self.executor.slot_states = slot_states;
+            state.sessions.cut_batches().for_each(|(session, seq)| self.session_seqs.cut(session, seq));
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
             self.leadership = Leadership::Serving(leader, facts);
             self.logged_facts = logged.map(Arc::new);

@@ -11,6 +11,7 @@
 //! - An entry is proposed only under the leadership in which it was evaluated.
 //! - A reply is sent only after every write that its command made or read is committed and applied.
 //! - A batch is executed only if it is the next one of its session, counting the batches in flight.
+//! - No command is executed behind a cut batch of its session, until the proxy has acknowledged that batch.
 //! - While a write batch is partly executed, no other batch is executed.
 
 mod admission;
@@ -107,6 +108,7 @@ pub struct Evaluator {
     progress: Progress,
     parked: Parked,
     suspended: Option<Suspended>,
+    script_gave_way_at: Option<Instant>,
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
     session_seqs: SessionSeqs,
@@ -151,6 +153,7 @@ impl Evaluator {
             progress: Progress::new(Instant::now()),
             parked: Parked::default(),
             suspended: None,
+            script_gave_way_at: None,
             long_command: None,
             session_seqs: SessionSeqs::default(),
             unlogged: Default::default(),

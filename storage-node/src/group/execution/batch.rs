@@ -141,10 +141,16 @@ impl Progress {
     }
 
     fn defer(&mut self) {
-        let mut outcome = Vec::new();
-        Outcome::Deferred.encode(0, &mut outcome);
-        wire::put_bytes(&mut self.replies, &outcome);
-        (self.commands, self.is_deferred) = (self.commands + 1, true);
+        self.skip(&Outcome::Deferred);
+        self.is_deferred = true;
+    }
+
+    /// Appends the outcome of a command that is not executed.
+    fn skip(&mut self, outcome: &Outcome) {
+        let mut encoded = Vec::new();
+        outcome.encode(0, &mut encoded);
+        wire::put_bytes(&mut self.replies, &encoded);
+        self.commands += 1;
     }
 }
 
@@ -225,12 +231,41 @@ impl Execution<'_> {
 
     /// Resumes the batch where it was suspended.
     pub fn resume(mut self, suspended: SuspendedBatch) -> Executed {
+        let (progress, interrupted) = self.take_up(suspended);
+        self.run_slice(progress, interrupted)
+    }
+
+    /// Rolls back the script in which the batch is suspended, with its transaction, so that the other clients of the batch need
+    /// not wait for it. Its run is deferred. A batch without runs is cut, because any later command may be of the same client.
+    pub fn give_way(mut self, suspended: SuspendedBatch) -> Executed {
+        let (mut done, interrupted) = self.take_up(suspended);
+        let is_in_transaction = matches!(interrupted, Some(Interrupted::Transaction(..)));
+        self.roll_back_script(
+            interrupted.and_then(Interrupted::into_script).expect("only a script gives way"),
+        );
+        if is_in_transaction {
+            self.abort_transaction(Reply::Null, 0);
+        }
+        done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
+        done.ran = Duration::ZERO;
+        let batch = &self.incoming.batch;
+        if batch.follows.is_empty() {
+            wire::commands(&batch.commands)
+                .skip(done.commands as usize)
+                .for_each(|_| done.skip(&Outcome::Cut));
+        } else {
+            done.defer();
+        }
+        self.run_slice(done, None)
+    }
+
+    fn take_up(&mut self, suspended: SuspendedBatch) -> (Progress, Option<Interrupted>) {
         let SuspendedBatch { progress, interrupted, side_effects, reads, seeds, kept_time, view_limits } =
             suspended;
         self.view_limits = view_limits;
         (self.seeds, self.kept_time) = (seeds, kept_time);
         (self.side_effects, self.tracking.reads) = (side_effects, reads);
-        self.run_slice(progress, interrupted)
+        (progress, interrupted)
     }
 
     fn suspend(self, mut progress: Progress, interrupted: Option<Interrupted>) -> Executed {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use commands::wire::put_bytes;
+use commands::wire::{Outcome, put_bytes};
 
 use super::effects::{Malformed, SessionRecord, take_string, take_u64};
 
@@ -100,6 +100,17 @@ impl Sessions {
     pub fn with_replies(&self) -> Vec<(u64, u64)> {
         let sessions = self.table.iter().filter(|(_, session)| !session.replies.is_empty());
         sessions.map(|(id, session)| (*id, session.last_seq)).collect()
+    }
+
+    /// Returns the session and the sequence number of each unacknowledged batch that was cut.
+    pub fn cut_batches(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.table.iter().flat_map(|(&id, session)| {
+            session
+                .replies
+                .iter()
+                .filter(|(_, replies)| Outcome::are_cut(replies))
+                .map(move |(seq, _)| (id, *seq))
+        })
     }
 
     /// Lowers every session's last activity to at most `time_ms`, after group time was set back.

@@ -202,3 +202,82 @@ async fn commands_that_wait_for_an_endless_script_get_busy_at_every_server_and_t
         assert_eq!(sender.read().await.unwrap().int(), Some(1), "no command that got BUSY was executed");
     }
 }
+
+/// Sends each client's requests while the server is stopped, so that they meet in one batch.
+async fn send_together(hosts: &Hosts, requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<Connection> {
+    let mut clients = Vec::new();
+    for request in requests {
+        clients.push((hosts.client(1).await, request));
+    }
+    hosts.signal(1, "STOP");
+    for (client, request) in &mut clients {
+        client.write(request).await.unwrap();
+    }
+    hosts.signal(1, "CONT");
+    clients.into_iter().map(|(client, _)| client).collect()
+}
+
+// covers: R16
+#[tokio::test]
+async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() {
+    for groups in ["1", "3"] {
+        let hosts = start(1, &[("MIRAFT_META_GROUPS", groups)]).await;
+        let mut operator = hosts.client(1).await;
+        play(&mut operator, "CONFIG SET busy-reply-threshold 1000 => OK\nSET k 0 => OK").await;
+        let script = "redis.call('INCR', KEYS[1]) while true do end";
+        let request = |at| if at == 10 { encode(["EVAL", script, "1", "k"]) } else { encode(["INCR", "k"]) };
+        let mut others = send_together(&hosts, (0..21).map(request)).await;
+        let mut sender = others.remove(10);
+        wait::until_true("the script runs", TIMEOUT, async || {
+            run(&mut operator, "FUNCTION STATS").await.contains(script)
+        })
+        .await;
+        let of_several_steps = ["BLPOP {k}list 0", "WATCH k", &format!("EVALSHA {} 1 k", "0".repeat(40))];
+        let busy = async |command| run(&mut hosts.client(1).await, command).await;
+        for reply in join_all(of_several_steps.map(busy)).await {
+            assert!(reply.starts_with("-BUSY"), "{reply}");
+        }
+        let mut executed = 0;
+        for client in &mut others {
+            let reply = client.read().await.unwrap();
+            assert!(reply.int().is_some() || reply.to_string().starts_with("-BUSY"), "{reply}");
+            executed += u32::from(reply.int().is_some());
+        }
+        assert_eq!(run(&mut operator, "SCRIPT KILL").await, "OK");
+        assert!(sender.read().await.unwrap().to_string().starts_with("-ERR Script killed"));
+        wait::until_true("the count is that of the replies", TIMEOUT, async || {
+            run(&mut operator, "GET k").await == executed.to_string()
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn long_scripts_that_give_way_take_effect_once_and_in_the_order_of_their_pipelines() {
+    let script = "redis.call('APPEND', KEYS[1], 'b') local begun = os.clock() \
+                  while os.clock() - begun < 0.15 do end return redis.call('GET', KEYS[1])";
+    for groups in ["1", "3"] {
+        let hosts = start(1, &[("MIRAFT_META_GROUPS", groups)]).await;
+        let pipeline = |number: usize| {
+            let key = format!("{{k}}{number}");
+            let eval = encode(["EVAL", script, "1", &key]);
+            let middle = if number.is_multiple_of(2) {
+                eval
+            } else {
+                [encode(["MULTI"]), eval, encode(["EXEC"])].concat()
+            };
+            [encode(["APPEND", &key, "a"]), middle, encode(["APPEND", &key, "c"]), encode(["ECHO", "end"])]
+                .concat()
+        };
+        for (number, mut client) in send_together(&hosts, (0..4).map(pipeline)).await.into_iter().enumerate()
+        {
+            let mut replies = Vec::new();
+            while replies.last().is_none_or(|reply| reply != "end") {
+                replies.push(client.read().await.unwrap().to_string());
+            }
+            let expected = if number.is_multiple_of(2) { "1 ab 3 end" } else { "1 OK QUEUED [ab] 3 end" };
+            assert_eq!(replies.join(" "), expected);
+            assert_eq!(run(&mut client, &format!("GET {{k}}{number}")).await, "abc");
+        }
+    }
+}

@@ -57,13 +57,30 @@ impl<S: Recipient> Queue<S> {
                 // rerouted after a delay even without a new topology: a slot may be closed only briefly.
                 self.leader.skip_first_delay();
                 self.activity.refused(now_ms);
-                if matches!(self.reroute, None | Some(Reroute::SlotsMoved)) {
+                if matches!(self.reroute, None | Some(Reroute::AtOnce)) {
                     let version = Version(reply.topology_version.max(routes.version.0 + 1));
                     let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng.next_u64());
                     self.reroute = Some(Reroute::Refused { version, retry_at_ms });
                 }
             }
         }
+    }
+
+    /// Handles the cut of the batch at position `at`, whose executed commands have their replies. The first of the others goes
+    /// alone. All are queued again, once the later batches are withdrawn.
+    ///
+    /// The batch stays unacknowledged until then, so that every leader refuses the later ones.
+    pub fn was_cut(&mut self, at: usize, first: usize) {
+        self.unanswered.mark_refused(at);
+        let batch = &mut self.unanswered[at];
+        batch.withdrawal = Withdrawal::Confirmed;
+        batch.commands.entries.get_mut(first).into_iter().for_each(|entry| entry.is_alone = true);
+        self.unanswered
+            .iter_mut()
+            .skip(at)
+            .filter(|batch| batch.seq > 0)
+            .for_each(|batch| batch.request_withdrawal());
+        self.reroute.get_or_insert(Reroute::AtOnce);
     }
 
     /// Ignores the unlogged reply to the batch at position `at`. The same leader logs the batch when it is resent.

@@ -21,6 +21,8 @@ const DEADLINE_MS: u64 = 100_000_000;
 /// The command deadline, in milliseconds, for runs in which commands should time out: a few steps of the
 /// clock.
 const SHORT_DEADLINE_MS: u64 = 60;
+/// Every so many commands, one is a long script, which cuts a shared batch.
+const LONG_EVERY: u64 = 13;
 
 /// The model of a group. All replicas share one state, and one of them is the leader.
 #[derive(Default)]
@@ -78,14 +80,23 @@ impl ModelGroup {
             let replies = self.sessions[&batch.session][&batch.seq].clone();
             return BatchReply { id: batch.id, replies, ..BatchReply::default() };
         }
-        if batch.seq > last + 1 {
+        let mut unacknowledged =
+            self.sessions.get(&batch.session).into_iter().flat_map(|it| it.range(batch.acked_seq + 1..));
+        let follows_cut = batch.seq > 0 && unacknowledged.any(|(_, replies)| wire::Outcome::are_cut(replies));
+        if batch.seq > last + 1 || follows_cut && !batch.commands.is_empty() {
             return refuse(Refusal::OutOfOrder);
         }
         let is_own = |c: &wire::WireCommand<'_>| self.owned.contains(&parts(c).0);
         if !wire::commands(&batch.commands).all(|c| c.is_ok_and(|c| is_own(&c))) {
             return refuse(Refusal::WrongGroup);
         }
-        let replies = replies_to(&batch.commands, |c| execute(c, executed));
+        let mut cut = Vec::new();
+        let replies = replies_to(&batch.commands, |command| {
+            if cut.is_empty() && batch.is_shared && parts(command).2.is_multiple_of(LONG_EVERY) {
+                wire::Outcome::Cut.encode(0, &mut cut);
+            }
+            if cut.is_empty() { execute(command, executed) } else { cut.clone() }
+        });
         if batch.seq > 0 {
             let session = self.sessions.entry(batch.session).or_default();
             session.insert(batch.seq, replies.clone());

@@ -72,3 +72,46 @@ async fn a_late_first_attempt_takes_no_effect_at_the_next_leader() {
         assert_eq!(leader.read(Id::Llen, &["jobs"]).await, left);
     }
 }
+
+/// Returns a batch of session 5 that several clients share, with a long script between two increments.
+fn shared_with_script(is_in_transaction: bool) -> Batch {
+    let incr: Command<'_> = (Id::Incr, 0, &["n"]);
+    let eval: Command<'_> = (Id::Eval, 0, &["redis.call('INCR', KEYS[1]) while true do end", "1", "n"]);
+    let mut commands = encoded(&[incr]);
+    match is_in_transaction {
+        true => {
+            wire::put_command(&mut commands, Id::Transaction as u16, 0, 0, &[b"", &encoded(&[incr, eval])])
+        }
+        false => commands.extend(encoded(&[eval])),
+    }
+    commands.extend(encoded(&[incr]));
+    Batch { session: 5, seq: 1, commands: commands.into(), is_shared: true, ..Batch::default() }
+}
+
+#[tokio::test]
+async fn no_leader_executes_a_command_behind_a_cut_batch_until_that_is_acknowledged() {
+    for is_in_transaction in [false, true] {
+        let mut leader = Leader::start_in_real_time(Options::default()).await;
+        let shared = leader.submit_batch(shared_with_script(is_in_transaction));
+        let later = leader.send(5, 2, &[(Id::Incr, 0, &["n"])]);
+        let replies = reply(&shared).await.replies;
+        assert_eq!(replies, &b"\x04:1\r\n\x01\x06\x01\x06"[..]);
+        assert_eq!(reply(&later).await.refusal(), Refusal::OutOfOrder);
+
+        leader = leader.restart().await;
+        until(|| leader.replica.is_serving()).await;
+        assert_eq!(reply(&leader.send(5, 2, &[(Id::Incr, 0, &["n"])])).await.refusal(), Refusal::OutOfOrder);
+        assert_eq!(reply(&leader.submit_batch(shared_with_script(is_in_transaction))).await.replies, replies);
+        assert_eq!(reply(&leader.send(5, 2, &[])).await.refusal(), Refusal::None);
+        let commands = encoded(&[(Id::Incr, 0, &["n"])]).into();
+        let next = Batch { session: 5, seq: 3, acked_seq: 2, commands, ..Batch::default() };
+        assert_eq!(text(reply(&leader.submit_batch(next)).await), ":2\r\n");
+    }
+}
+
+#[tokio::test]
+async fn a_long_script_defers_only_its_run_in_a_shared_batch_with_runs() {
+    let leader = Leader::start_in_real_time(Options::default()).await;
+    let batch = Batch { follows: vec![0, 0, 0].into(), ..shared_with_script(false) };
+    assert_eq!(reply(&leader.submit_batch(batch)).await.replies, &b"\x04:1\r\n\x01\x04\x04:2\r\n"[..]);
+}

@@ -119,6 +119,10 @@ impl Paused {
         }
     }
 
+    pub fn is_killed(&self) -> bool {
+        self.ticket.inspect(|lua| lua.deadline.is_killed()).unwrap_or_default()
+    }
+
     /// Returns the time since the script started.
     pub fn ran(&self) -> Duration {
         self.ticket.inspect(|lua| lua.deadline.ran()).unwrap_or_default()
@@ -239,6 +243,12 @@ impl<'e> Execution<'e> {
             return Step::Aborted(ScriptError::Stopped(stopped).into(), 0);
         }
         step
+    }
+
+    /// Ends a paused script as if it had never begun.
+    pub(super) fn roll_back_script(&mut self, paused: Paused) {
+        paused.stored.iter().for_each(|digest| self.scripts.digests.forget(digest));
+        self.pending.resume_view(self.state, paused.view).discard();
     }
 
     fn environment<'s>(
