@@ -228,8 +228,11 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
         let request = |at| if at == 10 { encode(["EVAL", script, "1", "k"]) } else { encode(["INCR", "k"]) };
         let mut others = send_together(&hosts, (0..21).map(request)).await;
         let mut sender = others.remove(10);
-        wait::until_true("the script runs", TIMEOUT, async || {
-            run(&mut operator, "FUNCTION STATS").await.contains(script)
+        wait::until_true("the script runs, and has no need to give way", TIMEOUT, async || {
+            let stats = run(&mut operator, "FUNCTION STATS").await;
+            let ran_ms =
+                stats.split_once("duration_ms ").and_then(|(_, rest)| rest.split(']').next()?.parse().ok());
+            ran_ms.is_some_and(|ms: u64| ms >= 400)
         })
         .await;
         let of_several_steps = ["BLPOP {k}list 0", "WATCH k", &format!("EVALSHA {} 1 k", "0".repeat(40))];
