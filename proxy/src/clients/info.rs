@@ -157,6 +157,7 @@ pub enum KeptReading {
     None,
     /// The connection was opened around the time at which its client read the slots on another.
     OfClient,
+    /// The connection has read these masters itself, or was opened right after a look at them.
     Own(Masters),
 }
 

@@ -25,7 +25,7 @@ pub(super) fn is_nameless(connection: &ClientInfo) -> bool {
     connection.names.lock().lib_name.is_empty()
 }
 
-/// Returns true if a reading may be a tool's, and so does not even count for the next connection of its host.
+/// Returns true if a reading may be a tool's, and so counts only once a connection has kept it.
 ///
 /// People and `redis-cli --cluster` read CLUSTER NODES on connections without any name, and so do a few libraries.
 pub(super) fn may_be_tool(connection: &ClientInfo, command: Id) -> bool {
@@ -56,6 +56,14 @@ fn renew(shared: &Shared, announced: &Announced, connection: &ClientInfo) {
         return;
     }
     let client = ClientKey::of(connection);
+    if matches!(*kept, KeptReading::None)
+        && let Some(look) = shared.readings.of(client.of_looks())
+        && look.is_fresh(connection.created_ms)
+        && look.precedes(connection.created_ms)
+    {
+        // node-redis reads the slots on one connection, opens one to each master, and closes the first.
+        *kept = KeptReading::Own(look.masters);
+    }
     let masters = match (&*kept, shared.readings.of(client)) {
         (KeptReading::Own(masters), _) if announced.suits(masters) => masters.clone(),
         (KeptReading::None, Some(reading)) if reading.is_fresh(now_ms) => {

@@ -236,15 +236,9 @@ pub async fn record_reading(worker: &Worker, connection: Arc<ClientInfo>, comman
     if masters.are_several() && is_nameless(&connection) {
         *connection.kept_reading.lock() = KeptReading::Own(masters.clone());
     }
-    if may_be_tool(&connection, command) {
-        return masters;
-    }
-    let number = shared.readings.record(
-        ClientKey::of(&connection),
-        &masters,
-        shared.now_ms(),
-        repeats_commands(&connection),
-    );
+    let client = ClientKey::of(&connection);
+    let client = if may_be_tool(&connection, command) { client.of_looks() } else { client };
+    let number = shared.readings.record(client, &masters, shared.now_ms(), repeats_commands(&connection));
     let waits = masters.are_several() && cluster.is_leased() && !shared.env.is_simulated;
     if let Some(number) = number.filter(|_| waits) {
         let _ = timeout(TELL_TIMEOUT, shared.readings.until_told(number)).await;

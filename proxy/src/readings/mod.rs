@@ -37,6 +37,11 @@ impl ClientKey {
         let names = client.names.lock();
         Self(digest([host.as_bytes(), &account.name[..], &names.lib_name[..], &names.lib_ver[..]]))
     }
+
+    /// Returns the key for this client's readings that may be those of a tool, and so do not count yet.
+    pub fn of_looks(self) -> Self {
+        Self(!self.0)
+    }
 }
 
 /// A client's last reading of the slots. Times are milliseconds since the start of this process, and negative before that.
@@ -54,6 +59,10 @@ pub struct Reading {
 impl Reading {
     pub fn is_fresh(&self, now_ms: u64) -> bool {
         now_ms.cast_signed() < self.read_ms.saturating_add(FRESH_MS)
+    }
+
+    pub fn precedes(&self, time_ms: u64) -> bool {
+        self.read_ms <= time_ms.cast_signed()
     }
 }
 

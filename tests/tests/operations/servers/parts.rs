@@ -207,14 +207,16 @@ async fn a_look_at_the_nodes_does_not_count_for_the_next_run_of_a_tool() {
 async fn a_library_without_a_name_keeps_its_reading_by_any_connection_of_that_time() {
     let hosts = start().await;
     announce(&hosts, "all-masters", 3).await;
-    hosts.client(1).await.run("CLUSTER SLOTS").await.unwrap();
-    let pooled = hosts.client(3).await;
-    // A reading by itself counts for two seconds.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    let count = async || hosts.client(2).await.run("DBSIZE").await.unwrap().int();
-    wait::until_true("its reading counts", TIMEOUT, async || count().await.is_some()).await;
-    drop(pooled);
-    wait::until_true("its reading has lapsed", TIMEOUT, async || count().await.is_none()).await;
+    for command in ["CLUSTER SLOTS", "CLUSTER NODES"] {
+        hosts.client(1).await.run(command).await.unwrap();
+        let pooled = hosts.client(3).await;
+        // A reading by itself counts for two seconds.
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        let count = async || hosts.client(2).await.run("DBSIZE").await.unwrap().int();
+        wait::until_true("its reading counts", TIMEOUT, async || count().await.is_some()).await;
+        drop(pooled);
+        wait::until_true("its reading has lapsed", TIMEOUT, async || count().await.is_none()).await;
+    }
 }
 
 // covers: T21
