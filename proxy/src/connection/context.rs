@@ -259,7 +259,16 @@ impl ClientContext {
     /// Returns the caller identity for commands that the proxy sends on behalf of this client.
     pub fn caller(&self) -> Caller {
         let ClientSession { protocol, db, wire_flags: flags, writer, keyspace, promise, .. } = self.session;
-        Caller { client: self.conn.info.id, protocol, db, flags, writer, keyspace, promise }
+        Caller {
+            client: self.conn.info.id,
+            protocol,
+            db,
+            flags,
+            writer,
+            keyspace,
+            promise,
+            outwaits_scripts: false,
+        }
     }
 
     /// Returns the slots that this client's whole-database commands cover.

@@ -161,9 +161,9 @@ impl SearchClient {
                 Err(error) if spec.id == Id::FtDropindexifx && error == Error::UnknownIndex.into() => {}
                 deleted => deleted?,
             }
-            return searcher.change(spec, &args[..1]).await;
+            return searcher.change(spec, &args[..1], true).await;
         }
-        searcher.change(spec, args).await
+        searcher.change(spec, args, false).await
     }
 
     /// Checks the access to each index that a command creates, names, or takes an alias from.

@@ -300,6 +300,7 @@ mod tests {
             writer: 0,
             keyspace,
             promise: None,
+            outwaits_scripts: false,
         };
         for inherits in [false, true] {
             let backend = Takeover { inherits, slots: RefCell::new(Arc::new(SlotSet::share(0, 2))) };

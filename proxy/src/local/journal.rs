@@ -39,6 +39,7 @@ impl Groups {
             keyspace: Keyspace::Whole,
             // The steps of an import keep their order, even if its user is a fast one.
             promise: None,
+            outwaits_scripts: true,
             ..ctx.caller()
         };
         Self { worker: ctx.worker.clone(), caller }
@@ -54,6 +55,7 @@ impl Groups {
             writer: 0,
             keyspace: Keyspace::Whole,
             promise: None,
+            outwaits_scripts: true,
         };
         Self { worker, caller }
     }

@@ -45,6 +45,10 @@ pub fn watch(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         for (key, fetched) in fetched {
             match fetched.await {
                 Ok(of_key) => tokens.extend(of_key.into_iter().map(|token| ((db, key.clone()), token))),
+                // Redis takes WATCH beside a script. No key has the empty token, so EXEC fails as after a change.
+                Err(Reply::Error(text)) if text.starts_with(b"BUSY Redis") => {
+                    tokens.push(((db, key), Bytes::new()))
+                }
                 Err(reply) => refusal = Some(reply),
             }
         }

@@ -57,6 +57,8 @@ pub struct Caller {
     pub keyspace: Keyspace,
     /// The client's own promise across groups; `None` if that of the cluster applies.
     pub promise: Option<AcrossGroups>,
+    /// True if no step gets BUSY, because earlier steps of the client's command may have taken effect.
+    pub outwaits_scripts: bool,
 }
 
 impl Caller {
@@ -85,7 +87,7 @@ pub async fn send_command(
     id: Id,
     args: &[&[u8]],
 ) -> Result<Bytes, RouteError> {
-    let (to, reply) = oneshot_target(!id.spec().is_write());
+    let (to, reply) = oneshot_target(!caller.outwaits_scripts && !id.spec().is_write());
     let slots = Some(&SlotSet::from_slots([slot]));
     backend.submit(
         Outgoing { slots, ..caller.outgoing(Target::Slot(slot), id.spec(), args) },
@@ -133,7 +135,8 @@ pub fn send_request(
     request: &Request,
     flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
-    let (to, reply) = oneshot_target(!request.writes || request.is_only_write);
+    let (to, reply) =
+        oneshot_target(!request.caller.outwaits_scripts && (!request.writes || request.is_only_write));
     submit_request(backend, request, flags, Sink::new(to, 0, request.caller.client));
     await_reply(reply)
 }
@@ -178,8 +181,14 @@ pub async fn send_to_all_groups(
     id: Id,
     args: Vec<Bytes>,
 ) -> Result<Vec<(GroupId, Reply)>, RouteError> {
-    let send = |group| (group, send_to_group(&*backend, caller, group, id, args.clone()));
-    let sent: Vec<_> = backend.groups().into_iter().map(send).collect();
+    let groups = backend.groups();
+    // It does no harm if only some groups store a script.
+    let is_only_write = groups.len() == 1 || id == Id::StoreScript;
+    let send = |group| {
+        let request = Request::new(caller, Target::Group(group), id.spec(), args.clone());
+        (group, send_request(&*backend, &Request { is_only_write, ..request }, 0))
+    };
+    let sent: Vec<_> = groups.into_iter().map(send).collect();
     if sent.is_empty() {
         return Err(RouteError::NO_CLUSTER);
     }
@@ -216,7 +225,7 @@ pub async fn broadcast_merged(
     args: &[&[u8]],
     merge: commands::Merge,
 ) -> Result<Bytes, RouteError> {
-    let (to, reply) = oneshot_target(true);
+    let (to, reply) = oneshot_target(!caller.outwaits_scripts);
     let parts = scope.parts(spec.id, backend);
     if parts.is_empty() {
         return Ok(encode_reply(&empty_reply(merge, caller.protocol), caller.protocol));

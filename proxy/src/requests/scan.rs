@@ -248,6 +248,7 @@ mod tests {
             Rc::new(ScriptedBackend { answers: answers.to_vec().into(), requested: RefCell::default() });
         let caller = Caller {
             promise: None,
+            outwaits_scripts: false,
             client: 1,
             protocol: Protocol::Resp2,
             db: 0,

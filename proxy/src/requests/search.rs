@@ -237,19 +237,15 @@ impl Searcher {
         }
     }
 
-    /// Executes a command that changes definitions.
-    pub async fn change(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
-        parse(
-            send_request(
-                &*self.backend,
-                &Request {
-                    is_only_write: true,
-                    ..change(&*self.backend, self.caller, slot_of(b""), spec, args)
-                },
-                0,
-            )
-            .await,
-        )
+    /// Executes a command that changes definitions. It gets no BUSY if it `follows_deletion` of the index's keys.
+    pub async fn change(
+        &self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        follows_deletion: bool,
+    ) -> Result<Reply, Reply> {
+        let request = change(&*self.backend, self.caller, slot_of(b""), spec, args);
+        parse(send_request(&*self.backend, &Request { is_only_write: !follows_deletion, ..request }, 0).await)
     }
 
     /// Deletes the keys of an index in steps, in the order of their slots.

@@ -300,6 +300,8 @@ pub(super) struct Attempt {
     pub tracked_reads: Bytes,
     /// True if the read batch is executed, and some of its replies wait for a commit. It then holds up no further batch.
     pub awaits_commit: bool,
+    /// True if the attempt only withdraws the batch, and so carries no commands.
+    pub is_withdrawal: bool,
 }
 
 /// A batch that accepts no further commands, and whose reply has not fully arrived yet.
@@ -364,6 +366,12 @@ impl<S: Recipient> Pending<ClosedBatch<S>> {
     /// Returns true if the batch is waiting to be sent or resent.
     pub(super) fn needs_sending(&self) -> bool {
         !self.is_in_flight() && !self.is_withdrawn()
+    }
+
+    /// Returns true if the commands are certain never to be executed in this batch, although it may still have to use up its number.
+    pub(super) fn is_given_up(&self) -> bool {
+        let has_no_attempt = !self.is_in_doubt() && (!self.is_in_flight() || self.attempt.is_withdrawal);
+        self.is_withdrawn() || self.withdrawal == Withdrawal::Requested && has_no_attempt
     }
 
     /// Returns true if the batch's commands may have been executed, or may still be by an attempt already

@@ -15,7 +15,7 @@ use super::{
 use crate::{backend_api::ClientId, routing::RouteError};
 
 impl<S: Recipient> BatchRouter<S> {
-    /// Fails the unsent commands for the group of a script that has run for long enough.
+    /// Fails the unsent and the withdrawn commands for the group of a script that has run for long enough.
     pub fn fail_behind_script(&mut self, now_ms: u64, script: &RunningScript) {
         if script.over || self.busy_after_ms == 0 || script.ran_ms < self.busy_after_ms {
             return;
@@ -25,9 +25,19 @@ impl<S: Recipient> BatchRouter<S> {
             if queue.leg.is_some() {
                 continue;
             }
-            let mut waiting = queue.clients_before(queue.unanswered.len());
+            let mut waiting = HashSet::default();
             let replies = &mut self.effects.replies;
             let earlier = replies.len();
+            for batch in queue.unanswered.iter_mut() {
+                if !batch.is_given_up() {
+                    waiting.extend(batch.commands.recipients().map(Recipient::client));
+                    continue;
+                }
+                self.queued_bytes -= batch.weight();
+                let commands = std::mem::take(&mut batch.commands);
+                batch.commands = fail_busy(commands, &mut waiting, script.function, replies).close();
+                self.queued_bytes += batch.weight();
+            }
             queue.backlog.edit_batches(|batch| {
                 self.queued_bytes -= batch.weight();
                 *batch = fail_busy(std::mem::take(batch), &mut waiting, script.function, replies);

@@ -353,11 +353,9 @@ impl<S: Recipient> Queue<S> {
             batch.seq
         );
         let id = message.next_id();
-        batch.attempt = Attempt { id, active_at_ms: message.now_ms, ..Attempt::default() };
-        let commands = match batch.withdrawal {
-            Withdrawal::None => batch.commands.bytes.clone(),
-            Withdrawal::Requested | Withdrawal::Confirmed => Bytes::new(),
-        };
+        let is_withdrawal = batch.withdrawal != Withdrawal::None;
+        batch.attempt = Attempt { id, active_at_ms: message.now_ms, is_withdrawal, ..Attempt::default() };
+        let commands = if is_withdrawal { Bytes::new() } else { batch.commands.bytes.clone() };
         let announced =
             batch.commands.has_announced.then(|| ranges(message.routes.announced().visible_slots(false)));
         let follows = match batch.commands.has_runs() && !commands.is_empty() {

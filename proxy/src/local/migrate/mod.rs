@@ -60,7 +60,7 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if !migration.copies {
         migration.keys.iter().for_each(|key| ctx.session.written.record(Target::Slot(slot_of(key))));
     }
-    let caller = Caller { protocol: Protocol::Resp2, ..ctx.caller() };
+    let caller = Caller { protocol: Protocol::Resp2, outwaits_scripts: true, ..ctx.caller() };
     let net = ctx.worker.shared.env.net.clone();
     let asking = ctx.conn.info.listener == ListenerKind::Cluster;
     let source = Source { backend: ctx.worker.backend.clone(), caller };

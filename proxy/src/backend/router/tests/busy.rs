@@ -125,3 +125,23 @@ fn a_cut_batch_of_reads_keeps_the_order_of_each_client() {
     assert_eq!(numbers(&answers(&mut router)), [0, 1, 3, 2].map(|number| (number, true)));
     assert_eq!(router.queued_bytes(), 0);
 }
+
+#[test]
+fn cut_and_withdrawn_commands_get_busy_if_another_script_holds_up_the_withdrawal() {
+    let mut router = router();
+    router.busy_after_ms = 500;
+    [tag(0), other(1)].into_iter().for_each(|tag| submit(&mut router, 0, 0, tag, true));
+    let shared = router.collect(0, A).remove(0);
+    let later = sent(&mut router, 0, 2);
+    router.reply(100, refusal(&later, Refusal::OutOfOrder));
+    router.reply(100, cut(&shared, 0));
+    let withdrawal = router.collect(100, A).remove(0);
+    router.fail_behind_script(
+        600,
+        &RunningScript { group: shared.group, ran_ms: 500, ..RunningScript::default() },
+    );
+    assert_eq!(answers(&mut router), [tag(0), other(1), tag(2)].map(|tag| (tag, BUSY)));
+    router.reply(700, ok(&withdrawal));
+    assert!(router.collect(700, A).is_empty());
+    assert_eq!(router.queued_bytes(), 0);
+}
