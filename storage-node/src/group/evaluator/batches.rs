@@ -120,7 +120,8 @@ impl Evaluator {
         start.follows_effects &= !self.is_held() || self.pending.journal().head.change_stream_bytes == 0;
         let may_skip_log = batch.seq > 0 && rules.is_fresh && self.may_skip_log(state, batch);
         let executed = self.execution(state, &incoming).run();
-        self.progress.executed(begun_at.elapsed(), executed.advances());
+        // Proxies probe the leader all the time, whatever becomes of their other batches.
+        self.progress.executed(begun_at.elapsed(), executed.advances() && !incoming.is_urgent());
         match executed {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
             executed => {

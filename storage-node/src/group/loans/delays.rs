@@ -43,6 +43,8 @@ pub struct Statuses {
     sent_at: Option<Instant>,
     /// The last time at which this group's log had no room for a loan or a return.
     lacked_room_at: Option<Instant>,
+    /// The last time at which this group or another is known to have ended a run or a long round.
+    pub(super) advanced_at: Option<Instant>,
 }
 
 impl Statuses {
@@ -50,7 +52,12 @@ impl Statuses {
     pub fn note(&mut self, from: GroupId, body: Option<&Body>, now: Instant) {
         self.alive_at.insert(from, now);
         match body {
-            Some(Body::Status(status)) => _ = self.heard.insert(from, (*status, now)),
+            Some(Body::Status(status)) => {
+                self.heard.insert(from, (*status, now));
+                let advanced_at =
+                    status.advanced_ago_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
+                self.advanced_at = self.advanced_at.max(advanced_at);
+            }
             Some(Body::Request(_) | Body::Read(_) | Body::Recall(_) | Body::Report(_)) => {
                 _ = self.owed.insert(from)
             }
@@ -95,8 +102,9 @@ impl Loans {
             .chain(self.lender.bookings.oldest())
             .find(|(home, since)| !self.is_recent(*since, now) && self.status_of(*home, now).is_none())
             .map(|(home, _)| home.0);
-        let status =
-            LoanStatus { last_room, lacks_room: last_room.is_some() && self.lacks_room(now), silent_home };
+        let lacks_room = last_room.is_some() && self.lacks_room(now);
+        let advanced_ago_ms = self.statuses.advanced_at.map(|at| (now - at).as_millis() as u64 + 1);
+        let status = LoanStatus { last_room, lacks_room, silent_home, advanced_ago_ms };
         self.statuses.sent_at = Some(now);
         let owed = std::mem::take(&mut self.statuses.owed);
         self.outbox.at_once.extend(owed.into_iter().map(|group| (group, Body::Status(status))));
@@ -171,6 +179,7 @@ impl Loans {
     /// Notes that long commands have kept the leader from its wait queue.
     pub fn note_long_round(&mut self) {
         self.advanced_before = Some(Ticket::OLDEST);
+        self.statuses.advanced_at = Some(Instant::now());
     }
 
     /// Returns true if all keys of the group are lent, or a long script has just held it up.
@@ -187,6 +196,21 @@ impl Loans {
             && run.extend_deadline(run.time_after_progress, now)
         {
             self.outbox.extended.extend(run.batch().map(|batch| batch.session));
+        }
+    }
+
+    /// Extends the deadline of a run whose time is running short while other runs end, here or elsewhere. One that waits for a
+    /// group with a fault keeps it.
+    pub(super) fn extend_while_others_end(&mut self, ticket: Ticket, directory: &Directory, now: Instant) {
+        let run = self.wait_queue.run(ticket);
+        if run.deadline.is_some_and(|deadline| deadline < now + run.time_after_progress / 2)
+            && self.statuses.advanced_at.is_some_and(|at| self.is_recent(at, now))
+            && run
+                .claims()
+                .filter_map(|name| self.cause(name, directory, now))
+                .all(|cause| matches!(cause, Cause::Occupied(_)))
+        {
+            self.extend_after_progress(ticket, now);
         }
     }
 

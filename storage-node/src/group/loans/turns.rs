@@ -280,6 +280,8 @@ impl Loans {
         if silent.is_empty() && self.advanced_before.is_some_and(|ended| ended < ticket) {
             let run = self.wait_queue.run_mut(ticket);
             run.extend_deadline(run.time_after_progress, now);
+        } else if silent.is_empty() {
+            self.extend_while_others_end(ticket, directory, now);
         }
         let run = self.wait_queue.run(ticket);
         let writes = run.batch().is_none_or(|batch| batch.writes);
@@ -363,6 +365,7 @@ impl Loans {
         {
             if failure.is_none() {
                 self.advanced_before = Some(self.advanced_before.map_or(ticket, |ended| ended.min(ticket)));
+                self.statuses.advanced_at = Some(Instant::now());
             }
             self.ended = (self.ended.0 + 1, self.ended.1 + self.wait_queue.run(ticket).entered_at.elapsed());
             self.wait_queue.remove(ticket);

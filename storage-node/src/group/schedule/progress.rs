@@ -11,6 +11,8 @@ use tokio::time::Instant;
 pub const NOTICE_EVERY: Duration = Duration::from_millis(250);
 /// The time that an entry may be in flight, apart from the execution of commands, before it counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// The time between two checks beyond which other groups have held the thread, because a free one ticks more often.
+const HELD_UP_AFTER: Duration = Duration::from_millis(250);
 /// The time of execution after which a round ends with a pause.
 const ROUND_MAX: Duration = Duration::from_millis(100);
 /// The divisor of a long round that gives its pause, and the longest pause.
@@ -75,6 +77,7 @@ impl Progress {
     pub fn takes_notice(&mut self, has_entry_in_flight: bool, now: Instant) -> bool {
         let elapsed = now - std::mem::replace(&mut self.checked_at, now);
         let idle = elapsed.saturating_sub(std::mem::take(&mut self.since_check));
+        let idle = if idle > HELD_UP_AFTER { Duration::ZERO } else { idle };
         self.commit_wait = if has_entry_in_flight { self.commit_wait + idle } else { Duration::ZERO };
         let is_due =
             self.has_advanced && self.commit_wait < STUCK_AFTER && now >= self.noticed_at + NOTICE_EVERY;
@@ -107,6 +110,11 @@ mod tests {
         assert_eq!(notices(3000, 10, true), 20);
         assert_eq!(notices(100, 200, true), 4);
         assert_eq!(notices(300, 0, false), 0);
+    }
+
+    #[test]
+    fn an_entry_is_not_stuck_while_other_groups_hold_the_thread() {
+        assert_eq!(notices(100, 2000, true), 20);
     }
 
     #[test]
