@@ -28,13 +28,16 @@ const OVERHEAD_NS: u64 = 2000;
 /// The execution that is assumed for a kind of command that has not been measured, and for one that Redis calls fast.
 const UNKNOWN_NS: u64 = 100_000;
 const UNKNOWN_FAST_NS: u64 = 10_000;
-/// The most work with which a command counts, so that a single one never fills a gate.
+/// The most work with which a command counts, so that a single one never fills a gate. One that takes more time is *long*.
 const COMMAND_NS_MAX: u64 = LIMIT_US as u64 * 1000 / 2;
+/// The most execution that is measured for a command, and the longest rest of a gate.
+const LONGEST_NS: u64 = 2_000_000_000;
+const PERIOD_NS: u64 = PERIOD_MS * 1_000_000;
 /// The most work in one grant, unless a single command has more.
 const QUANTUM_NS: u64 = 500_000;
 /// The work of lone commands that may pass a full gate in each period. An equal share among thousands of connections would be
 /// too little for a client that only sends a command now and then.
-const EXPRESS_NS: u64 = PERIOD_MS * 1_000_000 / 20;
+const EXPRESS_NS: u64 = PERIOD_NS / 20;
 /// The jump of the virtual clock after a period without a queue, so that nobody owes anything for an overload that is over.
 const FORGIVEN_NS: u64 = 1_000_000_000;
 /// The number of replies over which an estimate is averaged. One reply counts with at most this many times the estimate,
@@ -106,10 +109,13 @@ impl Pass {
     pub fn end(self, flow: &Flow, execution_ns: u64, reply_bytes: usize, latency_us: u64) {
         let gate = &self.work.gate;
         let state = &mut *gate.0.borrow_mut();
-        let measured_ns = (execution_ns + reply_bytes as u64).min(COMMAND_NS_MAX);
+        let measured_ns = execution_ns.min(LONGEST_NS) + COMMAND_NS_MAX.min(reply_bytes as u64);
         let estimate_ns = state.estimates_ns.entry(self.command).or_insert(measured_ns);
         let counted_ns = measured_ns.min(AVERAGED * (*estimate_ns + OVERHEAD_NS));
         *estimate_ns = (*estimate_ns * (AVERAGED - 1) + counted_ns) / AVERAGED;
+        if counted_ns.min(execution_ns) > COMMAND_NS_MAX {
+            state.rest_ns = LONGEST_NS.min(state.rest_ns + counted_ns * state.rest_factor);
+        }
         let latency_us = latency_us.min(PERIOD_MS * 1000);
         state.latencies_us += latency_us;
         state.work_times += self.work.ns() * latency_us;
@@ -139,6 +145,11 @@ struct State {
     work_ns: [u64; PERIODS],
     /// The leader's limit, and the period in which it has come.
     limit: Option<(u64, u32)>,
+    /// The time for which the gate still rests after long commands, and the leader's last multiple for that.
+    rest_ns: u64,
+    rest_factor: u64,
+    /// The number of periods for which long commands may still hold the leader. No work grows old meanwhile.
+    long_periods: u64,
     /// The average of execution and reply of each kind of command.
     estimates_ns: HashMap<u16, u64>,
     /// The waiting connections, by the end of their wanted work on the virtual clock, and then by their arrival.
@@ -179,13 +190,17 @@ impl Gate {
     pub fn pass(self: Rc<Self>, flow: &Flow, arrival: Arrival) -> Pass {
         let mut state = self.0.borrow_mut();
         let (estimate_ns, ns) = state.cost_ns(arrival);
+        if estimate_ns > COMMAND_NS_MAX {
+            // Two such commands fill the gate.
+            state.long_periods = state.long_periods.max((2 * estimate_ns).div_ceil(PERIOD_NS));
+        }
         let period = state.count(ns);
         drop(state);
         flow.spend(ns);
         Pass {
             work: Work { gate: self, period, ns: ns as u32 },
             command: arrival.command,
-            estimate_ns: estimate_ns as u32,
+            estimate_ns: estimate_ns.min(COMMAND_NS_MAX) as u32,
         }
     }
 
@@ -214,8 +229,12 @@ impl Gate {
         while state.grant_first(self) {}
     }
 
-    pub(super) fn set_limit(self: &Rc<Self>, work_us: u32) {
+    pub(super) fn set_limit(self: &Rc<Self>, work_us: u32, rest_factor: u32) {
         let state = &mut *self.0.borrow_mut();
+        state.rest_factor = rest_factor.into();
+        if rest_factor == 0 {
+            state.rest_ns = 0;
+        }
         state.limit = Some((u64::from(work_us) * 1000, state.period));
         state.grant(self);
     }
@@ -224,7 +243,8 @@ impl Gate {
     pub(super) fn end_period(self: &Rc<Self>, elapsed_ms: u64) -> Option<Demand> {
         let state = &mut *self.0.borrow_mut();
         let elapsed_us = elapsed_ms * 1000;
-        let is_busy = state.most_waiting > 0 || 2 * state.latencies_us >= elapsed_us;
+        let is_busy =
+            state.most_waiting > 0 || state.long_periods > 0 || 2 * state.latencies_us >= elapsed_us;
         let demand = is_busy.then(|| Demand {
             work_us: (state.work_times / elapsed_us / 1000).try_into().unwrap_or(u32::MAX),
             waiting: state.most_waiting as u32,
@@ -238,7 +258,10 @@ impl Gate {
         state.latencies_us = 0;
         state.work_times = 0;
         state.express_ns = 0;
-        for _ in 0..periods.min(PERIODS as u64) {
+        state.rest_ns = state.rest_ns.saturating_sub(elapsed_us * 1000);
+        let aged = periods.saturating_sub(state.long_periods);
+        state.long_periods = state.long_periods.saturating_sub(periods);
+        for _ in 0..aged.min(PERIODS as u64) {
             state.period = state.period.wrapping_add(1);
             state.work_ns[state.period as usize % PERIODS] = 0;
         }
@@ -256,11 +279,11 @@ impl Gate {
 }
 
 impl State {
-    /// Returns true if the work in flight is below the limit, or there is none.
+    /// Returns true if the work in flight is below the limit, or there is none, and the gate does not rest.
     #[inline]
     fn has_room(&self) -> bool {
         let limit_ns = self.limit.map_or(u64::from(LIMIT_US) * 1000, |(limit_ns, _)| limit_ns);
-        self.work_ns.iter().sum::<u64>() < limit_ns.max(1)
+        self.work_ns.iter().sum::<u64>() < limit_ns.max(1) && self.rest_ns < PERIOD_NS
     }
 
     /// Returns the estimated part of a command's work, and all of its work.

@@ -117,9 +117,9 @@ impl Gates {
         }
     }
 
-    pub fn set_limit(&self, WorkLimit { group, user, work_us }: WorkLimit) {
+    pub fn set_limit(&self, WorkLimit { group, user, work_us, rest_factor }: WorkLimit) {
         if let Some(gate) = self.gates.borrow().get(&(GroupId(group), user)) {
-            gate.set_limit(work_us);
+            gate.set_limit(work_us, rest_factor);
         }
     }
 }

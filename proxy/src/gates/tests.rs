@@ -95,7 +95,7 @@ fn the_queue_at_the_leader_stays_within_the_limit_whatever_the_commands_cost() {
         model.add(300, 100, execution_us);
         model.run(1000);
         assert!((11_000..18_000).contains(&model.run(500)), "{execution_us}");
-        model.gates.set_limit(WorkLimit { group: GROUP.0, user: 0, work_us: 5000 });
+        model.gates.set_limit(WorkLimit { group: GROUP.0, user: 0, work_us: 5000, rest_factor: 0 });
         model.run(50);
         assert!(model.run(200) < 8000, "{execution_us}");
         assert!(model.run(500) > 11_000, "a limit that is not repeated ends");
@@ -174,4 +174,48 @@ fn a_queue_is_long_while_very_many_connections_wait() {
     model.gate().empty_queue();
     [1000, 1100].into_iter().for_each(|now_ms| model.gates.tick(now_ms));
     assert!(!model.gates.has_long_queue());
+}
+
+/// Returns the part of the time that commands of `execution_ms` get in percent, and the most of them that are at the leader.
+fn use_of_long_commands(execution_ms: u64, rest_factor: u32) -> (u64, usize) {
+    const TOTAL_MS: u64 = 60_000;
+    let mut model = Model::default();
+    let flow = Flow::default();
+    model.gate().pass(&flow, arrival(1)).end(&flow, execution_ms * 1_000_000, 0, 0);
+    model.add(20, 5, execution_ms * 1000);
+    let [mut worked_ms, mut most] = [0, 0];
+    for now_ms in 1..=TOTAL_MS {
+        model.gates.set_limit(WorkLimit { group: GROUP.0, user: 0, work_us: 15_000, rest_factor });
+        model.send();
+        most = most.max(model.leader.len() as u64);
+        worked_ms += u64::from(!model.leader.is_empty());
+        if let Some((at, pass)) = model.leader.pop_front_if(|_| worked_ms.is_multiple_of(execution_ms)) {
+            model.senders[at].unanswered -= 1;
+            pass.end(&model.senders[at].flow, execution_ms * 1_000_000, 0, execution_ms * 1000);
+        }
+        model.gates.tick(now_ms);
+    }
+    (100 * worked_ms / TOTAL_MS, most as usize)
+}
+
+#[test]
+fn a_user_of_long_commands_gets_its_part_of_the_time_and_queues_few_at_the_leader() {
+    for execution_ms in [10, 40, 300] {
+        for (rest_factor, parts) in [(0, 99..=100), (1, 35..=55), (3, 20..=30)] {
+            let (part, most) = use_of_long_commands(execution_ms, rest_factor);
+            assert!(parts.contains(&part) && most <= 2, "{execution_ms} ms, {rest_factor}: {part} %, {most}");
+        }
+    }
+    assert_eq!(use_of_long_commands(1500, 0), (100, 2));
+}
+
+#[test]
+fn a_connection_with_long_commands_gets_no_more_time_than_others() {
+    let mut model = Model::default();
+    model.add(6, 100, 2000);
+    model.add(6, 3, 40_000);
+    model.run(60_000);
+    let served = || model.senders.iter().map(|sender| sender.served_us);
+    let [least, most] = [served().min(), served().max()].map(Option::unwrap);
+    assert!(most < least * 3 / 2, "{least} to {most}");
 }

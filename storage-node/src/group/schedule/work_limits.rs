@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 /// The time for which a report counts.
 const VALID_FOR: Duration = Duration::from_millis(350);
+/// The time for which a user with much work counts as a rival of long commands. It cannot report while those hold the leader.
+const RIVAL_FOR: Duration = Duration::from_secs(5);
 /// The most workers whose reports are kept, and the most users of each.
 const WORKERS_MAX: usize = 1024;
 const USERS_MAX: usize = 256;
@@ -32,6 +34,8 @@ struct Total {
 pub struct WorkLimits {
     reports: BTreeMap<u64, (Instant, Vec<Demand>)>,
     totals: BTreeMap<u64, Total>,
+    /// The last time at which each user has had much work.
+    rivals: BTreeMap<u64, Instant>,
 }
 
 impl WorkLimits {
@@ -48,6 +52,7 @@ impl WorkLimits {
             return Vec::new();
         }
         demands.users.iter().for_each(|demand| self.add(demand));
+        self.note_rivals(&demands.users, now);
         // A write waits for the entry in flight and then for its own. The leader would be idle without that much further work.
         let latency_us = 2 * commit.as_micros() as u64;
         let equal_us = u64::from(LIMIT_US) / self.totals.len().max(1) as u64 + latency_us;
@@ -70,6 +75,24 @@ impl WorkLimits {
         let limits = demands.users.iter().map(limit).collect();
         self.reports.insert(demands.worker, (now, demands.users));
         limits
+    }
+
+    /// Returns the multiple of a long command's time for which a gate of the user rests. Each of the user's workers gets an equal
+    /// part of the user's time.
+    pub fn rest_factor(&self, user: u64) -> u32 {
+        let others = self.rivals.len() - usize::from(self.rivals.contains_key(&user));
+        let workers = self.totals.get(&user).map_or(1, |total| total.workers);
+        if others == 0 { 0 } else { ((others + 1) * workers - 1) as u32 }
+    }
+
+    fn note_rivals(&mut self, demands: &[Demand], now: Instant) {
+        self.rivals.retain(|_, at| now < *at + RIVAL_FOR);
+        for demand in demands.iter().filter(|it| it.waiting > 0 || u64::from(it.work_us) >= BESIDE_MODEST_US)
+        {
+            if self.rivals.len() < USERS_MAX || self.rivals.contains_key(&demand.user) {
+                self.rivals.insert(demand.user, now);
+            }
+        }
     }
 
     fn add(&mut self, demand: &Demand) {
@@ -128,6 +151,20 @@ mod tests {
         report(&mut limits, 1, &[(7, 9000, 300)], now);
         assert_eq!(report(&mut limits, 2, &[(7, 9000, 100)], now), [4250]);
         assert_eq!(report(&mut limits, 1, &[(7, 9000, 300)], now), [12_750]);
+    }
+
+    #[test]
+    fn long_commands_are_followed_by_a_rest_only_while_another_user_has_much_work() {
+        let mut limits = WorkLimits::default();
+        let now = Instant::now();
+        report(&mut limits, 1, &[(7, 9000, 5), (8, 10, 0)], now);
+        assert_eq!(limits.rest_factor(7), 0);
+        report(&mut limits, 1, &[(7, 9000, 5), (8, 9000, 5)], now);
+        assert_eq!(limits.rest_factor(7), 1);
+        report(&mut limits, 2, &[(7, 9000, 5)], now);
+        assert_eq!(limits.rest_factor(7), 3);
+        report(&mut limits, 2, &[(7, 9000, 5)], now + RIVAL_FOR);
+        assert_eq!(limits.rest_factor(7), 0);
     }
 
     #[test]

@@ -271,8 +271,14 @@ impl Shared {
     /// Answers a proxy worker's report with the limits of its users.
     pub fn limit_work(&self, demands: Demands, stream: &ReplyQueue) {
         let now = tokio::time::Instant::now();
-        let limits = self.work_limits.lock().answer(demands, self.unloaded_commit.usual(), now);
-        let limit = |(user, work_us)| WorkLimit { group: self.group.0, user, work_us };
+        let mut all = self.work_limits.lock();
+        let limits = all.answer(demands, self.unloaded_commit.usual(), now);
+        let limit = |(user, work_us)| WorkLimit {
+            group: self.group.0,
+            user,
+            work_us,
+            rest_factor: all.rest_factor(user),
+        };
         stream.push_work_limits(self.group, limits.into_iter().map(limit).collect());
     }
 

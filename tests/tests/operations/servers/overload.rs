@@ -86,6 +86,70 @@ async fn commands_that_queue_for_longer_than_the_deadline_get_their_replies() {
     }
 }
 
+/// Returns a script that counts in its keys, and takes so many milliseconds.
+fn counting_script(ms: u64) -> String {
+    format!(
+        "for _, key in ipairs(KEYS) do redis.call('INCR', key) end \
+         local begun = os.clock() while os.clock() - begun < {ms} / 1000 do end"
+    )
+}
+
+// covers: R16
+#[tokio::test]
+#[ignore = "runs alone for half a minute"]
+async fn runs_that_wait_behind_those_of_other_groups_for_longer_than_the_deadline_get_their_replies() {
+    let deadline_ms = DEADLINE_MS.to_string();
+    let hosts = start(3, &[("MIRAFT_PROXY_DEADLINE_MS", &deadline_ms), ("MIRAFT_META_GROUPS", "3")]).await;
+    let script = counting_script(50);
+    let increments = Vec::from_iter((0..10).map(|number| encode(["INCR", &format!("other:{number}")])));
+    for keys in ["1", "2"] {
+        let clients = log_in(&hosts, "app", (0..230).map(|number| number % 3 + 1)).await;
+        let send = async |(number, mut client): (usize, Connection)| {
+            let eval = ["EVAL", &script, keys, &format!("own:{number}"), &format!("shared:{}", number % 5)];
+            let commands = if number < 200 { vec![encode(eval)] } else { increments.clone() };
+            client.pipeline(&commands).await.unwrap()
+        };
+        let replies = join_all(clients.into_iter().enumerate().map(send)).await.concat();
+        assert_eq!(Vec::from_iter(replies.iter().filter_map(|reply| reply.error())), [""; 0], "{keys} keys");
+    }
+    assert_eq!(run(&mut hosts.client(1).await, "MGET shared:0 own:7 other:9").await, "[40 2 60]");
+}
+
+// covers: R16
+#[tokio::test]
+#[ignore = "runs alone, and measures for some seconds"]
+async fn a_user_of_short_scripts_gets_its_part_beside_one_of_long_scripts() {
+    let hosts = start(3, &[]).await;
+    let [by_short, by_long] = [(); 2].map(|()| Cell::new(0));
+    let spend = async |user: &str, (depth, ms): (usize, u64), spent_ms: &Cell<u64>| {
+        let pipeline = vec![encode(["EVAL", &counting_script(ms), "1", user]); depth];
+        let repeat = async |mut client: Connection| loop {
+            client.write(&pipeline.concat()).await.unwrap();
+            for _ in 0..depth {
+                assert_eq!(client.read().await.unwrap().error(), None);
+                spent_ms.update(|spent| spent + ms);
+            }
+        };
+        let never: Vec<Infallible> =
+            join_all(log_in(&hosts, user, [1, 2, 3, 1, 2, 3]).await.into_iter().map(repeat)).await;
+        never
+    };
+    let watching = async {
+        for _ in 0..2 {
+            by_short.set(0);
+            by_long.set(0);
+            wait::until_true("both work", TIMEOUT, async || by_short.get() + by_long.get() > 5000).await;
+        }
+        println!("{by_short:?} ms beside {by_long:?} ms");
+        assert!(by_short.get() > by_long.get() / 2 && by_long.get() > by_short.get() / 3);
+    };
+    tokio::select! {
+        _ = spend("short", (50, 2), &by_short) => unreachable!(),
+        _ = spend("long", (2, 40), &by_long) => unreachable!(),
+        () = watching => {}
+    }
+}
+
 // covers: R16
 #[tokio::test]
 async fn a_light_client_passes_full_pipelines() {
@@ -235,11 +299,14 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
             ran_ms.is_some_and(|ms: u64| ms >= 400)
         })
         .await;
-        let of_several_steps = ["BLPOP {k}list 0", "WATCH k", &format!("EVALSHA {} 1 k", "0".repeat(40))];
+        let of_several_steps =
+            ["BLPOP {k}list 0", "SCRIPT LOAD return(1)", &format!("EVALSHA {} 1 k", "0".repeat(40))];
         let busy = async |command| run(&mut hosts.client(1).await, command).await;
         for reply in join_all(of_several_steps.map(busy)).await {
             assert!(reply.starts_with("-BUSY"), "{reply}");
         }
+        let mut watcher = hosts.client(1).await;
+        play(&mut watcher, "WATCH k => OK").await;
         let mut executed = 0;
         for client in &mut others {
             let reply = client.read().await.unwrap();
@@ -252,6 +319,7 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
             run(&mut operator, "GET k").await == executed.to_string()
         })
         .await;
+        play(&mut watcher, "MULTI => OK\nINCR k => QUEUED\nEXEC => nil").await;
     }
 }
 
