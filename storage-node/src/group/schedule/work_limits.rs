@@ -77,12 +77,12 @@ impl WorkLimits {
         limits
     }
 
-    /// Returns the multiple of a long command's time for which a gate of the user rests. Each of the user's workers gets an equal
+    /// Returns the multiple of a long command's time that it costs a gate of the user. Each of the user's workers gets an equal
     /// part of the user's time.
     pub fn rest_factor(&self, user: u64) -> u32 {
         let others = self.rivals.len() - usize::from(self.rivals.contains_key(&user));
         let workers = self.totals.get(&user).map_or(1, |total| total.workers);
-        if others == 0 { 0 } else { ((others + 1) * workers - 1) as u32 }
+        if others == 0 { 0 } else { ((others + 1) * workers) as u32 }
     }
 
     fn note_rivals(&mut self, demands: &[Demand], now: Instant) {
@@ -160,9 +160,9 @@ mod tests {
         report(&mut limits, 1, &[(7, 9000, 5), (8, 10, 0)], now);
         assert_eq!(limits.rest_factor(7), 0);
         report(&mut limits, 1, &[(7, 9000, 5), (8, 9000, 5)], now);
-        assert_eq!(limits.rest_factor(7), 1);
+        assert_eq!(limits.rest_factor(7), 2);
         report(&mut limits, 2, &[(7, 9000, 5)], now);
-        assert_eq!(limits.rest_factor(7), 3);
+        assert_eq!(limits.rest_factor(7), 4);
         report(&mut limits, 2, &[(7, 9000, 5)], now + RIVAL_FOR);
         assert_eq!(limits.rest_factor(7), 0);
     }
