@@ -288,6 +288,8 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
         let hosts = start(1, &[("MIRAFT_META_GROUPS", groups)]).await;
         let mut operator = hosts.client(1).await;
         play(&mut operator, "CONFIG SET busy-reply-threshold 1000 => OK\nSET k 0 => OK").await;
+        let mut watcher = hosts.client(1).await;
+        let mut late = join_all([1; 3].map(|host| hosts.client(host))).await;
         let script = "redis.call('INCR', KEYS[1]) while true do end";
         let request = |at| if at == 10 { encode(["EVAL", script, "1", "k"]) } else { encode(["INCR", "k"]) };
         let mut others = send_together(&hosts, (0..21).map(request)).await;
@@ -301,11 +303,10 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
         .await;
         let of_several_steps =
             ["BLPOP {k}list 0", "SCRIPT LOAD return(1)", &format!("EVALSHA {} 1 k", "0".repeat(40))];
-        let busy = async |command| run(&mut hosts.client(1).await, command).await;
-        for reply in join_all(of_several_steps.map(busy)).await {
+        let asked = late.iter_mut().zip(of_several_steps).map(|(client, command)| run(client, command));
+        for reply in join_all(asked).await {
             assert!(reply.starts_with("-BUSY"), "{reply}");
         }
-        let mut watcher = hosts.client(1).await;
         play(&mut watcher, "WATCH k => OK").await;
         let mut executed = 0;
         for client in &mut others {
