@@ -49,12 +49,13 @@ slow_tests() { ignored_tests | grep -v ': full: '; }
 # Turns lines of ignored_tests into a filter of nextest.
 as_filter() { echo "test(/(^|::)($(cut -d : -f 1 | xargs | tr ' ' '|'))\$/)"; }
 
-# Prints nextest's filter for the full tier. With MIRAFT_AFTER_QUICK=1 it leaves out the crates' tests that the quick tier
-# has run, except the random ones, which now get more rounds.
+# Prints nextest's filter for the full tier. With MIRAFT_AFTER_QUICK=1 it leaves out the tests that the quick tier
+# has run, except those that now get more rounds or more stored data.
 full_filter() {
     local added='all()'
     if [ "${MIRAFT_AFTER_QUICK:-0}" != 0 ]; then
-        added="rdeps(miraft-tests) | test(/random|fuzz|hostile|model|chaos/) | $(ignored_tests | as_filter)"
+        added="(rdeps(miraft-tests) - package(miraft-cli) - binary(repository)) | $(ignored_tests | as_filter)"
+        added+=" | test(/random|fuzz|hostile|model|chaos|^formats::stored_|^transactions::/)"
     fi
     echo "($added) - $(slow_tests | as_filter)"
 }

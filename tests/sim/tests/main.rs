@@ -109,6 +109,7 @@ fn slots_move_under_all_faults() {
 }
 
 #[test]
+#[ignore = "needs many seeds"]
 fn bugs_of_moves_are_caught() {
     for fault in ["early-take", "skipped-entry", "skipped-range", "repeated-piece", "missed-slots"] {
         is_caught_with(fault, &["--moves", "yes"]);
@@ -136,6 +137,7 @@ fn a_cut_that_another_group_ignores_is_caught() {
 }
 
 #[test]
+#[ignore = "needs many seeds"]
 fn a_booking_that_is_not_logged_is_caught() {
     is_caught_with("booking-only-in-memory", &["--bundles", "1"]);
 }

@@ -98,6 +98,7 @@ fn value(rng: &mut Rng, words: usize) -> String {
 }
 
 #[tokio::test]
+#[ignore = "runs alone for half a minute"]
 async fn a_loaded_cluster_has_no_finding_until_a_disk_is_slow() {
     let (hosts, disk) = start(3, &[]).await;
     let command = |rng: &mut Rng| format!("{} k{} 1", ["SET", "GETBIT"][rng.below(2)], rng.below(1000));
@@ -192,6 +193,7 @@ async fn waits_for_another_group_are_named() {
 }
 
 #[tokio::test]
+#[ignore = "runs alone for half a minute"]
 async fn full_threads_are_named() {
     // Further workers would share the clients, and on a small machine none would be full.
     let (hosts, _) = start(1, &[("MIRAFT_PROXY_WORKERS", "1")]).await;
