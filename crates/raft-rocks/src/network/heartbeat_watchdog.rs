@@ -42,7 +42,7 @@ const MISSED_TICKS_MIN: u32 = 2;
 /// The number of consecutive timer ticks after which the main thread counts as responsive again. A single
 /// tick can occur between two long commands, but its messages are not sent until the second command ends.
 const RESPONSIVE_TICKS: u32 = 4;
-/// The longest stall that the watchdog covers; then followers may elect a new leader. Equals Redis's default
+/// The longest time without a tick that the watchdog covers; then followers may elect a new leader. Equals Redis's default
 /// `cluster-node-timeout`.
 const STALL_MAX: Duration = Duration::from_secs(15);
 
@@ -102,6 +102,37 @@ impl WatchedThreads {
     }
 }
 
+/// The recent ticks of the heartbeat timer, counted in the watchdog's own intervals.
+#[derive(Default)]
+struct Pulse {
+    /// The consecutive intervals with a tick, up to [`RESPONSIVE_TICKS`].
+    calm: u32,
+    /// The intervals without a tick since the main thread was responsive, and since its last tick.
+    missed: u32,
+    missed_in_a_row: u32,
+}
+
+impl Pulse {
+    fn record(&mut self, has_ticked: bool) {
+        *self = match has_ticked {
+            false => Self {
+                calm: 0,
+                missed: self.missed.saturating_add(1),
+                missed_in_a_row: self.missed_in_a_row.saturating_add(1),
+            },
+            true if self.calm + 1 < RESPONSIVE_TICKS => {
+                Self { calm: self.calm + 1, missed: self.missed, missed_in_a_row: 0 }
+            }
+            true => Self { calm: RESPONSIVE_TICKS, ..Self::default() },
+        };
+    }
+
+    /// Returns true if the watchdog must send the heartbeats. It covers a series of long commands of any length.
+    fn is_stalled(&self, heartbeat: Duration) -> bool {
+        self.missed >= MISSED_TICKS_MIN && heartbeat * self.missed_in_a_row <= STALL_MAX
+    }
+}
+
 /// A follower to which the watchdog sends heartbeats, with the vote of its leader.
 struct Follower {
     group: GroupId,
@@ -116,17 +147,12 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
     let mut followers = None;
     let mut busy_at = None;
     let mut ticks = registry.ticks();
-    let mut calm = 0;
-    let mut missing = 0;
+    let mut pulse = Pulse::default();
     loop {
         sleep(heartbeat).await;
         let seen = std::mem::replace(&mut ticks, registry.ticks());
-        (calm, missing) = match seen == ticks {
-            true => (0, missing + 1),
-            false if calm + 1 < RESPONSIVE_TICKS => (calm + 1, missing),
-            false => (RESPONSIVE_TICKS, 0),
-        };
-        let is_stalled = missing >= MISSED_TICKS_MIN && heartbeat * missing <= STALL_MAX;
+        pulse.record(seen != ticks);
+        let is_stalled = pulse.is_stalled(heartbeat);
         let pause = |hosted: &LocalReplica| hosted.raft.heartbeat_pause(STALL_MAX);
         let mut silent = registry.all();
         silent.retain(|hosted| is_stalled || pause(hosted).is_some());
@@ -138,7 +164,7 @@ async fn watch(threads: WatchedThreads, registry: Registry, heartbeat: Duration,
             busy_at = Some(Instant::now());
         } else {
             // A pause outlasts the command that caused it.
-            let since_busy = busy_at.filter(|_| calm > 0).map_or(Duration::MAX, |at| at.elapsed());
+            let since_busy = busy_at.filter(|_| pulse.calm > 0).map_or(Duration::MAX, |at| at.elapsed());
             silent.retain(|hosted| pause(hosted).is_some_and(|pause| since_busy < pause));
         }
         let leader = |hosted: LocalReplica| Some((hosted.group, hosted.raft.leadership()?));
@@ -175,5 +201,28 @@ async fn send_heartbeat(follower: &mut Follower) {
     if let Err(error) = follower.network.append_entries(heartbeat, RPCOption::new(STALL_MAX)).await {
         let Follower { group, replica, .. } = *follower;
         tracing::debug!(group = group.0, replica, %error, "cannot send a heartbeat to a follower");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of intervals that are covered while commands of so many intervals each follow one another.
+    fn covered(commands: usize, intervals: usize) -> usize {
+        let mut pulse = Pulse::default();
+        let ticks = (0..commands).flat_map(|_| (0..intervals).map(|interval| interval == 0));
+        let is_covered = |has_ticked: &bool| {
+            pulse.record(*has_ticked);
+            pulse.is_stalled(Duration::from_millis(200))
+        };
+        ticks.filter(is_covered).count()
+    }
+
+    #[test]
+    fn a_series_of_long_commands_is_covered_to_its_end_but_an_endless_one_is_not() {
+        assert_eq!(covered(120, 6), 120 * 6 - 2);
+        assert_eq!(covered(1, 1000), 74);
+        assert_eq!(covered(1000, 1), 0);
     }
 }
