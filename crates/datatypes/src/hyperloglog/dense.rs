@@ -11,20 +11,26 @@ const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
 pub(super) const BYTES: usize = REGISTERS * BITS / 8;
 
-/// Returns the values of all dense registers in order.
-pub(super) fn values(registers: &[u8]) -> impl Iterator<Item = u8> {
-    registers.as_chunks::<3>().0.iter().flat_map(|&[a, b, c]| {
-        let four = u32::from_le_bytes([a, b, c, 0]);
-        [0, 6, 12, 18].map(|shift| (four >> shift) as u8 & MASK as u8)
-    })
+/// The masks of the lower halves of the fields that eight registers are split into, with the bits that each step inserts.
+const STEPS: [(u64, u32); 3] = [(0xFF_FFFF, 8), (0x0FFF_0000_0FFF, 4), (0x003F_003F_003F_003F, 2)];
+
+/// Returns the values of all dense registers. It spreads eight of them at a time, from 48 bits to 64.
+pub(super) fn decode(dense: &[u8]) -> Registers {
+    let mut registers = [0; REGISTERS];
+    for (eight, &[a, b, c, d, e, f]) in registers.as_chunks_mut().0.iter_mut().zip(dense.as_chunks().0) {
+        let spread = |word: u64, (low, gap): (u64, u32)| word & low | (word & !low) << gap;
+        *eight = STEPS.into_iter().fold(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]), spread).to_le_bytes();
+    }
+    registers
 }
 
-pub(super) fn encode(registers: &Registers) -> impl Iterator<Item = u8> {
-    registers.as_chunks::<4>().0.iter().flat_map(|four| {
-        let word = four.iter().rev().fold(0, |word, &value| word << BITS | u32::from(value));
-        let [a, b, c, _] = word.to_le_bytes();
-        [a, b, c]
-    })
+/// Overwrites dense registers with these values, which have six bits each.
+pub(super) fn encode(registers: &Registers, dense: &mut [u8]) {
+    for (six, eight) in dense.as_chunks_mut().0.iter_mut().zip(registers.as_chunks().0) {
+        let join = |word: u64, (low, gap): (u64, u32)| word & low | (word & !low) >> gap;
+        let [bytes @ .., _, _] = STEPS.into_iter().rfold(u64::from_le_bytes(*eight), join).to_le_bytes();
+        *six = bytes;
+    }
 }
 
 /// Raises the register at `index` to `count` if it is lower. Returns true if the register changed.

@@ -6,7 +6,7 @@
 
 use std::iter::successors;
 
-use super::{INDEX_BITS, REGISTERS};
+use super::{INDEX_BITS, REGISTERS, Registers};
 
 /// The number of hash bits left after the register index, which is the largest register value minus one.
 const RUN_MAX: usize = (u64::BITS - INDEX_BITS) as usize;
@@ -27,15 +27,17 @@ impl Default for Histogram {
     }
 }
 
-impl FromIterator<u8> for Histogram {
-    fn from_iter<T: IntoIterator<Item = u8>>(values: T) -> Self {
-        let mut histogram = Self::default();
-        values.into_iter().for_each(|value| histogram.add(value, 1));
-        histogram
-    }
-}
-
 impl Histogram {
+    /// Counts the values of all registers. Neighbours have counters of their own, so that no increment waits for the last.
+    pub fn of(registers: &Registers) -> Self {
+        let mut counters = [[0u16; 64]; 8];
+        for eight in registers.as_chunks::<8>().0 {
+            counters.iter_mut().zip(eight).for_each(|(counts, value)| counts[usize::from(value % 64)] += 1);
+        }
+        let sum = |value: usize| counters.iter().map(|counts| u32::from(counts[value])).sum();
+        Self { registers: std::array::from_fn(sum) }
+    }
+
     /// Adds `registers` registers with the 6-bit `value` to the histogram.
     pub fn add(&mut self, value: u8, registers: usize) {
         self.registers[usize::from(value % 64)] += registers as u32;

@@ -92,7 +92,7 @@ impl<'a> Sketch<'a> {
     pub fn estimate(self) -> Result<u64, HllError> {
         let registers = &self.value[HEADER_BYTES..];
         let histogram: Histogram = match self.is_dense() {
-            true => dense::values(registers).collect(),
+            true => Histogram::of(&dense::decode(registers)),
             false => sparse::histogram(registers)?,
         };
         Ok(histogram.estimate())
@@ -102,7 +102,7 @@ impl<'a> Sketch<'a> {
     pub fn merge_into(self, registers: &mut Registers) -> Result<(), HllError> {
         let own = &self.value[HEADER_BYTES..];
         match self.is_dense() {
-            true => dense::values(own).zip(registers).for_each(|(own, other)| *other = own.max(*other)),
+            true => dense::decode(own).iter().zip(registers).for_each(|(own, it)| *it = (*own).max(*it)),
             false => sparse::merge_into(own, registers)?,
         }
         Ok(())
@@ -122,7 +122,7 @@ impl<'a> Sketch<'a> {
 
 /// Estimates the cardinality from unpacked registers, such as the union of several HyperLogLogs.
 pub fn estimate(registers: &Registers) -> u64 {
-    registers.iter().copied().collect::<Histogram>().estimate()
+    Histogram::of(registers).estimate()
 }
 
 /// An owned, editable HyperLogLog. Its bytes always pass [`Sketch::parse`].
@@ -159,6 +159,12 @@ impl HyperLogLog {
 
     /// Merges `registers` into this HyperLogLog by taking the maximum of each register.
     pub fn merge(&mut self, registers: &Registers, sparse_bytes_max: usize) -> Result<(), HllError> {
+        if self.sketch().is_dense() {
+            let mut merged = *registers;
+            self.sketch().merge_into(&mut merged)?;
+            dense::encode(&merged, &mut self.value[HEADER_BYTES..]);
+            return Ok(());
+        }
         for (index, &count) in registers.iter().enumerate().filter(|&(_, &count)| count > 0) {
             self.raise(index, count, sparse_bytes_max)?;
         }
@@ -187,9 +193,9 @@ impl HyperLogLog {
             return Ok(());
         }
         let registers = self.sketch().registers()?;
-        self.value.truncate(HEADER_BYTES);
+        self.value.resize(HEADER_BYTES + dense::BYTES, 0);
         self.value[ENCODING_AT] = DENSE;
-        self.value.extend(dense::encode(&registers));
+        dense::encode(&registers, &mut self.value[HEADER_BYTES..]);
         Ok(())
     }
 
