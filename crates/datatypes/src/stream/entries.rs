@@ -8,12 +8,15 @@ use super::Stream;
 use super::codec::{Source, put_bytes};
 use super::id::StreamId;
 use super::limits::StreamLimits;
-use super::parts::{first_id, owned, scan_ids};
+use super::parts::{VisitId, first_id, owned, scan_ids, scan_ids_back};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
 
 /// The format byte of a stored stream entry. Only this format exists so far.
 const FORM_PLAIN: u8 = 0;
+
+/// A scan over entries in one direction.
+type ScanIds = fn(&mut dyn Kv, &[u8], &[u8], &mut VisitId<'_>) -> Result<(), StoreError>;
 
 /// A stream entry: its id, and its field names and values, alternating.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,20 +121,10 @@ impl Stream {
         end: StreamId,
         limit: usize,
     ) -> Result<Vec<StreamEntry>, StoreError> {
-        let mut found = Vec::new();
-        // Start at the first entry, so that the scan skips the tombstones of trimmed entries.
-        let start = start.max(self.state.first);
-        if start > end || limit == 0 || self.state.len == 0 {
-            return Ok(found);
-        }
-        scan_ids(kv, &self.parts.entry(start), &self.parts.entries_after(end), &mut |id, value| {
-            found.push(StreamEntry::decode(id, Bytes::copy_from_slice(value))?);
-            Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        })?;
-        Ok(found)
+        self.read_range(kv, scan_ids, (start, end), limit)
     }
 
-    /// Returns the last `limit` entries with ids in `start..=end`, newest first. Reads one leaf at a time.
+    /// Returns the last `limit` entries with ids in `start..=end`, newest first.
     pub fn range_back(
         &self,
         kv: &mut dyn Kv,
@@ -139,14 +132,28 @@ impl Stream {
         end: StreamId,
         limit: usize,
     ) -> Result<Vec<StreamEntry>, StoreError> {
+        // Start at the last leaf, so that the scan skips the tombstones of later ones.
+        let end = self.state.tail.map_or(end, |tail| end.min(tail.last));
+        self.read_range(kv, scan_ids_back, (start, end), limit)
+    }
+
+    fn read_range(
+        &self,
+        kv: &mut dyn Kv,
+        scan: ScanIds,
+        (start, end): (StreamId, StreamId),
+        limit: usize,
+    ) -> Result<Vec<StreamEntry>, StoreError> {
         let mut found = Vec::new();
-        let mut upper = Some(end);
-        while let Some(until) = upper.filter(|&until| until >= start && found.len() < limit) {
-            let Some(leaf) = self.leaf_before(kv, until)? else { break };
-            let part = self.range(kv, start.max(leaf.first), until.min(leaf.last), usize::MAX)?;
-            found.extend(part.into_iter().rev().take(limit - found.len()));
-            upper = leaf.first.previous();
+        // Start at the first entry, so that the scan skips the tombstones of trimmed entries.
+        let start = start.max(self.state.first);
+        if start > end || limit == 0 || self.state.len == 0 {
+            return Ok(found);
         }
+        scan(kv, &self.parts.entry(start), &self.parts.entries_after(end), &mut |id, value| {
+            found.push(StreamEntry::decode(id, Bytes::copy_from_slice(value))?);
+            Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
         Ok(found)
     }
 

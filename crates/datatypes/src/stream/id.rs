@@ -51,12 +51,6 @@ impl StreamId {
         Self { ms: !self.ms, seq: !self.seq }
     }
 
-    /// Returns the id midway between this id and the greater id `to`, rounded up.
-    pub(super) fn halfway(self, to: Self) -> Self {
-        let distance = to.number().saturating_sub(self.number());
-        Self::of_number(self.number() + distance.div_ceil(2))
-    }
-
     fn number(self) -> u128 {
         u128::from(self.ms) << 64 | u128::from(self.seq)
     }
@@ -203,13 +197,6 @@ mod tests {
             prop_assert_eq!(id.complement().complement(), id);
             prop_assert_eq!(id.next().map_or(Some(id), StreamId::previous), Some(id));
             let _ = (StreamId::parse_bound(&noise, 0), NewId::parse(&noise));
-        }
-
-        #[test]
-        fn halfway_is_between(a in any::<u128>(), b in any::<u128>()) {
-            let (from, to) = (StreamId::of_number(a.min(b)), StreamId::of_number(a.max(b)));
-            let middle = from.halfway(to);
-            prop_assert!(middle <= to && (middle > from || from == to));
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Groups stream entries into leaves, which approximate the nodes of Redis's radix tree.
 //!
-//! Each entry is stored separately. Leaves only provide the boundaries for reading backwards and for
-//! approximate trimming (`~`).
+//! Each entry is stored separately. Leaves only provide the boundaries for approximate trimming (`~`).
 
 use std::ops::ControlFlow;
 

@@ -213,10 +213,26 @@ pub(super) fn scan_ids(
     to: &[u8],
     visit: &mut VisitId<'_>,
 ) -> Result<(), StoreError> {
-    scan(kv, from, to, 0, &mut |stored, value| {
-        let id = stored.last_chunk::<ID_BYTES>().ok_or_else(corrupt)?;
-        visit(StreamId::from_bytes(*id), value)
-    })
+    scan(kv, from, to, 0, &mut |stored, value| visit(id_of(stored)?, value))
+}
+
+/// Visits the parts with `from <= key < to` like [`scan_ids`], in descending order.
+pub(super) fn scan_ids_back(
+    kv: &mut dyn Kv,
+    from: &[u8],
+    to: &[u8],
+    visit: &mut VisitId<'_>,
+) -> Result<(), StoreError> {
+    let mut flow = Ok(ControlFlow::Continue(()));
+    kv.scan_back(from, to, &mut |stored, value| {
+        flow = id_of(stored).and_then(|id| visit(id, value));
+        *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+    })?;
+    flow.map(drop)
+}
+
+fn id_of(stored: &[u8]) -> Result<StreamId, StoreError> {
+    stored.last_chunk::<ID_BYTES>().map(|id| StreamId::from_bytes(*id)).ok_or_else(corrupt)
 }
 
 /// Returns the stream id at the end of the first key in `from <= key < to`.

@@ -8,7 +8,7 @@ use super::Stream;
 use super::codec::{Source, put_bytes, put_i64, put_u64};
 use super::group::Group;
 use super::id::StreamId;
-use super::parts::scan_ids;
+use super::parts::{scan_ids, scan_ids_back};
 use crate::kv::{Kv, StoreError};
 
 /// The number of pending entry ids that are read in one scan.
@@ -154,26 +154,15 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns the largest pending id of a group. Uses a binary search with forward scans, because a backward
-    /// scan costs more (ADR 14).
+    /// Returns the largest pending id of a group.
     pub fn last_pending(&self, kv: &mut dyn Kv, group: &Group) -> Result<Option<StreamId>, StoreError> {
         let mut last = None;
-        let mut from = StreamId::MIN;
-        let mut limit = StreamId::MAX;
-        let mut likely = Some(self.state.last);
-        loop {
-            let found = self.pending_ids(kv, group, from, PROBE)?;
-            match found.last() {
-                Some(&id) => last = Some(id),
-                // No entry is pending at or after `from`, so lower the upper bound.
-                None => limit = from,
-            }
-            let reached_end = (1..PROBE).contains(&found.len());
-            let after = |&known: &StreamId| known.next().is_some_and(|next| next < limit);
-            let Some(known) = last.filter(after).filter(|_| !reached_end) else { return Ok(last) };
-            let likely = likely.take().filter(|&id| id > known);
-            from = likely.unwrap_or_else(|| known.halfway(limit));
-        }
+        let from = self.parts.pending(group.number, StreamId::MIN);
+        scan_ids_back(kv, &from, &self.parts.pending_after(group.number, StreamId::MAX), &mut |id, _| {
+            last = Some(id);
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(last)
     }
 }
 
