@@ -6,7 +6,7 @@ use std::{
         current_exe,
     },
     fs,
-    sync::atomic::Ordering::Relaxed,
+    sync::{LazyLock, atomic::Ordering::Relaxed},
 };
 
 use daemon::memory::Purpose;
@@ -37,6 +37,12 @@ const IDLE: [&str; 5] = [
     "lazyfreed_objects",
 ];
 
+/// Facts that are read once, because each costs several system calls.
+static SYSTEM: LazyLock<String> = LazyLock::new(system);
+static EXECUTABLE: LazyLock<String> =
+    LazyLock::new(|| current_exe().map_or_else(|_| String::new(), |path| path.display().to_string()));
+static SYSTEM_MEMORY: LazyLock<Option<u64>> = LazyLock::new(|| read_proc_bytes("/proc/meminfo", "MemTotal:"));
+
 pub fn server(info: &InfoContext) -> super::Fields {
     let shared = &info.worker.shared;
     let seconds = shared.now_ms() / 1000;
@@ -57,7 +63,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("miraft_format", info.worker.cluster.routes().state.format.to_string()),
         ("valkey_version", ::commands::VALKEY_VERSION.to_owned()),
         ("redis_mode", info.client.listener.mode().to_owned()),
-        ("os", system()),
+        ("os", SYSTEM.clone()),
         ("arch_bits", usize::BITS.to_string()),
         ("monotonic_clock", "POSIX clock_gettime".to_owned()),
         ("multiplexing_api", "epoll".to_owned()),
@@ -73,7 +79,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("hz", hz.clone()),
         ("configured_hz", hz),
         ("lru_clock", ((now_ms / 1000) & LRU_CLOCK_MAX).to_string()),
-        ("executable", current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())),
+        ("executable", EXECUTABLE.clone()),
         ("config_file", String::new()),
         ("io_threads_active", u8::from(shared.threads.are_several_in_use()).to_string()),
         ("availability_zone", shared.settings.zone()),
@@ -102,7 +108,7 @@ pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Field
         ("used_memory", Some(used)),
         ("used_memory_rss", Some(memory.resident)),
         ("used_memory_peak", Some(peak)),
-        ("total_system_memory", read_proc_bytes("/proc/meminfo", "MemTotal:")),
+        ("total_system_memory", *SYSTEM_MEMORY),
         ("used_memory_vm_total", Some(0)),
         ("used_memory_scripts", Some(0)),
         ("maxmemory", Some(settings.maxmemory)),
