@@ -45,8 +45,8 @@ impl Kv for Counting {
         self.kv.key_count(db)
     }
 
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.kv.key_counts(db)
+    fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        self.kv.key_counts_in(db, slots)
     }
 }
 

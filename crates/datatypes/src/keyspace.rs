@@ -331,7 +331,11 @@ impl<'a> Keyspace<'a> {
             None => record.clone(),
             Some(large) => {
                 let id = self.fresh_id(&target)?;
-                let copy = large.copy_parts(self.kv, &target.head, id)?;
+                let is_packed = matches!(record.kind, Type::Hash | Type::Set)
+                    && large.expiring.is_none()
+                    && self.format().allows(Feature::Packs);
+                let copy = if is_packed { Large::copy_packed } else { Large::copy_parts };
+                let copy = copy(&large, self.kv, &target.head, id)?;
                 Record { payload: copy.payload(), place: None, ..record.clone() }
             }
         };

@@ -12,7 +12,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use topology::{Format, Slot, SlotSet};
+use topology::{Format, SLOT_COUNT, Slot, SlotSet};
 
 use crate::DatabaseMap;
 
@@ -59,7 +59,12 @@ pub trait Kv {
 
     /// Returns the number of keys of database `db` in each slot, indexed by slot number, or `None` if the
     /// store has not counted its slots yet.
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>>;
+    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
+        self.key_counts_in(db, 0..SLOT_COUNT)
+    }
+
+    /// Returns these numbers for a range of slots, beginning with its first.
+    fn key_counts_in(&self, db: u8, slots: Range<u16>) -> Option<Vec<u32>>;
 
     /// Returns the numbers under which the databases are stored. All other methods take those numbers.
     fn databases(&self) -> DatabaseMap<'_> {

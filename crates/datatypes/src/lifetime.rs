@@ -7,6 +7,7 @@ use topology::{Slot, SlotSet};
 
 use crate::database;
 use crate::key;
+use crate::key_ranks::KeyRanks;
 use crate::kv::{Kv, StoreError};
 use crate::layout::has_expiring_field;
 use crate::record::{self, Record};
@@ -59,18 +60,13 @@ fn sample(
         return Ok(Sample::default());
     }
     let Some(counts) = kv.key_counts(counted) else { return Ok(Sample::default()) };
-    let count_of = |slot: Slot| u64::from(counts[usize::from(slot.number())]);
-    let total: u64 = slots.iter().map(count_of).sum();
-    let mut passed = 0;
-    let mut taken = 0;
+    let ranks = KeyRanks::new(&counts, slots);
+    let total = ranks.total();
+    let wanted = total.min(SAMPLES);
+    let chosen = Vec::from_iter((1..=wanted).map(|nth| ranks.slot_of((nth * total).div_ceil(wanted) - 1)));
     let mut sample = Sample { total, ..Sample::default() };
-    for slot in slots.iter().filter(|&slot| count_of(slot) > 0) {
-        passed += count_of(slot);
-        let quota = passed * total.min(SAMPLES) / total;
-        if quota > taken {
-            sample_slot(kv, slot, db, measure, (quota - taken) as usize, &mut sample)?;
-            taken = quota;
-        }
+    for repeats in chosen.chunk_by(PartialEq::eq) {
+        sample_slot(kv, repeats[0], db, measure, repeats.len(), &mut sample)?;
     }
     Ok(sample)
 }

@@ -148,10 +148,12 @@ impl Kv for MemKv {
         self.counts_of(db, (0, SLOT_COUNT)).map(|(_, count)| count).sum()
     }
 
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        let mut counts = vec![0; SLOT_COUNT.into()];
-        self.counts_of(db, (0, SLOT_COUNT)).for_each(|((_, slot), &count)| {
-            counts[usize::from(*slot)] = count as u32;
+    fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        let mut counts = vec![0; slots.len()];
+        let within =
+            self.counts_of(db, (slots.start, slots.end)).filter(|((_, slot), _)| slots.contains(slot));
+        within.for_each(|((_, slot), &count)| {
+            counts[usize::from(slot - slots.start)] = count as u32;
         });
         Some(counts)
     }

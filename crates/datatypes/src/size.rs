@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use crate::key;
 use crate::kv::{Kv, StoreError};
-use crate::layout::{Large, OTHER_PARTS};
+use crate::layout::{ELEMENT_OVERHEAD_BYTES, Large, OTHER_PARTS};
 use crate::record::{Record, Type};
 
 /// The assumed overhead of each key: first in the node's memory, later in the store's indexes and filters.
 const KEY_OVERHEAD_BYTES: usize = 48;
 /// The bytes that the pages of a sorted set take for a member, in addition to two copies of its name.
-const MEMBER_OVERHEAD_BYTES: u64 = 29;
+const MEMBER_OVERHEAD_BYTES: usize = 29;
 
 /// Returns the bytes with which a head record or part counts towards `maxmemory`.
 #[inline]
@@ -38,14 +38,11 @@ pub fn stored_bytes(
         Type::String | Type::Json | Type::Bloom => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
         Type::SortedSet if large.pages().is_some() => {
-            let mut seen = 0;
-            let mut bytes = 0;
-            large.scan(kv, 0, &mut |_, member, _| {
-                (seen, bytes) = (seen + 1, bytes + MEMBER_OVERHEAD_BYTES + 2 * member.len() as u64);
-                if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-            (bytes / seen.max(1)).saturating_mul(large.len())
+            measure_elements(kv, &large, samples, |member, _| MEMBER_OVERHEAD_BYTES + 2 * member.len())?
         }
+        _ if large.has_packs() => measure_elements(kv, &large, samples, |name, value| {
+            ELEMENT_OVERHEAD_BYTES + name.len() + value.len()
+        })?,
         // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {
             let index = [&range.from[..], &OTHER_PARTS].concat();
@@ -62,6 +59,21 @@ pub fn stored_bytes(
         _ => measure(kv, &range.from, &range.to, samples, large.len())?,
     };
     Ok(own.saturating_add(parts))
+}
+
+/// Estimates the total bytes of a collection's elements from the first `samples` of them.
+fn measure_elements(
+    kv: &mut dyn Kv,
+    large: &Large,
+    samples: u64,
+    bytes_of: fn(&[u8], &[u8]) -> usize,
+) -> Result<u64, StoreError> {
+    let (mut seen, mut bytes) = (0, 0);
+    large.scan(kv, 0, &mut |_, name, value| {
+        (seen, bytes) = (seen + 1, bytes + bytes_of(name, value) as u64);
+        if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok((bytes / seen.max(1)).saturating_mul(large.len()))
 }
 
 /// Estimates the total bytes of about `len` pairs in a key range by measuring the first `samples` pairs.

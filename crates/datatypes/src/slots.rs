@@ -56,6 +56,8 @@ pub fn keys_of_slot_from(
 
 /// The number of consecutive pairs of other kinds at which a walk seeks past them.
 const OTHER_PAIRS_MAX: usize = 8;
+/// The slots whose counts a walk reads first, because it may end soon.
+const RUN_SLOTS_FIRST: u16 = 32;
 /// The most slots in one scan of a walk, and the most consecutive ones without keys among them.
 const RUN_SLOTS_MAX: u16 = 512;
 const GAP_SLOTS_MAX: u16 = 4;
@@ -73,20 +75,29 @@ pub fn walk(
     now_ms: u64,
     visit: &mut VisitStored<'_>,
 ) -> Result<(), StoreError> {
-    let counts = kv.key_counts(db);
     let end = range.end.min(SLOT_COUNT);
-    let used = |number: u16| {
-        let has_keys = counts.as_ref().is_none_or(|counts| counts[usize::from(number)] > 0);
-        Slot::new(number).filter(|&slot| has_keys && slots.contains(slot))
-    };
     let mut next = range.start;
-    while let Some(slot) = (next..end).find_map(used) {
+    let mut counted = next..next;
+    let mut counts = None;
+    while next < end {
+        if !counted.contains(&next) {
+            counted = next..end.min(next + if next == range.start { RUN_SLOTS_FIRST } else { RUN_SLOTS_MAX });
+            counts = kv.key_counts_in(db, counted.clone());
+        }
+        let used = |number: u16| {
+            let has_keys =
+                counts.as_ref().is_none_or(|counts| counts[usize::from(number - counted.start)] > 0);
+            Slot::new(number).filter(|&slot| has_keys && slots.contains(slot))
+        };
+        let Some(slot) = (next..counted.end).find_map(used) else {
+            next = counted.end;
+            continue;
+        };
         let mut from = KeyBuf::from(&key::heads_of_slot(slot, db).from[..]);
         from.extend_from_slice_copy(if slot.number() == range.start { first } else { b"" });
         let mut last = slot;
-        let run_end = end.min(slot.number() + RUN_SLOTS_MAX);
         while let Some(near) =
-            (last.number() + 1..run_end.min(last.number() + 2 + GAP_SLOTS_MAX)).find_map(used)
+            (last.number() + 1..counted.end.min(last.number() + 2 + GAP_SLOTS_MAX)).find_map(used)
         {
             last = near;
         }
@@ -491,7 +502,7 @@ mod tests {
             self.0.key_count(db)
         }
 
-        fn key_counts(&self, _: u8) -> Option<Vec<u32>> {
+        fn key_counts_in(&self, _: u8, _: std::ops::Range<u16>) -> Option<Vec<u32>> {
             None
         }
     }

@@ -74,6 +74,8 @@ pub enum Feature {
     CreatedIn,
     /// A long script may cut its batch, and every leader then refuses the later batches of that session.
     CutBatches,
+    /// A large hash or set may have many elements in one part.
+    Packs,
 }
 
 impl Feature {
@@ -95,7 +97,8 @@ impl Feature {
             | Self::ReadSlots
             | Self::SkippedKeys
             | Self::CreatedIn
-            | Self::CutBatches => 14,
+            | Self::CutBatches
+            | Self::Packs => 14,
         })
     }
 }

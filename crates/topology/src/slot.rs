@@ -134,6 +134,12 @@ impl SlotSet {
         &self.ranges
     }
 
+    /// Returns the first of the ranges that remain without the slots below `from`.
+    pub fn range_from(&self, from: u16) -> Option<(u16, u16)> {
+        let &(first, last) = self.ranges.get(self.ranges.partition_point(|&(_, last)| last < from))?;
+        Some((first.max(from), last))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         self.ranges.iter().flat_map(|&(first, last)| (first..=last).map(Slot))
     }

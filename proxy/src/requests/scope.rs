@@ -110,21 +110,24 @@ impl Scope {
     }
 
     /// Returns the scope's slots from `from` on, as ascending ranges that each belong to one group.
-    pub fn slot_ranges<'a>(
-        &'a self,
-        backend: &'a dyn Submit,
-        from: u16,
-    ) -> impl Iterator<Item = SlotRange> + 'a {
-        let ranges = self.0.ranges().iter().filter(move |(_, last)| *last >= from);
-        ranges.flat_map(move |&(first, last)| {
-            let mut next = first.max(from);
-            std::iter::from_fn(move || {
-                let group = |n: u16| backend.group_of(Slot::new(n)?);
-                let first = (next..=last).find(|&n| group(n).is_some())?;
-                let owner = group(first);
-                next = (first..=last).find(|&n| group(n) != owner).unwrap_or(last + 1);
-                Some(SlotRange { group: owner?, first: Slot::new(first)?, end: next })
-            })
+    pub fn slot_ranges(
+        &self,
+        backend: &dyn Submit,
+        mut from: u16,
+    ) -> impl Iterator<Item = SlotRange> + use<'_> {
+        let shares = backend.shares();
+        std::iter::from_fn(move || {
+            loop {
+                let (wanted, wanted_last) = self.0.range_from(from)?;
+                let served =
+                    shares.iter().filter_map(|(group, slots)| Some((slots.range_from(wanted)?, *group)));
+                let ((first, last), group) = served.min()?;
+                if first <= wanted_last {
+                    from = last.min(wanted_last) + 1;
+                    return Some(SlotRange { group, first: Slot::new(first)?, end: from });
+                }
+                from = first;
+            }
         })
     }
 

@@ -99,7 +99,7 @@ impl MoveRecord {
         let counts = &state.applied.key_counts;
         let mut keys = counts.sum();
         for db in database::all().filter(|&db| !self.hidden.is_empty() && counts.of(db) > 0) {
-            let by_slot = state.key_counts(db)?;
+            let by_slot = state.key_counts_in(db, 0..topology::SLOT_COUNT)?;
             keys -=
                 self.hidden.iter().map(|slot| u64::from(by_slot[usize::from(slot.number())])).sum::<u64>();
         }

@@ -110,7 +110,7 @@ impl Kv for Closed<'_> {
         self.groups.iter().map(|group| group.applied.key_counts.of(db)).sum()
     }
 
-    fn key_counts(&self, _db: u8) -> Option<Vec<u32>> {
+    fn key_counts_in(&self, _db: u8, _slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
         None
     }
 }

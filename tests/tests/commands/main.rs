@@ -2,6 +2,7 @@
 
 mod across_groups;
 mod blocking;
+mod bulk;
 mod clients;
 mod counting;
 mod diagnostics;

@@ -1,7 +1,7 @@
 //! The handlers of the set commands; [`datatypes::collection`] stores a member as an element without a value.
 //!
 //! A small set is stored in its key's record, in ascending order while all members are integers and in
-//! insertion order otherwise. A large set has one stored key-value pair for each member.
+//! insertion order otherwise. A large set has its members in parts of their own, or in packs.
 
 mod algebra;
 mod cardinality;

@@ -1,7 +1,7 @@
 //! The handlers of the sorted-set commands; [`datatypes::collection::sorted`] defines the storage layout.
 //!
-//! A small sorted set is stored in its key's record. A large one has one stored key-value pair for each
-//! member, and an index by score with counts, so ranks and ranges take logarithmic time from either end.
+//! A small sorted set is stored in its key's record. A large one has a tree by member, and one by
+//! score with counts, so ranks and ranges take logarithmic time from either end.
 
 mod add;
 mod algebra;
@@ -90,12 +90,11 @@ pub(super) fn store(
     keyspace.notify_overwritten(cx.db, key, entry.kind(), Type::SortedSet);
     let limits = cx.limits.sorted_set;
     let mut set = keyspace.create_sorted(entry, limits, None);
-    if elements.len() as u64 > limits.entries {
-        set.convert_to_large()?;
-    }
-    set.admit(elements.iter().map(|element| element.member.len()).max().unwrap_or(0))?;
-    for element in elements {
-        set.replace(&element.member, None, element.score)?;
+    if !set.fill(elements.iter().map(|element| (element.score, &element.member[..])))? {
+        set.admit(elements.iter().map(|element| element.member.len()).max().unwrap_or(0))?;
+        for element in elements {
+            set.replace(&element.member, None, element.score)?;
+        }
     }
     set.save();
     keyspace.notify(key, Event::sorted_set(name));

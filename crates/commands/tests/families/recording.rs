@@ -66,8 +66,8 @@ impl Kv for RecordingKv<'_> {
         self.kv.key_count(db)
     }
 
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.kv.key_counts(db).filter(|_| self.has_counts)
+    fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        self.kv.key_counts_in(db, slots).filter(|_| self.has_counts)
     }
 }
 

@@ -12,18 +12,18 @@ use crate::record::{Record, Type};
 /// An open edit of a hash or set. The changes are complete only after [`Self::save`].
 #[must_use = "call `save` to store the changes"]
 pub struct Edit<'a, 'kv> {
-    keyspace: &'a mut Keyspace<'kv>,
-    entry: Entry,
+    pub(super) keyspace: &'a mut Keyspace<'kv>,
+    pub(super) entry: Entry,
     kind: Type,
     expiry_ms: Option<u64>,
-    limits: ListpackLimits,
-    body: Body,
-    dirty: Dirty,
+    pub(super) limits: ListpackLimits,
+    pub(super) body: Body,
+    pub(super) dirty: Dirty,
 }
 
 /// The extent of the changes in an edit, which decides what saving the edit must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Dirty {
+pub(super) enum Dirty {
     /// The collection is unchanged.
     Clean,
     /// A field of a large hash was overwritten. The head record is unchanged, but watchers must be notified.
@@ -41,7 +41,7 @@ impl Dirty {
     }
 }
 
-enum Body {
+pub(super) enum Body {
     Small(Small),
     Large(Large),
 }
@@ -172,11 +172,19 @@ impl<'a, 'kv> Edit<'a, 'kv> {
                 self.dirty.raise_if(is_new || self.kind != Type::Set, Dirty::Head);
                 is_new
             }
+            // Adding an existing member to a set changes nothing, because members have no value.
+            Body::Large(large) if self.kind == Type::Set => {
+                let is_new = large.get(self.keyspace.kv, name)?.is_none();
+                if is_new {
+                    large.put_new(self.keyspace.kv, name, value);
+                    self.dirty = Dirty::Head;
+                }
+                is_new
+            }
             Body::Large(large) => {
                 let expiring = large.expiring;
                 let is_new = large.put_expiring(self.keyspace.kv, name, value, expiry_ms)?;
-                // Adding an existing member to a set changes nothing, because members have no value.
-                self.dirty.raise_if(self.kind != Type::Set, Dirty::Parts);
+                self.dirty = self.dirty.max(Dirty::Parts);
                 self.dirty.raise_if(is_new || large.expiring != expiring, Dirty::Head);
                 is_new
             }
@@ -191,20 +199,22 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     /// Adds a member to a set and returns true if it is new. A set in the integer encoding keeps up to
     /// `integers_max` members sorted, and switches to the general encoding at the first non-integer member.
     pub fn add(&mut self, member: &[u8], integers_max: u64) -> Result<bool, StoreError> {
-        let Body::Small(small) = &mut self.body else { return self.put(member, b"") };
-        if !small.is_intset() {
-            return self.put(member, b"");
+        if self.is_intset() && parse_i64(member).is_some() {
+            return Ok(self.add_integers(&mut [member], integers_max)? > 0);
         }
-        let Some(number) = parse_i64(member) else {
-            small.convert_to_listpack();
-            return self.put(member, b"");
-        };
-        let is_new = small.put_integer(number, member)?;
-        self.dirty.raise_if(is_new, Dirty::Head);
-        if self.len() > integers_max {
+        self.convert_to_listpack();
+        self.put(member, b"")
+    }
+
+    /// Adds integers to a set in the integer encoding, and returns the number of new ones.
+    pub(super) fn add_integers(&mut self, members: &mut [&[u8]], most: u64) -> Result<usize, StoreError> {
+        let Body::Small(small) = &mut self.body else { unreachable!("a set of integers is small") };
+        let added = small.put_integers(members)?;
+        self.dirty.raise_if(added > 0, Dirty::Head);
+        if self.len() > most {
             self.convert_to_large()?;
         }
-        Ok(is_new)
+        Ok(added)
     }
 
     /// Switches a small set from the integer encoding to the general one, which keeps members in insertion
@@ -242,6 +252,12 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         self.body = Body::Large(large);
         self.dirty = Dirty::Head;
         Ok(())
+    }
+
+    /// Ends an edit that has written nothing, and returns its entry.
+    pub fn abandon(self) -> Entry {
+        assert_eq!(self.dirty, Dirty::Clean, "a changed collection must be saved");
+        self.entry
     }
 
     /// Saves a newly created collection over the key's old value. An empty collection deletes the key.

@@ -3,6 +3,8 @@
 //! [`crate::layout`] defines the stored bytes. This module reads and edits a collection in either encoding, and
 //! converts a small collection to a large one.
 
+mod algebra;
+mod bulk;
 mod edit;
 mod elements;
 mod limits;
@@ -12,6 +14,7 @@ pub mod sorted;
 #[cfg(test)]
 mod tests;
 
+pub use algebra::{Combination, Member, Operation};
 pub use edit::Edit;
 pub use elements::{Element, Elements, Field, Page, VisitElement};
 pub use limits::ListpackLimits;

@@ -33,6 +33,8 @@ enum Value {
 #[derive(Debug, Clone)]
 enum Step {
     Put(Place, Vec<(u8, String)>),
+    /// Sets more fields at once than a small hash has.
+    PutMany(Place, Vec<(u8, String)>),
     Remove(Place, Vec<u8>),
     /// Sets existing fields to expire after the given milliseconds, or clears their expiry.
     ExpireFields(Place, Vec<u8>, Option<u64>),
@@ -52,6 +54,8 @@ fn step() -> impl Strategy<Value = Step> {
     let pairs = prop::collection::vec((0..8u8, "[xyz]{0,5}"), 1..4);
     prop_oneof![
         8 => (place(), pairs).prop_map(|(at, pairs)| Step::Put(at, pairs)),
+        3 => (place(), prop::collection::vec((0..24u8, "[xyz]{0,7}"), 4..30))
+            .prop_map(|(at, pairs)| Step::PutMany(at, pairs)),
         4 => (place(), names()).prop_map(|(at, names)| Step::Remove(at, names)),
         6 => (place(), names(), prop::option::weighted(0.8, 1..30u64))
             .prop_map(|(at, names, ms)| Step::ExpireFields(at, names, ms)),
@@ -99,7 +103,7 @@ impl World {
     fn take(&mut self, step: &Step) {
         self.expire_model();
         match step {
-            Step::Put(at, pairs) => self.put(*at, pairs),
+            Step::Put(at, pairs) | Step::PutMany(at, pairs) => self.put(*at, pairs),
             Step::Remove(at, names) => self.remove(*at, names),
             Step::ExpireFields(at, names, ms) => self.expire_fields(*at, names, *ms),
             Step::SetString((db, key)) => {
@@ -171,11 +175,16 @@ impl World {
         let mut expected = Vec::new();
         for (name, value) in pairs {
             expected.push(fields.insert(vec![*name], (value.clone().into(), None)).is_none());
-            *large |= fields.len() > 3 || value.len() > 4;
+            *large |= fields.len() > 3 || value.len() > 4 || pairs.len() > 3;
         }
         let mut keyspace = self.keyspace(at.0);
         let entry = keyspace.entry(KEYS[at.1].as_bytes()).unwrap();
         let mut edit = keyspace.edit(entry, Type::Hash, LIMITS).unwrap();
+        if pairs.len() > 3 {
+            let fields = pairs.iter().map(|(name, value)| (std::slice::from_ref(name), value.as_bytes()));
+            assert_eq!(edit.put_all(fields).unwrap(), expected.iter().filter(|is_new| **is_new).count());
+            return edit.save();
+        }
         for ((name, value), is_new) in pairs.iter().zip(expected) {
             assert_eq!(edit.put(&[*name], value.as_bytes()).unwrap(), is_new);
             assert_eq!(edit.get(&[*name]).unwrap().unwrap(), value);
@@ -293,17 +302,20 @@ proptest! {
         let Elements::Large(_) = &elements else { panic!("ten are large") };
         let id = stored_id(&mut kv);
         let prefix = key::parts(&key::head(0, b"k"), id).from;
-        kv.put(Bytes::from([&prefix[..], &part].concat()), Bytes::from(value));
-        let _ = (elements.all(&mut kv), elements.page(&mut kv, 0, 3), elements.get(&mut kv, b"0"));
+        for part in [&part[..], &[0; 3]] {
+            kv.put(Bytes::from([&prefix[..], part].concat()), Bytes::from(value.clone()));
+            let _ = (elements.all(&mut kv), elements.page(&mut kv, 0, 3), elements.get(&mut kv, b"0"));
+        }
     }
 
     #[test]
-    fn integers_are_held_in_order(numbers in prop::collection::vec(prop_oneof![-5..5i64, any::<i64>()], 0..20)) {
+    fn integers_are_held_in_order(numbers in prop::collection::vec(prop_oneof![-5..5i64, any::<i64>()], 0..20), at_once in 1..9usize) {
         let mut small = Small::new_intset();
         let mut model = std::collections::BTreeSet::new();
-        for number in numbers {
-            let name = number.to_string();
-            prop_assert_eq!(small.put_integer(number, name.as_bytes()).unwrap(), model.insert(number));
+        for numbers in numbers.chunks(at_once) {
+            let names = Vec::from_iter(numbers.iter().map(i64::to_string));
+            let added = small.put_integers(&mut Vec::from_iter(names.iter().map(String::as_bytes))).unwrap();
+            prop_assert_eq!(added, numbers.iter().filter(|number| model.insert(**number)).count());
         }
         let mut cursor = small.cursor();
         for number in &model {
@@ -346,12 +358,20 @@ fn lengths_are_bounded() {
     }
 }
 
+/// Stores a hash, half of whose fields are in packs if it is large.
 fn hash_of(kv: &mut MemKv, count: u32) -> Elements {
+    hash_with(kv, count, true)
+}
+
+fn hash_with(kv: &mut MemKv, count: u32, is_packed: bool) -> Elements {
     let mut keyspace = Keyspace::new(kv, 0, 1, 1);
     let entry = keyspace.entry(b"k").unwrap();
     let mut edit = keyspace.edit(entry, Type::Hash, LIMITS).unwrap();
-    for number in 0..count {
-        edit.put(number.to_string().as_bytes(), b"v").unwrap();
+    let names = Vec::from_iter((0..count).map(|number| number.to_string()));
+    let (packed, single) = names.split_at(if is_packed { names.len() / 2 } else { 0 });
+    edit.put_all(packed.iter().map(|name| (name.as_bytes(), &b"v"[..]))).unwrap();
+    for name in single {
+        edit.put(name.as_bytes(), b"v").unwrap();
     }
     edit.save();
     let record = Reader::new(kv, 0, 1).lookup(b"k").unwrap().unwrap();
@@ -381,7 +401,7 @@ fn deleting_or_renaming_a_large_collection_takes_two_writes() {
 #[test]
 fn expired_fields_are_found_without_scanning_the_hash() {
     let mut kv = Counting::default();
-    hash_of(&mut kv.kv, 1000);
+    hash_with(&mut kv.kv, 1000, false);
     let mut keyspace = Keyspace::new(&mut kv, 0, 1, 2);
     let entry = keyspace.entry(b"k").unwrap();
     let mut edit = keyspace.edit(entry, Type::Hash, LIMITS).unwrap();

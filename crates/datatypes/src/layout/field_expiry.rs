@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! small   payload := 02  next:u64be  (length name  length value  expiry_ms:LEB128)*     0: does not expire
-//! large   payload := id:u64be  len:u64be  next:u64be  expiring:u64be    both once a field has had an expiry
+//! large   payload := id:u64be  packs:u8  len:u56be  next:u64be  expiring:u64be    both once a field has had an expiry
 //!         part    := … id:u64be  position:u32be  name  →  01  expiry_ms:u64be  value
 //!                  | … id:u64be  FFFFFFFF 02  expiry_ms:u64be  name              (no value)
 //! ```

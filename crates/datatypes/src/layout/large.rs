@@ -1,5 +1,5 @@
 //! Reads and writes the elements of a large collection, each of which is a separate key-value pair (a part),
-//! unless the collection has [pages](super::tree).
+//! unless the collection has [pages](super::tree) or [packs](super::packs).
 
 use std::ops::ControlFlow;
 
@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Chunked;
 use super::field_expiry::FieldExpiry;
+use super::packs::{OpenPack, Packer, Packs, packed_bytes};
 use super::tree::{Key, Pages, Start, Tree};
 use crate::key::{self, KeyBuf, PART_PREFIX, Range};
 use crate::kv::{Kv, KvMut, StoreError};
@@ -20,6 +21,11 @@ const POSITION_BYTES: usize = 4;
 pub(crate) const OTHER_PARTS: [u8; POSITION_BYTES] = [0xFF; POSITION_BYTES];
 /// The number of parts that COPY reads in one scan.
 const COPY_CHUNK: usize = 512;
+/// The bytes that COPY packs in one scan, and the elements from which it estimates the size of all.
+const PACKED_CHUNK_BYTES: usize = if cfg!(test) { 32 } else { 1 << 20 };
+const SAMPLE_ELEMENTS: u64 = 64;
+/// The bits of the length in the head record of a hash or set.
+const LEN_BITS: u32 = 56;
 
 /// The callback of a scan over a large collection, called with the position, name and value of each element.
 pub type VisitPart<'a> = dyn FnMut(u32, &[u8], &[u8]) -> ControlFlow<()> + 'a;
@@ -44,6 +50,7 @@ pub struct Large {
     /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,
     is_sorted: bool,
+    pub(super) packs: Option<Packs>,
     pub(super) range: Range<PART_PREFIX>,
     /// The time at which the collection is read. Fields that have expired by then are hidden.
     now_ms: u64,
@@ -61,6 +68,7 @@ impl Large {
             expiring: None,
             rest: Bytes::new(),
             is_sorted: false,
+            packs: None,
             range,
             now_ms: 0,
             expired: 0,
@@ -73,6 +81,10 @@ impl Large {
         let Some(id) = record.collection_id() else { return Ok(None) };
         let (fields, _) = record.payload.split_first_chunk::<16>().ok_or_else(corrupt)?;
         let len = u64::from_be_bytes(*fields.last_chunk().ok_or_else(corrupt)?);
+        let (packs, len) = match record.kind {
+            Type::Hash | Type::Set => (Packs::decode((len >> LEN_BITS) as u8)?, len % (1 << LEN_BITS)),
+            _ => (None, len),
+        };
         let rest = record.payload.slice(16..);
         let expiring = FieldExpiry::read(&rest).filter(|_| record.kind == Type::Hash);
         let rest = if expiring.is_some() { Bytes::new() } else { rest };
@@ -83,6 +95,7 @@ impl Large {
             expiring,
             rest,
             is_sorted: record.kind == Type::SortedSet,
+            packs,
             range,
             now_ms: 0,
             expired: 0,
@@ -104,7 +117,7 @@ impl Large {
     pub fn payload(&self) -> Bytes {
         let mut payload = BytesMut::with_capacity(32 + self.rest.len());
         payload.put_u64(self.id);
-        payload.put_u64(self.len);
+        payload.put_u64(u64::from(Packs::encode(self.packs)) << LEN_BITS | self.len);
         self.expiring.into_iter().for_each(|expiring| expiring.write(&mut payload));
         payload.put_slice(&self.rest);
         payload.freeze()
@@ -127,6 +140,10 @@ impl Large {
     pub(crate) fn pages(&self) -> Option<Pages> {
         let state = self.rest[..].try_into().ok().filter(|_| self.is_sorted)?;
         Some(Pages::open(&self.range, state))
+    }
+
+    pub(crate) fn has_packs(&self) -> bool {
+        self.packs.is_some()
     }
 
     pub fn id(&self) -> u64 {
@@ -160,7 +177,13 @@ impl Large {
         if let Some(pages) = self.pages() {
             return Ok(pages.get(kv, Tree::Members, member_key(name))?.map(|value| (value, None)));
         }
-        let stored = kv.get(&self.part(name))?.map(decode).transpose()?;
+        let position = position(name);
+        if let Some(packs) = self.packs
+            && let Some(value) = packs.get(kv, &self.range, (position, name))?
+        {
+            return Ok(Some((value, None)));
+        }
+        let stored = kv.get(&self.part_at(position, name))?.map(decode).transpose()?;
         Ok(stored.filter(|(_, expiry_ms)| self.is_live(*expiry_ms)))
     }
 
@@ -168,9 +191,12 @@ impl Large {
         expiry_ms.is_none_or(|when| when > self.now_ms)
     }
 
-    /// Stores an element without expiry. Returns true if the element is new.
-    pub fn put(&mut self, kv: &mut dyn KvMut, name: &[u8], value: &[u8]) -> Result<bool, StoreError> {
-        self.put_expiring(kv, name, value, None)
+    /// Takes an element out of its pack. Returns false if it is in none.
+    fn unpack(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
+        let Some(packs) = self.packs else { return Ok(false) };
+        let was_packed = packs.remove(kv, &self.range, (position(name), name))?;
+        self.len = self.len.saturating_sub(was_packed.into());
+        Ok(was_packed)
     }
 
     /// Stores an element with an optional expiry time. Returns true if the element is new.
@@ -181,6 +207,10 @@ impl Large {
         value: &[u8],
         expiry_ms: Option<u64>,
     ) -> Result<bool, StoreError> {
+        if self.unpack(kv, name)? {
+            self.put_new_expiring(kv, name, value, expiry_ms);
+            return Ok(false);
+        }
         let part = self.part(name);
         let old = kv.get(&part)?.map(decode).transpose()?.map(|(_, expiry_ms)| expiry_ms);
         self.reindex(kv, name, old.flatten(), expiry_ms);
@@ -203,16 +233,13 @@ impl Large {
         expiry_ms: Option<u64>,
     ) {
         self.reindex(kv, name, None, expiry_ms);
-        self.put_part(kv, &self.part(name), value, expiry_ms);
+        let part = self.part(name);
+        kv.note_length(&part, None);
+        self.put_part(kv, &part, value, expiry_ms);
         self.len += 1;
     }
 
-    /// Overwrites the value of an element that the caller knows to exist.
-    pub fn replace(&self, kv: &mut dyn KvMut, name: &[u8], value: &[u8]) {
-        self.put_part(kv, &self.part(name), value, None);
-    }
-
-    /// Deletes an element that the caller knows to exist, without reading the store.
+    /// Deletes an element that the caller knows to be a single part, without reading the store.
     pub fn remove_existing(&mut self, kv: &mut dyn KvMut, name: &[u8]) {
         kv.delete(Bytes::copy_from_slice(&self.part(name)));
         self.len = self.len.saturating_sub(1);
@@ -220,6 +247,9 @@ impl Large {
 
     /// Deletes the element `name`. Returns true if the element existed and had not expired.
     pub fn remove(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
+        if self.unpack(kv, name)? {
+            return Ok(true);
+        }
         let part = self.part(name);
         let Some((_, expiry_ms)) = kv.get(&part)?.map(decode).transpose()? else { return Ok(false) };
         self.reindex(kv, name, expiry_ms, None);
@@ -246,20 +276,57 @@ impl Large {
                 visit(Part { position: position_of(number), name, value, expiry_ms: None })
             });
         }
-        let mut failed = false;
-        let mut start = KeyBuf::from(&self.range.from[..]);
-        start.extend_from_slice_copy(&from.to_be_bytes());
-        let mut end = KeyBuf::from(&self.range.from[..]);
-        end.extend_from_slice_copy(&OTHER_PARTS);
-        kv.scan(&start, &end, &mut |stored, value| match split_part(stored, value) {
-            Some(part) if !self.is_live(part.expiry_ms) => ControlFlow::Continue(()),
-            Some(part) => visit(part),
-            None => {
-                failed = true;
-                ControlFlow::Break(())
+        let mut pack = OpenPack::default();
+        if let Some(packs) = self.packs {
+            pack.open(&packs.read(kv, &self.range, from)?);
+            _ = pack.visit_before(Some((from, b"")), &mut |_| ControlFlow::Continue(()))?;
+        }
+        let mut visit_pair = |stored: &[u8], value: &[u8]| {
+            if self.has_packs() && Packs::is_key(stored) {
+                let flow = pack.visit_before(None, visit);
+                pack.open(value);
+                return flow;
             }
+            let part = split_part(stored, value).ok_or_else(corrupt)?;
+            let flow = pack.visit_before(Some((part.position, part.name)), visit)?;
+            Ok(if flow.is_continue() && self.is_live(part.expiry_ms) { visit(part) } else { flow })
+        };
+        let mut flow = Ok(ControlFlow::Continue(()));
+        let end = self.part_at(u32::from_be_bytes(OTHER_PARTS), b"");
+        kv.scan(&self.part_at(from, b""), &end, &mut |stored, value| {
+            flow = visit_pair(stored, value);
+            *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
         })?;
-        if failed { Err(corrupt()) } else { Ok(()) }
+        if flow?.is_continue() {
+            _ = pack.visit_before(None, visit)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a hash or set whose elements do not expire into the packs of a new collection `id`, in the slot and database of `head`.
+    pub fn copy_packed(&self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<Self, StoreError> {
+        let (mut seen, mut bytes) = (0, 0);
+        self.scan(kv, 0, &mut |_, name, value| {
+            (seen, bytes) = (seen + 1, bytes + packed_bytes(name, value));
+            if seen < SAMPLE_ELEMENTS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        let mut packer = Packer::new(Self::new(head, id), self.len.saturating_mul(bytes) / seen.max(1));
+        let mut next = Some(0);
+        while let Some(from) = next.take() {
+            let mut last = from;
+            self.scan_parts(kv, from, &mut |Part { position, name, value, .. }| {
+                if std::mem::replace(&mut last, position) != position
+                    && packer.unwritten_bytes() >= PACKED_CHUNK_BYTES
+                {
+                    next = Some(position);
+                    return ControlFlow::Break(());
+                }
+                packer.push(position, name, value);
+                ControlFlow::Continue(())
+            })?;
+            packer.write(kv);
+        }
+        Ok(packer.finish(kv))
     }
 
     /// Copies all parts of this collection to a new collection `id` in the slot and database of `head`.
@@ -303,19 +370,24 @@ impl Large {
     }
 
     fn part(&self, name: &[u8]) -> KeyBuf {
+        self.part_at(position(name), name)
+    }
+
+    fn part_at(&self, position: u32, name: &[u8]) -> KeyBuf {
         let mut part = KeyBuf::with_capacity(PART_PREFIX + POSITION_BYTES + name.len());
         part.extend_from_slice_copy(&self.range.from);
-        part.extend_from_slice_copy(&position(name).to_be_bytes());
+        part.extend_from_slice_copy(&position.to_be_bytes());
         part.extend_from_slice_copy(name);
         part
     }
 
+    /// Returns the key and value of the part for one element that does not expire.
+    pub(super) fn single_part(&self, position: u32, name: &[u8], value: &[u8]) -> (Bytes, Bytes) {
+        (Bytes::copy_from_slice(&self.part_at(position, name)), encode(value, None))
+    }
+
     fn put_part(&self, kv: &mut dyn KvMut, part: &[u8], value: &[u8], expiry_ms: Option<u64>) {
-        let stored = match expiry_ms {
-            None => [&[FORM_PLAIN], value].concat(),
-            Some(when) => [&[FORM_EXPIRING], &when.to_be_bytes()[..], value].concat(),
-        };
-        kv.put(Bytes::copy_from_slice(part), Bytes::from(stored));
+        kv.put(Bytes::copy_from_slice(part), encode(value, expiry_ms));
     }
 }
 
@@ -368,6 +440,13 @@ fn split_value(stored: &[u8]) -> Option<(&[u8], Option<u64>)> {
         }
         _ => None,
     }
+}
+
+fn encode(value: &[u8], expiry_ms: Option<u64>) -> Bytes {
+    Bytes::from(match expiry_ms {
+        None => [&[FORM_PLAIN], value].concat(),
+        Some(when) => [&[FORM_EXPIRING], &when.to_be_bytes()[..], value].concat(),
+    })
 }
 
 fn decode(stored: Bytes) -> Result<(Bytes, Option<u64>), StoreError> {

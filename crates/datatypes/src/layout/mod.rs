@@ -8,13 +8,14 @@
 //! small   payload of the head record := form:u8  element*
 //!         form 00: elements in order of insertion; 01: members that are integers, ascending; +80: long elements
 //!         element := length name  length value                            length := LEB128, u32
-//! large   payload of the head record := id:u64be  len:u64be
+//! large   payload of the head record := id:u64be  packs:u8  len:u56be            packs: 0, or their bits + 1
 //!         part    := … id:u64be  position:u32be  name  →  form:u8 (00)  value
+//!                  | … id:u64be  first:u24be  →  elements     a pack
 //!                  | … id:u64be  FFFFFFFF  kind:u8  …     type-specific parts
 //! ```
 //!
 //! Any operation on a small collection costs one read and one write. In a large collection each element is
-//! one part, and the head record is written only when the number of elements changes. Hash fields can expire
+//! one part or lies in a [pack](packs), and the head record is written only when the number of elements changes. Hash fields can expire
 //! individually; see [`field_expiry`].
 //!
 //! `position` is a hash of the name ([`position`]), so the parts are in a pseudo-random order that depends
@@ -33,6 +34,7 @@
 mod chunked;
 mod field_expiry;
 mod large;
+mod packs;
 mod small;
 pub(crate) mod tree;
 
@@ -43,5 +45,6 @@ pub use field_expiry::{
 };
 pub use large::{Large, Part, VisitPart, drop_parts, position};
 pub(crate) use large::{OTHER_PARTS, member_key, mixed};
+pub(crate) use packs::{ELEMENT_OVERHEAD_BYTES, POSITIONS, Packer, packed_bytes};
 pub(crate) use small::{Cursor, Small, has_long, next_expiry as next_small_expiry};
 pub use small::{is_expiring, is_intset};

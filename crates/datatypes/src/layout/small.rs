@@ -1,11 +1,12 @@
 //! Reads and edits the payload of a small collection, which stores its elements back to back.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use topology::{Feature, Format};
 
 use super::field_expiry::NEVER;
 use crate::kv::StoreError;
-use crate::number::parse_i64;
 use crate::record::{Record, corrupt};
 use crate::varint;
 
@@ -69,7 +70,8 @@ impl<'a> Cursor<'a> {
 
     pub fn find(mut self, name: &[u8]) -> Result<Option<Located<'a>>, StoreError> {
         while let Some(found) = self.next()? {
-            if found.name == name {
+            // Similar names mostly differ in their last bytes, which are compared without a call.
+            if found.name.last() == name.last() && found.name == name {
                 return Ok(Some(found));
             }
         }
@@ -251,14 +253,27 @@ impl Small {
         self.payload[1..EXPIRING_HEADER].copy_from_slice(&when_ms.to_be_bytes());
     }
 
-    /// Inserts `number`, whose decimal string is `name`, into an integer set. Returns true if the member is
-    /// new.
-    pub fn put_integer(&mut self, number: i64, name: &[u8]) -> Result<bool, StoreError> {
-        if self.cursor().find(name)?.is_some() {
-            return Ok(false);
+    /// Merges integers in their canonical decimal form into an integer set. Returns the number of new ones.
+    pub fn put_integers(&mut self, names: &mut [&[u8]]) -> Result<usize, StoreError> {
+        names.sort_unstable_by(|a, b| compare_integers(a, b));
+        let mut merged = Vec::with_capacity(self.payload.len() + SPARE_BYTES);
+        let (mut copied, mut added) = (0, 0);
+        let mut cursor = self.cursor();
+        let mut next = cursor.next()?;
+        for name in names.chunk_by(PartialEq::eq).map(|repeats| repeats[0]) {
+            while next.is_some_and(|other| compare_integers(other.name, name).is_lt()) {
+                next = cursor.next()?;
+            }
+            if next.is_none_or(|other| other.name != name) {
+                let at = next.map_or(self.payload.len(), |other| other.start);
+                merged.extend_from_slice(&self.payload[std::mem::replace(&mut copied, at)..at]);
+                put_element(&mut merged, name, b"", None);
+                added += 1;
+            }
         }
-        self.insert(name, b"", |other| Ok(parse_i64(other.name).ok_or_else(corrupt)? < number))?;
-        Ok(true)
+        merged.extend_from_slice(&self.payload[copied..]);
+        (self.payload, self.len) = (merged, self.len + added as u64);
+        Ok(added)
     }
 
     /// Inserts a new element in sorted position: before the first element for which `is_before` returns
@@ -293,6 +308,17 @@ impl Small {
         self.payload.drain(range);
         self.len -= 1;
         Ok(true)
+    }
+}
+
+/// Compares two integers by their canonical decimal forms.
+#[inline]
+fn compare_integers(a: &[u8], b: &[u8]) -> Ordering {
+    let magnitudes = || a.len().cmp(&b.len()).then_with(|| a.iter().cmp(b));
+    match (a.starts_with(b"-"), b.starts_with(b"-")) {
+        (false, false) => magnitudes(),
+        (true, true) => magnitudes().reverse(),
+        (is_a_negative, is_b_negative) => is_b_negative.cmp(&is_a_negative),
     }
 }
 

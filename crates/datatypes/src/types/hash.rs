@@ -26,7 +26,7 @@ impl DataType for Hashes {
 
     fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
         let index = if record.large { check_field_expiry(&mut kv.clone(), record, head) } else { 0 };
-        check_elements(head, record) + index
+        check_elements(kv, head, record) + index
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
@@ -69,9 +69,8 @@ impl DataType for Hashes {
 
 pub(super) fn store(fields: &[Element], target: Target<'_, '_>) -> Result<(), RestoreError> {
     let mut hash = target.keyspace.create(target.entry, Type::Hash, target.limits.hash, target.expiry_ms);
-    for Element { name, value } in fields {
-        expect_new(hash.put(name, value)?)?;
-    }
+    let added = hash.put_all(fields.iter().map(|field| (&field.name[..], &field.value[..])))?;
+    expect_new(added == fields.len())?;
     hash.save();
     Ok(())
 }

@@ -24,7 +24,7 @@ use self::export::Chunks;
 use crate::array::ArrayValue;
 use crate::bloom::BloomValue;
 use crate::json::{Json, JsonError};
-use crate::layout::Large;
+use crate::layout::{Large, OTHER_PARTS, position};
 use crate::mem::MemKv;
 use crate::rdb_codec::payload::Dialect;
 use crate::rdb_codec::read::{Input, distinct};
@@ -190,17 +190,31 @@ pub enum RestoreError {
     Store(#[from] StoreError),
 }
 
-/// Fails unless the field or member that was just stored is new.
+/// Fails unless the fields or members that were just stored are new.
 fn expect_new(is_new: bool) -> Result<(), RestoreError> {
     if is_new { Ok(()) } else { Err(RestoreError::Repeated) }
 }
 
-/// Panics if a hash, set or sorted set is empty. Returns the number of its elements that are stored as parts.
-fn check_elements(head: &[u8], record: &Record) -> u64 {
+/// Panics if a hash, set or sorted set is empty, or does not have the elements that its head record counts. Returns the
+/// number of parts with elements.
+fn check_elements(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     let Some(large) = Large::of(record, head).expect("a readable head record") else {
         assert!(Elements::Small(record.payload.clone()).len().expect("readable elements") > 0);
         return 0;
     };
     assert!(!large.is_empty());
-    large.len()
+    if !large.has_packs() {
+        return large.len();
+    }
+    let kv = &mut kv.clone();
+    let elements = Elements::Large(large.clone());
+    let all = elements.all(kv).expect("readable packs");
+    assert_eq!(all.len() as u64, large.len());
+    assert!(all.iter().map(|it| (position(&it.name), &it.name)).is_sorted_by(|a, b| a < b));
+    for Element { name, value } in all {
+        assert_eq!(elements.get(kv, &name).expect("a readable pack"), Some(value));
+    }
+    let (from, to) = (&large.parts().from[..], [&large.parts().from[..], &OTHER_PARTS].concat());
+    kv.pairs().filter(|(stored, value)| (from..&to).contains(&&stored[..]) && !value.is_empty()).count()
+        as u64
 }

@@ -24,8 +24,8 @@ impl DataType for Sets {
         }
     }
 
-    fn check(&self, _: &MemKv, head: &[u8], record: &Record) -> u64 {
-        check_elements(head, record)
+    fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
+        check_elements(kv, head, record)
     }
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
@@ -57,13 +57,13 @@ pub(super) fn store(members: &Members, target: Target<'_, '_>) -> Result<(), Res
     if members.listpack {
         set.convert_to_listpack();
     }
+    let members = Vec::from_iter(members.members.iter().map(|member| &member[..]));
     // Like Redis, choose the large encoding from the number of members before adding any.
-    if members.members.len() as u64 > limit {
-        set.convert_to_large()?;
-    }
-    for member in &members.members {
-        expect_new(set.add(member, limits.intset_entries)?)?;
-    }
+    let added = match members.len() as u64 > limit {
+        true => set.put_many(members.iter().map(|member| (*member, &b""[..])))?,
+        false => set.add_all(&members, limits.intset_entries)?,
+    };
+    expect_new(added == members.len())?;
     set.save();
     Ok(())
 }

@@ -18,7 +18,7 @@ impl DataType for SortedSets {
     }
 
     fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
-        let elements = check_elements(head, record);
+        let elements = check_elements(kv, head, record);
         if record.large { check_index(kv, head, record) } else { elements }
     }
 
@@ -53,8 +53,10 @@ impl DataType for SortedSets {
 
 pub(super) fn store(elements: &[Scored], target: Target<'_, '_>) -> Result<(), RestoreError> {
     let mut set = target.keyspace.create_sorted(target.entry, target.limits.sorted_set, target.expiry_ms);
-    for Scored { member, score } in elements {
-        expect_new(set.put(member, *score)?)?;
+    if !set.fill(elements.iter().map(|element| (element.score, &element.member[..])))? {
+        for Scored { member, score } in elements {
+            expect_new(set.put(member, *score)?)?;
+        }
     }
     set.save();
     Ok(())

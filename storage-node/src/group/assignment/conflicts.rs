@@ -124,8 +124,8 @@ mod tests {
             self.0.key_count(db)
         }
 
-        fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-            self.0.key_counts(db)
+        fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+            self.0.key_counts_in(db, slots)
         }
     }
 

@@ -163,7 +163,7 @@ async fn a_snapshot_is_frozen_when_its_data_is_read() {
     let pages = SnapshotData::new(stream::iter(pages.into_iter().map(Ok)));
     to.install_snapshot(&meta, pages).await.expect("installed");
     assert_eq!(receiver.shared.state.lock().applied.key_counts.sum(), 9);
-    let by_slot = receiver.shared.state.lock().key_counts(0).expect("counted");
+    let by_slot = receiver.shared.state.lock().key_counts_in(0, 0..topology::SLOT_COUNT).expect("counted");
     assert_eq!(by_slot[..12], [0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 0]);
 }
 

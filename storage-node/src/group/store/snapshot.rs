@@ -54,7 +54,7 @@ impl Kv for Snapshot<'_> {
         self.applied.key_counts.of(db)
     }
 
-    fn key_counts(&self, _db: u8) -> Option<Vec<u32>> {
+    fn key_counts_in(&self, _db: u8, _slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
         None
     }
 

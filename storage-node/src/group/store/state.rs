@@ -450,9 +450,9 @@ impl GroupState {
         }
     }
 
-    /// Returns the number of keys of `db` in each slot, or `None` if these counts are not known.
-    pub fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.applied.slots_counted.then(|| self.slot_counts.of(db))
+    /// Returns the number of keys of `db` in each of these slots, or `None` if these counts are not known.
+    pub fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        self.applied.slots_counted.then(|| self.slot_counts.of(db, slots))
     }
 
     /// Adds the corrections that a recount found at the entry `counted_at` to the key counts per slot. Does

@@ -175,7 +175,7 @@ impl View<'_> {
     /// Returns the number of keys of a database in all groups.
     pub(super) fn count_all(&self, db: u8) -> u64 {
         let hidden = self.overlay.facts.hidden.as_ref().and_then(|hidden| {
-            let counts = self.own_key_counts(db)?;
+            let counts = self.own_key_counts(db, 0..SLOT_COUNT)?;
             Some(hidden.iter().map(|slot| u64::from(counts[usize::from(slot.number())])).sum())
         });
         let own = self.own_key_count(db) - hidden.unwrap_or(0);

@@ -116,8 +116,8 @@ impl Kv for DryRun<'_> {
         self.state.applied.key_counts.of(db)
     }
 
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.state.key_counts(db)
+    fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        self.state.key_counts_in(db, slots)
     }
 }
 

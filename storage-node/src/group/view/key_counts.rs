@@ -16,12 +16,12 @@ impl View<'_> {
         self.overlay.counts.get(self.state, at).saturating_add_signed(change)
     }
 
-    pub(super) fn own_key_counts(&self, db: u8) -> Option<Vec<u32>> {
+    pub(super) fn own_key_counts(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
         self.depend_on(self.overlay.counts.changed_by(index_of(db)));
-        let mut counts = self.state.key_counts(db)?;
+        let mut counts = self.state.key_counts_in(db, slots.clone())?;
         let changes = self.overlay.counts.unapplied(self.state).chain([self.effects.counts()]);
         for change in changes.flat_map(counts::changes).flatten().filter(|change| change.db == db) {
-            change.apply(&mut counts);
+            change.apply(slots.start, &mut counts);
         }
         Some(counts)
     }

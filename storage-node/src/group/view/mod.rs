@@ -397,8 +397,8 @@ impl Kv for View<'_> {
         if matches!(self.admit_all(), Ok(true)) { self.count_all(db) } else { self.own_key_count(db) }
     }
 
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        matches!(self.admit_all(), Ok(false)).then(|| self.own_key_counts(db))?
+    fn key_counts_in(&self, db: u8, slots: std::ops::Range<u16>) -> Option<Vec<u32>> {
+        matches!(self.admit_all(), Ok(false)).then(|| self.own_key_counts(db, slots))?
     }
 
     #[inline]

@@ -26,6 +26,8 @@ const READ_AHEAD_BYTES: usize = 8 << 10;
 const CACHED_BYTES_MAX: usize = 256 << 10;
 /// The number of deleted keys that a scan must pass to be cached, unless it is of a collection.
 const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
+/// The number of deleted keys whose passing costs as much as looking up a value that the cache does not hold.
+const PASSED_PER_LOOKUP: usize = if cfg!(test) { 0 } else { 16 };
 
 /// The most keys of a deleted range that are deleted one by one.
 const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
@@ -192,7 +194,9 @@ impl View<'_> {
         let passed = scanned.map_err(|error| self.unreadable(error))?;
         // The check that a new collection's id is unused says nothing about later scans.
         let is_unused = pairs.is_empty() && (read.from, read.to) == (lowest, highest);
-        if parts.is_some() && !is_unused || passed >= PASSED_MIN.max(pairs.len() as u64) {
+        let lookups = || (0..pairs.len()).filter(|&at| pairs.get(at).1.is_none()).count();
+        let saves_time = || passed >= (pairs.len() + PASSED_PER_LOOKUP * lookups()) as u64;
+        if parts.is_some() && !is_unused || passed >= PASSED_MIN && saves_time() {
             let last = (!has_all).then(|| pairs.get(pairs.len() - 1).0);
             let (from, to) = match span.direction {
                 Direction::Forward => (gap.resume.clone(), last.map_or_else(|| far.into(), successor)),

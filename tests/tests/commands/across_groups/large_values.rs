@@ -19,7 +19,7 @@ const FILLING: [&str; 8] = [
     "GEOADD @g 0.# 0.# $",
     "SET @k$ #",
 ];
-const COMMANDS: [&str; 39] = [
+const COMMANDS: [&str; 51] = [
     "HSET @h $ #",
     "HDEL @h $ $",
     "HINCRBY @h $ #",
@@ -28,6 +28,18 @@ const COMMANDS: [&str; 39] = [
     "SADD @s $ $",
     "SINTERCARD 2 @s @s",
     "SDIFFSTORE @d @s @s",
+    "SUNIONSTORE @d @s @d",
+    "SINTERSTORE @s @s @s @s",
+    "SREM @d $ $",
+    "SMOVE @d @s $",
+    "SMISMEMBER @d $ $",
+    "COPY @h @p REPLACE",
+    "HINCRBY @p $ #",
+    "HDEL @p $ $",
+    "HMGET @p $ $",
+    "ZUNIONSTORE @r 3 @z @d @z WEIGHTS 2 # -1",
+    "ZDIFFSTORE @i 2 @r @s",
+    "ZINTERCARD 2 @d @r LIMIT #",
     "ZINCRBY @z # $",
     "ZREM @z $",
     "ZRANK @z $",
@@ -60,7 +72,8 @@ const COMMANDS: [&str; 39] = [
     "EXPIRE @o 1000",
     "DEL @o @i",
 ];
-const WHOLE: [&str; 15] = [
+const WHOLE: [&str; 16] = [
+    "HLEN @p",
     "HLEN @h",
     "SORT @s ALPHA",
     "SORT @d ALPHA",

@@ -26,14 +26,7 @@ fn set_fields(
     let (pairs, []) = args.from(1).as_chunks() else { return Err(CommandError::WrongArity(name)) };
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    // Like Redis, switch to the large encoding up front, assuming that all given fields are distinct.
-    if pairs.len() as u64 > cx.limits.hash.entries {
-        hash.convert_to_large()?;
-    }
-    let mut created = 0;
-    for [field, value] in pairs {
-        created += usize::from(hash.put(field, value)?);
-    }
+    let created = hash.put_all(pairs.iter().map(|&[field, value]| (field, value)))?;
     hash.save();
     keyspace.notify_fields(args.at(0)?, SET, pairs.iter().map(|[field, _]| *field));
     Ok(created)

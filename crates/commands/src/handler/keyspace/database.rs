@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use datatypes::{Coverage, ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
-use resp::Reply;
+use resp::{Aggregate, Bulks, Reply};
 use search::Catalog;
 
 use super::super::Outcome;
@@ -24,14 +24,14 @@ pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
     let (from, end) = if args.from(1).is_empty() { (0, SLOT_COUNT) } else { (slot_arg(1)?, slot_arg(2)?) };
     let scope = kv.scope();
-    let mut found = Vec::new();
+    let mut found = Bulks::default();
     slots::walk(kv, &scope, (from..end, b""), cx.db, cx.now_ms, &mut |head, kind| {
         if kind.is_some() && glob::matches(pattern, head.key) {
-            found.push(Reply::bulk(head.key));
+            found.push(head.key);
         }
         ControlFlow::Continue(())
     })?;
-    Ok(Reply::Array(found))
+    Ok(Reply::Bulks(Aggregate::Array, found))
 }
 
 /// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.

@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Random, ReadView, Slot, slots};
+use datatypes::{KeyRanks, Random, ReadView, SLOT_COUNT, Slot, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -40,23 +40,14 @@ struct Sampler<'a> {
 impl Sampler<'_> {
     fn sample(&mut self) -> Result<(), CommandError> {
         let scope = self.kv.scope();
-        let counts = self.kv.key_counts(self.cx.db);
-        let weight =
-            |slot: Slot| counts.as_ref().map_or(1, |counts| u64::from(counts[usize::from(slot.number())]));
-        let total: u64 = scope.iter().map(weight).sum();
-        if total == 0 {
+        let counts = self.kv.key_counts(self.cx.db).unwrap_or_else(|| vec![1; SLOT_COUNT.into()]);
+        let ranks = KeyRanks::new(&counts, &scope);
+        if ranks.total() == 0 {
             return Ok(());
         }
         let mut drawn = 0;
         for _ in 0..DRAWS {
-            let mut passed = self.random.below(total);
-            let slot = scope.iter().find(|&slot| {
-                let keys = weight(slot);
-                let is_here = passed < keys;
-                passed = passed.saturating_sub(keys);
-                is_here
-            });
-            let slot = slot.expect("the drawn number is below the total weight of the slots");
+            let slot = ranks.slot_of(self.random.below(ranks.total()));
             if self.sample_slot(slot)? {
                 return Ok(());
             }

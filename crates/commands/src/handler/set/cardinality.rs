@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use datatypes::ReadView;
+use datatypes::collection::{Combination, Operation};
 use resp::Reply;
 
 use super::super::Outcome;
-use super::algebra::{each_common, sets};
+use super::algebra::sets;
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
@@ -21,9 +22,9 @@ pub fn sintercard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let count = count.ok_or(NO_KEYS)?;
     let keys = args.from(1).get(..count).ok_or(TOO_FEW_KEYS)?;
     let limit = limit(args.from(1 + count))?;
-    let sets = sets(kv, keys, cx)?;
+    let sets = sets(kv, keys, Operation::Intersection, cx)?;
     let mut common = 0;
-    each_common(kv, &sets, &mut |_| {
+    Combination::new(Operation::Intersection, &sets)?.each(kv, &mut |_| {
         common += 1;
         if common == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;

@@ -1,6 +1,5 @@
 //! The handlers of SADD, SREM and SMOVE.
 
-use datatypes::number::parse_i64;
 use datatypes::{Event, WriteView};
 
 use super::super::{Outcome, count, elements, flag, keyspace};
@@ -14,16 +13,7 @@ const REMOVED: Event = Event::set("srem");
 pub fn sadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
-    // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
-    let integers = if set.is_empty() { parse_i64(args.at(1)?).is_some() } else { set.is_intset() };
-    let limit = if integers { cx.limits.intset_entries } else { cx.limits.set.entries };
-    if args.from(1).len() as u64 > limit {
-        set.convert_to_large()?;
-    }
-    let mut added = 0;
-    for member in args.from(1) {
-        added += usize::from(set.add(member, cx.limits.intset_entries)?);
-    }
+    let added = set.add_all(args.from(1), cx.limits.intset_entries)?;
     set.save();
     if added > 0 {
         keyspace.notify(args.at(0)?, ADDED);

@@ -65,7 +65,8 @@ pub fn add(
     if elements.len() as u64 > cx.limits.sorted_set.entries {
         set.convert_to_large()?;
     }
-    let mut added = 0;
+    let is_filled = !options.xx && !options.incr && set.fill(elements.iter().copied())?;
+    let (mut added, elements) = if is_filled { (elements.len(), &[][..]) } else { (0, elements) };
     let mut changed = 0;
     let mut sum = None;
     for &(score, member) in elements {

@@ -1,60 +1,61 @@
 //! The handlers of ZUNION, ZINTER, ZDIFF and their variants. The proxy ensures that all keys are in one
 //! group.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{ReadView, Scored, WriteView};
+use datatypes::collection::sorted::VisitScored;
+use datatypes::collection::{Combination, Operation};
+use datatypes::{Elements, ReadView, Scored, WriteView};
 
 use super::super::{Outcome, count};
 use super::operands::{AcceptedOptions, Operands, zero_for_nan};
 use super::{listed, store};
 use crate::{Args, CommandError, Cx};
 
-/// The number of members read at a time from the smallest set of an intersection.
-const PAGE_MEMBERS: usize = 256;
-
-/// A function that computes the union, intersection or difference of sorted sets.
-type Combine = fn(&mut dyn ReadView, Operands) -> Result<Vec<Scored>, CommandError>;
-
 /// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]
 /// [WITHSCORES]`.
 pub fn zunion(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_and_reply(kv, args, cx, "zunion", union)
+    combine_and_reply(kv, args, cx, "zunion", Operation::Union)
 }
 
 /// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]
 /// [WITHSCORES]`.
 pub fn zinter(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_and_reply(kv, args, cx, "zinter", intersection)
+    combine_and_reply(kv, args, cx, "zinter", Operation::Intersection)
 }
 
 /// Executes `ZDIFF numkeys key [key …] [WITHSCORES]`.
 pub fn zdiff(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_and_reply(kv, args, cx, "zdiff", difference)
+    combine_and_reply(kv, args, cx, "zdiff", Operation::Difference)
 }
 
 /// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]`.
 pub fn zunionstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_into(kv, args, cx, "zunionstore", union)
+    combine_into(kv, args, cx, "zunionstore", Operation::Union)
 }
 
 /// Executes `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE way]`.
 pub fn zinterstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_into(kv, args, cx, "zinterstore", intersection)
+    combine_into(kv, args, cx, "zinterstore", Operation::Intersection)
 }
 
 /// Executes `ZDIFFSTORE destination numkeys key [key …]`.
 pub fn zdiffstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    combine_into(kv, args, cx, "zdiffstore", difference)
+    combine_into(kv, args, cx, "zdiffstore", Operation::Difference)
 }
 
 /// Executes `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
 pub fn zintercard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let accepted = AcceptedOptions { weights: false, with_scores: false, limit: true };
     let operands = Operands::parse(kv, args.all(), "zintercard", accepted, cx)?;
-    Ok(count(intersection(kv, operands)?.len()))
+    let limit = operands.limit;
+    let mut common = 0;
+    combine(kv, Operation::Intersection, operands, &mut |_, _| {
+        common += 1;
+        if common == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(count(common as usize))
 }
 
 fn combine_and_reply(
@@ -62,12 +63,12 @@ fn combine_and_reply(
     args: &Args<'_>,
     cx: &Cx,
     name: &'static str,
-    combine: Combine,
+    operation: Operation,
 ) -> Outcome {
     let accepted = AcceptedOptions { weights: name != "zdiff", with_scores: true, limit: false };
     let operands = Operands::parse(kv, args.all(), name, accepted, cx)?;
     let with_scores = operands.with_scores;
-    Ok(listed(in_order(combine(kv, operands)?), with_scores, cx))
+    Ok(listed(in_order(kv, operation, operands)?, with_scores, cx))
 }
 
 fn combine_into(
@@ -75,88 +76,73 @@ fn combine_into(
     args: &Args<'_>,
     cx: &Cx,
     name: &'static str,
-    combine: Combine,
+    operation: Operation,
 ) -> Outcome {
     let accepted = AcceptedOptions { weights: name != "zdiffstore", with_scores: false, limit: false };
     let operands = Operands::parse(kv, args.from(1), name, accepted, cx)?;
-    let elements = in_order(combine(kv, operands)?);
+    let elements = in_order(kv, operation, operands)?;
     store(kv, args.at(0)?, &elements, name, cx)
 }
 
-fn in_order(mut elements: Vec<Scored>) -> Vec<Scored> {
+/// Returns the result in the order of a sorted set.
+fn in_order(
+    kv: &mut dyn ReadView,
+    operation: Operation,
+    operands: Operands,
+) -> Result<Vec<Scored>, CommandError> {
+    let mut elements = Vec::new();
+    combine(kv, operation, operands, &mut |member, score| {
+        elements.push(Scored { member: Bytes::copy_from_slice(member), score });
+        ControlFlow::Continue(())
+    })?;
     elements.sort_unstable_by(Scored::compare);
-    elements
+    Ok(elements)
 }
 
-/// Sorts the input sets from smallest to largest, so that scores are added in the same order as in Redis.
-fn by_size(operands: &mut Operands) -> Result<(), CommandError> {
-    let mut sized = Vec::with_capacity(operands.sets.len());
-    for set in operands.sets.drain(..) {
-        sized.push((set.len()?, set));
+/// Visits the members of the result with their scores. A key that is given several times is read once.
+fn combine(
+    kv: &mut dyn ReadView,
+    operation: Operation,
+    Operands { sets, aggregate, .. }: Operands,
+    visit: &mut VisitScored<'_>,
+) -> Result<(), CommandError> {
+    let mut sized = Vec::with_capacity(sets.len());
+    for (at, set) in sets.iter().enumerate() {
+        let len = match sized.get(set.source) {
+            _ if operation == Operation::Difference => 0,
+            Some(&(len, _)) => len,
+            None => set.elements.len()?,
+        };
+        if operation == Operation::Difference && at > 0 && set.source == 0 {
+            return Ok(());
+        }
+        sized.push((len, set));
     }
+    // Scores are added from the smallest set to the largest, as in Redis.
     sized.sort_by_key(|(len, _)| *len);
-    operands.sets = sized.into_iter().map(|(_, set)| set).collect();
-    Ok(())
-}
-
-fn union(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
-    by_size(&mut operands)?;
-    let mut scores = BTreeMap::<Bytes, f64>::new();
-    for set in &operands.sets {
-        set.each(kv, &mut |member, score| {
-            let score = zero_for_nan(operands.aggregate.weighted(score, set.weight));
-            match scores.get_mut(member) {
-                Some(sum) => *sum = operands.aggregate.of(*sum, score),
-                None => drop(scores.insert(Bytes::copy_from_slice(member), score)),
-            }
-            ControlFlow::Continue(())
-        })?;
+    // Each distinct input has its places in that order.
+    let mut inputs: Vec<(&Elements, Vec<usize>)> = Vec::new();
+    let mut input_of_source = vec![None; sets.len()];
+    for (place, (_, set)) in sized.iter().enumerate() {
+        let input = *input_of_source[set.source].get_or_insert_with(|| {
+            inputs.push((&set.elements, Vec::new()));
+            inputs.len() - 1
+        });
+        inputs[input].1.push(place);
     }
-    Ok(scores.into_iter().map(|(member, score)| Scored { member, score }).collect())
-}
-
-/// Computes the intersection, up to LIMIT members, by looking up the smallest set's members in the other
-/// sets.
-fn intersection(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
-    by_size(&mut operands)?;
-    let Some((smallest, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
-    let mut common = Vec::new();
-    let mut next = Some(0);
-    // A member's score in each source. The sort is stable, so a repeated key comes after its source.
-    let mut scores = vec![0.0; operands.sets.len()];
-    while let Some(from) = next {
-        let (members, rest) = smallest.page(kv, from, PAGE_MEMBERS)?;
-        'members: for (member, score) in members {
-            let mut sum = zero_for_nan(operands.aggregate.weighted(score, smallest.weight));
-            scores[smallest.source] = score;
-            for set in others {
-                if !set.is_repeated {
-                    let Some(score) = set.score(kv, &member)? else { continue 'members };
-                    scores[set.source] = score;
-                }
-                sum = operands.aggregate.of(sum, operands.aggregate.weighted(scores[set.source], set.weight));
-            }
-            common.push(Scored { member, score: sum });
-            if common.len() as u64 == operands.limit {
-                return Ok(common);
-            }
+    let mut terms = Vec::new();
+    let result = Combination::new(operation, inputs.iter().map(|(elements, _)| *elements))?;
+    Ok(result.each(kv, &mut |member| {
+        terms.clear();
+        for &(input, score) in member.scores {
+            terms.extend(
+                inputs[input].1.iter().map(|&at| (at, aggregate.weighted(score, sized[at].1.weight))),
+            );
         }
-        next = rest;
-    }
-    Ok(common)
-}
-
-/// Returns the members of the first set that are in none of the other sets.
-fn difference(kv: &mut dyn ReadView, operands: Operands) -> Result<Vec<Scored>, CommandError> {
-    let Some((first, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
-    let mut left = Vec::new();
-    'members: for (member, score) in first.all(kv)? {
-        for set in others {
-            if set.source == first.source || !set.is_repeated && set.score(kv, &member)?.is_some() {
-                continue 'members;
-            }
-        }
-        left.push(Scored { member, score });
-    }
-    Ok(left)
+        terms.sort_unstable_by_key(|(place, _)| *place);
+        let add = |sum, &(_, term): &(usize, f64)| {
+            aggregate.of(sum, if operation == Operation::Union { zero_for_nan(term) } else { term })
+        };
+        visit(member.name, terms[1..].iter().fold(zero_for_nan(terms[0].1), add))
+    })?)
 }

@@ -1,12 +1,9 @@
 //! Parses the input sets, weights and options of ZUNION, ZINTER and ZDIFF.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use datatypes::collection::sorted::{VisitScored, decode_score};
 use datatypes::number::{parse_f64, parse_i64};
-use datatypes::{Elements, ReadView, StoreError, Type};
+use datatypes::{Elements, ReadView, Type};
 
 use super::super::reader;
 use super::SortedSetError;
@@ -62,19 +59,13 @@ pub struct Operands {
     pub limit: u64,
 }
 
-/// A page of members with their scores, and the position of the next page if there is one.
-type Page = (Vec<(Bytes, f64)>, Option<u64>);
-
 /// One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set, with its weight.
 #[derive(Debug)]
 pub struct Operand {
-    elements: Elements,
-    kind: Type,
+    pub elements: Elements,
     pub weight: f64,
     /// The position of the first input with this key.
     pub source: usize,
-    /// True if an earlier input has the same key.
-    pub is_repeated: bool,
 }
 
 impl Operands {
@@ -97,7 +88,7 @@ impl Operands {
         let mut sources = BTreeMap::new();
         for (at, key) in keys.iter().enumerate() {
             let source = *sources.entry(key).or_insert(at);
-            sets.push(Operand { source, is_repeated: source != at, ..Operand::open(kv, key, cx)? });
+            sets.push(Operand { source, ..Operand::open(kv, key, cx)? });
         }
         let mut operands = Self { sets, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
         operands.read_options(options, accepted)?;
@@ -141,57 +132,13 @@ impl Operands {
 
 impl Operand {
     fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Self, CommandError> {
-        let (elements, kind) = match reader(kv, cx).lookup(key)? {
-            None => (Elements::None, Type::SortedSet),
+        let elements = match reader(kv, cx).lookup(key)? {
+            None => Elements::None,
             Some(record) if matches!(record.kind, Type::Set | Type::SortedSet) => {
-                (Elements::of(&record, cx.db, key)?, record.kind)
+                Elements::of(&record, cx.db, key)?
             }
             Some(_) => return Err(CommandError::WrongType),
         };
-        Ok(Self { elements, kind, weight: 1.0, source: 0, is_repeated: false })
-    }
-
-    pub fn len(&self) -> Result<u64, StoreError> {
-        self.elements.len()
-    }
-
-    /// Returns a member's score before weighting; every member of a plain set has score 1.
-    pub fn score(&self, kv: &mut dyn ReadView, member: &[u8]) -> Result<Option<f64>, StoreError> {
-        self.elements.get(kv, member)?.map(|value| self.score_of(&value)).transpose()
-    }
-
-    /// Visits all members with their scores, in no particular order.
-    pub fn each(&self, kv: &mut dyn ReadView, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
-        let mut failed = None;
-        self.elements.each(kv, &mut |member, value| match self.score_of(value) {
-            Ok(score) => visit(member, score),
-            Err(error) => {
-                failed = Some(error);
-                ControlFlow::Break(())
-            }
-        })?;
-        failed.map_or(Ok(()), Err)
-    }
-
-    /// Returns at least `count` members with their scores from position `from` (or all that remain), and the
-    /// position of the next page.
-    pub fn page(&self, kv: &mut dyn ReadView, from: u64, count: usize) -> Result<Page, StoreError> {
-        let page = self.elements.page(kv, from, count)?;
-        let scored = page.elements.into_iter().map(|member| Ok((member.name, self.score_of(&member.value)?)));
-        Ok((scored.collect::<Result<_, _>>()?, page.next.map(u64::from)))
-    }
-
-    /// Returns all members of the input set with their scores.
-    pub fn all(&self, kv: &mut dyn ReadView) -> Result<Vec<(Bytes, f64)>, StoreError> {
-        let mut all = Vec::new();
-        self.each(kv, &mut |member, score| {
-            all.push((Bytes::copy_from_slice(member), score));
-            ControlFlow::Continue(())
-        })?;
-        Ok(all)
-    }
-
-    fn score_of(&self, value: &[u8]) -> Result<f64, StoreError> {
-        if self.kind == Type::Set { Ok(1.0) } else { decode_score(value) }
+        Ok(Self { elements, weight: 1.0, source: 0 })
     }
 }

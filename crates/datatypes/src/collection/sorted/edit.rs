@@ -121,6 +121,24 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(old.is_none())
     }
 
+    /// Builds a large set from these elements at once. Returns false, and adds nothing, unless this set is empty, and the
+    /// members are distinct and too many for a small one.
+    pub fn fill<'e>(
+        &mut self,
+        elements: impl ExactSizeIterator<Item = (f64, &'e [u8])> + Clone,
+    ) -> Result<bool, StoreError> {
+        let count = elements.len() as u64;
+        if !self.is_empty() || count <= self.limits.entries {
+            return Ok(false);
+        }
+        self.convert_to_large()?;
+        let Body::Paged(_, pages, len) = &mut self.body else { return Ok(false) };
+        if paged::fill(pages, self.keyspace.kv, elements)? {
+            (*len, self.changed) = (count, true);
+        }
+        Ok(*len > 0)
+    }
+
     /// Sets a member's score when the caller already knows the `old` score. `None` means that the member is
     /// new.
     pub fn replace(&mut self, member: &[u8], old: Option<f64>, score: f64) -> Result<(), StoreError> {

@@ -19,6 +19,32 @@ fn order_key(member: &[u8], score: f64) -> Key<'_> {
     Key { number: u64::from_be_bytes(score::order(score)), name: member }
 }
 
+/// Returns the value of a member in [`Tree::Order`], whose key does not tell -0 from 0.
+fn mark(score: f64) -> [u8; 1] {
+    [u8::from(score::encode(score) == score::encode(-0.0))]
+}
+
+/// Fills empty trees with these elements. Returns false, and changes nothing, if a member occurs twice.
+pub(super) fn fill<'e>(
+    pages: &mut Pages,
+    kv: &mut dyn Kv,
+    elements: impl ExactSizeIterator<Item = (f64, &'e [u8])> + Clone,
+) -> Result<bool, StoreError> {
+    crate::memory::check_for::<(Key<'_>, f64)>(elements.len())?;
+    let mut sorted = Vec::from_iter(elements.clone().map(|(score, member)| (member_key(member), score)));
+    sorted.sort_unstable_by_key(|(key, _)| *key);
+    if sorted.array_windows().any(|[a, b]| a.0 == b.0) {
+        return Ok(false);
+    }
+    pages.fill(kv, Tree::Members, sorted.iter().map(|&(key, score)| (key, score::encode(score))))?;
+    // The elements mostly come in this order already.
+    sorted.clear();
+    sorted.extend(elements.map(|(score, member)| (order_key(member, score), score)));
+    sorted.sort_unstable_by_key(|(key, _)| *key);
+    pages.fill(kv, Tree::Order, sorted.iter().map(|&(key, score)| (key, mark(score))))?;
+    Ok(true)
+}
+
 /// Changes the score of a member from `old` to `new`, where `None` means that it is not in the set.
 pub(super) fn set(
     pages: &mut Pages,
@@ -33,7 +59,7 @@ pub(super) fn set(
         Tree::Members,
         Edit::Changes(&[(member_key(member), encoded.as_ref().map(|it| &it[..]))]),
     )?;
-    let mark = [u8::from(encoded == Some(score::encode(-0.0)))];
+    let mark = new.map_or([0], mark);
     let removal: Option<Change<'_>> = old.map(|score| (order_key(member, score), None));
     match (removal, new.map(|score| (order_key(member, score), Some(&mark[..])))) {
         (Some(old), Some(new)) if old.0 != new.0 => {

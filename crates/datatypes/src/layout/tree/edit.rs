@@ -12,6 +12,8 @@ use crate::kv::{Kv, Splice, StoreError, append_spliced, spliced, spliced_len};
 
 /// The size in bytes below which a shrinking page joins its left neighbour.
 const BYTES_MIN: usize = BYTES_MAX / if cfg!(test) { 4 } else { 8 };
+/// The size in bytes at which a leaf of a new tree is complete. The rest is room for later entries.
+const FILLED_BYTES: usize = LEAF_BYTES_MAX / 8 * 7;
 /// The most pages that are changed without a copy. Each read looks through them.
 const SPLICED_MAX: usize = 10;
 
@@ -74,7 +76,35 @@ impl Pages {
         crate::memory::check(BYTES_MAX)?;
         let root = self.read(kv, tree as u64)?;
         let Some((changed, _)) = self.edit(kv, tree, &root, edit)? else { return Ok(()) };
-        let Some(mut root) = self.keep_splices(tree as u64, root, changed) else { return Ok(()) };
+        self.keep_splices(tree as u64, root, changed).map_or(Ok(()), |root| self.set_root(kv, tree, root))
+    }
+
+    /// Builds an empty tree from its leaves up. The keys are distinct and ascending.
+    pub fn fill<'k, const WIDTH: usize>(
+        &mut self,
+        kv: &mut dyn Kv,
+        tree: Tree,
+        entries: impl Iterator<Item = (Key<'k>, [u8; WIDTH])>,
+    ) -> Result<(), StoreError> {
+        let mut entries = entries.peekable();
+        let mut root = page::inner_header(1).to_vec();
+        let mut leaf = tree.empty_leaf().to_vec();
+        let mut bound = Key::default();
+        while let Some((key, value)) = entries.next() {
+            page::push(&mut leaf, key, &value);
+            if leaf.len() >= FILLED_BYTES || entries.peek().is_none() {
+                crate::memory::check(leaf.len())?;
+                let id = self.new_id();
+                self.attach(tree, &mut root, bound, id, leaf.clone());
+                leaf.truncate(HEADER_BYTES);
+                bound = entries.peek().map_or(bound, |(next, _)| next.shortest_above(key));
+            }
+        }
+        self.set_root(kv, tree, root)
+    }
+
+    /// Stores a root, which may be overfull or have fewer than two children.
+    fn set_root(&mut self, kv: &mut dyn Kv, tree: Tree, mut root: Vec<u8>) -> Result<(), StoreError> {
         while page::middle(&root).is_some() {
             let mut above = page::inner_header(level(&root).saturating_add(1)).to_vec();
             let id = self.new_id();

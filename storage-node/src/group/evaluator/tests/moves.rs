@@ -192,16 +192,19 @@ async fn the_target_indexes_a_field_of_a_large_hash_that_changes_after_it_was_co
     .await;
 }
 
-/// The number of members of a set that takes many steps to copy.
+/// The numbers of single members of a set that takes many steps to copy, and of those in its one pack.
 const MEMBERS: usize = 3000;
+const PACKED: usize = 130;
 
 impl Leader {
     /// Builds a large set under one name, renames it, and starts the move.
     async fn with_renamed_set(from: &str, to: &str) -> Self {
         let source = Self::start().await;
-        let members: Vec<String> = (0..MEMBERS).map(|number| format!("m{number}")).collect();
-        let args: Vec<&str> = [from].into_iter().chain(members.iter().map(String::as_str)).collect();
-        source.write(1, Id::Sadd, &args).await;
+        for (session, prefix, count) in [(5, "p", PACKED), (1, "m", MEMBERS)] {
+            let members: Vec<String> = (0..count).map(|number| format!("{prefix}{number}")).collect();
+            let args: Vec<&str> = [from].into_iter().chain(members.iter().map(String::as_str)).collect();
+            source.write(session, Id::Sadd, &args).await;
+        }
         source.write(2, Id::Rename, &[from, to]).await;
         source.hear_of(STARTED, SlotSet::all(), listed()).await;
         source
@@ -233,21 +236,25 @@ async fn a_renamed_value_comes_to_its_key_in_steps_while_it_is_written() {
         let new = format!("new{steps}");
         let old = std::mem::replace(&mut expected[steps], new.clone());
         let swap = (Id::Swapdb, 0, &["0", "1"][..]);
-        let commands = [(Id::Srem, 0, &["staying", &old][..]), swap, swap, (Id::Sadd, 0, &["staying", &new])];
+        let packed = format!("p{}", steps.min(10));
+        let commands =
+            [(Id::Srem, 0, &["staying", &old, &packed][..]), swap, swap, (Id::Sadd, 0, &["staying", &new])];
         reply(&source.send(10 + steps as u64, 1, &commands)).await;
         steps += 1;
     }
     assert!(steps > 10, "{steps}");
-    assert_eq!([MOVING, "staying"].map(|name| source.parts_beside(name)), [0, MEMBERS]);
+    assert_eq!([MOVING, "staying"].map(|name| source.parts_beside(name)), [0, MEMBERS + 1]);
+    expected.extend((11..PACKED).map(|number| format!("p{number}")));
     let members = source.read(Id::Smembers, &["staying"]).await;
     let members: std::collections::HashSet<&str> = members.lines().collect();
     assert!(expected.iter().all(|member| members.contains(member.as_str())));
+    assert_eq!(members.iter().filter(|line| line.starts_with(['m', 'n', 'p'])).count(), expected.len());
 }
 
 #[tokio::test]
 async fn a_half_copied_value_that_is_deleted_or_renamed_leaves_nothing_behind() {
     let ends: [(Id, &[&str], usize); 3] =
-        [(Id::Del, &[MOVING], 0), (Id::Flushall, &[], 0), (Id::Rename, &[MOVING, "staying"], MEMBERS)];
+        [(Id::Del, &[MOVING], 0), (Id::Flushall, &[], 0), (Id::Rename, &[MOVING, "staying"], MEMBERS + 1)];
     for (id, args, left) in ends {
         let source = Leader::with_renamed_set("staying", MOVING).await;
         assert!(!source.tries_to_give().await && source.parts_beside(MOVING) > 0);

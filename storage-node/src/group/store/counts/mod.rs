@@ -187,14 +187,17 @@ impl CountChange {
         Ok(Self { db, kind })
     }
 
-    /// Applies the change to `counts`, which has the number of keys of each slot of the database.
-    pub fn apply(&self, counts: &mut [u32]) {
+    /// Applies the change to `counts`, which has the number of keys of the database in each slot from `start` on.
+    pub fn apply(&self, start: u16, counts: &mut [u32]) {
+        let len = counts.len();
+        let index = |slot: u16| usize::from(slot.saturating_sub(start)).min(len);
         match self.kind {
             ChangeKind::InSlot(slot, delta) => {
-                let count = &mut counts[usize::from(slot.number())];
-                *count = count.wrapping_add(delta as u32);
+                for count in &mut counts[index(slot.number())..index(slot.number() + 1)] {
+                    *count = count.wrapping_add(delta as u32);
+                }
             }
-            ChangeKind::Cleared((first, last), _) => counts[usize::from(first)..=usize::from(last)].fill(0),
+            ChangeKind::Cleared((first, last), _) => counts[index(first)..index(last + 1)].fill(0),
             ChangeKind::Total(_) => {}
         }
     }
@@ -258,11 +261,14 @@ impl SlotCounts {
         Ok(counts)
     }
 
-    /// Returns the number of keys of `db` in each slot.
-    pub fn of(&self, db: u8) -> Vec<u32> {
-        let mut counts = Vec::with_capacity(SLOT_COUNT.into());
-        for page in &self.0[index_of(db)].pages {
-            counts.extend_from_slice(page.as_deref().unwrap_or(&[0; PAGE_SLOTS]));
+    /// Returns the number of keys of `db` in each of these slots.
+    pub fn of(&self, db: u8, slots: std::ops::Range<u16>) -> Vec<u32> {
+        let mut counts = Vec::with_capacity(slots.len());
+        while counts.len() < slots.len() {
+            let slot = usize::from(slots.start) + counts.len();
+            let page = self.0[index_of(db)].pages[slot / PAGE_SLOTS].as_deref().unwrap_or(&[0; PAGE_SLOTS]);
+            let rest = &page[slot % PAGE_SLOTS..];
+            counts.extend_from_slice(&rest[..rest.len().min(slots.len() - counts.len())]);
         }
         counts
     }
@@ -361,27 +367,30 @@ mod tests {
         }
 
         #[test]
-        fn a_table_and_a_list_of_slots_change_alike(list in prop::collection::vec(change(), 0..30)) {
+        fn a_table_and_a_list_of_slots_change_alike(
+            list in prop::collection::vec(change(), 0..30),
+            slots in prop_oneof![Just(0..SLOT_COUNT), (0..8000u16, 0..8000u16).prop_map(|(first, len)| first..first + len)],
+        ) {
             let mut table = SlotCounts::default();
-            let mut lists = vec![vec![0; SLOT_COUNT.into()]; COUNTERS];
+            let mut lists = vec![vec![0; slots.len()]; COUNTERS];
             for change in &list {
                 table.apply(change);
-                change.apply(&mut lists[index_of(change.db)]);
+                change.apply(slots.start, &mut lists[index_of(change.db)]);
             }
             let mut twice = SlotCounts::default();
             twice.add_all(&table, false);
             twice.add_all(&table, false);
             twice.add_all(&table, true);
             for (index, list) in lists.iter().enumerate() {
-                prop_assert_eq!(&table.of(database_at(index)), list);
-                prop_assert_eq!(&twice.of(database_at(index)), list);
+                prop_assert_eq!(&table.of(database_at(index), slots.clone()), list);
+                prop_assert_eq!(&twice.of(database_at(index), slots.clone()), list);
             }
         }
 
         #[test]
         fn damaged_changes_never_panic(bytes in any::<Vec<u8>>()) {
             let mut counts = vec![0; SLOT_COUNT.into()];
-            changes(&bytes).flatten().for_each(|change| change.apply(&mut counts));
+            changes(&bytes).flatten().for_each(|change| change.apply(0, &mut counts));
         }
     }
 

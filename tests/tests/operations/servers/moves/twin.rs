@@ -18,6 +18,7 @@ const COMMANDS: &[&str] = &[
     "HSET @h *", "HDEL @h # # #", "HPEXPIREAT @h 99999999999# FIELDS 1 #", "HLEN @h", "HGET @h #", "UNLINK @h", "MOVE @h 1",
     "ZADD @z *", "ZINCRBY @z # #", "ZREMRANGEBYSCORE @z # #", "ZRANK @z #", "ZRANGE @z 100 103", "COPY @z @copy REPLACE",
     "SADD @set *", "SREM @set # #", "SCARD @set", "RENAME @set @renamed", "SISMEMBER @renamed #",
+    "SUNIONSTORE @set @set @renamed", "COPY @h @packed REPLACE", "HINCRBY @packed # 1", "HDEL @packed # #",
     "RPUSH @l *", "LPOP @l 50", "LTRIM @l 10 -200", "LINDEX @l #", "LMOVE @l @other-list LEFT RIGHT",
     "XADD @x MAXLEN 20 1-* f #", "XRANGE @x - + COUNT 2", "JSON.SET @j $ [#,#]", "JSON.ARRAPPEND @j $ #", "PFADD @p # #",
     "ZUNIONSTORE @union 2 @z @copy", "ZCARD @union", "SMOVE @set @renamed #", "SINTERCARD 2 @set @renamed", "EXISTS @h @z @l",
