@@ -67,7 +67,7 @@ async fn collections_that_were_written_at_once_can_be_edited_and_survive_a_crash
         fields.insert(set, "new".to_owned());
     }
     send_all(&mut client, edits).await;
-    play(&mut client, "HPEXPIREAT hash 99999999999000 FIELDS 1 m2 => [1]").await;
+    play(&mut client, "HPEXPIREAT hash 9999999999000 FIELDS 1 m2 => [1]").await;
     for popped in client.run("SPOP low 500").await.unwrap().items() {
         assert!(members.remove(&popped.text()));
     }
@@ -86,5 +86,5 @@ async fn collections_that_were_written_at_once_can_be_edited_and_survive_a_crash
     let mut found = scan(&mut client, "HSCAN hash").await.as_chunks::<2>().0.to_vec();
     found.sort();
     assert!(found.iter().map(|[field, value]| (field, value)).eq(&fields));
-    play(&mut client, "HPEXPIRETIME hash FIELDS 2 m2 m3 => [99999999999000 -1]\nHGET first m1 => 1").await;
+    play(&mut client, "HPEXPIRETIME hash FIELDS 2 m2 m3 => [9999999999000 -1]\nHGET first m1 => 1").await;
 }
